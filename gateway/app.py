@@ -21,9 +21,9 @@ from gateway.authorization import (
 )
 from gateway.caller_identity import get_session_token, look_up_identity
 from gateway.context import Context
-from gateway.failures import classify_failure
+from gateway.failures import convert_failure_to_s3_error
 from gateway.http.message import HttpRequest
-from gateway.iam.service import IamService, is_query_request
+from gateway.iam.service import IamService, is_iam_or_sts_request
 from gateway.metadata.errors import NotBucketOwner
 from gateway.metadata.identities.accounts import Identity
 from gateway.metrics import RequestCounts
@@ -33,8 +33,8 @@ from gateway.operation import AnyOperation, ResourceKind
 from gateway.operations.buckets.cors import PREFLIGHT, cors_response_headers, handle_preflight
 from gateway.operations.keepalive_responses import KeepaliveStream
 from gateway.router import Router
-from gateway.s3.addressing import parse_address, parse_query, split_target
-from gateway.s3.authentication import SignatureClaim, parse_claim
+from gateway.s3.addressing import parse_address, parse_query, split_path_and_query
+from gateway.s3.authentication import SignatureClaim, parse_unverified_signature
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error, render_error
 from gateway.s3.message import DecodedBody, S3Request, S3Response
 from gateway.s3.payload import (
@@ -115,7 +115,7 @@ class Gateway:
         if request.method == "OPTIONS" and request.bucket is not None:
             http.operation = PREFLIGHT
             return handle_preflight(self._context, request)
-        if request.bucket is None and request.method == "POST" and is_query_request(request):
+        if request.bucket is None and request.method == "POST" and is_iam_or_sts_request(request):
             return self._iam_service(request, http)
         if request.bucket == MINIO_BUCKET and is_admin_request(request):
             return self._minio_admin(request, http)
@@ -135,12 +135,12 @@ class Gateway:
         Return the parsed but unverified signature if the identity must be looked up first, and None
         if the request is anonymous.
         """
-        claim = parse_claim(request, region=self._context.region)
+        claim = parse_unverified_signature(request, region=self._context.region)
         if claim is None:
             return None
         http.access_key = claim.access_key
         identity = self._context.metadata.cached_identity(claim.access_key)
-        return claim if identity is None else self._verify(request, claim, identity)
+        return claim if identity is None else self._verify_signature(request, claim, identity)
 
     async def _look_up_caller_and_route(
         self, request: S3Request, http: HttpRequest, claim: SignatureClaim
@@ -148,10 +148,10 @@ class Gateway:
         """Look up an identity that is not cached, verify the signature and route the request."""
         token = get_session_token(request)
         identity = await look_up_identity(self._context.metadata, claim.access_key, token)
-        result = self._route(request, http, self._verify(request, claim, identity))
+        result = self._route(request, http, self._verify_signature(request, claim, identity))
         return result if isinstance(result, S3Response) else await result
 
-    def _verify(
+    def _verify_signature(
         self, request: S3Request, claim: SignatureClaim, identity: Identity
     ) -> VerifiedSignature:
         request.principal, secret = identity
@@ -167,19 +167,19 @@ class Gateway:
         )
         http.operation = operation.name
         if operation.authenticates_itself:
-            return self._execute_form(operation, request, http, verified)
+            return self._execute_form_upload(operation, request, http, verified)
         reject_unsupported_headers(operation.name, request.headers, request.query)
         principal = request.principal
         if principal is None or not can_use_owner_fast_path(self._context, request, principal):
             return self._authorize_and_execute(operation, request, http, verified)
         assert verified is not None
         if operation.handle_now is not None:
-            response = self._try_execute_now(operation, request, http, verified)
+            response = self._try_execute_synchronously(operation, request, http, verified)
             if response is not None:
                 return response
         return self._execute_as_owner(operation, request, http, verified)
 
-    def _try_execute_now(
+    def _try_execute_synchronously(
         self,
         operation: AnyOperation,
         request: S3Request,
@@ -275,7 +275,7 @@ class Gateway:
             http.deletes = response.deletes
         return response
 
-    async def _execute_form(
+    async def _execute_form_upload(
         self,
         operation: AnyOperation,
         request: S3Request,
@@ -298,7 +298,7 @@ class Gateway:
                 request.principal = None  # break the reference cycle through the authorizer
 
     def _parse_request(self, http: HttpRequest) -> S3Request:
-        raw_path, raw_query = split_target(http.target)
+        raw_path, raw_query = split_path_and_query(http.target)
         headers = http.headers
         address = parse_address(raw_path, headers.get("host", ""), self._domains)
         http.bucket, http.key = address.bucket or "", address.key or ""
@@ -320,7 +320,7 @@ class Gateway:
         )
 
     def _error_response(self, http: HttpRequest, error: Exception) -> S3Response:
-        s3_error = classify_failure(http, error)
+        s3_error = convert_failure_to_s3_error(http, error)
         http.error_code = s3_error.code.code
         resource = http.target.partition(b"?")[0].decode("latin-1")
         document = render_error(s3_error, resource, http.request_id, http.host_id)
@@ -344,7 +344,7 @@ class Gateway:
         counts.sent_bytes += http.bytes_out
 
 
-class _NoBody:
+class _UnauthenticatedBodyGuard:
     """A placeholder body that prevents reads until the request has been authenticated."""
 
     def __init__(self) -> None:
@@ -358,7 +358,7 @@ class _NoBody:
         raise AssertionError("the body must not be read before authentication")
 
 
-NO_BODY: Final[DecodedBody] = _NoBody()
+NO_BODY: Final[DecodedBody] = _UnauthenticatedBodyGuard()
 """The placeholder for a request body that is absent or must not be read yet."""
 
 _UNSIGNED_FORM: Final = VerifiedSignature(UNSIGNED_PAYLOAD)

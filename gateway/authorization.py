@@ -16,8 +16,8 @@ from gateway.condition_keys import RequestConditionKeys
 from gateway.context import Context
 from gateway.domain.access import (
     EXISTING_OBJECT_ACTIONS,
-    BucketRules,
-    ObjectRules,
+    BucketAccessRules,
+    ObjectAccessRules,
     PublicAccessBlock,
     is_denied,
     is_permitted,
@@ -30,7 +30,7 @@ from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.multipart import uploads
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import Principal, S3Request
-from gateway.s3.sigv4 import adopt_query_headers
+from gateway.s3.sigv4 import copy_presigned_query_headers
 
 EXPECTED_OWNER: Final = "x-amz-expected-bucket-owner"
 EXPECTED_SOURCE_OWNER: Final = "x-amz-source-expected-bucket-owner"
@@ -134,7 +134,9 @@ class RequestAuthorizer:
         self.action = action if self._version_id is None else _VERSION_ACTIONS.get(action, action)
         self.principal = principal
 
-    def for_source(self, bucket: str, key: str, version_id: str | None = None) -> "Principal":
+    def principal_for_copy_source(
+        self, bucket: str, key: str, version_id: str | None = None
+    ) -> "Principal":
         """Return the principal with an authorizer for reading the source object of a copy."""
         source = RequestAuthorizer(self._context, self._request, self.principal, "s3:GetObject")
         source._bucket, source._fixed_key, source._version_id = bucket, key, version_id
@@ -169,7 +171,7 @@ class RequestAuthorizer:
 
     # Checks called by the metadata repository
 
-    def check_service(self, action: str = "") -> None:
+    def check_service_action(self, action: str = "") -> None:
         """Raise AccessDenied unless an action that needs no existing bucket is allowed.
 
         This covers ListBuckets and CreateBucket. `action` overrides the request's own action.
@@ -180,7 +182,9 @@ class RequestAuthorizer:
                 return  # anonymous callers get an empty list, which reveals nothing
             raise access_denied()
         resource = f"arn:aws:s3:::{self._bucket or '*'}"
-        if not self._permits(BucketRules(account_id), action or self.action, resource, None):
+        if not self._is_action_permitted(
+            BucketAccessRules(account_id), action or self.action, resource, None
+        ):
             raise access_denied()
 
     def check_bucket(self, entry: BucketEntry) -> None:
@@ -199,14 +203,18 @@ class RequestAuthorizer:
         if current is None and self.action in EXISTING_OBJECT_ACTIONS:
             key = self._key or ""
             arn = f"arn:aws:s3:::{entry.name}"
-            if not self._permits(bucket_rules(entry), "s3:ListBucket", arn, None, prefix=key):
+            if not self._is_action_permitted(
+                bucket_rules(entry), "s3:ListBucket", arn, None, prefix=key
+            ):
                 raise access_denied()
             return
         self._check_action(entry, current)
 
     def is_allowed(self, entry: BucketEntry, action: str, key: str) -> bool:
         """Return whether the caller may also perform `action` on a key in the bucket."""
-        return self._permits(bucket_rules(entry), action, f"arn:aws:s3:::{entry.name}/{key}", None)
+        return self._is_action_permitted(
+            bucket_rules(entry), action, f"arn:aws:s3:::{entry.name}/{key}", None
+        )
 
     def may_copy_tags(
         self,
@@ -222,7 +230,7 @@ class RequestAuthorizer:
         """
         action, name = "s3:GetObjectTagging", f"arn:aws:s3:::{source.name}/{source_object.key}"
         action = _VERSION_ACTIONS[action] if by_version else action
-        if not self._permits(bucket_rules(source), action, name, source_object):
+        if not self._is_action_permitted(bucket_rules(source), action, name, source_object):
             return False
         copy = f"arn:aws:s3:::{target.name}/{self._key}"
         return self._is_allowed_with_put(bucket_rules(target), "s3:PutObjectTagging", copy)
@@ -244,18 +252,18 @@ class RequestAuthorizer:
             if self._is_denied(rules, self.action, arn):
                 raise access_denied()
             return
-        if not self._permits(rules, self.action, arn, current):
+        if not self._is_action_permitted(rules, self.action, arn, current):
             raise access_denied()
         if self.action == PUT_OBJECT:
             self._check_put_headers(rules, arn)
         elif (
             self.action == _DELETE_OBJECT
             and REPLICA_HEADER in self._request.headers
-            and not self._permits(rules, "s3:ReplicateDelete", arn, current)
+            and not self._is_action_permitted(rules, "s3:ReplicateDelete", arn, current)
         ):
             raise access_denied()
 
-    def _check_put_headers(self, rules: BucketRules, arn: str) -> None:
+    def _check_put_headers(self, rules: BucketAccessRules, arn: str) -> None:
         """Check the additional permissions that the headers of a PutObject request require.
 
         A caller who may write to another account's bucket is the object writer, and may set the
@@ -267,31 +275,31 @@ class RequestAuthorizer:
             if is_present and not self._is_allowed_with_put(rules, action, arn):
                 raise access_denied()
 
-    def _is_allowed_with_put(self, rules: BucketRules, action: str, arn: str) -> bool:
+    def _is_allowed_with_put(self, rules: BucketAccessRules, action: str, arn: str) -> bool:
         principal = self.principal
         if principal.account_id == rules.owner or action not in _OBJECT_WRITER_ACTIONS:
-            return self._permits(rules, action, arn, None)
+            return self._is_action_permitted(rules, action, arn, None)
         return not self._is_denied(rules, action, arn)
 
-    def _is_denied(self, rules: BucketRules, action: str, arn: str) -> bool:
+    def _is_denied(self, rules: BucketAccessRules, action: str, arn: str) -> bool:
         principal = self.principal
         access_request = self._build_access_request(rules, action, arn, ())
         return is_denied(access_request, rules, principal.policies, principal.session_policy)
 
-    def _permits(
+    def _is_action_permitted(
         self,
-        rules: BucketRules,
+        rules: BucketAccessRules,
         action: str,
         arn: str,
         current: ObjectEntry | None,
         *,
         prefix: str | None = None,
     ) -> bool:
-        existing: ObjectRules | None = None
+        existing: ObjectAccessRules | None = None
         tags: Tags = ()
         if current is not None:
             owner = object_owner(current.record.owner, rules.owner)
-            existing = ObjectRules(owner, current.record.acl)
+            existing = ObjectAccessRules(owner, current.record.acl)
             tags = current.record.tags
         access_request = self._build_access_request(rules, action, arn, tags, prefix)
         principal = self.principal
@@ -300,7 +308,7 @@ class RequestAuthorizer:
         )
 
     def _build_access_request(
-        self, rules: BucketRules, action: str, arn: str, tags: Tags, prefix: str | None = None
+        self, rules: BucketAccessRules, action: str, arn: str, tags: Tags, prefix: str | None = None
     ) -> AccessRequest:
         condition_keys = RequestConditionKeys(
             self._request,
@@ -330,11 +338,11 @@ def to_policy_caller(principal: Principal) -> PolicyCaller:
     )
 
 
-def bucket_rules(entry: BucketEntry) -> BucketRules:
+def bucket_rules(entry: BucketEntry) -> BucketAccessRules:
     """Return the owner, policy, ACL and public access settings from a bucket entry."""
     record = entry.record
     block = record.public_access_block
-    return BucketRules(
+    return BucketAccessRules(
         record.owner,
         entry.policy,
         record.ownership,
@@ -377,7 +385,7 @@ def attach_authorizer(
             )
     if request.query:
         # Operations also read these headers from the query, so policies must see them too.
-        adopt_query_headers(request)
+        copy_presigned_query_headers(request)
     authorizer = RequestAuthorizer(
         context, request, principal, action, per_key=name == _DELETE_OBJECTS
     )
@@ -472,11 +480,11 @@ def authorize_service_request(principal: Principal) -> None:
     """Raise AccessDenied unless the caller may run this ListBuckets or CreateBucket request."""
     authorizer = get_authorizer(principal)
     assert authorizer is not None
-    authorizer.check_service()
+    authorizer.check_service_action()
 
 
 def require_service_action(principal: Principal, action: str) -> None:
     """Raise AccessDenied unless the caller may perform an additional action of CreateBucket."""
     authorizer = get_authorizer(principal)
     if authorizer is not None:
-        authorizer.check_service(action)
+        authorizer.check_service_action(action)

@@ -22,7 +22,7 @@ from gateway.s3.documents.requests import BucketConfiguration, parse_create_buck
 from gateway.s3.errors import S3Error
 from gateway.s3.headers import format_iso8601, parse_iso8601
 from gateway.s3.message import Principal, S3Request
-from gateway.s3.sigv4 import timestamp_seconds
+from gateway.s3.sigv4 import parse_sigv4_timestamp
 
 _QUERY_KEYS: Final = {
     "s3:prefix": "prefix",
@@ -97,23 +97,25 @@ class RequestConditionKeys:
 
     def values(self, key: str) -> Sequence[str] | None:
         if key.startswith(_EXISTING_TAG):
-            return _as_values(dict(self.existing_tags).get(key[len(_EXISTING_TAG) :]))
+            return _as_condition_values(dict(self.existing_tags).get(key[len(_EXISTING_TAG) :]))
         if key.startswith(_REQUEST_TAG):
-            return _as_values(dict(self._request_tags()).get(key[len(_REQUEST_TAG) :]))
+            return _as_condition_values(dict(self._request_tags()).get(key[len(_REQUEST_TAG) :]))
         if key.startswith(_PRINCIPAL_TAG):
             return tag_values(self.principal.tags, key[len(_PRINCIPAL_TAG) :])
         if key.startswith(_BUCKET_TAG):
-            return tag_values(self._new_bucket().tags, key[len(_BUCKET_TAG) :])
+            return tag_values(self._new_bucket_configuration().tags, key[len(_BUCKET_TAG) :])
         if key == "s3:prefix" and self.prefix is not None:
             return (self.prefix,)
         if key == "s3:versionid" and self.version_id is not None:
             return (self.version_id,)
         argument = _QUERY_KEYS.get(key)
         if argument is not None:
-            return _as_values(self.request.query.get(argument))
+            return _as_condition_values(self.request.query.get(argument))
         header = _HEADER_KEYS.get(key)
         if header is not None:
-            return _as_values(self._header(header) or self._encryption_update_value(header))
+            return _as_condition_values(
+                self._header(header) or self._encryption_update_value(header)
+            )
         rule = _COMPUTED_KEYS.get(key)
         return None if rule is None else rule(self)
 
@@ -175,7 +177,7 @@ class RequestConditionKeys:
             return None
         return ("false",) if _UPLOAD_STEP_PARAMETERS & self.request.query.keys() else ("true",)
 
-    def _new_bucket(self) -> BucketConfiguration:
+    def _new_bucket_configuration(self) -> BucketConfiguration:
         """Return the request's CreateBucket configuration, which is empty for other requests."""
         if self.action in _CREATE_BUCKET_ACTIONS:
             with suppress(S3Error):  # the operation rejects the body when it decodes it
@@ -185,10 +187,10 @@ class RequestConditionKeys:
     def location(self) -> Sequence[str] | None:
         if self.action != _CREATE_BUCKET:
             return None
-        return _nonempty_values(self._new_bucket().location_constraint or "")
+        return _nonempty_values(self._new_bucket_configuration().location_constraint or "")
 
     def bucket_tag_keys(self) -> Sequence[str] | None:
-        return tuple(key for key, _ in self._new_bucket().tags) or None
+        return tuple(key for key, _ in self._new_bucket_configuration().tags) or None
 
     def inventory_fields(self) -> Sequence[str] | None:
         """Return the optional fields of the inventory configuration that the request sets."""
@@ -235,7 +237,7 @@ class RequestConditionKeys:
         text = self.request.query.get("X-Amz-Date", "")
         if where == "POST":
             text = self.request.headers.get(_FORM_DATE, "")
-        signed_at = timestamp_seconds(text)
+        signed_at = parse_sigv4_timestamp(text)
         return None if signed_at is None else (str(self._now_ms - signed_at * 1000),)
 
     @property
@@ -251,7 +253,7 @@ class RequestConditionKeys:
         return "User" if self.principal.user else "Account"
 
 
-def _as_values(value: str | None) -> Sequence[str] | None:
+def _as_condition_values(value: str | None) -> Sequence[str] | None:
     return None if value is None else (value,)
 
 
@@ -274,10 +276,10 @@ def _token_issue_time(keys: RequestConditionKeys) -> Sequence[str] | None:
 _COMPUTED_KEYS: Final[dict[str, Callable[[RequestConditionKeys], Sequence[str] | None]]] = {
     "s3:x-amz-copy-source": RequestConditionKeys.copy_source,
     "s3:requestobjecttagkeys": RequestConditionKeys.request_tag_keys,
-    "s3:object-lock-mode": lambda keys: _as_values(keys.retention()[0]),
-    "s3:object-lock-retain-until-date": lambda keys: _as_values(keys.retention()[1]),
+    "s3:object-lock-mode": lambda keys: _as_condition_values(keys.retention()[0]),
+    "s3:object-lock-retain-until-date": lambda keys: _as_condition_values(keys.retention()[1]),
     "s3:object-lock-remaining-retention-days": RequestConditionKeys.retention_days,
-    "s3:object-lock-legal-hold": lambda keys: _as_values(keys.legal_hold()),
+    "s3:object-lock-legal-hold": lambda keys: _as_condition_values(keys.legal_hold()),
     "s3:objectcreationoperation": RequestConditionKeys.creates_object,
     "s3:locationconstraint": RequestConditionKeys.location,
     "aws:tagkeys": RequestConditionKeys.bucket_tag_keys,

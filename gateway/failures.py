@@ -11,7 +11,7 @@ from gateway.s3.message import DataUnreadable
 log = logging.getLogger("ostraka.gateway")
 
 
-def classify_failure(http: HttpRequest, error: Exception) -> S3Error:
+def convert_failure_to_s3_error(http: HttpRequest, error: Exception) -> S3Error:
     """Convert an exception to an S3Error. Log bugs and unreadable data, and flag them on `http`."""
     if isinstance(error, S3Error):
         return error

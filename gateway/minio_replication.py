@@ -16,12 +16,12 @@ from time import strptime
 from typing import Final
 
 from gateway.domain.notifications import EventCause
-from gateway.domain.replication import REPLICA_HEADER, Replica, replica_text
+from gateway.domain.replication import REPLICA_HEADER, ReplicaVersionStamp, format_replica_header
 from gateway.domain.versions import (
     RANDOM_SIZE_BYTES,
     is_minio_version_id,
     make_version_id,
-    order_of,
+    order_from_version_id,
     version_bytes,
 )
 from gateway.s3.errors import invalid_argument
@@ -65,17 +65,17 @@ def translate_request(request: S3Request) -> None:
     if text is None or (is_delete and request.headers.get(_MARKER) != "true"):
         return
     order = _parse_time_ns(text)
-    random = source_version(request)
+    random = parse_source_version_uuid(request)
     if not random:  # CompleteMultipartUpload, or a null version
         seed = request.headers.get(_ETAG, "").encode() + order.to_bytes(8, "big")
         random = sha256(seed).digest()[:RANDOM_SIZE_BYTES]
     if not is_delete:
         request.query.pop(_VERSION, None)
-    replica = Replica(make_version_id(order, random), order // 10**6)
-    request.headers[REPLICA_HEADER] = replica_text(replica)
+    replica = ReplicaVersionStamp(make_version_id(order, random), order // 10**6)
+    request.headers[REPLICA_HEADER] = format_replica_header(replica)
 
 
-def source_version(request: S3Request) -> bytes:
+def parse_source_version_uuid(request: S3Request) -> bytes:
     """Return the 16-byte UUID of the version that a MinIO request replicates, or b"" if none."""
     version = request.query.get(_VERSION, "")
     if MINIO_REPLICATION_HEADER not in request.headers or not is_minio_version_id(version):
@@ -87,7 +87,7 @@ def with_source_version(cause: EventCause, source_version: bytes) -> EventCause:
     """Return `cause` with its replica version ID derived from MinIO's version UUID."""
     if cause.replica is None or not source_version:
         return cause
-    version_id = make_version_id(order_of(cause.replica.version_id), source_version)
+    version_id = make_version_id(order_from_version_id(cause.replica.version_id), source_version)
     return cause._replace(replica=cause.replica._replace(version_id=version_id))
 
 

@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from gateway.domain.notifications import EventCause
-from gateway.domain.replication import REPLICA_HEADER, parse_replica
+from gateway.domain.replication import REPLICA_HEADER, parse_replica_header
 from gateway.s3.errors import invalid_argument
 from gateway.s3.message import Principal, S3Request, S3Response
 
@@ -89,7 +89,7 @@ def get_principal(request: S3Request) -> Principal:
     return request.principal
 
 
-def change_cause(request: S3Request, event: str) -> EventCause:
+def build_event_cause(request: S3Request, event: str) -> EventCause:
     """Describe the request's change for event notifications and replication.
 
     Raises InvalidArgument if the replica header is malformed.
@@ -98,7 +98,7 @@ def change_cause(request: S3Request, event: str) -> EventCause:
     identity = principal.user_id or principal.account_id
     replica, header = None, request.headers.get(REPLICA_HEADER)
     if header is not None:
-        replica = parse_replica(header)
+        replica = parse_replica_header(header)
         if replica is None:
             raise invalid_argument(REPLICA_HEADER, header, "The replica's version is not valid.")
     return EventCause(event, identity, request.remote, request.request_id, replica, request.host_id)

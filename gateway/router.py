@@ -41,7 +41,9 @@ class _Route(NamedTuple):
     """The operation to run, or None if Ostraka does not support it."""
 
     def matches(self, query: Mapping[str, str], headers: Mapping[str, str]) -> bool:
-        return _satisfies(self.query, query) and _satisfies(self.headers, headers)
+        return _meets_route_requirements(self.query, query) and _meets_route_requirements(
+            self.headers, headers
+        )
 
 
 class _DefaultRoute(NamedTuple):
@@ -52,7 +54,9 @@ class _DefaultRoute(NamedTuple):
     """Headers that select a different route."""
 
 
-def _satisfies(required: tuple[tuple[str, str | None], ...], present: Mapping[str, str]) -> bool:
+def _meets_route_requirements(
+    required: tuple[tuple[str, str | None], ...], present: Mapping[str, str]
+) -> bool:
     for name, value in required:
         actual = present.get(name)
         if actual is None or (

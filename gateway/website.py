@@ -17,18 +17,18 @@ from gateway.domain.website import (
     MOVED,
     RoutingRule,
     Website,
-    directory_location,
-    document_key,
+    build_redirect_url,
+    directory_redirect_location,
     find_routing_rule,
-    location_of,
+    object_key_for_website_path,
 )
-from gateway.failures import classify_failure
+from gateway.failures import convert_failure_to_s3_error
 from gateway.http.message import HttpRequest
 from gateway.metadata.buckets.website import unpack_website
 from gateway.operations.buckets.cors import cors_response_headers
 from gateway.operations.objects.get_object import OPERATIONS
 from gateway.operations.objects.headers import WEBSITE_REDIRECT
-from gateway.s3.addressing import bucket_of_host, parse_address, split_target
+from gateway.s3.addressing import bucket_of_host, parse_address, split_path_and_query
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
 
@@ -53,7 +53,7 @@ class WebsiteEndpoint:
         except ClientDisconnected:
             raise
         except Exception as error:
-            response = _error_page(http, classify_failure(http, error))
+            response = _error_page(http, convert_failure_to_s3_error(http, error))
         if http.bucket and "origin" in http.headers:
             added = await cors_response_headers(
                 self._context, http.bucket, http.method, http.headers
@@ -65,7 +65,7 @@ class WebsiteEndpoint:
         if http.method not in _READ_OPERATIONS:
             raise S3Error(ErrorCode.METHOD_NOT_ALLOWED, headers={"Allow": "GET, HEAD"})
         host = http.headers.get("host", "")
-        raw_path, _ = split_target(http.target)
+        raw_path, _ = split_path_and_query(http.target)
         bucket = bucket_of_host(host, self._domains) or _host_without_port(host)
         http.bucket = bucket
         if _HOST.fullmatch(bucket) is None:
@@ -79,16 +79,16 @@ class WebsiteEndpoint:
         if website is None:
             raise S3Error(ErrorCode.NO_SUCH_WEBSITE, details={"BucketName": bucket})
         if website.redirect_all is not None:
-            return _redirect(http, RoutingRule(redirect=website.redirect_all), key)
+            return _build_redirect_response(http, RoutingRule(redirect=website.redirect_all), key)
         rule = find_routing_rule(website, key)
         if rule is not None:
-            return _redirect(http, rule, key)
+            return _build_redirect_response(http, rule, key)
         try:
-            return await self._serve_document(http, document_key(website, key))
+            return await self._serve_document(http, object_key_for_website_path(website, key))
         except ClientDisconnected:
             raise
         except Exception as error:
-            s3_error = classify_failure(http, error)
+            s3_error = convert_failure_to_s3_error(http, error)
             if not 400 <= s3_error.code.status < 500:
                 raise s3_error from error
             return await self._serve_fallback(http, website, key, s3_error)
@@ -108,21 +108,21 @@ class WebsiteEndpoint:
         missing = s3_error.code in (ErrorCode.NO_SUCH_KEY, ErrorCode.ACCESS_DENIED)
         if missing and key and not key.endswith("/"):
             try:
-                await self._read(http, "HEAD", document_key(website, f"{key}/"), {})
+                await self._read(http, "HEAD", object_key_for_website_path(website, f"{key}/"), {})
             except Exception as error:
-                classify_failure(http, error)
+                convert_failure_to_s3_error(http, error)
             else:
-                return S3Response(302, [("Location", directory_location(key))])
+                return S3Response(302, [("Location", directory_redirect_location(key))])
         rule = find_routing_rule(website, key, status)
         if rule is not None:
-            return _redirect(http, rule, key)
+            return _build_redirect_response(http, rule, key)
         if website.error_key:
             try:
                 page = await self._read(http, http.method, website.error_key, {})
             except ClientDisconnected:
                 raise
             except Exception as error:
-                classify_failure(http, error)
+                convert_failure_to_s3_error(http, error)
             else:
                 http.error_code = s3_error.code.code
                 redirect = _object_redirect(
@@ -175,10 +175,10 @@ def _host_without_port(host: str) -> str:
     return name if colon and (port.isdigit() or not port) else host.lower()
 
 
-def _redirect(http: HttpRequest, rule: RoutingRule, key: str) -> S3Response:
+def _build_redirect_response(http: HttpRequest, rule: RoutingRule, key: str) -> S3Response:
     protocol = "https" if http.secure else "http"
     host = http.headers.get("host", "")
-    location = location_of(rule, key, protocol=protocol, host=host)
+    location = build_redirect_url(rule, key, protocol=protocol, host=host)
     return S3Response(rule.redirect.code, [("Location", location)])
 
 

@@ -25,12 +25,12 @@ def build_id() -> str:
     return f"{version('ostraka')}+{digest.hexdigest()[:8]}"
 
 
-def client_name(role: str) -> str:
+def process_name_for_nodes(role: str) -> str:
     """Return the name with which a process introduces itself to storage nodes."""
     return f"{role} {build_id()}"
 
 
-def parse_client_name(name: str) -> tuple[str, str]:
-    """Return the role and the build in a name from `client_name`, or from an earlier release."""
+def parse_process_name(name: str) -> tuple[str, str]:
+    """Return the role and the build in a name from `process_name_for_nodes`, or from an earlier release."""
     role, _, build = name.partition(" ")
     return role, build or EARLIER_RELEASE

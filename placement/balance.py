@@ -24,7 +24,7 @@ full balancing, so that few drives need tuning, but stays below the documented 5
 
 def balance_map(cluster: ClusterMap) -> ClusterMap:
     """Return a copy of the map, in the newest format, with all effective weights tuned."""
-    tuned = _tune_map(cluster, cluster.drives, TOLERANCE_NEW)
+    tuned = _tune_map_weights(cluster, cluster.drives, TOLERANCE_NEW)
     return dataclasses.replace(tuned, binds_fragments=True)
 
 
@@ -45,7 +45,7 @@ def rebalance_with_drives(before: ClusterMap, drives: Iterable[MapDrive]) -> Clu
         old = previous.get(drive.slot)
         ratio = scale if old is None else old.effective_weight / old.weight
         new_drives.append(_with_effective_weight(drive, drive.weight * ratio))
-    return _tune_map(before, new_drives, TOLERANCE_CHANGED)
+    return _tune_map_weights(before, new_drives, TOLERANCE_CHANGED)
 
 
 def measure_imbalance(cluster: ClusterMap) -> tuple[float, float]:
@@ -60,7 +60,9 @@ def measure_imbalance(cluster: ClusterMap) -> tuple[float, float]:
     return max(deviations, default=0.0), -min(deviations, default=0.0)
 
 
-def _tune_map(cluster: ClusterMap, drives: Iterable[MapDrive], tolerance: float) -> ClusterMap:
+def _tune_map_weights(
+    cluster: ClusterMap, drives: Iterable[MapDrive], tolerance: float
+) -> ClusterMap:
     drives = tuple(drives)
     writable = [drive for drive in drives if takes_writes(drive)]
     width = cluster.scheme.width

@@ -108,7 +108,7 @@ class _PlacementSimulation:
         order, _ = partition_tables.rank_draws(draws)
         ranking = self.ranking
         if not ranking.is_flat:
-            order = partition_tables.spread_over_domains(
+            order = partition_tables.spread_over_zones_and_hosts(
                 order, ranking.zones, ranking.hosts, SPREAD_MAX
             )
         return order[:, : self._width].astype(np.int64)
@@ -148,7 +148,7 @@ class _HostRanking:
         draws = draws[:, self._by_host]
         order, _ = partition_tables.rank_draws(np.minimum.reduceat(draws, self._starts, axis=1))
         if not self._is_flat:
-            order = partition_tables.spread_over_domains(
+            order = partition_tables.spread_over_zones_and_hosts(
                 order, self._zones, range(len(self._zones)), SPREAD_MAX
             )
         columns = self._columns[order[:, :width]]

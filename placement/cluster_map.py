@@ -7,9 +7,9 @@ from enum import Enum
 
 import msgspec
 
-from placement.errors import NewerFormat
+from placement.errors import MetadataFormatTooNew
 from placement.ids import DriveId, Epoch, Slot
-from placement.schemes import Scheme, Schemes
+from placement.schemes import Scheme, StorageClassSchemes
 
 PARTITIONS_DEFAULT = 1 << 12
 PARTITIONS_MAX = 1 << 16
@@ -153,9 +153,9 @@ class ClusterMap:
             )
 
     @property
-    def schemes(self) -> Schemes:
+    def schemes(self) -> StorageClassSchemes:
         """The schemes that new blobs are written with."""
-        return Schemes(self.scheme, self.classes)
+        return StorageClassSchemes(self.scheme, self.classes)
 
     def encode(self) -> bytes:
         """Serialize the map as a version byte followed by MessagePack."""
@@ -182,11 +182,11 @@ class ClusterMap:
 
     @classmethod
     def decode(cls, data: bytes) -> "ClusterMap":
-        """Parse a stored map. Raises ValueError, or NewerFormat if a newer release wrote it."""
+        """Parse a stored map. Raises ValueError, or MetadataFormatTooNew if a newer release wrote it."""
         if not data or data[0] < FORMAT_VERSION:
             raise ValueError("malformed cluster map: the format version is missing")
         if data[0] > BOUND_FRAGMENTS_VERSION:
-            raise NewerFormat(
+            raise MetadataFormatTooNew(
                 "the cluster map was written by a newer version of Ostraka: update this program"
             )
         balanced = data[0] >= BALANCED_VERSION

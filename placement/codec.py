@@ -15,8 +15,8 @@ import xxhash
 from pyeclib.ec_iface import ECDriver, ECDriverError
 
 from placement.buffer import Buffer
-from placement.errors import CodingError
-from placement.galois import CauchyCoder, bundled_library
+from placement.errors import ErasureCodingError
+from placement.galois import CauchyCoder, load_bundled_isal
 
 __all__ = [
     "CHECKSUM_SIZE_BYTES",
@@ -56,7 +56,7 @@ def fragment_size_bytes(k: int, stripe_bytes: int) -> int:
 class Codec:
     """Encodes and decodes stripes under one k+m scheme. A codec is thread-safe.
 
-    Methods raise `CodingError` for input that would produce wrong bytes or a crash: too few
+    Methods raise `ErasureCodingError` for input that would produce wrong bytes or a crash: too few
     fragments, an index out of range, or a buffer that has the wrong size or is not contiguous. They
     do *not* detect corrupt fragments, so verify checksums first.
     """
@@ -64,21 +64,21 @@ class Codec:
     def __init__(self, k: int, m: int, *, direct: bool = True) -> None:
         """Create a codec. `direct=False` selects pyeclib, the reference, instead of ISA-L."""
         if not (1 <= k <= 32 and 0 <= m <= 16):
-            raise CodingError(f"unsupported scheme {k}+{m}")
+            raise ErasureCodingError(f"unsupported scheme {k}+{m}")
         self.k = k
         self.m = m
         self._width = k + m
-        self._coder: CauchyCoder | _ReferenceCoder | None = None
+        self._coder: CauchyCoder | _PyeclibCoder | None = None
         if k > 1 and m > 0:
-            library = bundled_library() if direct else None
-            self._coder = _ReferenceCoder(k, m) if library is None else CauchyCoder(library, k, m)
+            library = load_bundled_isal() if direct else None
+            self._coder = _PyeclibCoder(k, m) if library is None else CauchyCoder(library, k, m)
 
     @property
-    def is_direct(self) -> bool:
+    def calls_isal_directly(self) -> bool:
         """Whether the codec calls ISA-L directly, which is faster than pyeclib and frees the
         GIL.
         """
-        return not isinstance(self._coder, _ReferenceCoder)
+        return not isinstance(self._coder, _PyeclibCoder)
 
     def padded_size_bytes(self, stripe_bytes: int) -> int:
         """Return the buffer size that `encode_into` needs for a stripe: k whole fragments."""
@@ -118,19 +118,19 @@ class Codec:
         size = fragment_size_bytes(self.k, stripe_bytes)
         padded = size * self.k
         if stripe_bytes < 0 or stripe.nbytes < padded or not _is_contiguous_bytes(stripe):
-            raise CodingError(
+            raise ErasureCodingError(
                 f"a stripe of {stripe_bytes} bytes needs a contiguous buffer of {padded} bytes"
             )
         if len(parity_out) != self.m:
-            raise CodingError(f"{self.m} parity buffers are needed, not {len(parity_out)}")
+            raise ErasureCodingError(f"{self.m} parity buffers are needed, not {len(parity_out)}")
         for part in parity_out:
             if part.nbytes != size or part.readonly or not _is_contiguous_bytes(part):
-                raise CodingError(f"a parity buffer must be writable and {size} bytes long")
+                raise ErasureCodingError(f"a parity buffer must be writable and {size} bytes long")
         if size == 0:
             return
         if padded > stripe_bytes:
             if stripe.readonly:
-                raise CodingError("padding needs a writable stripe")
+                raise ErasureCodingError("padding needs a writable stripe")
             stripe[stripe_bytes:padded] = bytes(padded - stripe_bytes)
         if self._coder is not None:
             self._coder.encode_slices(stripe, size, parity_out)
@@ -162,7 +162,7 @@ class Codec:
         size = self._validate_fragments(fragments, stripe_bytes)
         for index in wanted:
             if not 0 <= index < self._width:
-                raise CodingError(f"scheme {self.k}+{self.m} has no fragment {index}")
+                raise ErasureCodingError(f"scheme {self.k}+{self.m} has no fragment {index}")
         if self.k == 1:
             copy = bytes(next(iter(fragments.values())))
             return dict.fromkeys(wanted, copy)
@@ -173,20 +173,20 @@ class Codec:
     def _validate_fragments(self, fragments: Mapping[int, Buffer], stripe_bytes: int) -> int:
         """Check that the fragments are safe to pass to C, and return the fragment size."""
         if stripe_bytes < 0:
-            raise CodingError("the stripe size must not be negative")
+            raise ErasureCodingError("the stripe size must not be negative")
         if len(fragments) < self.k:
-            raise CodingError(
+            raise ErasureCodingError(
                 f"{len(fragments)} fragments are too few to decode scheme {self.k}+{self.m}"
             )
         size = fragment_size_bytes(self.k, stripe_bytes)
         for index, part in fragments.items():
             if not 0 <= index < self._width:
-                raise CodingError(f"scheme {self.k}+{self.m} has no fragment {index}")
+                raise ErasureCodingError(f"scheme {self.k}+{self.m} has no fragment {index}")
             if isinstance(part, memoryview):
                 if part.nbytes != size or not _is_contiguous_bytes(part):
-                    raise CodingError(f"fragment {index} is not {size} contiguous bytes")
+                    raise ErasureCodingError(f"fragment {index} is not {size} contiguous bytes")
             elif not isinstance(part, bytes | bytearray) or len(part) != size:
-                raise CodingError(f"fragment {index} is not {size} contiguous bytes")
+                raise ErasureCodingError(f"fragment {index} is not {size} contiguous bytes")
         return size
 
     def _rebuild(
@@ -216,11 +216,11 @@ def _is_contiguous_bytes(view: memoryview) -> bool:
 def _contiguous_view(buffer: Buffer) -> memoryview:
     view = memoryview(buffer)
     if not _is_contiguous_bytes(view):
-        raise CodingError("a stripe must be contiguous bytes")
+        raise ErasureCodingError("a stripe must be contiguous bytes")
     return view
 
 
-class _ReferenceCoder:
+class _PyeclibCoder:
     """Erasure coding through pyeclib, which defines the format but is slower and holds the GIL.
 
     pyeclib needs each fragment as `bytes` (other buffers abort the process) with its own header in
@@ -256,11 +256,14 @@ class _ReferenceCoder:
         wanted: tuple[int, ...],
         rebuilt: Sequence[bytearray | memoryview],
     ) -> None:
-        wrapped = [self._wrap(i, part) for i, part in zip(survivors, fragments, strict=True)]
+        wrapped = [
+            self._prepend_fragment_header(i, part)
+            for i, part in zip(survivors, fragments, strict=True)
+        ]
         try:
             results = self._driver.reconstruct(wrapped, list(wanted))
         except ECDriverError as error:
-            raise CodingError(f"pyeclib cannot rebuild fragments {wanted}") from error
+            raise ErasureCodingError(f"pyeclib cannot rebuild fragments {wanted}") from error
         for target, fragment in zip(rebuilt, results, strict=True):
             target[:] = fragment[self._HEADER_SIZE_BYTES :]
 
@@ -268,7 +271,7 @@ class _ReferenceCoder:
         for target, fragment in zip(parity, fragments[self._k :], strict=True):
             target[:] = fragment[self._HEADER_SIZE_BYTES :]
 
-    def _wrap(self, index: int, fragment: Buffer) -> bytes:
+    def _prepend_fragment_header(self, index: int, fragment: Buffer) -> bytes:
         header = bytearray(self._header)
         size = len(fragment)
         self._META.pack_into(header, 0, index, size, 0, size * self._k)

@@ -6,7 +6,7 @@ NO_SPACE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """The errno values of a write that hits a full disk, a quota or the file size limit."""
 
 
-class CodedError(Exception):
+class OperatorError(Exception):
     """An error for operators, with an English message and optionally a stable code.
 
     `values` are the parameters of the message. Clients match the code, and the console translates
@@ -22,7 +22,7 @@ class PlacementError(Exception):
     """Base class of this package's errors."""
 
 
-class CodingError(PlacementError):
+class ErasureCodingError(PlacementError):
     """Fragments are too few or have the wrong size, because of a bug or data loss."""
 
 
@@ -41,7 +41,7 @@ class MetastoreDenied(MetastoreUnavailable):
     """The metadata store rejected this process's user, password or certificate."""
 
 
-class NewerFormat(MetastoreUnavailable, ValueError):
+class MetadataFormatTooNew(MetastoreUnavailable, ValueError):
     """The metadata was written by a newer release of Ostraka, so this one must be upgraded."""
 
 
@@ -50,7 +50,7 @@ class OutcomeUnknown(MetastoreUnavailable):
     caller may only retry the identical transaction or read back its effect."""
 
 
-class Compacted(PlacementError):
+class RevisionCompacted(PlacementError):
     """The requested revision has been compacted away. Read the current state instead.
 
     `revision` is the oldest revision that is still available.

@@ -48,7 +48,7 @@ def _split_by_domain(
     weights = [sum(drives[index].weight for index in each) for each in members]
     least, most = [0.0] * len(sizes), [0.0] * len(sizes)
     for part, count in counts:
-        cap = _domain_cap(sizes, count)
+        cap = _max_shards_per_domain(sizes, count)
         for number, size in enumerate(sizes):
             least[number] += part * min(size, max(cap - 1, 0))
             most[number] += part * min(size, cap)
@@ -60,7 +60,7 @@ def _split_by_domain(
     ]
 
 
-def _domain_cap(sizes: Sequence[int], count: int) -> int:
+def _max_shards_per_domain(sizes: Sequence[int], count: int) -> int:
     """Return the most shards in one domain when `count` are spread as evenly as possible."""
     cap = 0
     while sum(min(size, cap) for size in sizes) < count:

@@ -14,12 +14,12 @@ _checksum: Final = xxhash.xxh3_64_intdigest
 _SEED_MAX: Final = (1 << 64) - 1
 
 
-def shard_seed(blob: bytes, index: int, k: int) -> int:
+def shard_checksum_seed(blob: bytes, index: int, k: int) -> int:
     """Return the checksum seed of a shard's first fragment. With k = 1, all shards share a seed."""
     return _checksum(blob + bytes((index if k > 1 else 0,)))
 
 
-def stripe_seed(first_seed: int | None, stripe: int) -> int:
+def stripe_checksum_seed(first_seed: int | None, stripe: int) -> int:
     """Return the checksum seed of a shard's fragment in the given stripe, or 0 if the shard's
     checksums are not bound to a position (`first_seed` is None)."""
     return 0 if first_seed is None else (first_seed + stripe) & _SEED_MAX
@@ -38,8 +38,8 @@ def matches_checksum(
     `is_multi_stripe` only decides which seed is tried first.
     """
     seeds = (
-        (stripe_seed(first_seed, stripe), 0)
+        (stripe_checksum_seed(first_seed, stripe), 0)
         if is_multi_stripe
-        else (0, stripe_seed(first_seed, stripe))
+        else (0, stripe_checksum_seed(first_seed, stripe))
     )
     return any(_checksum(fragment, seed) == stored for seed in seeds)

@@ -44,7 +44,7 @@ class IsalLibrary:
 
 
 @lru_cache(maxsize=1)
-def bundled_library() -> IsalLibrary | None:
+def load_bundled_isal() -> IsalLibrary | None:
     """Load the ISA-L library from pyeclib's wheel, or return None if the wheel has none."""
     directory = Path(pyeclib_c.__file__).parent / "pyeclib.libs"
     for path in sorted(directory.glob("libisal*.so*")):
@@ -70,7 +70,7 @@ class CauchyCoder:
         self._m = m
         self._matrix: Any = self._ffi.new("unsigned char[]", (k + m) * k)
         library.functions.gf_gen_cauchy1_matrix(self._matrix, k + m, k)
-        self._parity_tables = self._tables(self._matrix + k * k, m)
+        self._parity_tables = self._build_coding_tables(self._matrix + k * k, m)
         self._rebuild_tables = lru_cache(maxsize=_PATTERNS_MAX)(self._make_rebuild_tables)
         self._pointers = self._ffi.typeof(f"unsigned char *[{k}]")
         self._parity_pointers = self._ffi.typeof(f"unsigned char *[{m}]")
@@ -96,7 +96,7 @@ class CauchyCoder:
     def encode_fragments(
         self, fragments: Sequence[Buffer], parity: Sequence[bytearray | memoryview]
     ) -> None:
-        self._run(self._parity_tables, fragments, parity)
+        self._multiply_by_tables(self._parity_tables, fragments, parity)
 
     def rebuild(
         self,
@@ -106,9 +106,9 @@ class CauchyCoder:
         rebuilt: Sequence[bytearray | memoryview],
     ) -> None:
         """Compute the `wanted` fragments from k `fragments` whose indexes are `survivors`."""
-        self._run(self._rebuild_tables(survivors, wanted), fragments, rebuilt)
+        self._multiply_by_tables(self._rebuild_tables(survivors, wanted), fragments, rebuilt)
 
-    def _run(
+    def _multiply_by_tables(
         self, tables: Any, sources: Sequence[Buffer], targets: Sequence[bytearray | memoryview]
     ) -> None:
         """Multiply `sources` by the tables into `targets`, keeping all buffers pinned."""
@@ -124,7 +124,7 @@ class CauchyCoder:
             ffi.new("unsigned char *[]", written),
         )
 
-    def _tables(self, rows: Any, count: int) -> Any:
+    def _build_coding_tables(self, rows: Any, count: int) -> Any:
         tables = self._ffi.new("unsigned char[]", _TABLE_SIZE_BYTES * self._k * count)
         self._library.init_tables(self._k, count, rows, tables)
         return tables
@@ -145,4 +145,4 @@ class CauchyCoder:
                 for i in range(k):
                     value ^= functions.gf_mul(self._matrix[index * k + i], inverse[i * k + column])
                 rows[position * k + column] = value
-        return self._tables(rows, len(wanted))
+        return self._build_coding_tables(rows, len(wanted))

@@ -49,7 +49,7 @@ def partition_of(blob: BlobId, count: int) -> Partition:
     return Partition((blob[0] << 8 | blob[1]) * count >> _PARTITION_BITS_MAX)
 
 
-def order_of(cluster: ClusterMap, partition: Partition) -> tuple[Slot, ...]:
+def rank_writable_slots(cluster: ClusterMap, partition: Partition) -> tuple[Slot, ...]:
     """Return the slots of all writable drives in the partition's order of preference.
 
     Every prefix of the order spans as many zones, and as many hosts per zone, as possible. Drives
@@ -168,7 +168,7 @@ class Placement:
 
     def reusable_ranking(self, drives: Sequence[MapDrive]) -> "DriveRanking | None":
         """Return this map's ranking if it would rank `drives` identically, otherwise None."""
-        return self._writable if self._writable.ranks_like(drives) else None
+        return self._writable if self._writable.has_same_ranking_inputs(drives) else None
 
     def find_by_lineage(self, chain: tuple[Epoch, ...]) -> "Placement | None":
         """Return the placement that was computed from exactly the epochs in `chain`, or None.
@@ -237,7 +237,7 @@ class DriveRanking:
         """Cached orders by block number."""
         self._block_rows = 1 << max(BLOCK_DRAWS // max(count, 1), 8).bit_length()
 
-    def ranks_like(self, drives: Sequence[MapDrive]) -> bool:
+    def has_same_ranking_inputs(self, drives: Sequence[MapDrive]) -> bool:
         return [_ranking_inputs(drive) for drive in drives] == [
             _ranking_inputs(drive) for drive in self.drives
         ]
@@ -248,14 +248,14 @@ class DriveRanking:
 
     def _drive_indexes(self, partition: Partition) -> Sequence[int]:
         if len(self.drives) < BULK_DRIVES:
-            return self._spread(self._rank(partition))
+            return self._spread_across_failure_domains(self._rank(partition))
         number, row = divmod(partition, self._block_rows)
         block = self.blocks.get(number)
         if block is None:
-            block = self.blocks[number] = self._compute_block(number)
+            block = self.blocks[number] = self._rank_partition_block(number)
         return block[row]
 
-    def _compute_block(self, number: int) -> "Block":
+    def _rank_partition_block(self, number: int) -> "Block":
         """Compute the drive orders of a block of partitions, ten times faster than one by one."""
         from placement import partition_tables
 
@@ -267,10 +267,12 @@ class DriveRanking:
         )
         order, near_ties = partition_tables.rank_draws(draws / weights)
         if not self.is_flat:
-            order = partition_tables.spread_over_domains(order, self.zones, self.hosts, SPREAD_MAX)
+            order = partition_tables.spread_over_zones_and_hosts(
+                order, self.zones, self.hosts, SPREAD_MAX
+            )
         block = partition_tables.to_arrays(order)
         for row in near_ties:
-            indexes = self._spread(self._rank(Partition(first + row)))
+            indexes = self._spread_across_failure_domains(self._rank(Partition(first + row)))
             block[row] = array(block[row].typecode, indexes)
         return block
 
@@ -288,7 +290,7 @@ class DriveRanking:
         ]
         return sorted(range(len(draws)), key=draws.__getitem__)
 
-    def _spread(self, ranked: list[int]) -> list[int]:
+    def _spread_across_failure_domains(self, ranked: list[int]) -> list[int]:
         """Reorder a ranking so that drives are spread evenly over zones, and over hosts within a
         zone.
 

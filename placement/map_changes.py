@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from placement.balance import balance_map, rebalance_with_drives
 from placement.cluster_map import CLASSES_MAX, ClusterMap, DriveState, MapDrive
-from placement.errors import CodedError
+from placement.errors import OperatorError
 from placement.ids import DriveId, Epoch, Slot
 from placement.membership.records import DriveRecord
 from placement.schemes import Scheme, default_scheme
@@ -21,21 +21,21 @@ REWEIGHT_RATIO_MIN = 1.01
 """Drives are not reweighted if their weights are proportional to their sizes within this factor."""
 OPEN_EPOCHS_MAX = 8
 DRIVE_DOMAIN_LENGTH = 3
-"""Length of the tuple from `domain_of` when the failure domain is a single drive."""
+"""Length of the tuple from `failure_domain_of` when the failure domain is a single drive."""
 LINEAGE_MAX = 16
 """The most earlier maps whose shard indexes are preserved. Exceeding it only moves extra shards."""
 
 
-class MapChangeError(CodedError):
+class MapChangeError(OperatorError):
     """The requested change to the cluster map is not possible. The message is for the operator."""
 
 
-def weight_of(capacity_bytes: int) -> float:
+def weight_for_capacity(capacity_bytes: int) -> float:
     return max(round(capacity_bytes / WEIGHT_UNIT_BYTES, 6), 1e-6)
 
 
 def scale_weights_to_capacity(cluster: ClusterMap, mean_capacity_bytes: float) -> ClusterMap:
-    """Rescale all weights to the unit of `weight_of`, for later drives' sake. No shard moves."""
+    """Rescale all weights to the unit of `weight_for_capacity`, for later drives' sake. No shard moves."""
     mean = sum(drive.weight for drive in cluster.drives) / max(len(cluster.drives), 1)
     if mean <= 0 or mean_capacity_bytes <= 0:
         return cluster
@@ -217,7 +217,9 @@ def reweight(current: ClusterMap, capacities: Mapping[DriveId, int]) -> ClusterM
                 "drive_size_unknown",
                 drive=drive.drive_id.hex(),
             )
-    factors = {d.slot: weight_of(capacities[d.drive_id]) / d.weight for d in used if d.weight}
+    factors = {
+        d.slot: weight_for_capacity(capacities[d.drive_id]) / d.weight for d in used if d.weight
+    }
     if not factors or max(factors.values()) <= min(factors.values()) * REWEIGHT_RATIO_MIN:
         raise MapChangeError("the drives are already weighted by size", "already_weighted")
     # Drives that are not in use keep their proportion, in case they return to service.
@@ -228,7 +230,7 @@ def reweight(current: ClusterMap, capacities: Mapping[DriveId, int]) -> ClusterM
     return _with_drives(current, drives)
 
 
-def close_epochs(current: ClusterMap) -> ClusterMap:
+def close_earlier_epochs(current: ClusterMap) -> ClusterMap:
     """Return a map whose earlier epochs are no longer searched, once all moves are verified."""
     return dataclasses.replace(current, epoch=Epoch(current.epoch + 1), open_epochs=())
 
@@ -239,7 +241,7 @@ def with_scheme(current: ClusterMap, scheme: Scheme) -> ClusterMap:
     return dataclasses.replace(current, epoch=Epoch(current.epoch + 1), scheme=scheme)
 
 
-def with_class(current: ClusterMap, name: str, scheme: Scheme) -> ClusterMap:
+def with_storage_class_scheme(current: ClusterMap, name: str, scheme: Scheme) -> ClusterMap:
     """Return a map that sets a storage class's scheme. Existing objects keep their scheme."""
     require_scheme_fits(current, scheme)
     classes = {**dict(current.classes), name: scheme}
@@ -254,7 +256,7 @@ def with_class(current: ClusterMap, name: str, scheme: Scheme) -> ClusterMap:
     )
 
 
-def without_class(current: ClusterMap, name: str) -> ClusterMap:
+def with_storage_class_retired(current: ClusterMap, name: str) -> ClusterMap:
     """Return a map in which a storage class keeps its objects but accepts no new ones."""
     left = tuple(item for item in current.classes if item[0] != name)
     if left == current.classes:
@@ -275,7 +277,7 @@ def require_scheme_fits(current: ClusterMap, scheme: Scheme) -> None:
         )
 
 
-def domain_of(cluster: ClusterMap, drive: MapDrive) -> tuple[str, ...]:
+def failure_domain_of(cluster: ClusterMap, drive: MapDrive) -> tuple[str, ...]:
     """Return the drive's failure domain: its zone if the cluster has several zones, else its host
     if there are several hosts, else the drive itself."""
     if len({d.zone for d in cluster.drives}) > 1:
@@ -288,7 +290,7 @@ def domain_of(cluster: ClusterMap, drive: MapDrive) -> tuple[str, ...]:
 def auto_out_blocker(current: ClusterMap, lost: Collection[DriveId]) -> str | None:
     """Return why the lost drives cannot be marked out automatically, or None if they can."""
     lost_drives = [drive for drive in current.drives if drive.drive_id in lost]
-    if len({domain_of(current, drive) for drive in lost_drives}) > 1:
+    if len({failure_domain_of(current, drive) for drive in lost_drives}) > 1:
         return "more than one failure domain is missing"
     left = sum(d.state is DriveState.UP and d.drive_id not in lost for d in current.drives)
     if left < current.scheme.width:
@@ -367,7 +369,7 @@ def _new_map_drive(slot: Slot, record: DriveRecord) -> MapDrive:
         record.node,
         record.host,
         record.zone,
-        weight_of(record.capacity_bytes),
+        weight_for_capacity(record.capacity_bytes),
     )
 
 

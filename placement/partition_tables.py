@@ -33,7 +33,7 @@ def exponential_draws(domain: bytes, partitions: Sequence[int], slots: Sequence[
 
     The result has one row per partition and one column per slot, and is not weighted.
     """
-    hashed = _hashes(
+    hashed = _hash_partition_slot_pairs(
         domain, np.asarray(partitions, dtype=np.uint64), np.asarray(slots, dtype=np.uint64)
     )
     uniform = (hashed >> np.uint64(11)).astype(np.float64)
@@ -43,7 +43,7 @@ def exponential_draws(domain: bytes, partitions: Sequence[int], slots: Sequence[
     return np.negative(uniform, out=uniform)
 
 
-def _hashes(domain: bytes, partitions: _Uint64s, slots: _Uint64s) -> _Uint64s:
+def _hash_partition_slot_pairs(domain: bytes, partitions: _Uint64s, slots: _Uint64s) -> _Uint64s:
     """Return xxh3_64 of (domain, partition, slot), four little-endian bytes each, for all pairs."""
     head = np.uint64(int.from_bytes(domain, "little"))
     low = (head | partitions << _HALF) ^ np.uint64(_FLIP_LOW)
@@ -78,7 +78,7 @@ def rank_draws(draws: Floats) -> tuple[DriveIndexes, list[int]]:
     return order.astype(np.int32), np.flatnonzero(near).tolist()
 
 
-def spread_over_domains(
+def spread_over_zones_and_hosts(
     order: DriveIndexes, zones: Sequence[int], hosts: Sequence[int], spread_max: int
 ) -> DriveIndexes:
     """Reorder each row's first `spread_max` drives to spread them over zones and hosts.

@@ -45,7 +45,7 @@ class Scheme:
 
 
 @dataclass(frozen=True, slots=True)
-class Schemes:
+class StorageClassSchemes:
     """The schemes for new blobs: the default, and those of individual storage classes."""
 
     default: Scheme
@@ -60,7 +60,7 @@ class Schemes:
         return min((self.default.m, *(scheme.m for _, scheme in self.classes)))
 
 
-def widest_that_fits(scheme: Scheme, live_drives: int) -> Scheme | None:
+def widest_scheme_that_fits(scheme: Scheme, live_drives: int) -> Scheme | None:
     """Return the widest scheme with the same parity that fits on `live_drives` drives.
 
     For example, 4+2 falls back to 3+2, 2+2 and finally three copies. Return None if fewer than m +

@@ -35,7 +35,7 @@ class ShardId(msgspec.Struct, frozen=True, gc=False):
     index: int
 
 
-class PutShard(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class PutShardRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A request to store `payload[offset : offset + length]` as one shard on a drive.
 
     Several shards may refer to the same range, so that copies are sent only once. This struct is
@@ -50,7 +50,7 @@ class PutShard(msgspec.Struct, array_like=True, frozen=True, gc=False):
     length: int
 
 
-class Outcome(Enum):
+class ShardOutcome(Enum):
     """The result of a request for one shard."""
 
     STORED = 0
@@ -80,7 +80,7 @@ class StagedShard(msgspec.Struct, frozen=True, gc=False):
     path: str
 
 
-class CommitShard(msgspec.Struct, frozen=True, gc=False):
+class CommitShardRequest(msgspec.Struct, frozen=True, gc=False):
     """A request to make a staged shard of `length` bytes durable, together with its envelope."""
 
     drive: DriveId
@@ -89,7 +89,7 @@ class CommitShard(msgspec.Struct, frozen=True, gc=False):
     length: int
 
 
-class GetShard(msgspec.Struct, frozen=True, gc=False):
+class GetShardRequest(msgspec.Struct, frozen=True, gc=False):
     """A request to read a byte range of a shard. Offsets include the fragment checksums."""
 
     drive: DriveId
@@ -191,22 +191,26 @@ class NodeInterface(Protocol):
     """
 
     async def put(
-        self, shards: Sequence[PutShard], payload: Sequence[Buffer], *, background: bool = False
-    ) -> tuple[Outcome, ...]:
+        self,
+        shards: Sequence[PutShardRequest],
+        payload: Sequence[Buffer],
+        *,
+        background: bool = False,
+    ) -> tuple[ShardOutcome, ...]:
         """Store small shards durably. Their offsets refer to the concatenated `payload`."""
         ...
 
     async def open(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, background: bool = False
-    ) -> tuple[StagedShard | Outcome, ...]:
+    ) -> tuple[StagedShard | ShardOutcome, ...]:
         """Start writing large shards by creating a temporary file for each."""
         ...
 
-    async def append(self, drive: DriveId, token: int, payload: Sequence[Buffer]) -> Outcome:
+    async def append(self, drive: DriveId, token: int, payload: Sequence[Buffer]) -> ShardOutcome:
         """Append bytes to a staged shard, for callers that cannot write to its file directly."""
         ...
 
-    async def commit(self, shards: Sequence[CommitShard]) -> tuple[Outcome, ...]:
+    async def commit(self, shards: Sequence[CommitShardRequest]) -> tuple[ShardOutcome, ...]:
         """Move staged shards to their final names. A shard is durable if its outcome is STORED."""
         ...
 
@@ -216,7 +220,7 @@ class NodeInterface(Protocol):
         """
         ...
 
-    async def get(self, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
+    async def get(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | ShardOutcome, ...]:
         """Read byte ranges of shards. The caller must verify the checksums."""
         ...
 
@@ -230,7 +234,7 @@ class NodeInterface(Protocol):
 
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
-    ) -> tuple[ShardInfo | Outcome, ...]:
+    ) -> tuple[ShardInfo | ShardOutcome, ...]:
         """Return the length and the verified envelope of each shard.
 
         With `verify`, also check the whole shard. The outcome is DAMAGED if the stored bytes are
@@ -238,7 +242,7 @@ class NodeInterface(Protocol):
         """
         ...
 
-    async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
+    async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[ShardOutcome, ...]:
         """Delete shards. Space is reclaimed later. An unknown shard has the outcome MISSING."""
         ...
 
@@ -253,7 +257,7 @@ class NodeInterface(Protocol):
 
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]
-    ) -> tuple[Outcome, ...]:
+    ) -> tuple[ShardOutcome, ...]:
         """Delete redundant shards of live blobs on behalf of the repair leader of `term`.
 
         Raises `PeerUnavailable` if a later term has begun, because the other copies that the caller

@@ -12,16 +12,16 @@ from placement.buffer import Buffer
 from placement.ids import BlobId, DriveId, Slot
 from placement.runtime.background_throttle import BackgroundThrottle
 from placement.runtime.clock import Clock, Randomness
-from placement.runtime.cpu_pressure import CpuPressure, RunQueueDelay
+from placement.runtime.cpu_pressure import CpuPressure, CpuPressureMeter
 from storage_node.drive.committer import (
     Committer,
     PendingRecord,
-    WriteTicket,
+    WriteOutcomeCollector,
     make_awaitable_ticket,
 )
-from storage_node.drive.drive import Drive, NodeRun
+from storage_node.drive.drive import Drive, NodeProcessRun
 from storage_node.drive.recovery import read_boot_id
-from storage_node.drive.segment_usage import LogFloor
+from storage_node.drive.segment_usage import SnapshotCoveredRevision
 from storage_node.drive.shard_verification import verify_shard
 from storage_node.drive.staging import ShardStager
 from storage_node.drive.supervisor import DriveConfig, DriveSupervisor, NodeConfig, OnAdopted
@@ -45,20 +45,20 @@ from storage_node.index.index import IndexDamaged, IndexEntry, decode_entry
 from storage_node.index.shard_location import ShardMismatch
 from storage_node.interface import (
     SEGMENT_SHARD_SIZE_BYTES_MAX,
-    CommitShard,
+    CommitShardRequest,
     DriveReport,
-    GetShard,
+    GetShardRequest,
     NodeStats,
-    Outcome,
-    PutShard,
+    PutShardRequest,
     ShardId,
     ShardInfo,
+    ShardOutcome,
     StagedShard,
 )
 from storage_node.io.files import FileLayer
 from storage_node.io.flush import Flusher, open_flusher
 from storage_node.io.flush_deadlines import DiskTimeouts, FlushWatchdog
-from storage_node.io.offload import Offload, ThreadOffload
+from storage_node.io.offload import BlockingExecutor, ThreadBlockingExecutor
 from storage_node.stats import collect_stats
 
 log = logging.getLogger("ostraka.node")
@@ -92,7 +92,7 @@ class Node:
         randomness: Randomness,
         *,
         flusher: Flusher,
-        offload: Offload,
+        offload: BlockingExecutor,
         boot_id: str,
         on_adopted: OnAdopted | None,
         timeouts: DiskTimeouts | None,
@@ -100,7 +100,7 @@ class Node:
         keeps_log: bool,
     ) -> None:
         """Build a node without opening its drives. Callers use `Node.open` instead."""
-        self.log_floor = LogFloor(0 if keeps_log else None)
+        self.log_floor = SnapshotCoveredRevision(0 if keeps_log else None)
         self._files = files
         self._clock = clock
         self._flusher = flusher
@@ -109,7 +109,7 @@ class Node:
         watchdog = FlushWatchdog(timeouts)
         self._committer = Committer(flusher, watchdog, cpu_pressure=cpu_pressure)
         self._terms = FencingTerms()
-        run = NodeRun(int.from_bytes(randomness.token(4), "little") | 1, clock.monotonic())
+        run = NodeProcessRun(int.from_bytes(randomness.token(4), "little") | 1, clock.monotonic())
         self._stager = ShardStager(files, flusher, watchdog, self._committer, run)
         self._supervisor = DriveSupervisor(
             config,
@@ -140,7 +140,7 @@ class Node:
         randomness: Randomness,
         *,
         flusher: Flusher | None = None,
-        offload: Offload | None = None,
+        offload: BlockingExecutor | None = None,
         boot_id: str | None = None,
         on_adopted: OnAdopted | None = None,
         runs_maintenance: bool = True,
@@ -161,11 +161,11 @@ class Node:
             clock,
             randomness,
             flusher=open_flusher(files) if flusher is None else flusher,
-            offload=ThreadOffload(threads) if offload is None else offload,
+            offload=ThreadBlockingExecutor(threads) if offload is None else offload,
             boot_id=read_boot_id() if boot_id is None else boot_id,
             on_adopted=on_adopted,
             timeouts=timeouts,
-            cpu_pressure=RunQueueDelay() if cpu_pressure is None else cpu_pressure,
+            cpu_pressure=CpuPressureMeter() if cpu_pressure is None else cpu_pressure,
             keeps_log=keeps_log,
         )
         try:
@@ -212,23 +212,26 @@ class Node:
     # -- Small shards --
 
     def put(
-        self, shards: Sequence[PutShard], payload: memoryview, done: Callable[[list[Outcome]], None]
+        self,
+        shards: Sequence[PutShardRequest],
+        payload: memoryview,
+        done: Callable[[list[ShardOutcome]], None],
     ) -> None:
         """Append small shards to segments, and call `done` once each is durable or has failed.
 
         Raises NodeBusy, or ValueError for an invalid shard.
         """
-        ticket = WriteTicket(len(shards), done)
+        ticket = WriteOutcomeCollector(len(shards), done)
         records, offline = self.prepare_records(shards, payload, ticket)
         if records:
             self._committer.submit(records)
         for position in offline:
-            ticket.settle(position, Outcome.DRIVE_FAILED)
+            ticket.settle(position, ShardOutcome.DRIVE_FAILED)
         if not shards:
             done([])
 
     def prepare_records(
-        self, shards: Sequence[PutShard], payload: memoryview, ticket: WriteTicket
+        self, shards: Sequence[PutShardRequest], payload: memoryview, ticket: WriteOutcomeCollector
     ) -> tuple[list[PendingRecord], list[int]]:
         """Build the segment records for a put. Raises ValueError for an invalid shard.
 
@@ -270,26 +273,26 @@ class Node:
             )
         return records, offline
 
-    def log_drives(self) -> list[Drive]:
+    def drives_for_metadata_log(self) -> list[Drive]:
         """Return the drives that can take metadata log records, with full drives last."""
         staying = [
             d for d in self._drives.values() if not d.health.has_failed and d.id not in self.leaving
         ]
         return sorted(staying, key=lambda d: d.health.is_full)
 
-    def submit_log(self, records: Sequence[PendingRecord]) -> None:
+    def submit_log_records(self, records: Sequence[PendingRecord]) -> None:
         """Queue metadata log records, even if the queue is full. Raises NodeBusy once closed."""
         self._committer.submit_without_limit(records)
 
-    async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
+    async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[ShardOutcome, ...]:
         """Delete shards by appending tombstones. Raises NodeBusy."""
-        outcomes: list[Outcome] = []
+        outcomes: list[ShardOutcome] = []
         for start in range(0, len(shards), DELETE_BATCH_SIZE):
             outcomes += await self._delete(shards[start : start + DELETE_BATCH_SIZE])
         return tuple(outcomes)
 
-    async def _delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> list[Outcome]:
-        outcomes = [Outcome.DRIVE_FAILED] * len(shards)
+    async def _delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> list[ShardOutcome]:
+        outcomes = [ShardOutcome.DRIVE_FAILED] * len(shards)
         tombstones: list[tuple[Drive, bytes, tuple[int, int], int]] = []
         for position, (drive_id, shard) in enumerate(shards):
             drive = self._drives.get(drive_id)
@@ -305,7 +308,7 @@ class Node:
                     (drive, key, ALL_EARLIER_RECORDS if in_segment else (0, 0), position)
                 )
             elif not drive.health.has_failed:
-                outcomes[position] = Outcome.MISSING
+                outcomes[position] = ShardOutcome.MISSING
         if tombstones:
             settled = await self._append_markers(RecordKind.TOMBSTONE, [w[:3] for w in tombstones])
             for (_, _, _, position), outcome in zip(tombstones, settled, strict=True):
@@ -317,7 +320,7 @@ class Node:
 
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]
-    ) -> tuple[Outcome, ...]:
+    ) -> tuple[ShardOutcome, ...]:
         """Delete surplus shards within a keeper's term. Raises NodeBusy and TermEnded.
 
         No new term can begin until the deletes finish, even if the caller stops waiting.
@@ -326,7 +329,7 @@ class Node:
         # Enter the term outside the task, so that calls enter it in their order of arrival.
         await within.enter_async_context(self._terms.within(term))
 
-        async def work() -> tuple[Outcome, ...]:
+        async def work() -> tuple[ShardOutcome, ...]:
             async with within:
                 return await self.delete(shards)
 
@@ -334,7 +337,7 @@ class Node:
 
     async def _append_markers(
         self, kind: RecordKind, records: Sequence[tuple[Drive, bytes, tuple[int, int]]]
-    ) -> list[Outcome]:
+    ) -> list[ShardOutcome]:
         """Append tombstones or damage marks, given as (drive, key, target)."""
         ticket, settled = make_awaitable_ticket(len(records))
         self._committer.submit(
@@ -358,7 +361,7 @@ class Node:
 
     async def open_shards(
         self, shards: Sequence[tuple[DriveId, ShardId]]
-    ) -> tuple[StagedShard | Outcome, ...]:
+    ) -> tuple[StagedShard | ShardOutcome, ...]:
         """Create a temporary file for each large shard.
 
         If the call is cancelled, the files are discarded, because the caller never learns their
@@ -370,26 +373,26 @@ class Node:
         except BaseException:
             for task in opening:
                 task.cancel()
-                task.add_done_callback(self._drop_opened)
+                task.add_done_callback(self._abort_opened_shard)
             raise
 
-    def _drop_opened(self, opening: asyncio.Task[StagedShard | Outcome]) -> None:
+    def _abort_opened_shard(self, opening: asyncio.Task[StagedShard | ShardOutcome]) -> None:
         if not opening.cancelled() and opening.exception() is None:
             opened = opening.result()
             if isinstance(opened, StagedShard):
                 self._stager.abort([opened.token])
 
-    async def _open_shard(self, drive_id: DriveId, shard: ShardId) -> StagedShard | Outcome:
+    async def _open_shard(self, drive_id: DriveId, shard: ShardId) -> StagedShard | ShardOutcome:
         drive = self._drives.get(drive_id)
         if drive is None:
-            return Outcome.DRIVE_FAILED
+            return ShardOutcome.DRIVE_FAILED
         opened = await self._stager.open(drive, shard)
-        return opened if isinstance(opened, Outcome) else StagedShard(drive_id, shard, *opened)
+        return opened if isinstance(opened, ShardOutcome) else StagedShard(drive_id, shard, *opened)
 
-    async def append(self, token: int, payload: Buffer) -> Outcome:
+    async def append(self, token: int, payload: Buffer) -> ShardOutcome:
         return await self._stager.append(token, payload)
 
-    async def commit(self, shards: Sequence[CommitShard]) -> tuple[Outcome, ...]:
+    async def commit(self, shards: Sequence[CommitShardRequest]) -> tuple[ShardOutcome, ...]:
         """Commit staged shards. The commit runs to completion even if the caller stops waiting."""
         if any(len(s.envelope) > ENVELOPE_SIZE_BYTES_MAX for s in shards):
             raise ValueError("the shard's header exceeds the maximum size")
@@ -408,18 +411,18 @@ class Node:
 
     # -- Reading --
 
-    async def get(self, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
+    async def get(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | ShardOutcome, ...]:
         if len(reads) == 1:
-            return (await self._get(reads[0]),)
-        results: list[Buffer | Outcome | None] = [self._try_get_cached(read) for read in reads]
+            return (await self._read_shard(reads[0]),)
+        results: list[Buffer | ShardOutcome | None] = [self._try_get_cached(read) for read in reads]
         waiting = [position for position, result in enumerate(results) if result is None]
         # Read concurrently, so that a slow drive does not delay the others.
-        fetched = await asyncio.gather(*[self._get(reads[position]) for position in waiting])
+        fetched = await asyncio.gather(*[self._read_shard(reads[position]) for position in waiting])
         for position, result in zip(waiting, fetched, strict=True):
             results[position] = result
         return tuple([result for result in results if result is not None])
 
-    def _try_get_cached(self, read: GetShard) -> Buffer | None:
+    def _try_get_cached(self, read: GetShardRequest) -> Buffer | None:
         """Return the bytes from the page cache, or None if the read would block or fails."""
         drive = self._drives.get(read.drive)
         if drive is None:
@@ -432,23 +435,25 @@ class Node:
         except (OSError, ShardMismatch):
             return None
 
-    async def _get(self, read: GetShard) -> Buffer | Outcome:
+    async def _read_shard(self, read: GetShardRequest) -> Buffer | ShardOutcome:
         drive = self._drives.get(read.drive)
         if drive is None:
-            return Outcome.DRIVE_FAILED
+            return ShardOutcome.DRIVE_FAILED
         entry = drive.find(shard_key(read.shard.blob, read.shard.index))
         if entry is None:
-            return Outcome.DRIVE_FAILED if drive.health.has_failed else Outcome.MISSING
+            return ShardOutcome.DRIVE_FAILED if drive.health.has_failed else ShardOutcome.MISSING
         return await self._read(drive, read, entry)
 
-    async def _read(self, drive: Drive, read: GetShard, entry: IndexEntry) -> Buffer | Outcome:
+    async def _read(
+        self, drive: Drive, read: GetShardRequest, entry: IndexEntry
+    ) -> Buffer | ShardOutcome:
         began = self._clock.monotonic()
         try:
             return await drive.reader.read(read.shard, entry, read.offset, read.length)
         except (FileNotFoundError, ShardMismatch) as error:
             return await _classify_missing_shard(
                 drive, read.shard, entry, error
-            ) or await self._get(read)
+            ) or await self._read_shard(read)
         except OSError as error:
             return await drive.probe.handle_read_error(error)
         finally:
@@ -509,27 +514,27 @@ class Node:
 
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
-    ) -> tuple[ShardInfo | Outcome, ...]:
-        results: list[ShardInfo | Outcome] = []
+    ) -> tuple[ShardInfo | ShardOutcome, ...]:
+        results: list[ShardInfo | ShardOutcome] = []
         for drive_id, shard in shards:
             drive = self._drives.get(drive_id)
             if drive is None:
-                results.append(Outcome.DRIVE_FAILED)
+                results.append(ShardOutcome.DRIVE_FAILED)
                 continue
             results.append(await self._stat(drive, shard, verify))
         return tuple(results)
 
-    async def _stat(self, drive: Drive, shard: ShardId, verify: bool) -> ShardInfo | Outcome:
+    async def _stat(self, drive: Drive, shard: ShardId, verify: bool) -> ShardInfo | ShardOutcome:
         key = shard_key(shard.blob, shard.index)
         entry = drive.find(key)
         if entry is None:
             if drive.health.has_failed:
-                return Outcome.DRIVE_FAILED
-            return Outcome.DAMAGED if key in drive.index.damaged else Outcome.MISSING
+                return ShardOutcome.DRIVE_FAILED
+            return ShardOutcome.DAMAGED if key in drive.index.damaged else ShardOutcome.MISSING
         try:
             envelope = await drive.reader.read_envelope(shard, entry)
             if verify and not await self._offload(lambda: verify_shard(drive, shard, entry)):
-                return Outcome.DAMAGED
+                return ShardOutcome.DAMAGED
         except (FileNotFoundError, ShardMismatch) as error:
             outcome = await _classify_missing_shard(drive, shard, entry, error)
             return outcome or await self._stat(drive, shard, verify)
@@ -543,13 +548,13 @@ class Node:
         """List a drive's shards in key order. Raises KeyError if the drive is offline."""
         key = b"" if after is None else shard_key(after.blob, after.index)
         limit = min(limit, LIST_LIMIT_MAX)
-        return await self._list(drive_id, lambda lookup: lookup.list_after(key, limit))
+        return await self._list_shards(drive_id, lambda lookup: lookup.list_after(key, limit))
 
     async def list_by_suffix(self, drive_id: DriveId, suffix: bytes) -> tuple[ShardInfo, ...]:
         """List shards whose blob id ends with `suffix`. Raises KeyError for an offline drive."""
-        return await self._list(drive_id, lambda lookup: lookup.find_by_suffix(suffix))
+        return await self._list_shards(drive_id, lambda lookup: lookup.find_by_suffix(suffix))
 
-    async def _list(
+    async def _list_shards(
         self, drive_id: DriveId, query: Callable[[BlobLookup], Awaitable[IndexRows]]
     ) -> tuple[ShardInfo, ...]:
         drive = self._drives[drive_id]
@@ -568,7 +573,7 @@ class Node:
             except (FileNotFoundError, ShardMismatch):
                 envelope = b""
             except OSError as error:
-                if await drive.probe.handle_read_error(error) is not Outcome.DAMAGED:
+                if await drive.probe.handle_read_error(error) is not ShardOutcome.DAMAGED:
                     raise KeyError(drive.id) from error
                 envelope = b""
             results.append(_make_shard_info(drive, row_key, entry, envelope))
@@ -591,7 +596,7 @@ class Node:
         if entry is None:
             if drive.health.is_rebuilding or drive.health.has_failed:
                 return
-        elif not entry.segment and drive.file_changes.is_claimed(shard):
+        elif not entry.segment and drive.file_changes.is_awaiting_rename(shard):
             return  # the shard is being committed right now
         else:
             try:
@@ -600,7 +605,7 @@ class Node:
             except FileNotFoundError:
                 pass
             except OSError as error:
-                if await drive.probe.handle_read_error(error) is not Outcome.DAMAGED:
+                if await drive.probe.handle_read_error(error) is not ShardOutcome.DAMAGED:
                     return
             if not await drive.probe.verify_in_thread():
                 return
@@ -640,17 +645,17 @@ class Node:
 
 async def _classify_missing_shard(
     drive: Drive, shard: ShardId, entry: IndexEntry, error: FileNotFoundError | ShardMismatch
-) -> Outcome | None:
+) -> ShardOutcome | None:
     """Return the outcome for a shard that is not at its indexed location.
 
     Returns None if compaction has moved the shard, in which case the caller should look it up
     again.
     """
     if not await drive.probe.verify_in_thread():
-        return Outcome.DRIVE_FAILED
+        return ShardOutcome.DRIVE_FAILED
     if drive.find(shard_key(shard.blob, shard.index)) != entry:
         return None
-    return Outcome.DAMAGED if isinstance(error, ShardMismatch) else Outcome.MISSING
+    return ShardOutcome.DAMAGED if isinstance(error, ShardMismatch) else ShardOutcome.MISSING
 
 
 def _make_shard_info(drive: Drive, key: bytes, entry: IndexEntry, envelope: bytes) -> ShardInfo:

@@ -13,9 +13,9 @@ from typing import Final
 
 from gateway.bucket_logs.line import format_log_line, operation_log_name
 from gateway.context import Context
-from gateway.domain.bucket_logging import EVENT_TIME, log_key
+from gateway.domain.bucket_logging import EVENT_TIME, build_log_object_key
 from gateway.domain.encryption import EncryptionError
-from gateway.domain.versions import version_text
+from gateway.domain.versions import format_version_id
 from gateway.http.message import HttpRequest
 from gateway.kms.interface import KeyServiceError
 from gateway.metadata.entries import BucketEntry
@@ -26,7 +26,7 @@ from gateway.operations.buckets.cors import PREFLIGHT
 from gateway.operations.objects.copy_object import COPY_SOURCE, parse_copy_source
 from gateway.operations.objects.service_objects import put_service_object
 from gateway.s3.errors import S3Error
-from gateway.s3.message import ObjectAccess
+from gateway.s3.message import ObjectAccessLogRecord
 from gateway.website import WEBSITE
 from placement.errors import PlacementError
 from placement.ids import BucketId
@@ -78,13 +78,13 @@ class BucketLogs:
         """
         entry = self._context.metadata.buckets.cached.get(http.bucket)
         if entry is not None and entry.record.logging is not None:
-            self._add(entry, http, self._verb(http))
+            self._buffer_log_line(entry, http, self._log_operation_name(http))
             for each in http.deletes:
-                self._add(entry, http, _BATCH_DELETE, each)
+                self._buffer_log_line(entry, http, _BATCH_DELETE, each)
         if COPY_SOURCE in http.headers:
-            self._add_source(http)
+            self._log_copy_source_read(http)
 
-    def _add_source(self, http: HttpRequest) -> None:
+    def _log_copy_source_read(self, http: HttpRequest) -> None:
         """Log the read of a copy's source, unless the request failed for an unrelated reason."""
         verb = _SOURCE_VERBS.get(http.operation)
         if verb is None or not (200 <= http.status < 300 or http.error_code in _SOURCE_ERROR_CODES):
@@ -95,12 +95,16 @@ class BucketLogs:
             return
         entry = self._context.metadata.buckets.cached.get(source.bucket)
         if entry is not None and entry.record.logging is not None:
-            version = "" if source.version is None else version_text(source.version)
-            access = ObjectAccess(source.key, version, http.status, http.error_code)
-            self._add(entry, http, verb, access)
+            version = "" if source.version is None else format_version_id(source.version)
+            access = ObjectAccessLogRecord(source.key, version, http.status, http.error_code)
+            self._buffer_log_line(entry, http, verb, access)
 
-    def _add(
-        self, entry: BucketEntry, http: HttpRequest, verb: str, access: ObjectAccess | None = None
+    def _buffer_log_line(
+        self,
+        entry: BucketEntry,
+        http: HttpRequest,
+        verb: str,
+        access: ObjectAccessLogRecord | None = None,
     ) -> None:
         if self._buffered_bytes >= BUFFERED_BYTES_MAX:
             self.lost_total += 1
@@ -134,7 +138,7 @@ class BucketLogs:
         if self._deliveries:
             await asyncio.wait(self._deliveries)
 
-    def _verb(self, http: HttpRequest) -> str:
+    def _log_operation_name(self, http: HttpRequest) -> str:
         verb = self._verbs.get(http.operation)
         return verb or _OTHER_VERBS.get(http.operation, "REST.{}.UNKNOWN").format(http.method)
 
@@ -156,17 +160,17 @@ class BucketLogs:
     def _deliver(self, buffer_key: tuple[BucketId, int]) -> None:
         _, day = buffer_key
         task = asyncio.get_running_loop().create_task(
-            self._store(self._buffers.pop(buffer_key), day)
+            self._write_log_object(self._buffers.pop(buffer_key), day)
         )
         self._deliveries.add(task)
         task.add_done_callback(self._deliveries.discard)
 
-    async def _store(self, buffer: _LogBuffer, day: int) -> None:
+    async def _write_log_object(self, buffer: _LogBuffer, day: int) -> None:
         metadata, source = self._context.metadata, buffer.entry
         target = source.record.logging
         assert target is not None
         at_seconds = self._context.clock.now_ns() // 1_000_000_000
-        key = log_key(
+        key = build_log_object_key(
             target,
             account=source.record.owner,
             region=source.record.region,

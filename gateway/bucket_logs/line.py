@@ -12,7 +12,7 @@ from urllib.parse import quote, quote_plus, unquote
 
 from gateway.http.message import HttpRequest
 from gateway.operation import AnyOperation, ResourceKind
-from gateway.s3.message import ObjectAccess
+from gateway.s3.message import ObjectAccessLogRecord
 
 _TEXT_LENGTH_MAX: Final = 2048
 _PRINTABLE: Final = "".join(c for c in string.printable if c.isprintable() and c not in '"\\')
@@ -51,7 +51,7 @@ def format_log_line(
     requester: str,
     verb: str,
     at_seconds: float,
-    access: ObjectAccess | None = None,
+    access: ObjectAccessLogRecord | None = None,
 ) -> str:
     """Format a request's log line, with its newline but without the leading bucket owner field.
 
@@ -60,7 +60,12 @@ def format_log_line(
     """
     headers, query = http.headers, http.target.partition(b"?")[2]
     if access is None:
-        key, version, status, error_code = http.key, _version(query), http.status, http.error_code
+        key, version, status, error_code = (
+            http.key,
+            _version_id_field(query),
+            http.status,
+            http.error_code,
+        )
         uri = f'"{http.method} {_escape_field(_without_secrets(http.target))} HTTP/1.1"'
         exchange = (
             str(http.bytes_out or "-"),
@@ -122,7 +127,7 @@ def _object_size(http: HttpRequest) -> str:
     return str(http.bytes_out) if http.operation == "GetObject" and http.status == 200 else "-"
 
 
-def _version(query: bytes) -> str:
+def _version_id_field(query: bytes) -> str:
     for each in query.split(b"&"):
         if each.startswith(b"versionId="):
             return quote(each[10:][:_TEXT_LENGTH_MAX], safe="._-%") or "-"

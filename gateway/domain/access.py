@@ -60,7 +60,7 @@ NO_PUBLIC_ACCESS_BLOCK: Final = PublicAccessBlock()
 
 
 @dataclass(frozen=True, slots=True)
-class BucketRules:
+class BucketAccessRules:
     """A bucket's access control settings. `owner` is an account id."""
 
     owner: str
@@ -71,7 +71,7 @@ class BucketRules:
 
 
 @dataclass(frozen=True, slots=True)
-class ObjectRules:
+class ObjectAccessRules:
     """An object's owner and ACL."""
 
     owner: str
@@ -80,8 +80,8 @@ class ObjectRules:
 
 def is_permitted(
     request: AccessRequest,
-    bucket: BucketRules,
-    existing: ObjectRules | None = None,
+    bucket: BucketAccessRules,
+    existing: ObjectAccessRules | None = None,
     identity: Sequence[Policy] = (),
     session: Policy | None = None,
 ) -> bool:
@@ -126,7 +126,7 @@ def is_permitted(
 
 def is_denied(
     request: AccessRequest,
-    bucket: BucketRules,
+    bucket: BucketAccessRules,
     identity: Sequence[Policy] = (),
     session: Policy | None = None,
 ) -> bool:
@@ -145,7 +145,7 @@ def allows(policy: Policy, request: AccessRequest) -> bool:
     return not result.denied and result.allowed is not PrincipalMatch.NONE
 
 
-def trusts_directly(trust: Policy, request: AccessRequest) -> bool:
+def is_caller_trusted_directly(trust: Policy, request: AccessRequest) -> bool:
     """Return whether a trust policy allows the caller directly, not just through its account."""
     result = evaluate((trust,), request)
     return not result.denied and result.allowed >= PrincipalMatch.DIRECT
@@ -161,7 +161,7 @@ def is_allowed_by_identity(
     return not own.denied and own.allowed is not PrincipalMatch.NONE
 
 
-def may_assume(
+def may_assume_role(
     request: AccessRequest, trust: Policy, owner: str, identity: Sequence[Policy]
 ) -> bool:
     """Return whether the caller may assume a role of the account `owner`.
@@ -187,7 +187,7 @@ def _evaluate_identity(request: AccessRequest, identity: Sequence[Policy]) -> Po
     return evaluate(identity, request)
 
 
-def _evaluate_bucket_policy(request: AccessRequest, bucket: BucketRules) -> PolicyEvaluation:
+def _evaluate_bucket_policy(request: AccessRequest, bucket: BucketAccessRules) -> PolicyEvaluation:
     if bucket.policy is None:
         return NO_MATCH
     caller = request.caller
@@ -211,16 +211,16 @@ def _evaluate_bucket_policy(request: AccessRequest, bucket: BucketRules) -> Poli
 
 
 def _evaluate_acls(
-    request: AccessRequest, bucket: BucketRules, existing: ObjectRules | None
+    request: AccessRequest, bucket: BucketAccessRules, existing: ObjectAccessRules | None
 ) -> PrincipalMatch:
     """Return how the bucket's or object's ACL grants the request to the caller."""
     caller, action = request.caller, request.action
-    permission = acl.object_permission(action)
+    permission = acl.object_permission_for_action(action)
     if permission is not None:
         if existing is None:
             return PrincipalMatch.NONE
         return _match_acl(caller, existing.grants, existing.owner, permission, bucket.block)
-    permission = acl.bucket_permission(action)
+    permission = acl.bucket_permission_for_action(action)
     if permission is None:
         return PrincipalMatch.NONE
     if (
@@ -245,10 +245,12 @@ def _match_acl(
     """
     account, ignore = caller.account_id, block.ignore_public_acls
     public = tuple(each for each in grants or () if each[0] in acl.PUBLIC_GROUPS)
-    if public and acl.permits(
+    if public and acl.acl_grants_permission(
         public, owner="", caller=account, permission=permission, ignore_public=ignore
     ):
         return PrincipalMatch.DIRECT
-    if acl.permits(grants, owner=owner, caller=account, permission=permission, ignore_public=True):
+    if acl.acl_grants_permission(
+        grants, owner=owner, caller=account, permission=permission, ignore_public=True
+    ):
         return PrincipalMatch.ACCOUNT
     return PrincipalMatch.NONE

@@ -78,7 +78,7 @@ def effective_grants(grants: Grants | None, owner: str) -> Grants:
     return ((owner, FULL_CONTROL),) if grants is None else grants
 
 
-def permits(
+def acl_grants_permission(
     grants: Grants | None,
     *,
     owner: str,
@@ -103,12 +103,12 @@ def permits(
     return False
 
 
-def bucket_permission(action: str) -> str | None:
+def bucket_permission_for_action(action: str) -> str | None:
     """Return the bucket ACL permission that allows an action, or None if no ACL can allow it."""
     return _BUCKET_ACTIONS.get(action)
 
 
-def object_permission(action: str) -> str | None:
+def object_permission_for_action(action: str) -> str | None:
     """Return the object ACL permission that allows an action, or None if no ACL can allow it."""
     return _OBJECT_ACTIONS.get(action)
 

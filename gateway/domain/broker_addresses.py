@@ -73,7 +73,7 @@ class BrokerAddressInvalid(ValueError):
     """A broker's URL or credentials are malformed. The message describes the correct form."""
 
 
-def system_of(url: str) -> str:
+def broker_system_for_url(url: str) -> str:
     """Return the broker system for a URL's scheme, or "" if the URL is not a broker's."""
     known = _SCHEMES.get(url.partition("://")[0].lower())
     return "" if known is None else known[0]
@@ -109,7 +109,7 @@ def parse_broker_address(url: str) -> BrokerAddress:
             f"unknown option in the {system} address; valid options: {known}"
         )
     address = BrokerAddress(system, hosts, uses_tls, unquote(path), options)
-    problem = _find_problem(address)
+    problem = _find_address_error(address)
     if problem:
         raise BrokerAddressInvalid(problem)
     return address
@@ -136,7 +136,7 @@ def _parse_host(text: str, default_port: int) -> tuple[str, int]:
     return parts.hostname, parts.port or default_port
 
 
-def _find_problem(address: BrokerAddress) -> str:
+def _find_address_error(address: BrokerAddress) -> str:
     """Return what is wrong with an address's target or options, or "" if they are valid."""
     target, options = address.target, address.options
     match address.system:

@@ -48,13 +48,13 @@ class InventoryRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
 InventoryRules = tuple[InventoryRule, ...]
 
 
-def columns_of(rule: InventoryRule) -> tuple[str, ...]:
+def report_column_names(rule: InventoryRule) -> tuple[str, ...]:
     """Return the column names of an inventory report, as listed in its manifest."""
     versions = ALL_VERSIONS if rule.all_versions else ()
     return ("Bucket", "Key", *versions, *(f for f in OPTIONAL_FIELDS if f in rule.fields))
 
 
-def due_ms(rule: InventoryRule, last_ms: int, day_ms: int) -> int:
+def next_report_due_ms(rule: InventoryRule, last_ms: int, day_ms: int) -> int:
     """Return when the next report is due: the next UTC day, or the next Sunday if it is weekly."""
     day = last_ms // day_ms + 1
     if rule.weekly:

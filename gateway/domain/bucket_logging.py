@@ -23,7 +23,7 @@ class LoggingTarget(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
     partition: str = ""
 
 
-def log_key(
+def build_log_object_key(
     target: LoggingTarget, *, account: str, region: str, source: str, at_seconds: int, unique: str
 ) -> str:
     """Return the key for a log object. `unique` separates objects of the same second."""

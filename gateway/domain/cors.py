@@ -29,7 +29,7 @@ class CorsRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
 CorsRules = tuple[CorsRule, ...]
 
 
-def _matches(pattern: str, text: str) -> bool:
+def _matches_wildcard(pattern: str, text: str) -> bool:
     head, star, tail = pattern.partition("*")
     if not star:
         return pattern == text
@@ -37,7 +37,7 @@ def _matches(pattern: str, text: str) -> bool:
 
 
 def _matches_any(patterns: Iterable[str], text: str) -> bool:
-    return any(_matches(pattern, text) for pattern in patterns)
+    return any(_matches_wildcard(pattern, text) for pattern in patterns)
 
 
 def requested_headers(value: str) -> tuple[str, ...]:

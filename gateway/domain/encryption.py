@@ -157,7 +157,7 @@ def requested_encryption(
     if not key_id and default is not None and default.algorithm == KMS:
         key_id = default.key_id
     return EncryptionSpec(
-        EncryptionKind.SSE_KMS, parse_key_id(key_id), _parse_context(headers), bucket_key
+        EncryptionKind.SSE_KMS, parse_key_id(key_id), _parse_encryption_context(headers), bucket_key
     )
 
 
@@ -215,11 +215,11 @@ def validate_encryption_update(form: str, key_arn: str, bucket_key: str) -> Encr
     Raises EncryptionError.
     """
     if form != "SSE-KMS":
-        raise _update_error("a valid new encryption type. Valid values are SSEKMS.")
+        raise _invalid_update_error("a valid new encryption type. Valid values are SSEKMS.")
     if not key_arn:
-        raise _update_error("an AWS KMS key Amazon Resource Name (ARN).")
+        raise _invalid_update_error("an AWS KMS key Amazon Resource Name (ARN).")
     if _WHOLE_KEY_ARN.fullmatch(key_arn) is None:
-        raise _update_error("a valid AWS KMS key Amazon Resource Name (ARN).")
+        raise _invalid_update_error("a valid AWS KMS key Amazon Resource Name (ARN).")
     if bucket_key not in ("", "true", "false"):
         raise EncryptionError(
             EncryptionErrorCode.INVALID_REQUEST,
@@ -230,14 +230,14 @@ def validate_encryption_update(form: str, key_arn: str, bucket_key: str) -> Encr
     )
 
 
-def _update_error(needed: str) -> EncryptionError:
+def _invalid_update_error(needed: str) -> EncryptionError:
     return EncryptionError(
         EncryptionErrorCode.INVALID_REQUEST,
         f"Requests that modify an object encryption configuration require {needed}",
     )
 
 
-def require_updatable(kind: str | None) -> None:
+def require_updatable_encryption(kind: str | None) -> None:
     """Raise EncryptionError unless an object uses SSE-S3 or SSE-KMS, whose key can be changed.
 
     `kind` is None for an unencrypted object.
@@ -308,7 +308,7 @@ def require_secure_transport(
         secure
         or over_http
         or not any("-customer-" in name for name in headers)
-        or _is_local(remote)
+        or _is_local_address(remote)
     ):
         return
     raise EncryptionError(
@@ -318,7 +318,7 @@ def require_secure_transport(
     )
 
 
-def _is_local(remote: str) -> bool:
+def _is_local_address(remote: str) -> bool:
     if not remote:
         return True  # a Unix socket
     try:
@@ -419,7 +419,7 @@ def _parse_bucket_key(headers: Mapping[str, str]) -> bool | None:
     return text.lower() == "true"
 
 
-def _parse_context(headers: Mapping[str, str]) -> str:
+def _parse_encryption_context(headers: Mapping[str, str]) -> str:
     text = headers.get(CONTEXT)
     if text is None:
         return ""

@@ -65,7 +65,7 @@ class Expiry(NamedTuple):
     rule_id: str
 
 
-def due_ms(since_ms: int, days: int, day_ms: int = DAY_MS) -> int:
+def midnight_after_days_ms(since_ms: int, days: int, day_ms: int = DAY_MS) -> int:
     """Return the time `days` after `since_ms`, rounded up to midnight UTC.
 
     There is no rounding if `day_ms` is not the length of a real day.
@@ -102,7 +102,7 @@ def current_expiry(
         if rule.expire_at_ms is not None:
             at_ms = rule.expire_at_ms
         elif rule.expire_days is not None:
-            at_ms = due_ms(modified_ms, rule.expire_days, day_ms)
+            at_ms = midnight_after_days_ms(modified_ms, rule.expire_days, day_ms)
         else:
             continue
         if first is None or at_ms < first.at_ms:
@@ -124,7 +124,10 @@ def is_lone_marker_expired(
             continue
         if rule.expire_lone_markers:
             return True
-        if rule.expire_days is not None and due_ms(modified_ms, rule.expire_days, day_ms) <= now_ms:
+        if (
+            rule.expire_days is not None
+            and midnight_after_days_ms(modified_ms, rule.expire_days, day_ms) <= now_ms
+        ):
             return True
     return False
 
@@ -148,7 +151,7 @@ def is_noncurrent_expired(
     for rule in rules:
         if rule.noncurrent_days is None or newer < rule.noncurrent_kept:
             continue
-        due = due_ms(succeeded_ms, rule.noncurrent_days, day_ms)
+        due = midnight_after_days_ms(succeeded_ms, rule.noncurrent_days, day_ms)
         if due <= now_ms and rule_matches(rule, key, tags, size_bytes):
             return True
     return False
@@ -159,7 +162,7 @@ def upload_expiry(
 ) -> Expiry | None:
     """Return the earliest time at which a rule aborts an incomplete multipart upload, or None."""
     dues = [
-        Expiry(due_ms(begun_ms, rule.abort_days, day_ms), rule.id)
+        Expiry(midnight_after_days_ms(begun_ms, rule.abort_days, day_ms), rule.id)
         for rule in rules
         if rule.enabled and rule.abort_days is not None and key.startswith(rule.prefix)
     ]

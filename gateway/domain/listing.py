@@ -75,7 +75,7 @@ class KeyListing:
     next: ListingPosition | None
 
 
-def after_marker(marker: bytes, prefix: bytes, delimiter: bytes) -> ListingPosition | None:
+def position_after_marker(marker: bytes, prefix: bytes, delimiter: bytes) -> ListingPosition | None:
     """Return the start position for a ListObjects marker, or None if the marker is empty.
 
     If the marker is or falls under a common prefix, the listing starts after all keys with that
@@ -87,7 +87,9 @@ def after_marker(marker: bytes, prefix: bytes, delimiter: bytes) -> ListingPosit
     return ListingPosition(StartMode.AFTER, marker) if marker else None
 
 
-def after_start(start: bytes, prefix: bytes, delimiter: bytes) -> ListingPosition | None:
+def position_for_start_after(
+    start: bytes, prefix: bytes, delimiter: bytes
+) -> ListingPosition | None:
     """Return the start position for ListObjectsV2's start-after, or None if it is empty.
 
     If it falls under a common prefix, that prefix is still listed for its remaining keys. If it is
@@ -118,13 +120,13 @@ async def list_keys(source: PageSource, query: ListingQuery) -> KeyListing:
         return KeyListing([], [], [], None)
     start = query.after or ListingPosition(StartMode.AT, query.prefix)
     if query.delimiter:
-        return await _list_rolled_up(source, query, start)
+        return await _list_with_common_prefixes(source, query, start)
     page = await source.page(query.prefix, start, query.keys_max)
     more = ListingPosition(StartMode.AFTER, page.keys[-1]) if page.more else None
     return KeyListing(page.keys, page.values, [], more)
 
 
-async def _list_rolled_up(
+async def _list_with_common_prefixes(
     source: PageSource, query: ListingQuery, start: ListingPosition
 ) -> KeyListing:
     prefix, delimiter, keys_max = query.prefix, query.delimiter, query.keys_max

@@ -82,7 +82,7 @@ def etag_of_parts(etags: Sequence[bytes]) -> bytes:
     return hashlib.md5(b"".join(etags), usedforsecurity=False).digest()
 
 
-def completion_token(listed: Sequence[ListedPart]) -> bytes:
+def part_list_digest(listed: Sequence[ListedPart]) -> bytes:
     """Return a 16-byte digest of a part list, which identifies a repeated completion request."""
     digest = hashlib.sha256()
     for part in listed:

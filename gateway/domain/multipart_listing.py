@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class AfterUpload:
+class PositionAfterUpload:
     """The listing position after one upload of a key."""
 
     key: bytes
@@ -24,20 +24,20 @@ class AfterUpload:
 
 
 @dataclass(frozen=True, slots=True)
-class AfterKey:
+class PositionAfterKey:
     """The listing position after all uploads of a key."""
 
     key: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class PastPrefix:
+class PositionAfterPrefix:
     """The listing position after all keys that begin with a prefix."""
 
     prefix: bytes
 
 
-UploadPosition = AfterUpload | AfterKey | PastPrefix
+UploadPosition = PositionAfterUpload | PositionAfterKey | PositionAfterPrefix
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ class UploadPage(Generic[T]):
     more: bool
 
 
-class UploadSource(Protocol[T]):
+class UploadPageSource(Protocol[T]):
     """Supplies the pages of uploads from which an upload listing is built."""
 
     async def page(self, prefix: bytes, after: UploadPosition | None, limit: int) -> UploadPage[T]:
@@ -81,10 +81,10 @@ class UploadListing(Generic[T]):
 
     items: list[UploadItem[T]] = field(default_factory=list)
     prefixes: list[bytes] = field(default_factory=list)
-    next: AfterUpload | PastPrefix | None = None
+    next: PositionAfterUpload | PositionAfterPrefix | None = None
 
 
-def after_markers(
+def position_after_markers(
     key_marker: bytes, upload_id_marker: bytes, prefix: bytes, delimiter: bytes
 ) -> UploadPosition | None:
     """Return the start position for a key marker and an upload id marker.
@@ -96,26 +96,26 @@ def after_markers(
         return None
     rolled = common_prefix(key_marker, prefix, delimiter) if delimiter else None
     if rolled is not None:
-        return PastPrefix(rolled)
+        return PositionAfterPrefix(rolled)
     if upload_id_marker:
-        return AfterUpload(key_marker, upload_id_marker)
-    return AfterKey(key_marker)
+        return PositionAfterUpload(key_marker, upload_id_marker)
+    return PositionAfterKey(key_marker)
 
 
-async def list_uploads(source: UploadSource[T], query: UploadQuery) -> UploadListing[T]:
+async def list_uploads(source: UploadPageSource[T], query: UploadQuery) -> UploadListing[T]:
     """List uploads and common prefixes, seeking past a common prefix when a page ends inside it."""
     assert 0 <= query.uploads_max <= UPLOADS_MAX
     listing: UploadListing[T] = UploadListing()
     if query.uploads_max == 0:
         return listing
     position = query.after
-    last: AfterUpload | PastPrefix | None = None
+    last: PositionAfterUpload | PositionAfterPrefix | None = None
     while True:
         page = await source.page(query.prefix, position, query.uploads_max + 1)
         for item in page.items:
-            if isinstance(position, PastPrefix) and item.key.startswith(position.prefix):
+            if isinstance(position, PositionAfterPrefix) and item.key.startswith(position.prefix):
                 continue
-            position = AfterUpload(item.key, item.upload_id)
+            position = PositionAfterUpload(item.key, item.upload_id)
             if item.value is None:
                 continue
             if len(listing.items) + len(listing.prefixes) == query.uploads_max:
@@ -129,6 +129,6 @@ async def list_uploads(source: UploadSource[T], query: UploadQuery) -> UploadLis
                 last = position
             else:
                 listing.prefixes.append(rolled)
-                last = position = PastPrefix(rolled)
+                last = position = PositionAfterPrefix(rolled)
         if not page.more:
             return listing

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from gateway.domain.replication import Replica
+from gateway.domain.replication import ReplicaVersionStamp
 
 _KINDS: Final[dict[str, tuple[str, ...]]] = {
     "ObjectCreated": ("Put", "Post", "Copy", "CompleteMultipartUpload"),
@@ -86,7 +86,7 @@ class EventCause(NamedTuple):
     principal: str = ""
     remote: str = ""
     request_id: str = ""
-    replica: Replica | None = None
+    replica: ReplicaVersionStamp | None = None
     host_id: str = ""
 
 
@@ -95,7 +95,7 @@ def destination_arn(name: str) -> str:
     return f"arn:aws:sqs:::{name}"
 
 
-def destination_of(rule: NotificationRule) -> str | None:
+def rule_destination_name(rule: NotificationRule) -> str | None:
     """Return the destination name in a rule's ARN, or None if the ARN is invalid.
 
     The region and account are ignored, as is the target type in a MinIO ARN.
@@ -107,12 +107,14 @@ def destination_of(rule: NotificationRule) -> str | None:
     return name if DESTINATION_NAME.fullmatch(name) else None
 
 
-def events_for(arn: str) -> frozenset[str]:
+def allowed_events_for_arn(arn: str) -> frozenset[str]:
     """Return the event names that a rule with this destination ARN may use."""
     return MINIO_EVENTS if arn.startswith("arn:minio:") else EVENTS
 
 
-def rule_for(rules: NotificationRules, event: str, key: str) -> NotificationRule | None:
+def find_notification_rule(
+    rules: NotificationRules, event: str, key: str
+) -> NotificationRule | None:
     """Return the rule that matches an event, such as "ObjectCreated:Put", for this key, or None."""
     names = {f"s3:{event}", f"s3:{event.partition(':')[0]}:*"}
     for rule in rules:

@@ -34,7 +34,7 @@ class ObjectLock(NamedTuple):
         return self.legal_hold is True
 
     @property
-    def is_lifted(self) -> bool:
+    def is_legal_hold_lifted(self) -> bool:
         """Whether a legal hold was explicitly set to off."""
         return self.legal_hold is False
 

@@ -37,7 +37,7 @@ class UsageAmount(NamedTuple):
 ZERO_USAGE = UsageAmount()
 
 
-def exceeded_limit(quota: Quota, used: UsageAmount, growth: UsageAmount) -> str | None:
+def describe_exceeded_limit(quota: Quota, used: UsageAmount, growth: UsageAmount) -> str | None:
     """Describe the limit that a write would exceed, such as "100 objects", or return None.
 
     A write that adds nothing always fits, even if the usage is already over the quota.

@@ -16,10 +16,10 @@ from gateway.domain.tags import Tags
 from gateway.domain.versions import (
     VersionIdKind,
     classify_version_id,
+    format_version_id,
     is_minio_version_id,
-    order_of,
+    order_from_version_id,
     version_bytes,
-    version_text,
 )
 
 REPLICA_HEADER: Final = "x-ostraka-replica"
@@ -105,19 +105,19 @@ class ReplicationStatus(StrEnum):
     REPLICA = "REPLICA"
 
 
-class Replica(NamedTuple):
+class ReplicaVersionStamp(NamedTuple):
     """The version id (b"" for the null version) and modification time that a replica keeps."""
 
     version_id: bytes
     modified_ms: int
 
 
-def replica_text(replica: Replica) -> str:
+def format_replica_header(replica: ReplicaVersionStamp) -> str:
     """Format a REPLICA_HEADER value: the version id and the time in Unix milliseconds."""
-    return f"{version_text(replica.version_id)} {replica.modified_ms}"
+    return f"{format_version_id(replica.version_id)} {replica.modified_ms}"
 
 
-def parse_replica(text: str) -> Replica | None:
+def parse_replica_header(text: str) -> ReplicaVersionStamp | None:
     """Parse a REPLICA_HEADER value. Return None if it is malformed or out of range."""
     version, _, modified = text.partition(" ")
     if classify_version_id(version) is not VersionIdKind.NAMED:
@@ -127,14 +127,16 @@ def parse_replica(text: str) -> Replica | None:
     if is_minio_version_id(version):
         return None
     version_id = version_bytes(version)
-    if version_id and order_of(version_id) > _ORDER_MAX:  # leave room for newer versions
+    if (
+        version_id and order_from_version_id(version_id) > _ORDER_MAX
+    ):  # leave room for newer versions
         return None
     if int(modified) > _MODIFIED_MS_MAX:
         return None
-    return Replica(version_id, int(modified))
+    return ReplicaVersionStamp(version_id, int(modified))
 
 
-def target_of(arn: str) -> ReplicationTarget | None:
+def parse_destination_arn(arn: str) -> ReplicationTarget | None:
     """Parse a destination ARN, `arn:aws:s3:::REMOTE/BUCKET`. Return None if it is malformed."""
     found = _ARN.fullmatch(arn)
     return None if found is None else ReplicationTarget(found[1] or "", found[2])
@@ -145,7 +147,7 @@ def destination_id(name: str) -> bytes:
     return sha256(name.encode()).digest()[:_DESTINATION_ID_SIZE_BYTES]
 
 
-def rules_for(
+def matching_rules_by_destination(
     replication: Replication, key: str, tags: Tags, *, marker: bool = False
 ) -> dict[bytes, ReplicationRule]:
     """Return the rules that replicate a version or delete `marker` of a key, by destination id.

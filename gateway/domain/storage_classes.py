@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from gateway.domain.storage.write_plan import scheme_for
-from placement.schemes import Scheme, Schemes
+from gateway.domain.storage.write_plan import scheme_for_blob_size
+from placement.schemes import Scheme, StorageClassSchemes
 
 STANDARD: Final = "STANDARD"
 TRANSITION_ORDER: Final = (
@@ -49,7 +49,7 @@ class StorageChoice(NamedTuple):
         return None if self.scheme is None else (self.scheme.k, self.scheme.m)
 
 
-class ClassNotMapped(ValueError):
+class StorageClassHasNoScheme(ValueError):
     """The storage class has no scheme and cannot be stored like STANDARD."""
 
 
@@ -62,7 +62,7 @@ def unsupported_reason(name: str) -> str | None:
     return None
 
 
-def unmappable_reason(name: str) -> str | None:
+def reason_class_cannot_have_scheme(name: str) -> str | None:
     """Return the reason why an operator cannot give this class a scheme, or None if they can."""
     if name == STANDARD:
         return "STANDARD always uses the bucket's scheme or the default scheme"
@@ -75,17 +75,17 @@ def unmappable_reason(name: str) -> str | None:
 
 
 def choose_storage(
-    storage_class: str, bucket_scheme: RecordedScheme | None, schemes: Schemes
+    storage_class: str, bucket_scheme: RecordedScheme | None, schemes: StorageClassSchemes
 ) -> StorageChoice:
     """Return the class and scheme for a new object, where the class "" is STANDARD.
 
-    Raises ClassNotMapped.
+    Raises StorageClassHasNoScheme.
     """
     scheme = schemes.for_class(storage_class) if storage_class else None
     if scheme is not None:
         return StorageChoice(storage_class, scheme)
     if storage_class and storage_class not in LIKE_STANDARD:
-        raise ClassNotMapped(storage_class)
+        raise StorageClassHasNoScheme(storage_class)
     return StorageChoice(storage_class, scheme_from_record(bucket_scheme))
 
 
@@ -105,7 +105,7 @@ def already_has_scheme(
     choice: StorageChoice,
     recorded: RecordedScheme | None,
     blobs: Iterable[BlobLayout],
-    schemes: Schemes,
+    schemes: StorageClassSchemes,
 ) -> bool:
     """Return whether an object already has the scheme of `choice`, so it needs no re-encoding.
 
@@ -118,17 +118,19 @@ def already_has_scheme(
     if choice.scheme is None and recorded is None:
         # A lower k may be due to offline drives at the time, and is just as safe.
         return all(blob.scheme.m == wanted.m for blob in blobs)
-    return all(_is_stored_under(wanted, blob) for blob in blobs)
+    return all(_is_stored_with_scheme(wanted, blob) for blob in blobs)
 
 
-def _is_stored_under(wanted: Scheme, blob: BlobLayout) -> bool:
+def _is_stored_with_scheme(wanted: Scheme, blob: BlobLayout) -> bool:
     """Return whether a blob is stored under `wanted`. For full copies, only m is compared."""
-    target = scheme_for(wanted, blob.size_bytes)
+    target = scheme_for_blob_size(wanted, blob.size_bytes)
     copies = target.k == blob.scheme.k == 1  # the stripe size of copies is irrelevant
     return target == blob.scheme or (copies and target.m == blob.scheme.m)
 
 
-def has_reduced_width(recorded: RecordedScheme | None, blob: BlobLayout, schemes: Schemes) -> bool:
+def has_too_few_data_shards(
+    recorded: RecordedScheme | None, blob: BlobLayout, schemes: StorageClassSchemes
+) -> bool:
     """Return whether a blob has fewer data shards than the scheme in its record requires."""
     wanted = scheme_from_record(recorded) or schemes.default
-    return blob.scheme.k < scheme_for(wanted, blob.size_bytes).k
+    return blob.scheme.k < scheme_for_blob_size(wanted, blob.size_bytes).k

@@ -13,7 +13,7 @@ from gateway.domain.lifecycle import (
     LifecycleRule,
     LifecycleRules,
     Transition,
-    due_ms,
+    midnight_after_days_ms,
     rule_matches,
 )
 from gateway.domain.storage_classes import ARCHIVES, TRANSITION_ORDER
@@ -54,7 +54,7 @@ def current_transition_target(
         for move in moves:
             at_ms = move.at_ms
             if at_ms is None:
-                at_ms = due_ms(modified_ms, move.days, day_ms)
+                at_ms = midnight_after_days_ms(modified_ms, move.days, day_ms)
             if at_ms <= now_ms and _is_large_enough(rule, move.storage_class, size_bytes):
                 due.append((at_ms, move.storage_class))
     return _choose_target(due, storage_class)
@@ -80,7 +80,7 @@ def noncurrent_transition_target(
     due: list[tuple[int, str]] = []
     for rule, moves in _matching_transitions(rules, key, tags, size_bytes, noncurrent=True):
         for move in moves:
-            at_ms = due_ms(succeeded_ms, move.days, day_ms)
+            at_ms = midnight_after_days_ms(succeeded_ms, move.days, day_ms)
             if (
                 at_ms <= now_ms
                 and newer >= move.kept
@@ -164,7 +164,7 @@ def _find_order_error(rule: LifecycleRule, *, noncurrent: bool) -> str | None:
                 f"'Date' in the Expiration action for prefix '{rule.prefix}' must be later than"
                 " 'Date' in the Transition action"
             )
-    ranked = sorted((m for m in moves if m.storage_class in _RANK), key=_rank_of)
+    ranked = sorted((m for m in moves if m.storage_class in _RANK), key=_storage_class_rank)
     for before, after in pairwise(ranked):
         if before.at_ms is not None or after.at_ms is not None:
             if (after.at_ms or 0) <= (before.at_ms or 0):
@@ -177,7 +177,7 @@ def _find_order_error(rule: LifecycleRule, *, noncurrent: bool) -> str | None:
     return None
 
 
-def _rank_of(move: Transition) -> int:
+def _storage_class_rank(move: Transition) -> int:
     return _RANK[move.storage_class]
 
 

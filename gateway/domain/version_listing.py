@@ -12,8 +12,8 @@ from gateway.domain.listing import (
     KEYS_MAX,
     SMALLEST_PAGE,
     StartMode,
-    after_marker,
     common_prefix,
+    position_after_marker,
 )
 
 T = TypeVar("T")
@@ -52,7 +52,7 @@ class VersionPage(Generic[T]):
     after: VersionPosition | None
 
 
-class VersionSource(Protocol[T]):
+class VersionPageSource(Protocol[T]):
     """Supplies the pages of versions from which a version listing is built."""
 
     async def page(self, prefix: bytes, start: VersionPosition, limit: int) -> VersionPage[T]:
@@ -82,13 +82,15 @@ class VersionListing(Generic[T]):
     last: VersionItem[T] | bytes | None = None
 
 
-def after_key_marker(marker: bytes, prefix: bytes, delimiter: bytes) -> VersionPosition | None:
+def position_after_key_marker(
+    marker: bytes, prefix: bytes, delimiter: bytes
+) -> VersionPosition | None:
     """Return the listing position after all versions of the marker's key."""
-    position = after_marker(marker, prefix, delimiter)
+    position = position_after_marker(marker, prefix, delimiter)
     return None if position is None else VersionPosition(position.origin, position.key)
 
 
-async def list_versions(source: VersionSource[T], query: VersionQuery) -> VersionListing[T]:
+async def list_versions(source: VersionPageSource[T], query: VersionQuery) -> VersionListing[T]:
     """List versions and common prefixes, seeking past the versions under each common prefix."""
     prefix, keys_max = query.prefix, query.keys_max
     listing: VersionListing[T] = VersionListing([], [])

@@ -65,7 +65,7 @@ UNVERSIONED = VersionStamp(b"", 0)
 """The version id and order of every object in a bucket that never had versioning."""
 
 
-def new_stamp(versioning: str, *, above: int, now_ns: int, random: bytes) -> VersionStamp:
+def new_version_stamp(versioning: str, *, above: int, now_ns: int, random: bytes) -> VersionStamp:
     """Return the id and order for a new version. The order exceeds `above` whatever the clock says.
 
     `versioning` is the bucket's state. A suspended bucket gets a null version.
@@ -80,7 +80,7 @@ def new_stamp(versioning: str, *, above: int, now_ns: int, random: bytes) -> Ver
 
 def make_version_id(order: int, random: bytes) -> bytes:
     assert len(random) == RANDOM_SIZE_BYTES
-    return _mask_order(order, random).to_bytes(_ORDER_SIZE_BYTES, "big") + random
+    return _scramble_version_order(order, random).to_bytes(_ORDER_SIZE_BYTES, "big") + random
 
 
 def is_valid_stamp(stamp: VersionStamp, versioning: str, *, above: int) -> bool:
@@ -88,7 +88,7 @@ def is_valid_stamp(stamp: VersionStamp, versioning: str, *, above: int) -> bool:
     return bool(stamp.version_id) == (versioning == ENABLED) and stamp.order > above
 
 
-def version_text(version_id: bytes) -> str:
+def format_version_id(version_id: bytes) -> str:
     """Format a binary version id as clients see it."""
     if len(version_id) == RANDOM_SIZE_BYTES:
         return str(UUID(bytes=version_id))
@@ -102,10 +102,12 @@ def version_bytes(text: str) -> bytes:
     return UUID(text).bytes if is_minio_version_id(text) else b64decode(text, _ALPHABET)
 
 
-def order_of(version_id: bytes) -> int:
+def order_from_version_id(version_id: bytes) -> int:
     """Return the order encoded in a version id other than the null version's."""
-    return _mask_order(int.from_bytes(version_id[:_ORDER_SIZE_BYTES], "big"), version_id[8:])
+    return _scramble_version_order(
+        int.from_bytes(version_id[:_ORDER_SIZE_BYTES], "big"), version_id[8:]
+    )
 
 
-def _mask_order(order: int, random: bytes) -> int:
+def _scramble_version_order(order: int, random: bytes) -> int:
     return order ^ int.from_bytes(random[:_ORDER_SIZE_BYTES], "big")

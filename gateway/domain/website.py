@@ -46,7 +46,7 @@ class Website(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
     rules: tuple[RoutingRule, ...] = ()
 
 
-def document_key(website: Website, key: str) -> str:
+def object_key_for_website_path(website: Website, key: str) -> str:
     """Return the object key for a website path, adding the index document to a directory path."""
     return key + website.index_suffix if not key or key.endswith("/") else key
 
@@ -62,7 +62,7 @@ def find_routing_rule(website: Website, key: str, status: int | None = None) -> 
     return None
 
 
-def location_of(rule: RoutingRule, key: str, *, protocol: str, host: str) -> str:
+def build_redirect_url(rule: RoutingRule, key: str, *, protocol: str, host: str) -> str:
     """Return the URL to which a rule redirects a request made with this protocol and host."""
     redirect, replacement = rule.redirect, ""
     if redirect.key is not None:
@@ -73,7 +73,7 @@ def location_of(rule: RoutingRule, key: str, *, protocol: str, host: str) -> str
     return f"{target}/{quote(replacement, safe=_SAFE_IN_RULES)}{quote(key, safe=_SAFE)}"
 
 
-def directory_location(key: str) -> str:
+def directory_redirect_location(key: str) -> str:
     """Return the redirect location for a directory that was requested without its trailing slash.
 
     A leading slash in the key is escaped, because browsers treat "//" as the start of a host name.

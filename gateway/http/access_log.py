@@ -89,7 +89,7 @@ class AccessLog:
         self._descriptor = self._open()
         self._has_partial_line = False
         """Whether the file ends with an incomplete line."""
-        self._thread = threading.Thread(target=self._run, name="access-log", daemon=True)
+        self._thread = threading.Thread(target=self._run_write_loop, name="access-log", daemon=True)
         self._thread.start()
 
     def write(self, request: HttpRequest) -> None:
@@ -139,7 +139,7 @@ class AccessLog:
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
         return os.open(self._path, flags, 0o640)
 
-    def _run(self) -> None:
+    def _run_write_loop(self) -> None:
         while (block := self._queue.get()) is not None:
             if block is _REOPEN:
                 self._replace_file()

@@ -21,7 +21,7 @@ class AdmissionControl:
     body_bytes: int = 0
     rejected_total: int = 0
 
-    def cost_bytes(self, size_bytes: int | None) -> int:
+    def body_memory_cost_bytes(self, size_bytes: int | None) -> int:
         """Return the memory charged for a body of this length, which is None for a chunked body."""
         if size_bytes is None:
             return self.body_request_bytes_max

@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 from gateway.http.message import HttpRequest
 from gateway.http_client.webhook import DeliveryFailed, Webhook, WebhookClient
-from gateway.s3.message import ObjectAccess
+from gateway.s3.message import ObjectAccessLogRecord
 from placement.runtime.clock import Clock
 
 WAITING_BYTES_MAX: Final = 8 << 20
@@ -70,14 +70,14 @@ class ActionParameters(Protocol):
         ...
 
 
-def subject_of(fields: ActionParameters) -> str:
+def format_action_identities(fields: ActionParameters) -> str:
     """Return the identities that an IAM action refers to, as space-separated `name=value` pairs."""
     return " ".join(
         f"{name}={value}" for name in IDENTITY_PARAMETERS if (value := fields.get(name))
     )
 
 
-def audit_line(
+def format_audit_line(
     *,
     at_ns: int,
     source: str,
@@ -131,12 +131,12 @@ class AuditLog:
         for access in request.deletes:
             self._write(request, access)
 
-    def _write(self, request: HttpRequest, access: ObjectAccess | None = None) -> None:
+    def _write(self, request: HttpRequest, access: ObjectAccessLogRecord | None = None) -> None:
         is_authenticated = (
             bool(request.access_key) and request.error_code not in _UNAUTHENTICATED_CODES
         )
         self.lines.write_line(
-            audit_line(
+            format_audit_line(
                 at_ns=self._clock.now_ns(),
                 source="s3",
                 request_id=request.request_id,
@@ -153,12 +153,12 @@ class AuditLog:
             )
         )
 
-    def write_action(
+    def log_admin_request(
         self, *, remote: str, access_key: str, operation: str, identity: str, status: int
     ) -> None:
         """Log a request to the admin port."""
         self.lines.write_line(
-            audit_line(
+            format_audit_line(
                 at_ns=self._clock.now_ns(),
                 source="admin",
                 remote=remote,
@@ -192,7 +192,7 @@ class WebhookSink:
         self._waiting.append(line)
         self._waiting_bytes += len(line)
         if self._sending is None or self._sending.done():
-            self._sending = asyncio.get_running_loop().create_task(self._send())
+            self._sending = asyncio.get_running_loop().create_task(self._send_batches())
 
     async def close(self) -> None:
         self._closing = True
@@ -207,7 +207,7 @@ class WebhookSink:
             log.warning("audit log: %d lines were not delivered", len(self._waiting))
         self._webhooks.close()
 
-    async def _send(self) -> None:
+    async def _send_batches(self) -> None:
         pause = _GATHER_SECONDS
         await self._sleep(_GATHER_SECONDS)
         while self._waiting:

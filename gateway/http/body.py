@@ -37,7 +37,7 @@ class RequestBody:
     """A request body that the connection fills and the application reads.
 
     While a reader waits for a body of known length, the socket writes directly into the reader's
-    buffer (`direct_buffer`, `received_directly`). Otherwise bytes are passed to `feed` and
+    buffer (`waiting_reader_buffer`, `record_direct_receive`). Otherwise bytes are passed to `feed` and
     buffered.
     """
 
@@ -142,21 +142,21 @@ class RequestBody:
         """The number of bytes still to be received, or None for a chunked body."""
         return None if self._decoder is not None else self._missing_bytes
 
-    def direct_buffer(self) -> memoryview | None:
+    def waiting_reader_buffer(self) -> memoryview | None:
         """Return the part of a waiting reader's buffer that the socket can write into, or None."""
         if self._target is None or self._decoder is not None:
             return None
         start = self._filled_bytes
         return self._target[start : start + self._missing_bytes]
 
-    def received_directly(self, count: int) -> None:
-        """Record that the socket wrote `count` bytes into `direct_buffer`."""
+    def record_direct_receive(self, count: int) -> None:
+        """Record that the socket wrote `count` bytes into `waiting_reader_buffer`."""
         assert self._target is not None
         self.received_bytes += count
         self._filled_bytes += count
         self._missing_bytes -= count
         self.complete = not self._missing_bytes
-        self._wake_when_served()
+        self._wake_reader_if_satisfied()
 
     def feed(self, data: bytes) -> bytes:
         """Consume bytes from the connection and return any that follow the end of the body.
@@ -187,7 +187,7 @@ class RequestBody:
         self._target[start : start + count] = data[:count]
         self._buffered = data[count:]
         self._filled_bytes = start + count
-        self._wake_when_served()
+        self._wake_reader_if_satisfied()
         return surplus
 
     def discard(self) -> None:
@@ -204,7 +204,7 @@ class RequestBody:
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_exception(ClientDisconnected())
 
-    def _wake_when_served(self) -> None:
+    def _wake_reader_if_satisfied(self) -> None:
         assert self._target is not None
         if self._filled_bytes < len(self._target) and not self.complete:
             return

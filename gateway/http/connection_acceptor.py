@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Callable
 
 from gateway.http.connection_balancing import ConnectionBalancer
-from gateway.http.proxied_connections import peer_of, receive_proxy_header
+from gateway.http.proxied_connections import peer_ip_address, receive_proxy_header
 from gateway.http.trusted_proxies import TrustedProxies
 
 BACKLOG = 4096
@@ -165,7 +165,7 @@ class ConnectionAcceptor:
     async def _connect(self, connection: socket.socket) -> None:
         protocol = self._protocol
         try:
-            if self._proxies is not None and self._proxies.trusts(peer_of(connection)):
+            if self._proxies is not None and self._proxies.trusts(peer_ip_address(connection)):
                 header = await receive_proxy_header(connection)
                 protocol = functools.partial(protocol, proxy_header=header)
             await self._loop.connect_accepted_socket(protocol, connection, ssl=self._tls)

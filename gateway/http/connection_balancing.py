@@ -25,14 +25,14 @@ OFFLINE = 0xFFFFFFFF
 """The connection count that marks a worker as offline."""
 
 
-def create_shared_counts(workers: int) -> int:
+def create_shared_connection_counts(workers: int) -> int:
     """Create shared memory for the connection counts and return its inheritable descriptor."""
     descriptor = os.memfd_create("ostraka-connections", 0)
     os.ftruncate(descriptor, 4 * workers)
     return descriptor
 
 
-def mark_offline(counts: int, number: int) -> None:
+def mark_worker_offline(counts: int, number: int) -> None:
     """Mark an exited or hung worker as offline in the shared memory with descriptor `counts`."""
     os.pwrite(counts, OFFLINE.to_bytes(4, sys.byteorder), 4 * number)
 
@@ -55,7 +55,7 @@ class ConnectionBalancer:
     ) -> None:
         """Join the port's workers as worker `number`. Raise OSError on failure.
 
-        `counts` is the descriptor from `create_shared_counts`. `path_of` returns a worker's Unix
+        `counts` is the descriptor from `create_shared_connection_counts`. `path_of` returns a worker's Unix
         socket path. `listeners` maps the other workers' numbers to their listening sockets.
         """
         self._listeners = listeners or {}

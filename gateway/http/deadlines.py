@@ -1,7 +1,7 @@
 """Detects connections that stay in one state too long without making progress. No I/O."""
 
 
-class Deadline:
+class ProgressDeadline:
     """Tracks how long a connection has been in the same state without progress."""
 
     __slots__ = ("_last", "_progress_bytes_min", "_since")

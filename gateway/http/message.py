@@ -5,7 +5,7 @@ from typing import Protocol
 
 import msgspec
 
-from gateway.s3.message import ObjectAccess, S3Response
+from gateway.s3.message import ObjectAccessLogRecord, S3Response
 
 
 class BodyTooLargeError(Exception):
@@ -69,7 +69,7 @@ class HttpRequest(msgspec.Struct, eq=False):
     met_bug: bool = False
     met_unreadable: bool = False
     """Whether the request needed data that could not be read."""
-    deletes: Sequence[ObjectAccess] = ()
+    deletes: Sequence[ObjectAccessLogRecord] = ()
     # Set by the protocol before `FinishedCallback` is called. Status 0 means that no response was sent.
     status: int = 0
     bytes_in: int = 0

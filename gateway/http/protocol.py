@@ -14,7 +14,7 @@ from typing import Any, Protocol, cast
 
 from gateway.http import error_responses
 from gateway.http.body import RequestBody
-from gateway.http.deadlines import Deadline
+from gateway.http.deadlines import ProgressDeadline
 from gateway.http.error_responses import ErrorResponse, InvalidHttpError
 from gateway.http.message import HttpRequest
 from gateway.http.proxy_protocol import NO_HEADER, ProxyHeader
@@ -31,7 +31,7 @@ logger = logging.getLogger("ostraka.http")
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
-class Phase(Enum):
+class ConnectionPhase(Enum):
     """The state of a server connection."""
 
     HEAD = "waiting for a request or for the rest of its head"
@@ -99,7 +99,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._server_state = server_state
         self._loop = _loop or asyncio.get_running_loop()
         self._scratch = worker.scratch
-        self._phase = Phase.HEAD
+        self._phase = ConnectionPhase.HEAD
         self._secure = False
         self._client = ClientInfo("", False)
         self._proxy_header = proxy_header
@@ -119,7 +119,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._accepts_chunked = False
         self._serial = 0
         self._received_bytes = 0
-        self._deadline = Deadline(worker.settings.progress_bytes_min)
+        self._deadline = ProgressDeadline(worker.settings.progress_bytes_min)
 
     # Called by the transport.
 
@@ -143,13 +143,13 @@ class HttpProtocol(asyncio.BufferedProtocol):
         worker.connections.add(self)
         self._server_state.connections.add(self)
         if len(worker.connections) > worker.connections_max and not worker.make_room():
-            self._reject(error_responses.SLOW_DOWN)
+            self._reject_invalid_request(error_responses.SLOW_DOWN)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return a waiting body reader's buffer if possible, otherwise the scratch buffer."""
         body = self._body
         if body is not None:
-            buffer = body.direct_buffer()
+            buffer = body.waiting_reader_buffer()
             if buffer is not None:
                 self._direct = True
                 return buffer
@@ -162,14 +162,14 @@ class HttpProtocol(asyncio.BufferedProtocol):
         body = self._body
         if self._direct:
             assert body is not None
-            body.received_directly(nbytes)
+            body.record_direct_receive(nbytes)
             return
         phase = self._phase
-        if phase is Phase.LINGERING:
+        if phase is ConnectionPhase.LINGERING:
             if self._received_bytes > self._worker.settings.linger_bytes_max:
                 self._abort()
             return
-        if phase is Phase.CLOSED:
+        if phase is ConnectionPhase.CLOSED:
             return
         data = bytes(self._scratch[:nbytes])
         if body is not None and not body.complete:
@@ -180,11 +180,11 @@ class HttpProtocol(asyncio.BufferedProtocol):
                 return
         if data:
             self._pending = self._pending + data if self._pending else data
-        if phase is Phase.HEAD:
-            self._advance()
-        elif phase is Phase.DRAINING:
+        if phase is ConnectionPhase.HEAD:
+            self._start_request_if_head_complete()
+        elif phase is ConnectionPhase.DRAINING:
             if body is None or body.complete:
-                self._next()
+                self._prepare_for_next_request()
         else:
             waiting = len(self._pending) + (body.buffered_bytes if body is not None else 0)
             if waiting >= self._worker.settings.receive_buffer_bytes:
@@ -193,9 +193,9 @@ class HttpProtocol(asyncio.BufferedProtocol):
     def eof_received(self) -> bool:
         """Handle the client's end of stream. Complete requests are still answered, except under
         TLS, which has no half-open connections."""
-        while self._phase is Phase.QUEUED:
-            self._start_queued()
-        if self._phase is not Phase.SERVING:
+        while self._phase is ConnectionPhase.QUEUED:
+            self._start_pipelined_request()
+        if self._phase is not ConnectionPhase.SERVING:
             return False
         if self._body is not None and not self._body.complete:
             self._fail_body(error_responses.INCOMPLETE_BODY)
@@ -207,14 +207,14 @@ class HttpProtocol(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Wake everything that waits on the connection. The application's task is not cancelled, so
         that it can finish a commit that it has started."""
-        self._phase = Phase.CLOSED
+        self._phase = ConnectionPhase.CLOSED
         self._worker.connections.discard(self)
         self._worker.on_connection_closed()
         self._server_state.connections.discard(self)
         self._pending = b""
         if self._body is not None:
             self._body.fail()
-        self._writer.mark_lost()
+        self._writer.mark_connection_lost()
 
     def pause_writing(self) -> None:
         self._writer.pause()
@@ -232,12 +232,12 @@ class HttpProtocol(asyncio.BufferedProtocol):
         """
         self._close_after = True
         if self._endless:
-            self._writer.mark_lost()
+            self._writer.mark_connection_lost()
         if self._task is not None:
             # uvicorn cancels the tasks in this set when the drain timeout expires.
             self._server_state.tasks.add(self._task)
             self._task.add_done_callback(self._server_state.tasks.discard)
-        elif self._phase is Phase.HEAD and not self._pending and self._serial:
+        elif self._phase is ConnectionPhase.HEAD and not self._pending and self._serial:
             self._close()
 
     def abort(self) -> asyncio.Task[None] | None:
@@ -251,23 +251,23 @@ class HttpProtocol(asyncio.BufferedProtocol):
         unsent = self._writer.unsent_bytes()
         body = self._body
         if unsent:
-            limit, progress = settings.write_stall_seconds, self._writer.accepted_bytes()
-        elif self._phase is Phase.HEAD:
+            limit, progress = settings.write_stall_seconds, self._writer.acknowledged_bytes()
+        elif self._phase is ConnectionPhase.HEAD:
             idle = settings.shutdown_grace_seconds if self._close_after else settings.idle_seconds
             limit, progress = (settings.head_seconds if self._pending else idle), 0
-        elif self._phase is Phase.DRAINING:
+        elif self._phase is ConnectionPhase.DRAINING:
             limit, progress = settings.drain_seconds, 0
-        elif self._phase in (Phase.SERVING, Phase.QUEUED):
+        elif self._phase in (ConnectionPhase.SERVING, ConnectionPhase.QUEUED):
             if body is None or not body.waiting:
                 self._deadline.reset()
                 return
             limit, progress = settings.body_stall_seconds, self._received_bytes
         else:
             limit, progress = settings.linger_seconds, 0
-        if self._deadline.has_expired(now, self._state(), progress, limit):
+        if self._deadline.has_expired(now, self._timeout_tracking_state(), progress, limit):
             self._handle_timeout(unsent=bool(unsent))
 
-    def _state(self) -> object:
+    def _timeout_tracking_state(self) -> object:
         """Return a value that identifies the connection's current state for timeout tracking."""
         unsent, pending = bool(self._writer.unsent_bytes()), bool(self._pending)
         return self._phase, self._serial, unsent, pending, self._close_after
@@ -277,14 +277,14 @@ class HttpProtocol(asyncio.BufferedProtocol):
 
         Return infinity if it became idle after the last `sweep`.
         """
-        if self._phase is not Phase.HEAD or self._pending or self._writer.unsent_bytes():
+        if self._phase is not ConnectionPhase.HEAD or self._pending or self._writer.unsent_bytes():
             return None
-        since = self._deadline.since(self._state())
+        since = self._deadline.since(self._timeout_tracking_state())
         return math.inf if since is None and self._serial else since
 
     def dismiss(self) -> None:
         """Close an idle connection early to make room. The client reconnects when it needs to."""
-        assert self._phase is Phase.HEAD
+        assert self._phase is ConnectionPhase.HEAD
         self._close()
 
     # Called by the body.
@@ -297,7 +297,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
 
     # Requests.
 
-    def _advance(self) -> None:
+    def _start_request_if_head_complete(self) -> None:
         """Start the next request if its head is complete."""
         data = self._pending
         while data[:2] == b"\r\n":
@@ -307,9 +307,9 @@ class HttpProtocol(asyncio.BufferedProtocol):
         end = data.find(END_OF_HEAD, 0, head_bytes_max)
         if end < 0:
             if len(data) >= head_bytes_max:
-                self._reject(error_responses.HEAD_TOO_LARGE)
+                self._reject_invalid_request(error_responses.HEAD_TOO_LARGE)
             elif data and data != b"\r" and is_invalid_head_prefix(data):
-                self._reject(error_responses.BAD_REQUEST)
+                self._reject_invalid_request(error_responses.BAD_REQUEST)
             elif self._eof_received:
                 self._close()
             return
@@ -317,22 +317,22 @@ class HttpProtocol(asyncio.BufferedProtocol):
         try:
             head = self._worker.heads.parse(data[:end])
         except InvalidHttpError as error:
-            self._reject(error.response)
+            self._reject_invalid_request(error.response)
             return
         self._pending = data[end:]
-        self._begin(head)
+        self._begin_request(head)
 
-    def _begin(self, head: RequestHead) -> None:
+    def _begin_request(self, head: RequestHead) -> None:
         worker, client = self._worker, self._client
         if self._proxies is not None:
             try:
                 client = self._proxies.origin(head.headers, client)
             except InvalidHttpError as error:
-                self._reject(error.response)
+                self._reject_invalid_request(error.response)
                 return
             if client.host:
                 head.headers["host"] = client.host
-        self._phase = Phase.SERVING
+        self._phase = ConnectionPhase.SERVING
         self._serial += 1
         self._responding = False
         self._continue_due = False
@@ -346,7 +346,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
                 try:
                     self._pending = body.feed(received)
                 except InvalidHttpError as error:
-                    self._reject(error.response)
+                    self._reject_invalid_request(error.response)
                     return
             self._continue_due = head.expects_continue and not body.complete
         elif head.expects_continue:
@@ -368,7 +368,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
             self._report_finished(request)
             return
         admission = worker.admission
-        cost_bytes = 0 if body is None else admission.cost_bytes(body.size_bytes)
+        cost_bytes = 0 if body is None else admission.body_memory_cost_bytes(body.size_bytes)
         if not admission.enter(cost_bytes):
             self._respond_immediately(request, body, worker.overload_response(request), None)
             return
@@ -379,7 +379,9 @@ class HttpProtocol(asyncio.BufferedProtocol):
         if isinstance(result, S3Response) and isinstance(result.body, bytes):
             self._respond_immediately(request, body, result, cost_bytes)
         else:
-            self._task = self._loop.create_task(self._serve(request, body, result, cost_bytes))
+            self._task = self._loop.create_task(
+                self._await_and_send_response(request, body, result, cost_bytes)
+            )
 
     def _respond_immediately(
         self,
@@ -393,11 +395,11 @@ class HttpProtocol(asyncio.BufferedProtocol):
         The request stays admitted until the response has been sent, because it occupies memory.
         `cost_bytes` is None if the request was not admitted.
         """
-        self._write_whole(request, response)
+        self._write_whole_response(request, response)
         if self._writer.is_drained:
             if cost_bytes is not None:
                 self._worker.admission.leave(cost_bytes)
-            self._end(request, body, sent=True)
+            self._finish_request(request, body, sent=True)
         else:
             self._task = self._loop.create_task(self._finish(request, body, cost_bytes))
 
@@ -414,9 +416,9 @@ class HttpProtocol(asyncio.BufferedProtocol):
         finally:
             if cost_bytes is not None:
                 self._worker.admission.leave(cost_bytes)
-            self._end(request, body, sent=sent)
+            self._finish_request(request, body, sent=sent)
 
-    async def _serve(
+    async def _await_and_send_response(
         self,
         request: HttpRequest,
         body: RequestBody | None,
@@ -432,20 +434,22 @@ class HttpProtocol(asyncio.BufferedProtocol):
                 return
             except Exception:
                 response = self._handle_exception(request)
-            if self._phase is Phase.SERVING:
+            if self._phase is ConnectionPhase.SERVING:
                 sent = await self._send(request, response)
         except ClientDisconnected:
             pass
         finally:
             self._worker.admission.leave(cost_bytes)
-            self._end(request, body, sent=sent)
+            self._finish_request(request, body, sent=sent)
 
     def _handle_exception(self, request: HttpRequest) -> S3Response:
         """Log the application's exception that is being handled, and return a 500 response."""
         logger.exception("request %s failed with an unhandled exception", request.request_id)  # noqa: LOG004
         return self._internal_error(request)
 
-    def _end(self, request: HttpRequest, body: RequestBody | None, *, sent: bool) -> None:
+    def _finish_request(
+        self, request: HttpRequest, body: RequestBody | None, *, sent: bool
+    ) -> None:
         """Log a finished request, then reuse, drain or close the connection."""
         self._task = self._request = None
         if body is not None:
@@ -453,36 +457,36 @@ class HttpProtocol(asyncio.BufferedProtocol):
         if not sent and not request.error_code:
             request.error_code = "ClientDisconnected"
         self._report_finished(request)
-        if self._phase is not Phase.SERVING:
+        if self._phase is not ConnectionPhase.SERVING:
             return
         if not sent:
             self._abort()
         elif self._close_after:
             self._close_after_response()
         elif body is not None and not body.complete:
-            self._phase = Phase.DRAINING
+            self._phase = ConnectionPhase.DRAINING
             body.discard()
             self._resume_reading()
         else:
-            self._next()
+            self._prepare_for_next_request()
 
-    def _next(self) -> None:
-        self._phase = Phase.HEAD
+    def _prepare_for_next_request(self) -> None:
+        self._phase = ConnectionPhase.HEAD
         self._body = None
         if self._reading_paused:
             self._resume_reading()
         if self._pending:
             # Defer, so that other connections get a turn and pipelined requests do not recurse.
-            self._phase = Phase.QUEUED
-            self._loop.call_soon(self._start_queued)
+            self._phase = ConnectionPhase.QUEUED
+            self._loop.call_soon(self._start_pipelined_request)
         elif self._eof_received:
             self._close()
 
-    def _start_queued(self) -> None:
+    def _start_pipelined_request(self) -> None:
         """Start the pipelined request that was deferred to this loop iteration."""
-        if self._phase is Phase.QUEUED:
-            self._phase = Phase.HEAD
-            self._advance()
+        if self._phase is ConnectionPhase.QUEUED:
+            self._phase = ConnectionPhase.HEAD
+            self._start_request_if_head_complete()
 
     def _report_finished(self, request: HttpRequest) -> None:
         request.total_seconds = self._worker.clock.monotonic() - request.received_monotonic
@@ -507,12 +511,12 @@ class HttpProtocol(asyncio.BufferedProtocol):
             if head is not None:
                 return await self._writer.write_stream(request, head, body, chunked=chunked)
             response = self._handle_unsafe_header(request)
-        self._write_whole(request, response)
+        self._write_whole_response(request, response)
         if not self._writer.is_drained:
             await self._writer.drain()
         return True
 
-    def _write_whole(self, request: HttpRequest, response: S3Response) -> None:
+    def _write_whole_response(self, request: HttpRequest, response: S3Response) -> None:
         """Write a response whose body is in memory or is not sent at all."""
         head = self._prepare_head(request, response)
         if head is None:
@@ -599,7 +603,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
 
     # Errors and closing.
 
-    def _reject(self, error_response: ErrorResponse) -> None:
+    def _reject_invalid_request(self, error_response: ErrorResponse) -> None:
         """Send an error for input that is not a valid request, and close the connection."""
         request = HttpRequest(
             "-", b"-", {}, self._worker.no_body, self._client.secure, self._client.remote,
@@ -612,7 +616,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         """Fail an incomplete body and send an error, or abort if the response has started."""
         if self._body is not None:
             self._body.fail()
-        if self._phase is not Phase.SERVING or self._responding:
+        if self._phase is not ConnectionPhase.SERVING or self._responding:
             self._abort()
             return
         assert self._request is not None
@@ -638,7 +642,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         if not unread or self._secure or self._eof_received:
             self._close()
             return
-        self._phase = Phase.LINGERING
+        self._phase = ConnectionPhase.LINGERING
         self._body = None
         self._received_bytes = 0
         self._transport.write_eof()
@@ -646,22 +650,26 @@ class HttpProtocol(asyncio.BufferedProtocol):
 
     def _handle_timeout(self, *, unsent: bool) -> None:
         """Handle a client timeout by sending RequestTimeout or closing the connection."""
-        if unsent or self._phase in (Phase.LINGERING, Phase.CLOSED, Phase.DRAINING):
+        if unsent or self._phase in (
+            ConnectionPhase.LINGERING,
+            ConnectionPhase.CLOSED,
+            ConnectionPhase.DRAINING,
+        ):
             self._abort()
-        elif self._phase is Phase.HEAD and not self._pending:
+        elif self._phase is ConnectionPhase.HEAD and not self._pending:
             self._close()
-        elif self._phase is Phase.HEAD:
-            self._reject(error_responses.REQUEST_TIMEOUT)
+        elif self._phase is ConnectionPhase.HEAD:
+            self._reject_invalid_request(error_responses.REQUEST_TIMEOUT)
         else:
             self._fail_body(error_responses.REQUEST_TIMEOUT)
 
     def _close(self) -> None:
-        self._phase = Phase.CLOSED
+        self._phase = ConnectionPhase.CLOSED
         self._transport.close()
 
     def _abort(self) -> None:
-        self._phase = Phase.CLOSED
-        self._writer.mark_lost()
+        self._phase = ConnectionPhase.CLOSED
+        self._writer.mark_connection_lost()
         self._transport.abort()
 
     def _pause_reading(self) -> None:

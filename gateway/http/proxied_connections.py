@@ -13,7 +13,7 @@ _HEADER_SECONDS: Final = 3.0
 _POLL_SECONDS: Final = 0.01
 
 
-def peer_of(connection: socket.socket) -> str:
+def peer_ip_address(connection: socket.socket) -> str:
     """Return the peer's IP address, or "" for a Unix socket. Raise OSError if disconnected."""
     peer = connection.getpeername()
     return str(peer[0]) if isinstance(peer, tuple) else ""

@@ -56,13 +56,13 @@ def read_proxy_header(data: bytes) -> ProxyHeader | None:
     """Parse the PROXY header at the start of a connection. Return None if more bytes are needed,
     and raise ValueError if it is invalid."""
     if data.startswith(_TEXT_PREFIX):
-        return _read_line(data)
+        return _parse_v1_text_header(data)
     if data.startswith(_SIGNATURE):
-        return _read_binary(data)
+        return _parse_v2_binary_header(data)
     return None if _TEXT_PREFIX.startswith(data) or _SIGNATURE.startswith(data) else NO_HEADER
 
 
-def _read_line(data: bytes) -> ProxyHeader | None:
+def _parse_v1_text_header(data: bytes) -> ProxyHeader | None:
     end = data.find(b"\n", 0, _LINE_SIZE_BYTES_MAX) + 1
     if not end:
         if len(data) >= _LINE_SIZE_BYTES_MAX:
@@ -79,7 +79,7 @@ def _read_line(data: bytes) -> ProxyHeader | None:
     return ProxyHeader(end, str(source))
 
 
-def _read_binary(data: bytes) -> ProxyHeader | None:
+def _parse_v2_binary_header(data: bytes) -> ProxyHeader | None:
     if len(data) < _HEAD_SIZE_BYTES:
         return None
     command, kind = data[12], data[13]
@@ -96,11 +96,11 @@ def _read_binary(data: bytes) -> ProxyHeader | None:
     payload = data[_HEAD_SIZE_BYTES:end]
     if len(payload) < both_size_bytes:
         raise ValueError("the addresses in the PROXY header are truncated")
-    secure, version = _read_tls(_parse_tlvs(payload[both_size_bytes:]).get(_TLS))
+    secure, version = _parse_tls_field(_parse_tlvs(payload[both_size_bytes:]).get(_TLS))
     return ProxyHeader(end, str(ip_address(payload[:size_bytes])), secure, version)
 
 
-def _read_tls(value: bytes | None) -> tuple[bool | None, str]:
+def _parse_tls_field(value: bytes | None) -> tuple[bool | None, str]:
     """Parse the TLS field into whether the client used TLS and a version such as "1.3"."""
     if value is None:
         return None, ""

@@ -67,9 +67,9 @@ class HeadParser:
             raise InvalidHttpError(
                 error_responses.HTTP_VERSION if known else error_responses.BAD_REQUEST
             )
-        headers = self._headers(data)
+        headers = self._parse_headers(data)
         if target[:1] != b"/":
-            target = _origin_form(target, headers)
+            target = _convert_target_to_origin_form(target, headers)
         elif _HASH in target:
             raise InvalidHttpError(error_responses.BAD_TARGET)
         host = headers.get("host")
@@ -96,7 +96,7 @@ class HeadParser:
             accepts_chunked=is_http11,
         )
 
-    def _headers(self, data: bytes) -> dict[str, str]:
+    def _parse_headers(self, data: bytes) -> dict[str, str]:
         """Validate the header lines with httptools, then split them into a dictionary."""
         self._grammar.check(data)
         lines = data.decode("latin-1").split("\r\n")
@@ -105,7 +105,7 @@ class HeadParser:
         known = self._lines
         pairs = [known.get(line) or self._split_line(line) for line in lines[1:-2]]
         headers = dict(pairs)
-        return headers if len(headers) == len(pairs) else _join_repeated(pairs)
+        return headers if len(headers) == len(pairs) else _join_repeated_headers(pairs)
 
     def _split_line(self, line: str) -> tuple[str, str]:
         """Split a header line into lowercase name and value, caching common lines."""
@@ -166,7 +166,7 @@ class SyntaxChecker:
             raise InvalidHttpError(error_responses.BAD_REQUEST)
 
 
-def _join_repeated(pairs: list[tuple[str, str]]) -> dict[str, str]:
+def _join_repeated_headers(pairs: list[tuple[str, str]]) -> dict[str, str]:
     """Build the header dictionary, joining repeated headers with commas. Reject a repeated Host."""
     headers: dict[str, str] = {}
     for name, value in pairs:
@@ -184,7 +184,7 @@ def is_invalid_head_prefix(data: bytes) -> bool:
     return data[0] not in _FIRST_BYTES or b"\n\n" in data
 
 
-def _origin_form(target: bytes, headers: dict[str, str]) -> bytes:
+def _convert_target_to_origin_form(target: bytes, headers: dict[str, str]) -> bytes:
     """Return an absolute-form target's path and query, and set Host (RFC 9112, 3.2.2)."""
     scheme, separator, remainder = target.partition(b"://")
     if not separator or scheme.lower() not in (b"http", b"https") or b"#" in remainder:

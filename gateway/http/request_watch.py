@@ -100,13 +100,13 @@ class _Watcher:
         if not self.poll.filter.matches(request):
             return
         if self.poll.counts:
-            self._count(request)
+            self._add_request_to_stats(request)
         elif len(self.requests) >= BUFFERED_REQUESTS_MAX:
             self.lost += 1
         else:
             self.requests.append(_trace_record(request, at_ms))
 
-    def _count(self, request: HttpRequest) -> None:
+    def _add_request_to_stats(self, request: HttpRequest) -> None:
         name = (request.operation or "-", request.bucket)
         if name not in self.stats and len(self.stats) >= STATS_ENTRIES_MAX:
             name = (OTHERS, OTHERS)
@@ -119,7 +119,7 @@ class _Watcher:
         stats.slowest_seconds = max(stats.slowest_seconds, request.total_seconds)
 
 
-class RequestWatch:
+class RequestTraceCollector:
     """Collects one process's finished requests for operators who are tracing them.
 
     Call `note` only while `is_on` is set.

@@ -58,7 +58,7 @@ class ResponseWriter:
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
-    def mark_lost(self) -> None:
+    def mark_connection_lost(self) -> None:
         """Record that the connection is closed or aborted, and fail a waiting writer."""
         self._lost = True
         if self._waiter is not None and not self._waiter.done():
@@ -113,7 +113,7 @@ class ResponseWriter:
                 if self._lost:
                     return False
                 if head or group:
-                    request.bytes_out += self._write_group(head, group, chunked=chunked)
+                    request.bytes_out += self._write_buffer_group(head, group, chunked=chunked)
                     head = b""
                 await self.drain()
         except ClientDisconnected:
@@ -145,7 +145,7 @@ class ResponseWriter:
             return False
         return True
 
-    def _write_group(self, head: bytes, group: Sequence[Buffer], *, chunked: bool) -> int:
+    def _write_buffer_group(self, head: bytes, group: Sequence[Buffer], *, chunked: bool) -> int:
         """Write a group of buffers, preceded by `head`, and return the number of body bytes."""
         size = 0
         for buffer in group:
@@ -160,7 +160,7 @@ class ResponseWriter:
         """Return the number of bytes still buffered in the transport."""
         return self._transport.get_write_buffer_size()
 
-    def accepted_bytes(self) -> int:
+    def acknowledged_bytes(self) -> int:
         """Return the number of bytes that the client has acknowledged. This shows slow progress
         better than the transport's buffer, which the kernel empties only in large steps."""
         queued = bytearray(4)

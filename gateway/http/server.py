@@ -118,11 +118,11 @@ async def serve_http(
         overloaded=overloaded,
         proxies=proxies,
     )
-    config = _config(tls_cert, tls_key, drain_seconds)
+    config = _build_uvicorn_config(tls_cert, tls_key, drain_seconds)
     enable_certificate_reload(config)
     server = _Server(config, worker, balancer, started)
     worker.start()
-    watcher = asyncio.create_task(_stop_when(shutdown, server, worker))
+    watcher = asyncio.create_task(_stop_server_on_shutdown(shutdown, server, worker))
     try:
         await server.serve(sockets=[listener])
     finally:
@@ -139,9 +139,11 @@ def enable_certificate_reload(config: uvicorn.Config) -> None:
     config.ssl = server_context(str(config.ssl_certfile), str(config.ssl_keyfile or ""))
 
 
-def _config(tls_cert: str | None, tls_key: str | None, drain_seconds: float) -> uvicorn.Config:
+def _build_uvicorn_config(
+    tls_cert: str | None, tls_key: str | None, drain_seconds: float
+) -> uvicorn.Config:
     return uvicorn.Config(
-        _never_called,
+        _placeholder_asgi_app,
         http=asyncio.Protocol,  # A placeholder; `ConnectionAcceptor` creates the real protocol.
         ws="none",
         interface="asgi3",
@@ -160,12 +162,14 @@ def _config(tls_cert: str | None, tls_key: str | None, drain_seconds: float) -> 
     )
 
 
-async def _never_called(_scope: Any, _receive: Any, _send: Any) -> NoReturn:
+async def _placeholder_asgi_app(_scope: Any, _receive: Any, _send: Any) -> NoReturn:
     """Stand in for the ASGI application that uvicorn requires. `HttpProtocol` never calls it."""
     raise AssertionError
 
 
-async def _stop_when(shutdown: asyncio.Event, server: StoppableServer, worker: WorkerState) -> None:
+async def _stop_server_on_shutdown(
+    shutdown: asyncio.Event, server: StoppableServer, worker: WorkerState
+) -> None:
     await shutdown.wait()
     worker.draining = True
     server.stop()

@@ -54,7 +54,7 @@ class TrustedProxies:
         self.trusts = lru_cache(maxsize=4096)(self._trusts)
 
     def _trusts(self, address: str) -> bool:
-        normalized = address_of(address)
+        normalized = parse_ip_address(address)
         return normalized is not None and any(
             ip_address(normalized) in each for each in self._networks
         )
@@ -65,10 +65,10 @@ class TrustedProxies:
         Raise InvalidHttpError if Forwarded is malformed or disagrees with X-Forwarded-For. Many
         proxies set only one of these headers and pass the other through from the client.
         """
-        x_forwarded = self._from_x_forwarded(headers, connection.remote)
+        x_forwarded = self._client_from_x_forwarded(headers, connection.remote)
         forwarded = x_forwarded
         if "forwarded" in headers:
-            forwarded = self._from_forwarded(headers["forwarded"], connection.remote)
+            forwarded = self._client_from_forwarded_header(headers["forwarded"], connection.remote)
             if "x-forwarded-for" in headers and forwarded.remote != x_forwarded.remote:
                 raise InvalidHttpError(BAD_FORWARDING)
             forwarded = forwarded._replace(host=forwarded.host or x_forwarded.host)
@@ -82,7 +82,7 @@ class TrustedProxies:
             _forwarded_host(headers.get("host", ""), forwarded.host, secure=secure),
         )
 
-    def _from_x_forwarded(self, headers: Mapping[str, str], peer: str) -> _ForwardedValues:
+    def _client_from_x_forwarded(self, headers: Mapping[str, str], peer: str) -> _ForwardedValues:
         remote, hop = peer, 0
         if "x-forwarded-for" in headers:
             remote, hop = self._find_client(headers["x-forwarded-for"].split(","))
@@ -92,7 +92,7 @@ class TrustedProxies:
             _value_at_hop(headers.get("x-forwarded-host", ""), hop),
         )
 
-    def _from_forwarded(self, text: str, peer: str) -> _ForwardedValues:
+    def _client_from_forwarded_header(self, text: str, peer: str) -> _ForwardedValues:
         """Determine the client from a Forwarded header, or raise InvalidHttpError."""
         elements = _parse_forwarded(text)
         nodes = [each.get("for", UNKNOWN) for each in elements]
@@ -110,13 +110,13 @@ class TrustedProxies:
         Earlier entries come from that client and could be forged."""
         remote, hop = UNKNOWN, -1
         for node in reversed(nodes[-_HOPS_MAX:]):
-            remote, hop = address_of(node.strip()) or UNKNOWN, hop + 1
+            remote, hop = parse_ip_address(node.strip()) or UNKNOWN, hop + 1
             if remote == UNKNOWN or not self.trusts(remote):
                 break
         return remote, hop
 
 
-def address_of(node: str) -> str | None:
+def parse_ip_address(node: str) -> str | None:
     """Return the IP address in `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1` or `[2001:db8::1]:80`, or
     None for other text. IPv4-mapped addresses are returned as IPv4."""
     match = _NODE.fullmatch(node)

@@ -12,7 +12,7 @@ from gateway.http.body import NoBody
 from gateway.http.error_responses import SLOW_DOWN, ErrorResponse
 from gateway.http.message import Application, FinishedCallback, HttpRequest, OverloadHandler
 from gateway.http.request_head import HeadParser
-from gateway.http.response_head import RETRY_AFTER_SECONDS, fixed_headers
+from gateway.http.response_head import RETRY_AFTER_SECONDS, format_shared_headers
 from gateway.http.settings import HttpSettings
 from gateway.http.trusted_proxies import TrustedProxies
 from gateway.s3.message import S3Response
@@ -99,7 +99,7 @@ class WorkerState:
     def start(self) -> None:
         """Start checking connection timeouts periodically on the running event loop."""
         assert self._timer is None
-        self._sweep()
+        self._refresh_date_and_check_timeouts()
 
     def stop(self) -> None:
         if self._timer is not None:
@@ -145,10 +145,12 @@ class WorkerState:
             connection.dismiss()
         return bool(idle)
 
-    def _sweep(self) -> None:
+    def _refresh_date_and_check_timeouts(self) -> None:
         """Update the Date header and enforce all connections' timeouts, once per second."""
-        self._timer = asyncio.get_running_loop().call_later(_SWEEP_SECONDS, self._sweep)
-        self.fixed_headers = fixed_headers(
+        self._timer = asyncio.get_running_loop().call_later(
+            _SWEEP_SECONDS, self._refresh_date_and_check_timeouts
+        )
+        self.fixed_headers = format_shared_headers(
             now_seconds=self.clock.now_ns() // 1_000_000_000, host_id=self.host_id
         )
         now = self.clock.monotonic()

@@ -216,7 +216,7 @@ class S3Client:
         connection.begin(response)
         with _translate_errors():
             await connection.send(request.head, stall_seconds)
-        is_sent = request.pieces is None or await self._send_pieces(
+        is_sent = request.pieces is None or await self._send_streamed_body(
             connection, request, request.pieces, response
         )
         try:
@@ -237,7 +237,7 @@ class S3Client:
             raise RemoteRequestError(f"the store responded with {response.status} {early}")
         return is_sent
 
-    async def _send_pieces(
+    async def _send_streamed_body(
         self,
         connection: Connection,
         request: _Request,

@@ -19,7 +19,7 @@ API_VERSIONS: Final = {"iam": "2010-05-08", "sts": "2011-06-15"}
 
 
 @dataclass(frozen=True, slots=True)
-class HttpContext:
+class CallHttpContext:
     """The HTTP request and gateway services of an IAM or STS call made over the network."""
 
     context: Context
@@ -38,7 +38,7 @@ class ActionCall:
     metadata: Metadata
     principal: Principal
     form: IamForm
-    http_context: HttpContext | None = None
+    http_context: CallHttpContext | None = None
 
     @property
     def identities(self) -> Identities:
@@ -50,7 +50,7 @@ class ActionCall:
         return self.principal.account_id
 
     @property
-    def required_http_context(self) -> HttpContext:
+    def required_http_context(self) -> CallHttpContext:
         """The HTTP context, for actions that can only be called over the network."""
         assert self.http_context is not None
         return self.http_context

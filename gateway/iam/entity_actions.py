@@ -7,7 +7,7 @@ from gateway.iam.responses import ActionResult
 from gateway.metadata.policy_principals import roles_with_current_arns
 
 
-def list_handler(kind: EntityKind) -> ActionHandler:
+def make_list_handler(kind: EntityKind) -> ActionHandler:
     """Return the handler for ListUsers, ListGroups or ListRoles."""
 
     async def handle(call: ActionCall) -> ActionResult:
@@ -25,7 +25,7 @@ def list_handler(kind: EntityKind) -> ActionHandler:
     return handle
 
 
-def rename_handler(kind: EntityKind) -> ActionHandler:
+def make_rename_handler(kind: EntityKind) -> ActionHandler:
     """Return the handler for UpdateUser or UpdateGroup, which change the name or path."""
     argument = f"New{kind.title}Name"
 
@@ -36,14 +36,14 @@ def rename_handler(kind: EntityKind) -> ActionHandler:
             call.account_id,
             kind,
             form.name(kind),
-            new_name=None if new_name is None else form.new_name(kind, argument),
+            new_name=None if new_name is None else form.validated_new_name(kind, argument),
             new_path=form.path("NewPath"),
         )
 
     return handle
 
 
-def delete_handler(kind: EntityKind) -> ActionHandler:
+def make_delete_handler(kind: EntityKind) -> ActionHandler:
     """Return the handler for DeleteUser, DeleteGroup or DeleteRole."""
 
     async def handle(call: ActionCall) -> None:

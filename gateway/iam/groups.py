@@ -2,7 +2,7 @@
 
 from gateway.domain.identity.iam import GROUP, USER
 from gateway.iam.action import ActionCall, IamAction
-from gateway.iam.entity_actions import delete_handler, list_handler, rename_handler
+from gateway.iam.entity_actions import make_delete_handler, make_list_handler, make_rename_handler
 from gateway.iam.response_elements import entity_element, paginate
 from gateway.iam.responses import ActionResult
 from gateway.metadata.identities import grants
@@ -12,7 +12,9 @@ from gateway.metadata.identities.records import IamRecord
 async def _create(call: ActionCall) -> ActionResult:
     form = call.form
     record = IamRecord(kind="", unique_id="", name="", path=form.path() or "/", created_ms=0)
-    group = await call.identities.create(call.account_id, GROUP, form.new_name(GROUP), record)
+    group = await call.identities.create(
+        call.account_id, GROUP, form.validated_new_name(GROUP), record
+    )
     return {"Group": entity_element(group)}
 
 
@@ -28,7 +30,7 @@ async def _get(call: ActionCall) -> ActionResult:
 
 async def _list_for_user(call: ActionCall) -> ActionResult:
     user = await call.find(USER)
-    entities = await call.identities.by_ids(call.account_id, user.record.groups)
+    entities = await call.identities.get_entities_by_ids(call.account_id, user.record.groups)
     groups = sorted(
         (each for each in entities if each is not None), key=lambda group: group.record.name.lower()
     )
@@ -51,10 +53,10 @@ async def _remove_user(call: ActionCall) -> None:
 ACTIONS = (
     IamAction("CreateGroup", _create, GROUP),
     IamAction("GetGroup", _get, GROUP),
-    IamAction("UpdateGroup", rename_handler(GROUP), GROUP, can_rename=True),
-    IamAction("ListGroups", list_handler(GROUP), GROUP, is_listing=True),
+    IamAction("UpdateGroup", make_rename_handler(GROUP), GROUP, can_rename=True),
+    IamAction("ListGroups", make_list_handler(GROUP), GROUP, is_listing=True),
     IamAction("ListGroupsForUser", _list_for_user, USER),
-    IamAction("DeleteGroup", delete_handler(GROUP), GROUP),
+    IamAction("DeleteGroup", make_delete_handler(GROUP), GROUP),
     IamAction("AddUserToGroup", _add_user, GROUP),
     IamAction("RemoveUserFromGroup", _remove_user, GROUP),
 )

@@ -61,14 +61,14 @@ def parse_managed_document(call: ActionCall) -> str:
     return document
 
 
-def requests_only_boundaries(call: ActionCall) -> bool:
+def lists_only_permissions_boundaries(call: ActionCall) -> bool:
     """Return whether a listing asks only for permissions boundaries, and so must be empty."""
     return call.form.choice("PolicyUsageFilter", _USAGES) == "PermissionsBoundary"
 
 
 async def _create(call: ActionCall) -> ActionResult:
     form = call.form
-    name, document = form.new_name(POLICY), parse_managed_document(call)
+    name, document = form.validated_new_name(POLICY), parse_managed_document(call)
     description = form.text("Description", length_max=_DESCRIPTION_LENGTH_MAX, length_min=0)
     record = IamRecord(
         kind="",
@@ -98,7 +98,10 @@ async def _get(call: ActionCall) -> ActionResult:
 async def _list(call: ActionCall) -> ActionResult:
     """List customer managed policies, then built-in ones. There are few enough to read them all."""
     form = call.form
-    scope, only_boundaries = form.choice("Scope", _SCOPES) or "All", requests_only_boundaries(call)
+    scope, only_boundaries = (
+        form.choice("Scope", _SCOPES) or "All",
+        lists_only_permissions_boundaries(call),
+    )
     marker, limit, prefix = form.marker(), form.limit(), form.path_prefix()
     attached_only = form.flag("OnlyAttached")
     items: list[tuple[str, Element]] = []
@@ -128,31 +131,33 @@ async def _delete(call: ActionCall) -> None:
 # Inline policies
 
 
-def _put_inline(kind: EntityKind) -> ActionHandler:
+def _make_put_inline_handler(kind: EntityKind) -> ActionHandler:
     async def handle(call: ActionCall) -> None:
         form = call.form
         name, policy = form.name(kind), form.policy_name()
         document = form.document("PolicyDocument")
         iam.read_identity_policy(document)
-        await grants.put_inline(call.identities, call.account_id, kind, name, policy, document)
+        await grants.put_inline_policy(
+            call.identities, call.account_id, kind, name, policy, document
+        )
 
     return handle
 
 
-def _get_inline(kind: EntityKind) -> ActionHandler:
+def _make_get_inline_handler(kind: EntityKind) -> ActionHandler:
     async def handle(call: ActionCall) -> ActionResult:
         policy = call.form.policy_name()
         entity = await call.find(kind)
         return {
             f"{kind.title}Name": entity.record.name,
             "PolicyName": policy,
-            "PolicyDocument": encode_policy(grants.inline_document(entity, policy)),
+            "PolicyDocument": encode_policy(grants.inline_policy_document(entity, policy)),
         }
 
     return handle
 
 
-def _list_inline(kind: EntityKind) -> ActionHandler:
+def _make_list_inline_handler(kind: EntityKind) -> ActionHandler:
     async def handle(call: ActionCall) -> ActionResult:
         entity = await call.find(kind)
         names = [(name, name) for name, _ in entity.record.inline]
@@ -161,9 +166,9 @@ def _list_inline(kind: EntityKind) -> ActionHandler:
     return handle
 
 
-def _delete_inline(kind: EntityKind) -> ActionHandler:
+def _make_delete_inline_handler(kind: EntityKind) -> ActionHandler:
     async def handle(call: ActionCall) -> None:
-        await grants.delete_inline(
+        await grants.delete_inline_policy(
             call.identities, call.account_id, kind, call.form.name(kind), call.form.policy_name()
         )
 
@@ -173,7 +178,7 @@ def _delete_inline(kind: EntityKind) -> ActionHandler:
 # Attached managed policies
 
 
-def _attach(kind: EntityKind) -> ActionHandler:
+def _make_attach_handler(kind: EntityKind) -> ActionHandler:
     async def handle(call: ActionCall) -> None:
         name = call.form.name(kind)
         await grants.attach(call.identities, call.account_id, kind, name, policy_arn(call))
@@ -181,7 +186,7 @@ def _attach(kind: EntityKind) -> ActionHandler:
     return handle
 
 
-def _detach(kind: EntityKind) -> ActionHandler:
+def _make_detach_handler(kind: EntityKind) -> ActionHandler:
     async def handle(call: ActionCall) -> None:
         name = call.form.name(kind)
         await grants.detach(call.identities, call.account_id, kind, name, policy_arn(call))
@@ -189,7 +194,7 @@ def _detach(kind: EntityKind) -> ActionHandler:
     return handle
 
 
-def _list_attached(kind: EntityKind) -> ActionHandler:
+def _make_list_attached_handler(kind: EntityKind) -> ActionHandler:
     async def handle(call: ActionCall) -> ActionResult:
         attached = await grants.attached_policies(call.identities, await call.find(kind))
         items = [(name, {"PolicyName": name, "PolicyArn": arn}) for name, arn in attached]
@@ -201,13 +206,13 @@ def _list_attached(kind: EntityKind) -> ActionHandler:
 def _build_actions(kind: EntityKind) -> tuple[IamAction, ...]:
     title = kind.title
     return (
-        IamAction(f"Put{title}Policy", _put_inline(kind), kind),
-        IamAction(f"Get{title}Policy", _get_inline(kind), kind),
-        IamAction(f"List{title}Policies", _list_inline(kind), kind),
-        IamAction(f"Delete{title}Policy", _delete_inline(kind), kind),
-        IamAction(f"Attach{title}Policy", _attach(kind), kind),
-        IamAction(f"Detach{title}Policy", _detach(kind), kind),
-        IamAction(f"ListAttached{title}Policies", _list_attached(kind), kind),
+        IamAction(f"Put{title}Policy", _make_put_inline_handler(kind), kind),
+        IamAction(f"Get{title}Policy", _make_get_inline_handler(kind), kind),
+        IamAction(f"List{title}Policies", _make_list_inline_handler(kind), kind),
+        IamAction(f"Delete{title}Policy", _make_delete_inline_handler(kind), kind),
+        IamAction(f"Attach{title}Policy", _make_attach_handler(kind), kind),
+        IamAction(f"Detach{title}Policy", _make_detach_handler(kind), kind),
+        IamAction(f"ListAttached{title}Policies", _make_list_attached_handler(kind), kind),
     )
 
 

@@ -5,7 +5,7 @@ from typing import Final
 from gateway.domain.identity.iam import GROUP, POLICY, ROLE, USER
 from gateway.domain.identity.managed_policies import managed_policy
 from gateway.iam.action import ActionCall, IamAction
-from gateway.iam.policies import find_customer_policy, policy_arn, requests_only_boundaries
+from gateway.iam.policies import find_customer_policy, lists_only_permissions_boundaries, policy_arn
 from gateway.iam.response_elements import Element, split_page
 from gateway.iam.responses import ActionResult
 from gateway.metadata.identities import policy_attachments
@@ -14,7 +14,7 @@ from gateway.metadata.identities.identities import IamEntity
 _FILTERS: Final = ("User", "Role", "Group", "LocalManagedPolicy", "AWSManagedPolicy")
 
 
-def _element(entity: IamEntity) -> Element:
+def _attached_entity_element(entity: IamEntity) -> Element:
     title, record = entity.kind.title, entity.record
     return {f"{title}Name": record.name, f"{title}Id": record.unique_id}
 
@@ -29,11 +29,11 @@ async def _attached_entities(call: ActionCall) -> list[IamEntity]:
     return [each for each in entities if arn in each.record.attached]
 
 
-async def _list(call: ActionCall) -> ActionResult:
+async def _list_entities_for_policy(call: ActionCall) -> ActionResult:
     """List groups, then roles, then users, each sorted by name. All count toward the page size."""
     form = call.form
     entity_filter, prefix = form.choice("EntityFilter", _FILTERS), form.path_prefix()
-    only_boundaries = requests_only_boundaries(call)
+    only_boundaries = lists_only_permissions_boundaries(call)
     items = [
         (f"{each.kind.title}/{each.record.name.lower()}", each)
         for each in await _attached_entities(call)
@@ -41,10 +41,12 @@ async def _list(call: ActionCall) -> ActionResult:
     ]
     entities, page = split_page([] if only_boundaries else items, form.marker(), form.limit())
     lists = {
-        f"Policy{kind.title}s": [_element(each) for each in entities if each.kind is kind]
+        f"Policy{kind.title}s": [
+            _attached_entity_element(each) for each in entities if each.kind is kind
+        ]
         for kind in (GROUP, USER, ROLE)
     }
     return {**lists, **page}
 
 
-ACTIONS = (IamAction("ListEntitiesForPolicy", _list, POLICY),)
+ACTIONS = (IamAction("ListEntitiesForPolicy", _list_entities_for_policy, POLICY),)

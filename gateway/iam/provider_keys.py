@@ -16,8 +16,8 @@ from gateway.domain.identity.web_tokens import (
     ProviderKey,
     TokenInvalid,
     WebToken,
-    has_key,
-    read_keys,
+    has_signing_key_for_token,
+    parse_jwk_set,
 )
 from gateway.http_client.client import REQUEST_ERRORS, HttpClient
 from placement.runtime.clock import Clock
@@ -66,7 +66,8 @@ class ProviderKeys:
         cached = self._cache.get(url)
         age = 0.0 if cached is None else self._clock.monotonic() - cached.fetched_at
         if cached is not None and (
-            age < REFETCH_SECONDS or (age < CACHE_SECONDS and has_key(token, cached.keys))
+            age < REFETCH_SECONDS
+            or (age < CACHE_SECONDS and has_signing_key_for_token(token, cached.keys))
         ):
             return cached.keys
         failed_at = self._failed_at.get(url)
@@ -108,7 +109,7 @@ async def _fetch_keys(url: str) -> tuple[ProviderKey, ...]:
     if not keys_url.startswith("https:") and urlsplit(keys_url)[:2] != urlsplit(url)[:2]:
         # Registering a provider must not make the store call other services on its network.
         raise ValueError("the provider's jwks_uri must use https or be on the provider's own host")
-    return read_keys(await _fetch(keys_url))
+    return parse_jwk_set(await _fetch(keys_url))
 
 
 async def _fetch(url: str) -> bytes:

@@ -10,7 +10,7 @@ import msgspec
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import PROVIDER, IamError, IamErrorCode
 from gateway.iam.action import ActionCall, IamAction
-from gateway.iam.request_form import constraint_violation
+from gateway.iam.request_form import constraint_violation_error
 from gateway.iam.response_elements import tag_elements
 from gateway.iam.responses import ActionResult
 from gateway.metadata.identities.identities import ComputeChange, EntityChange, IamEntity
@@ -21,7 +21,7 @@ _PAGE_SIZE = 1000
 _THUMBPRINT_LENGTH = 40
 
 
-def _thumbprints(call: ActionCall) -> tuple[str, ...]:
+def _parse_thumbprints(call: ActionCall) -> tuple[str, ...]:
     return call.form.members(
         "ThumbprintList", count_max=iam.THUMBPRINTS_MAX, length_max=_THUMBPRINT_LENGTH
     )
@@ -50,7 +50,7 @@ async def _create(call: ActionCall) -> ActionResult:
         description=url,
         tags=form.tags(PROVIDER),
         clients=form.members("ClientIDList", count_max=iam.CLIENTS_MAX, length_max=255),
-        thumbprints=_thumbprints(call),
+        thumbprints=_parse_thumbprints(call),
     )
     provider = await call.identities.create(
         call.account_id, PROVIDER, iam.provider_name(url), record
@@ -74,7 +74,7 @@ async def _list(call: ActionCall) -> ActionResult:
     return {"OpenIDConnectProviderList": [{"Arn": each.arn} for each in page.entities]}
 
 
-async def _change(call: ActionCall, decide: ComputeChange) -> None:
+async def _update_provider(call: ActionCall, decide: ComputeChange) -> None:
     provider = await find_provider(call)
     await call.identities.change(call.account_id, PROVIDER, provider.record.name, decide)
 
@@ -90,7 +90,7 @@ async def _add_client(call: ActionCall) -> None:
             raise iam.limit_exceeded_error("ClientIdsPerOpenIdConnectProvider", iam.CLIENTS_MAX)
         return EntityChange(msgspec.structs.replace(entity.record, clients=(*clients, client)))
 
-    await _change(call, decide)
+    await _update_provider(call, decide)
 
 
 async def _remove_client(call: ActionCall) -> None:
@@ -100,18 +100,20 @@ async def _remove_client(call: ActionCall) -> None:
         remaining = tuple(each for each in entity.record.clients if each != client)
         return EntityChange(msgspec.structs.replace(entity.record, clients=remaining))
 
-    await _change(call, decide)
+    await _update_provider(call, decide)
 
 
 async def _update_thumbprints(call: ActionCall) -> None:
-    thumbprints = _thumbprints(call)
+    thumbprints = _parse_thumbprints(call)
     if not thumbprints:
-        raise constraint_violation("thumbprintList", "[]", "have length greater than or equal to 1")
+        raise constraint_violation_error(
+            "thumbprintList", "[]", "have length greater than or equal to 1"
+        )
 
     async def decide(entity: IamEntity) -> EntityChange:
         return EntityChange(msgspec.structs.replace(entity.record, thumbprints=thumbprints))
 
-    await _change(call, decide)
+    await _update_provider(call, decide)
 
 
 async def _delete(call: ActionCall) -> None:

@@ -53,15 +53,15 @@ class IamForm:
         if value is None:
             return None
         if len(value) > length_max:
-            raise constraint_violation(
+            raise constraint_violation_error(
                 name, value, f"have length less than or equal to {length_max}"
             )
         if len(value) < length_min:
-            raise constraint_violation(
+            raise constraint_violation_error(
                 name, value, f"have length greater than or equal to {length_min}"
             )
         if pattern is not None and pattern.fullmatch(value) is None:
-            raise constraint_violation(
+            raise constraint_violation_error(
                 name, value, f"satisfy regular expression pattern: {pattern.pattern}"
             )
         return value
@@ -76,14 +76,14 @@ class IamForm:
     ) -> str:
         value = self.text(name, length_max=length_max, length_min=length_min, pattern=pattern)
         if value is None:
-            raise missing_parameter(name)
+            raise missing_parameter_error(name)
         return value
 
     def name(self, kind: EntityKind) -> str:
         """Return the required UserName, GroupName, RoleName or PolicyName parameter."""
         return self.required(f"{kind.title}Name", length_max=_NAME_LENGTH_MAX, pattern=iam.NAME)
 
-    def new_name(self, kind: EntityKind, argument: str = "") -> str:
+    def validated_new_name(self, kind: EntityKind, argument: str = "") -> str:
         """Return the name for a new or renamed entity, checked against its type's length limit."""
         return self.required(
             argument or f"{kind.title}Name", length_max=kind.name_length_max, pattern=iam.NAME
@@ -115,7 +115,9 @@ class IamForm:
         """Return an optional parameter whose value must be one of `known`."""
         value = self._fields.get(name)
         if value is not None and value not in known:
-            raise constraint_violation(name, value, f"satisfy enum value set: [{', '.join(known)}]")
+            raise constraint_violation_error(
+                name, value, f"satisfy enum value set: [{', '.join(known)}]"
+            )
         return value
 
     def flag(self, name: str) -> bool:
@@ -131,9 +133,13 @@ class IamForm:
             raise IamError(IamErrorCode.VALIDATION, f"{name} must be an integer.")
         number = int(value)
         if number < lowest:
-            raise constraint_violation(name, value, f"have value greater than or equal to {lowest}")
+            raise constraint_violation_error(
+                name, value, f"have value greater than or equal to {lowest}"
+            )
         if number > highest:
-            raise constraint_violation(name, value, f"have value less than or equal to {highest}")
+            raise constraint_violation_error(
+                name, value, f"have value less than or equal to {highest}"
+            )
         return number
 
     def members(self, name: str, *, count_max: int, length_max: int) -> tuple[str, ...]:
@@ -233,7 +239,7 @@ def parse_form(body: bytes) -> IamForm:
     return IamForm(fields)
 
 
-def missing_parameter(name: str) -> IamError:
+def missing_parameter_error(name: str) -> IamError:
     return IamError(
         IamErrorCode.VALIDATION,
         f"1 validation error detected: Value null at '{_lower_first(name)}' failed to satisfy "
@@ -241,7 +247,7 @@ def missing_parameter(name: str) -> IamError:
     )
 
 
-def constraint_violation(name: str, value: str, constraint: str) -> IamError:
+def constraint_violation_error(name: str, value: str, constraint: str) -> IamError:
     """Return AWS's ValidationError for a violated constraint. Long values are truncated."""
     truncated = value if len(value) <= 256 else value[:256] + "..."
     return IamError(

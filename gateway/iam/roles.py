@@ -6,7 +6,7 @@ from gateway.domain.identity import iam
 from gateway.domain.identity.iam import ROLE, IamError, IamErrorCode
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.iam.action import ActionCall, IamAction
-from gateway.iam.entity_actions import delete_handler, list_handler
+from gateway.iam.entity_actions import make_delete_handler, make_list_handler
 from gateway.iam.response_elements import entity_element
 from gateway.iam.responses import ActionResult
 from gateway.iam.users import reject_permissions_boundary
@@ -19,13 +19,13 @@ from gateway.metadata.records import PolicyPrincipal
 _DESCRIPTION_LENGTH_MAX = 1000
 
 
-def _session_seconds(call: ActionCall) -> int | None:
+def _parse_max_session_seconds(call: ActionCall) -> int | None:
     return call.form.number(
         "MaxSessionDuration", iam.ROLE_SESSION_SECONDS_MIN, iam.ROLE_SESSION_SECONDS_MAX
     )
 
 
-def _description(call: ActionCall) -> str | None:
+def _parse_description(call: ActionCall) -> str | None:
     return call.form.text("Description", length_max=_DESCRIPTION_LENGTH_MAX, length_min=0)
 
 
@@ -46,7 +46,7 @@ async def _role_result(call: ActionCall, role: IamEntity) -> ActionResult:
 async def _create(call: ActionCall) -> ActionResult:
     form = call.form
     reject_permissions_boundary(call)
-    name, trust = form.new_name(ROLE), form.document("AssumeRolePolicyDocument")
+    name, trust = form.validated_new_name(ROLE), form.document("AssumeRolePolicyDocument")
     principals = await _resolve_trusted_principals(call, trust)
     record = IamRecord(
         kind="",
@@ -56,8 +56,8 @@ async def _create(call: ActionCall) -> ActionResult:
         created_ms=0,
         document=pack_policy(trust.encode()),
         principals=principals,
-        description=_description(call) or "",
-        session_seconds_max=_session_seconds(call) or iam.ROLE_SESSION_SECONDS_MIN,
+        description=_parse_description(call) or "",
+        session_seconds_max=_parse_max_session_seconds(call) or iam.ROLE_SESSION_SECONDS_MIN,
         tags=form.tags(ROLE),
     )
     role = await call.identities.create(call.account_id, ROLE, name, record)
@@ -69,7 +69,7 @@ async def _get(call: ActionCall) -> ActionResult:
 
 
 async def _update(call: ActionCall) -> ActionResult:
-    seconds, description = _session_seconds(call), _description(call)
+    seconds, description = _parse_max_session_seconds(call), _parse_description(call)
 
     async def decide(entity: IamEntity) -> EntityChange:
         record = entity.record
@@ -98,7 +98,7 @@ async def _update_description(call: ActionCall) -> ActionResult:
     return await _role_result(call, changed)
 
 
-async def _update_trust(call: ActionCall) -> None:
+async def _update_trust_policy(call: ActionCall) -> None:
     trust = call.form.document("PolicyDocument")
     principals = await _resolve_trusted_principals(call, trust)
     packed = pack_policy(trust.encode())
@@ -114,9 +114,9 @@ async def _update_trust(call: ActionCall) -> None:
 ACTIONS = (
     IamAction("CreateRole", _create, ROLE, accepts_tags=True),
     IamAction("GetRole", _get, ROLE),
-    IamAction("ListRoles", list_handler(ROLE), ROLE, is_listing=True),
+    IamAction("ListRoles", make_list_handler(ROLE), ROLE, is_listing=True),
     IamAction("UpdateRole", _update, ROLE),
     IamAction("UpdateRoleDescription", _update_description, ROLE),
-    IamAction("UpdateAssumeRolePolicy", _update_trust, ROLE),
-    IamAction("DeleteRole", delete_handler(ROLE), ROLE),
+    IamAction("UpdateAssumeRolePolicy", _update_trust_policy, ROLE),
+    IamAction("DeleteRole", make_delete_handler(ROLE), ROLE),
 )

@@ -14,10 +14,10 @@ from gateway.authorization import ANONYMOUS
 from gateway.caller_identity import get_session_token, look_up_identity
 from gateway.context import Context
 from gateway.domain.identity.iam import IamError, IamErrorCode
-from gateway.failures import classify_failure
-from gateway.http.audit_log import subject_of
+from gateway.failures import convert_failure_to_s3_error
+from gateway.http.audit_log import format_action_identities
 from gateway.http.message import BodyTooLargeError, HttpRequest
-from gateway.iam.action import API_VERSIONS, ActionCall, HttpContext, IamAction
+from gateway.iam.action import API_VERSIONS, ActionCall, CallHttpContext, IamAction
 from gateway.iam.permissions import authorize
 from gateway.iam.provider_keys import ProviderKeys
 from gateway.iam.registry import ACTIONS
@@ -47,7 +47,7 @@ _IAM_ERROR_CODES: Final = {
 """Maps an S3 error code to the equivalent IAM error code and HTTP status."""
 
 
-def is_query_request(request: S3Request) -> bool:
+def is_iam_or_sts_request(request: S3Request) -> bool:
     """Return whether a POST to the service root is a form-encoded IAM or STS request."""
     return request.headers.get("content-type", "").lower().startswith(_FORM)
 
@@ -76,7 +76,7 @@ class IamService:
         except BodyTooLargeError:
             code, status, message = "ValidationError", 400, "The request body is too large."
         except Exception as error:
-            s3_error = classify_failure(http, error)
+            s3_error = convert_failure_to_s3_error(http, error)
             code, status = _IAM_ERROR_CODES.get(
                 s3_error.code.code, (s3_error.code.code, s3_error.code.status)
             )
@@ -88,22 +88,22 @@ class IamService:
         self, request: S3Request, http: HttpRequest, service: str | None
     ) -> S3Response:
         if service is None:
-            principal, form = ANONYMOUS, await self._unsigned_form(request, http)
+            principal, form = ANONYMOUS, await self._read_unsigned_form(request, http)
         else:
-            principal, form = await self._signed_form(request, http, service)
+            principal, form = await self._read_signed_form(request, http, service)
         request.principal = principal
         action = _find_action(form, service or "sts")
         if service is None and not action.allows_unsigned:
             raise IamError(IamErrorCode.MISSING_TOKEN, "Request is missing Authentication Token")
         http.operation = action.name
-        http.identity = subject_of(form)
-        http_context = HttpContext(self._context, request, self.provider_keys)
+        http.identity = format_action_identities(form)
+        http_context = CallHttpContext(self._context, request, self.provider_keys)
         call = ActionCall(self._context.metadata, principal, form, http_context)
         await authorize(action, call)
         result = await action.handle(call)
         return success_response(action.service, action.name, result, http.request_id)
 
-    async def _unsigned_form(self, request: S3Request, http: HttpRequest) -> IamForm:
+    async def _read_unsigned_form(self, request: S3Request, http: HttpRequest) -> IamForm:
         if "authorization" in request.headers:
             raise S3Error(
                 ErrorCode.SIGNATURE_DOES_NOT_MATCH,
@@ -111,7 +111,7 @@ class IamService:
             )
         return parse_form(await _read_body(request, http))
 
-    async def _signed_form(
+    async def _read_signed_form(
         self, request: S3Request, http: HttpRequest, service: str
     ) -> tuple[Principal, IamForm]:
         claim = sigv4.parse_header(request, self._context.region, service=service)
@@ -120,7 +120,7 @@ class IamService:
 
 
 async def read_signed_body(
-    context: Context, claim: sigv4.SigV4Claim, request: S3Request, http: HttpRequest
+    context: Context, claim: sigv4.UnverifiedSigV4Signature, request: S3Request, http: HttpRequest
 ) -> tuple[Principal, str, bytes]:
     """Read the body, verify the signature over it, and return (principal, secret key, body)."""
     http.access_key = claim.access_key

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from gateway.domain.access import BucketRules, is_permitted
+from gateway.domain.access import BucketAccessRules, is_permitted
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import GROUP, ROLE, USER, IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import managed_policy
@@ -49,7 +49,7 @@ async def _simulate_principal(call: ActionCall) -> ActionResult:
     arn = call.form.required("PolicySourceArn", length_max=_ARN_LENGTH_MAX, length_min=20)
     if arn != call.principal.arn:
         require_permission(call, "iam:SimulatePrincipalPolicy", arn)
-    entity = await _find_source(call, arn)
+    entity = await _find_simulated_entity(call, arn)
     policies = [policy async for policy in _entity_policies(call, entity)]
     caller = PolicyCaller(
         call.account_id, arn, call.principal.canonical_id, entity.record.unique_id
@@ -103,7 +103,7 @@ def _principal_from_arn(call: ActionCall, arn: str) -> Principal:
     )
 
 
-async def _find_source(call: ActionCall, arn: str) -> IamEntity:
+async def _find_simulated_entity(call: ActionCall, arn: str) -> IamEntity:
     for kind in (USER, GROUP, ROLE):
         source = await call.identities.find_by_arn(call.account_id, kind, arn)
         if source is not None:
@@ -113,7 +113,7 @@ async def _find_source(call: ActionCall, arn: str) -> IamEntity:
 
 async def _entity_policies(call: ActionCall, entity: IamEntity) -> AsyncIterator[_SourcePolicy]:
     """Yield the inline and managed policies of an entity and of its groups."""
-    groups = await call.identities.by_ids(call.account_id, entity.record.groups)
+    groups = await call.identities.get_entities_by_ids(call.account_id, entity.record.groups)
     for holder in (entity, *(group for group in groups if group is not None)):
         word = holder.kind.word
         for name, packed in holder.record.inline:
@@ -125,7 +125,7 @@ async def _entity_policies(call: ActionCall, entity: IamEntity) -> AsyncIterator
                 yield _SourcePolicy(built_in.name, "aws-managed", built_in.policy)
             else:
                 customer_ids.append(attached)
-        for source in await call.identities.by_ids(call.account_id, customer_ids):
+        for source in await call.identities.get_entities_by_ids(call.account_id, customer_ids):
             if source is not None:
                 policy = load_identity_policy(source.record.document)
                 yield _SourcePolicy(source.record.name, "user-managed", policy)
@@ -161,7 +161,7 @@ def _evaluate_all(
 
 
 def _evaluate_request(
-    access_request: AccessRequest, policies: list[_SourcePolicy], bucket: BucketRules
+    access_request: AccessRequest, policies: list[_SourcePolicy], bucket: BucketAccessRules
 ) -> ResultValue:
     identity = [each.policy for each in policies]
     bucket_policies = (
@@ -191,13 +191,13 @@ def _matched_statements(policies: Iterable[_SourcePolicy]) -> list[ResultValue]:
     return [{"SourcePolicyId": each.name, "SourcePolicyType": each.kind} for each in policies]
 
 
-def _bucket_rules(call: ActionCall) -> BucketRules:
+def _bucket_rules(call: ActionCall) -> BucketAccessRules:
     """Return the rules of the simulated bucket, including the ResourcePolicy parameter if given."""
     text = call.form.text("ResourcePolicy", length_max=iam.MANAGED_POLICY_SIZE_MAX * 8)
     if text is None:
-        return BucketRules(call.account_id)
+        return BucketAccessRules(call.account_id)
     try:
-        return BucketRules(call.account_id, read_policy(text.encode(), with_principals=True))
+        return BucketAccessRules(call.account_id, read_policy(text.encode(), with_principals=True))
     except MalformedPolicy as error:
         raise IamError(IamErrorCode.MALFORMED_POLICY, error.identity_message) from error
 

@@ -6,7 +6,7 @@ Source: STS API Reference.
 import re
 from typing import Final
 
-from gateway.domain.access import is_allowed_by_identity, may_assume
+from gateway.domain.access import is_allowed_by_identity, may_assume_role
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import ROLE, USER, IamError, IamErrorCode
 from gateway.iam.action import ActionCall, IamAction
@@ -46,7 +46,7 @@ def reject_unsupported_parameters(call: ActionCall, *names: str) -> None:
             raise IamError(IamErrorCode.INVALID_INPUT, f"{name} is not implemented by this server.")
 
 
-def session_policy(call: ActionCall) -> bytes:
+def pack_session_policy(call: ActionCall) -> bytes:
     """Validate and pack the session policy in the Policy parameter. Return b"" if it is absent."""
     if call.form.get("Policy") is None:
         return b""
@@ -107,7 +107,7 @@ def issue_role_session(
 
 async def find_role(call: ActionCall, arn: str) -> IamEntity | None:
     """Look up a role by ARN in any account. Return None if it does not exist."""
-    account_and_name = iam.role_in_arn(arn)
+    account_and_name = iam.parse_role_arn(arn)
     if account_and_name is None:
         return None
     try:
@@ -128,7 +128,7 @@ async def _caller_key_expiry_ms(call: ActionCall) -> int:
     return await call.metadata.accounts.key_expiry_ms(principal.access_key)
 
 
-async def _caller_identity(call: ActionCall) -> ActionResult:
+async def _get_caller_identity(call: ActionCall) -> ActionResult:
     principal = call.principal
     return {
         "UserId": principal.user_id or principal.account_id,
@@ -137,7 +137,7 @@ async def _caller_identity(call: ActionCall) -> ActionResult:
     }
 
 
-async def _session_token(call: ActionCall) -> ActionResult:
+async def _get_session_token(call: ActionCall) -> ActionResult:
     reject_unsupported_parameters(call, "SerialNumber", "TokenCode")
     principal = call.principal
     if principal.session is not None:
@@ -162,7 +162,7 @@ async def _assume_role(call: ActionCall) -> ActionResult:
         *("SerialNumber", "TokenCode", "SourceIdentity", "ProvidedContexts.member.1.ProviderArn"),
     )
     arn = form.required("RoleArn", length_max=2048, length_min=20)
-    name, policy = session_name(call), session_policy(call)
+    name, policy = session_name(call), pack_session_policy(call)
     role = await find_role(call, arn)
     if role is None:
         raise iam.access_denied_error(principal.arn, ASSUME_ROLE, arn)
@@ -173,7 +173,7 @@ async def _assume_role(call: ActionCall) -> ActionResult:
     session_allows = principal.session_policy is None or is_allowed_by_identity(
         access_request, principal.policies, principal.session_policy
     )
-    if not session_allows or not may_assume(
+    if not session_allows or not may_assume_role(
         access_request, trust, role.account_id, principal.policies
     ):
         raise iam.access_denied_error(principal.arn, ASSUME_ROLE, arn)
@@ -189,8 +189,8 @@ async def _assume_role(call: ActionCall) -> ActionResult:
 
 
 ACTIONS = (
-    IamAction("GetCallerIdentity", _caller_identity, service="sts", skips_authorization=True),
-    IamAction("GetSessionToken", _session_token, USER, service="sts", skips_authorization=True),
+    IamAction("GetCallerIdentity", _get_caller_identity, service="sts", skips_authorization=True),
+    IamAction("GetSessionToken", _get_session_token, USER, service="sts", skips_authorization=True),
     IamAction("AssumeRole", _assume_role, ROLE, service="sts", skips_authorization=True),
 )
 """The STS actions. AssumeRole authorizes itself, because the role's trust policy applies."""

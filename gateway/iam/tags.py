@@ -11,60 +11,62 @@ from gateway.domain.tags import Tags
 from gateway.iam.action import ActionCall, ActionHandler, IamAction
 from gateway.iam.policies import find_customer_policy, policy_arn
 from gateway.iam.providers import find_provider
-from gateway.iam.request_form import missing_parameter
+from gateway.iam.request_form import missing_parameter_error
 from gateway.iam.response_elements import paginate
 from gateway.iam.responses import ActionResult
 from gateway.metadata.identities.identities import EntityChange, IamEntity
 
 
-async def _find(call: ActionCall, kind: EntityKind) -> IamEntity:
+async def _find_tagged_entity(call: ActionCall, kind: EntityKind) -> IamEntity:
     if kind is PROVIDER:
         return await find_provider(call)
     return await (find_customer_policy(call) if kind is POLICY else call.find(kind))
 
 
-async def _change(call: ActionCall, kind: EntityKind, transform: Callable[[Tags], Tags]) -> None:
+async def _update_entity_tags(
+    call: ActionCall, kind: EntityKind, transform: Callable[[Tags], Tags]
+) -> None:
     async def decide(entity: IamEntity) -> EntityChange | None:
         tags = transform(entity.record.tags)
         if tags == entity.record.tags:
             return None
         return EntityChange(msgspec.structs.replace(entity.record, tags=tags))
 
-    entity = await _find(call, kind)
+    entity = await _find_tagged_entity(call, kind)
     await call.identities.change(call.account_id, kind, entity.record.name, decide)
 
 
-def _tag(kind: EntityKind) -> ActionHandler:
+def _make_tag_handler(kind: EntityKind) -> ActionHandler:
     async def handle(call: ActionCall) -> None:
         new = call.form.tags(kind)
-        _require_list(call, "Tags", new)
-        await _change(call, kind, lambda tags: merge_tags(kind, tags, new))
+        _require_list_parameter(call, "Tags", new)
+        await _update_entity_tags(call, kind, lambda tags: merge_tags(kind, tags, new))
 
     return handle
 
 
-def _untag(kind: EntityKind) -> ActionHandler:
+def _make_untag_handler(kind: EntityKind) -> ActionHandler:
     async def handle(call: ActionCall) -> None:
         removed_keys = call.form.members(
             "TagKeys", count_max=TAGS_MAX, length_max=TAG_KEY_LENGTH_MAX
         )
-        _require_list(call, "TagKeys", removed_keys)
-        await _change(call, kind, lambda tags: remove_tags(kind, tags, removed_keys))
+        _require_list_parameter(call, "TagKeys", removed_keys)
+        await _update_entity_tags(call, kind, lambda tags: remove_tags(kind, tags, removed_keys))
 
     return handle
 
 
-def _require_list(call: ActionCall, argument: str, given: tuple[object, ...]) -> None:
+def _require_list_parameter(call: ActionCall, argument: str, given: tuple[object, ...]) -> None:
     """Raise ValidationError if a list parameter is absent. An empty list has a bare name."""
     if not given and call.form.get(argument) is None:
-        raise missing_parameter(argument)
+        raise missing_parameter_error(argument)
 
 
-def _list(kind: EntityKind) -> ActionHandler:
+def _make_list_tags_handler(kind: EntityKind) -> ActionHandler:
     async def handle(call: ActionCall) -> ActionResult:
         form = call.form
         is_built_in = kind is POLICY and managed_policy(policy_arn(call)) is not None
-        tags = () if is_built_in else (await _find(call, kind)).record.tags
+        tags = () if is_built_in else (await _find_tagged_entity(call, kind)).record.tags
         items = [(key, {"Key": key, "Value": value}) for key, value in sorted(tags)]
         return paginate("Tags", items, form.marker(), form.limit())
 
@@ -74,9 +76,9 @@ def _list(kind: EntityKind) -> ActionHandler:
 def _build_actions(kind: EntityKind) -> tuple[IamAction, ...]:
     title = kind.title
     return (
-        IamAction(f"Tag{title}", _tag(kind), kind),
-        IamAction(f"Untag{title}", _untag(kind), kind),
-        IamAction(f"List{title}Tags", _list(kind), kind),
+        IamAction(f"Tag{title}", _make_tag_handler(kind), kind),
+        IamAction(f"Untag{title}", _make_untag_handler(kind), kind),
+        IamAction(f"List{title}Tags", _make_list_tags_handler(kind), kind),
     )
 
 

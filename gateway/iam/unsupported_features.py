@@ -18,7 +18,7 @@ def _empty_list(member: str, call: ActionCall) -> ActionResult:
     return {member: [], "IsTruncated": False}
 
 
-def _empty_user_list(member: str) -> ActionHandler:
+def _make_empty_user_list_handler(member: str) -> ActionHandler:
     async def handle(call: ActionCall) -> ActionResult:
         await grants.find_key_holder(call.identities, call.account_id, target_user_name(call))
         return _empty_list(member, call)
@@ -26,7 +26,7 @@ def _empty_user_list(member: str) -> ActionHandler:
     return handle
 
 
-def _empty_account_list(member: str) -> ActionHandler:
+def _make_empty_account_list_handler(member: str) -> ActionHandler:
     async def handle(call: ActionCall) -> ActionResult:
         call.form.path_prefix()
         return _empty_list(member, call)
@@ -34,27 +34,27 @@ def _empty_account_list(member: str) -> ActionHandler:
     return handle
 
 
-async def _saml_providers(_: ActionCall) -> ActionResult:
+async def _list_saml_providers(_: ActionCall) -> ActionResult:
     return {"SAMLProviderList": []}
 
 
-async def _instance_profiles(call: ActionCall) -> ActionResult:
+async def _list_instance_profiles(call: ActionCall) -> ActionResult:
     await call.find(ROLE)
     return _empty_list("InstanceProfiles", call)
 
 
-async def _service_credentials(call: ActionCall) -> ActionResult:
+async def _list_service_credentials(call: ActionCall) -> ActionResult:
     if not call.form.flag("AllUsers"):
         await grants.find_key_holder(call.identities, call.account_id, target_user_name(call))
     return _empty_list("ServiceSpecificCredentials", call)
 
 
-async def _virtual_devices(call: ActionCall) -> ActionResult:
+async def _list_virtual_mfa_devices(call: ActionCall) -> ActionResult:
     call.form.choice("AssignmentStatus", _ASSIGNMENTS)
     return _empty_list("VirtualMFADevices", call)
 
 
-async def _no_login_profile(call: ActionCall) -> None:
+async def _raise_no_login_profile(call: ActionCall) -> None:
     holder = await grants.find_key_holder(call.identities, call.account_id, target_user_name(call))
     raise IamError(
         IamErrorCode.NO_SUCH_ENTITY, f"Login Profile for User {holder.name} cannot be found."
@@ -62,21 +62,31 @@ async def _no_login_profile(call: ActionCall) -> None:
 
 
 ACTIONS = (
-    IamAction("ListInstanceProfilesForRole", _instance_profiles, ROLE),
-    IamAction("ListMFADevices", _empty_user_list("MFADevices"), USER, defaults_to_caller=True),
+    IamAction("ListInstanceProfilesForRole", _list_instance_profiles, ROLE),
     IamAction(
-        "ListSSHPublicKeys", _empty_user_list("SSHPublicKeys"), USER, defaults_to_caller=True
+        "ListMFADevices", _make_empty_user_list_handler("MFADevices"), USER, defaults_to_caller=True
     ),
     IamAction(
-        "ListSigningCertificates", _empty_user_list("Certificates"), USER, defaults_to_caller=True
+        "ListSSHPublicKeys",
+        _make_empty_user_list_handler("SSHPublicKeys"),
+        USER,
+        defaults_to_caller=True,
     ),
     IamAction(
-        "ListServiceSpecificCredentials", _service_credentials, USER, defaults_to_caller=True
+        "ListSigningCertificates",
+        _make_empty_user_list_handler("Certificates"),
+        USER,
+        defaults_to_caller=True,
     ),
-    IamAction("ListVirtualMFADevices", _virtual_devices),
-    IamAction("ListInstanceProfiles", _empty_account_list("InstanceProfiles")),
-    IamAction("ListServerCertificates", _empty_account_list("ServerCertificateMetadataList")),
-    IamAction("ListSAMLProviders", _saml_providers),
-    IamAction("GetLoginProfile", _no_login_profile, USER, defaults_to_caller=True),
-    IamAction("DeleteLoginProfile", _no_login_profile, USER, defaults_to_caller=True),
+    IamAction(
+        "ListServiceSpecificCredentials", _list_service_credentials, USER, defaults_to_caller=True
+    ),
+    IamAction("ListVirtualMFADevices", _list_virtual_mfa_devices),
+    IamAction("ListInstanceProfiles", _make_empty_account_list_handler("InstanceProfiles")),
+    IamAction(
+        "ListServerCertificates", _make_empty_account_list_handler("ServerCertificateMetadataList")
+    ),
+    IamAction("ListSAMLProviders", _list_saml_providers),
+    IamAction("GetLoginProfile", _raise_no_login_profile, USER, defaults_to_caller=True),
+    IamAction("DeleteLoginProfile", _raise_no_login_profile, USER, defaults_to_caller=True),
 )

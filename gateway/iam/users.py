@@ -5,8 +5,8 @@ from gateway.domain.identity.iam import USER, IamError, IamErrorCode
 from gateway.domain.identity.policy_versions import VERSIONS_MAX
 from gateway.domain.policy.access_request import root_arn
 from gateway.iam.action import ActionCall, IamAction
-from gateway.iam.entity_actions import delete_handler, list_handler, rename_handler
-from gateway.iam.request_form import missing_parameter
+from gateway.iam.entity_actions import make_delete_handler, make_list_handler, make_rename_handler
+from gateway.iam.request_form import missing_parameter_error
 from gateway.iam.response_elements import entity_element, paginate
 from gateway.iam.responses import ActionResult, EntryMap
 from gateway.metadata.identities import grants
@@ -30,7 +30,7 @@ def reject_permissions_boundary(call: ActionCall) -> None:
 async def _create(call: ActionCall) -> ActionResult:
     form = call.form
     reject_permissions_boundary(call)
-    name = form.new_name(USER)
+    name = form.validated_new_name(USER)
     record = IamRecord(
         kind="", unique_id="", name="", path=form.path() or "/", created_ms=0, tags=form.tags(USER)
     )
@@ -60,7 +60,7 @@ async def _get(call: ActionCall) -> ActionResult:
     }
 
 
-async def _summary(call: ActionCall) -> ActionResult:
+async def _get_account_summary(call: ActionCall) -> ActionResult:
     counts = await call.identities.counts(call.account_id)
     return {
         "SummaryMap": EntryMap(
@@ -100,7 +100,7 @@ def target_user_name(call: ActionCall) -> str | None:
     return name or call.principal.user or None
 
 
-def _access_key(call: ActionCall) -> str:
+def _parse_access_key_id(call: ActionCall) -> str:
     return call.form.required(
         "AccessKeyId", length_max=_ACCESS_KEY_LENGTH_MAX, length_min=3, pattern=iam.NAME
     )
@@ -192,28 +192,28 @@ async def _list_keys(call: ActionCall) -> ActionResult:
 async def _update_key(call: ActionCall) -> None:
     status = call.form.get("Status")
     if status is None:
-        raise missing_parameter("Status")
+        raise missing_parameter_error("Status")
     active = _STATES.get(status)
     if active is None:
         raise IamError(IamErrorCode.VALIDATION, "Status must be Active or Inactive.")
     await grants.set_access_key_active(
-        call.identities, call.account_id, target_user_name(call), _access_key(call), active
+        call.identities, call.account_id, target_user_name(call), _parse_access_key_id(call), active
     )
 
 
 async def _delete_key(call: ActionCall) -> None:
     await grants.delete_access_key(
-        call.identities, call.account_id, target_user_name(call), _access_key(call)
+        call.identities, call.account_id, target_user_name(call), _parse_access_key_id(call)
     )
 
 
 ACTIONS = (
     IamAction("CreateUser", _create, USER, accepts_tags=True),
     IamAction("GetUser", _get, USER, defaults_to_caller=True),
-    IamAction("UpdateUser", rename_handler(USER), USER, can_rename=True),
-    IamAction("ListUsers", list_handler(USER), USER, is_listing=True),
-    IamAction("DeleteUser", delete_handler(USER), USER),
-    IamAction("GetAccountSummary", _summary),
+    IamAction("UpdateUser", make_rename_handler(USER), USER, can_rename=True),
+    IamAction("ListUsers", make_list_handler(USER), USER, is_listing=True),
+    IamAction("DeleteUser", make_delete_handler(USER), USER),
+    IamAction("GetAccountSummary", _get_account_summary),
     IamAction("CreateAccessKey", _create_key, USER, defaults_to_caller=True),
     IamAction("ListAccessKeys", _list_keys, USER, defaults_to_caller=True),
     IamAction("UpdateAccessKey", _update_key, USER, defaults_to_caller=True),

@@ -4,7 +4,7 @@ Source: STS API Reference, "AssumeRoleWithWebIdentity"; IAM User Guide, "AWS OID
 condition keys".
 """
 
-from gateway.domain.access import trusts_directly
+from gateway.domain.access import is_caller_trusted_directly
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import PROVIDER, IamError, IamErrorCode
 from gateway.domain.identity.web_tokens import (
@@ -13,13 +13,13 @@ from gateway.domain.identity.web_tokens import (
     TokenInvalid,
     WebToken,
     check_claims,
-    claim_values,
-    read_token,
-    session_claim,
+    claims_as_condition_values,
+    find_aws_session_claim,
+    parse_unverified_token,
     verify,
 )
 from gateway.domain.policy.access_request import AccessRequest, PolicyCaller
-from gateway.domain.policy.conditions import condition_key
+from gateway.domain.policy.conditions import parse_condition_key
 from gateway.iam.action import ActionCall, IamAction
 from gateway.iam.condition_keys import call_condition_keys
 from gateway.iam.provider_keys import ProviderUnreachable
@@ -27,9 +27,9 @@ from gateway.iam.responses import ActionResult
 from gateway.iam.sts import (
     find_role,
     issue_role_session,
+    pack_session_policy,
     reject_unsupported_parameters,
     session_name,
-    session_policy,
 )
 from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import load_trust_policy
@@ -38,15 +38,15 @@ _PERMISSION = "sts:AssumeRoleWithWebIdentity"
 _NANOSECONDS = 1_000_000_000
 
 
-async def _assume(call: ActionCall) -> ActionResult:
+async def _assume_role_with_web_identity(call: ActionCall) -> ActionResult:
     form = call.form
     reject_unsupported_parameters(call, "PolicyArns.member.1.arn", "ProviderId")
     arn = form.required("RoleArn", length_max=2048, length_min=20)
-    name, policy = session_name(call), session_policy(call)
+    name, policy = session_name(call), pack_session_policy(call)
     text = form.required("WebIdentityToken", length_max=TOKEN_LENGTH_MAX, length_min=4)
     role = await find_role(call, arn)
     try:
-        token = read_token(text)
+        token = parse_unverified_token(text)
         provider = await _find_issuer(call, role, token)
         url = provider.record.description
         verify(token, await call.required_http_context.provider_keys.get(url, token))
@@ -56,7 +56,7 @@ async def _assume(call: ActionCall) -> ActionResult:
             raise TokenInvalid(
                 "The target role ARN is not present in the roles claim of the identity token"
             )
-        subject, unsupported_claim = token.subject, session_claim(token)
+        subject, unsupported_claim = token.subject, find_aws_session_claim(token)
     except TokenExpired as error:
         raise IamError(IamErrorCode.EXPIRED_TOKEN, str(error)) from error
     except TokenInvalid as error:
@@ -100,9 +100,9 @@ async def _find_issuer(call: ActionCall, role: IamEntity | None, token: WebToken
 
 
 def _is_trusted(call: ActionCall, role: IamEntity, provider: IamEntity, token: WebToken) -> bool:
-    name, claims = provider.record.name.rstrip("/"), claim_values(token)
+    name, claims = provider.record.name.rstrip("/"), claims_as_condition_values(token)
     extra_keys = {
-        condition_key(f"{prefix}:{each}"): claims[each]
+        parse_condition_key(f"{prefix}:{each}"): claims[each]
         for each in claims
         for prefix in (name, f"{name}/")
         if each
@@ -114,13 +114,13 @@ def _is_trusted(call: ActionCall, role: IamEntity, provider: IamEntity, token: W
     )
     access_request = AccessRequest(caller, _PERMISSION, role.arn, condition_keys)
     trust = load_trust_policy(role.record.document, role.record.principals)
-    return trusts_directly(trust, access_request)
+    return is_caller_trusted_directly(trust, access_request)
 
 
 ACTIONS = (
     IamAction(
         "AssumeRoleWithWebIdentity",
-        _assume,
+        _assume_role_with_web_identity,
         service="sts",
         skips_authorization=True,
         allows_unsigned=True,

@@ -33,9 +33,9 @@ from placement.metastore.interface import (
     Put,
     Txn,
     absent,
-    unchanged,
+    key_unchanged_condition,
 )
-from placement.metastore.pages import all_under
+from placement.metastore.pages import iter_keys_with_prefix
 from placement.runtime.clock import Clock, Randomness
 
 STORE_KEY: Final = "ostraka/sse-s3"
@@ -109,7 +109,7 @@ class KeyRing:
     async def wrap_data_key(self, key_id: str, key: bytes, context: bytes) -> bytes:
         versions = self._cache.get(key_id)
         if versions is None:
-            versions = await self._load(key_id)
+            versions = await self._load_master_key_ciphers(key_id)
         if not versions:
             if key_id != STORE_KEY:
                 raise KeyNotFound(key_id)
@@ -122,7 +122,7 @@ class KeyRing:
         number = int.from_bytes(wrapped[:_VERSION_SIZE_BYTES], "big")
         versions = self._cache.get(key_id)
         if versions is None or number > len(versions):
-            versions = await self._load(key_id)
+            versions = await self._load_master_key_ciphers(key_id)
         if not versions:
             raise KeyNotFound(key_id)
         if not 1 <= number <= len(versions):
@@ -134,7 +134,7 @@ class KeyRing:
         except (InvalidTag, ValueError) as error:
             raise KeyUnusable(f"the data key cannot be decrypted with key {key_id!r}") from error
 
-    async def _load(self, key_id: str) -> tuple[AESGCM, ...]:
+    async def _load_master_key_ciphers(self, key_id: str) -> tuple[AESGCM, ...]:
         generation = self._generation
         (stored,) = await self._metastore.get_many([keys.kms_key(key_id)])
         if stored is None:
@@ -152,7 +152,7 @@ class KeyRing:
         for _ in range(_ATTEMPTS):
             with contextlib.suppress(KeyExists):  # Another gateway created it first.
                 await self._create(STORE_KEY)
-            if ciphers := await self._load(STORE_KEY):
+            if ciphers := await self._load_master_key_ciphers(STORE_KEY):
                 return ciphers
         raise KeyNotFound(STORE_KEY)
 
@@ -177,15 +177,17 @@ class KeyRing:
             record = decode(KmsKeyRecord, stored.value)
             fresh = self._new_version(key_id, len(record.versions) + 1)
             rotated = msgspec.structs.replace(record, versions=(*record.versions, fresh))
-            if await self._put(metadata_key, unchanged(metadata_key, stored.mod_revision), rotated):
-                return _info(rotated)
+            if await self._put_key_record(
+                metadata_key, key_unchanged_condition(metadata_key, stored.mod_revision), rotated
+            ):
+                return _key_info_from_record(rotated)
             await self._transactions.back_off(attempt, first_seconds=0.01)
         raise KeyUnusable(f"key {key_id!r} is being changed concurrently; try again")
 
     async def list(self) -> list[KeyInfo]:
         """Return all master keys, sorted by id."""
-        stored = all_under(self._metastore, keys.KMS_KEYS, page_keys=1000)
-        return [_info(decode(KmsKeyRecord, kv.value)) async for kv in stored]
+        stored = iter_keys_with_prefix(self._metastore, keys.KMS_KEYS, page_keys=1000)
+        return [_key_info_from_record(decode(KmsKeyRecord, kv.value)) async for kv in stored]
 
     async def _create(self, key_id: str) -> KeyInfo:
         metadata_key = keys.kms_key(key_id)
@@ -193,11 +195,13 @@ class KeyRing:
         record = KmsKeyRecord(
             key_id=key_id, created_ms=now_ms, versions=(self._new_version(key_id, 1),)
         )
-        if not await self._put(metadata_key, absent(metadata_key), record):
+        if not await self._put_key_record(metadata_key, absent(metadata_key), record):
             raise KeyExists(f"key {key_id!r} already exists")
-        return _info(record)
+        return _key_info_from_record(record)
 
-    async def _put(self, metadata_key: bytes, compare: Compare, record: KmsKeyRecord) -> bool:
+    async def _put_key_record(
+        self, metadata_key: bytes, compare: Compare, record: KmsKeyRecord
+    ) -> bool:
         value = encode(record)
         applied = await self._transactions.run(Txn((compare,), (Put(metadata_key, value),)))
         self._invalidate(metadata_key)
@@ -228,7 +232,7 @@ def _data_key_aad(key_id: str, context: bytes) -> bytes:
     return b"ostraka data key v1\x00" + key_id.encode() + b"\x00" + context
 
 
-def _info(record: KmsKeyRecord) -> KeyInfo:
+def _key_info_from_record(record: KmsKeyRecord) -> KeyInfo:
     return KeyInfo(
         record.key_id, len(record.versions), record.created_ms, record.versions[-1].created_ms
     )

@@ -86,7 +86,7 @@ class VaultTransit:
 
     async def wrap_data_key(self, key_id: str, key: bytes, context: bytes) -> bytes:
         payload = {"plaintext": _base64(key), "associated_data": _base64(context)}
-        wrapped = (await self._call("encrypt", key_id, payload)).get("ciphertext")
+        wrapped = (await self._run_transit_operation("encrypt", key_id, payload)).get("ciphertext")
         if not isinstance(wrapped, str) or not wrapped.startswith("vault:"):
             raise KeyServiceUnavailable("Vault's response contains no ciphertext")
         self._cache_data_key((key_id, wrapped.encode(), context), key)
@@ -100,7 +100,7 @@ class VaultTransit:
         if cached is not None and self._clock.monotonic() - cached[0] < CACHED_SECONDS:
             return cached[1]
         payload = {"ciphertext": wrapped.decode(), "associated_data": _base64(context)}
-        plaintext = (await self._call("decrypt", key_id, payload)).get("plaintext")
+        plaintext = (await self._run_transit_operation("decrypt", key_id, payload)).get("plaintext")
         try:
             key = base64.b64decode(plaintext, validate=True) if isinstance(plaintext, str) else b""
         except ValueError:
@@ -116,7 +116,9 @@ class VaultTransit:
         if len(self._cache) > CACHED_MAX:
             self._cache.popitem(last=False)
 
-    async def _call(self, verb: str, key_id: str, payload: Mapping[str, str]) -> Mapping[str, Any]:
+    async def _run_transit_operation(
+        self, verb: str, key_id: str, payload: Mapping[str, str]
+    ) -> Mapping[str, Any]:
         """Run a transit operation and return the response's `data`, or raise a KeyServiceError."""
         try:
             async with asyncio.timeout(WAIT_SECONDS), self._concurrency:

@@ -12,7 +12,7 @@ from gateway.domain.replication import Replication
 from gateway.metadata import keys
 from gateway.metadata.records import BucketRecord, ObjectRecord, decode
 from placement.ids import BucketId
-from placement.metastore.interface import Compare, KeyValue, unchanged
+from placement.metastore.interface import Compare, KeyValue, key_unchanged_condition
 
 
 class BucketEntry(NamedTuple):
@@ -40,10 +40,10 @@ class BucketEntry(NamedTuple):
     @property
     def unchanged(self) -> Compare:
         """A transaction condition that the bucket is unchanged. Every commit includes it."""
-        return unchanged(keys.bucket(self.name), self.mod_revision)
+        return key_unchanged_condition(keys.bucket(self.name), self.mod_revision)
 
     def object_key(self, key: str) -> bytes:
-        return keys.object_(self.bucket_id, key.encode())
+        return keys.current_object_key(self.bucket_id, key.encode())
 
 
 class ObjectEntry(msgspec.Struct, frozen=True, gc=False):
@@ -55,7 +55,7 @@ class ObjectEntry(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def key(self) -> str:
-        return keys.key_of_object(keys.object_of(self.record_key)).decode()
+        return keys.s3_key_of_record_key(keys.current_key_of_version(self.record_key)).decode()
 
 
 class CommittedDelete(msgspec.Struct, frozen=True, gc=False):
@@ -69,7 +69,7 @@ class CommittedDelete(msgspec.Struct, frozen=True, gc=False):
     marker: ObjectRecord | None = None
 
 
-def object_entry(record_key: bytes, found: KeyValue | None) -> ObjectEntry | None:
+def decode_object_entry(record_key: bytes, found: KeyValue | None) -> ObjectEntry | None:
     if found is None:
         return None
     return ObjectEntry(record_key, decode(ObjectRecord, found.value), found.mod_revision)

@@ -135,7 +135,7 @@ class NewKeyPredictionFailed(MetadataError):
         super().__init__(f"a write to {bucket} wrongly assumed a new key in an unchanged bucket")
 
 
-class GroupReclaimed(MetadataError):
+class BlobGroupReclaimed(MetadataError):
     """A new blob was claimed for deletion as an orphan before its commit. Store it again."""
 
     def __init__(self, group: bytes) -> None:
@@ -171,7 +171,7 @@ class NoSuchDestination(MetadataError):
     """No notification destination has this name."""
 
 
-class UnsealFailed(MetadataError):
+class SecretDecryptionFailed(MetadataError):
     """A stored secret cannot be decrypted: the cluster key is wrong or the record is damaged."""
 
 

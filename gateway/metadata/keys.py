@@ -129,7 +129,7 @@ def unescape(escaped: bytes) -> bytes:
     return escaped.replace(b"\x00\xff", b"\x00") if 0 in escaped else escaped
 
 
-def map_epoch(epoch: Epoch) -> bytes:
+def map_epoch_key(epoch: Epoch) -> bytes:
     return b"m/epoch/" + epoch.to_bytes(8, "big")
 
 
@@ -142,7 +142,7 @@ def window_number(key: bytes) -> int:
     return int.from_bytes(key[len(WINDOWS) :], "big")
 
 
-def long_read(group: bytes, lease: int) -> bytes:
+def long_read_key(group: bytes, lease: int) -> bytes:
     """Return the key that protects a blob group while the holder of `lease` reads it."""
     return LONG_READS + group + lease.to_bytes(8, "big")
 
@@ -163,62 +163,62 @@ def access_key(access_key_id: str) -> bytes:
     return ACCESS_KEYS + access_key_id.encode()
 
 
-def account_by_canonical_id(canonical_id: str) -> bytes:
+def account_canonical_id_key(canonical_id: str) -> bytes:
     return b"c/" + canonical_id.encode()
 
 
-def account_name(name: str) -> bytes:
+def account_name_key(name: str) -> bytes:
     return b"s/" + name.encode()
 
 
-def identities_of(account_id: str) -> bytes:
+def account_iam_prefix(account_id: str) -> bytes:
     """Return the key prefix of all IAM data of an account."""
     return IDENTITIES + account_id.encode() + b"/"
 
 
 def identity(account_id: str, unique_id: str) -> bytes:
     """Return the key of the record of a user, group, role or managed policy."""
-    return identities_of(account_id) + b"e/" + unique_id.encode()
+    return account_iam_prefix(account_id) + b"e/" + unique_id.encode()
 
 
-def identity_names(account_id: str, kind: str) -> bytes:
+def identity_names_prefix(account_id: str, kind: str) -> bytes:
     """Return the key prefix of an account's name index for one kind of IAM entity."""
-    return identities_of(account_id) + b"n/" + kind.encode() + b"/"
+    return account_iam_prefix(account_id) + b"n/" + kind.encode() + b"/"
 
 
-def identity_name(account_id: str, kind: str, name: str) -> bytes:
+def identity_name_key(account_id: str, kind: str, name: str) -> bytes:
     """Return the key that maps an IAM entity's name, ignoring case, to its id."""
-    return identity_names(account_id, kind) + name.lower().encode()
+    return identity_names_prefix(account_id, kind) + name.lower().encode()
 
 
-def members_of(account_id: str, group_id: str) -> bytes:
-    return identities_of(account_id) + b"m/" + group_id.encode() + b"/"
+def group_members_prefix(account_id: str, group_id: str) -> bytes:
+    return account_iam_prefix(account_id) + b"m/" + group_id.encode() + b"/"
 
 
-def attachments_of(account_id: str, policy_id: str) -> bytes:
+def policy_attachments_prefix(account_id: str, policy_id: str) -> bytes:
     """Return the key prefix of the entities that a managed policy is attached to."""
-    return identities_of(account_id) + b"t/" + policy_id.encode() + b"/"
+    return account_iam_prefix(account_id) + b"t/" + policy_id.encode() + b"/"
 
 
-def owned_buckets(account_id: str) -> bytes:
+def owned_buckets_prefix(account_id: str) -> bytes:
     return OWNED_BUCKETS + account_id.encode() + b"/"
 
 
-def owned_bucket(account_id: str, name: str) -> bytes:
-    return owned_buckets(account_id) + name.encode()
+def owned_bucket_key(account_id: str, name: str) -> bytes:
+    return owned_buckets_prefix(account_id) + name.encode()
 
 
-def objects_of(bucket_id: BucketId) -> bytes:
+def current_objects_prefix(bucket_id: BucketId) -> bytes:
     """Return the key prefix of a bucket's current objects."""
     return OBJECTS + bucket_id
 
 
-def object_(bucket_id: BucketId, key: bytes) -> bytes:
+def current_object_key(bucket_id: BucketId, key: bytes) -> bytes:
     """Return the key of an object's current record. `key` is the S3 key in UTF-8."""
     return OBJECTS + bucket_id + escape(key) + END
 
 
-def key_of_object(record_key: bytes) -> bytes:
+def s3_key_of_record_key(record_key: bytes) -> bytes:
     """Return the S3 key contained in the key of a current object's record."""
     return unescape(record_key[10:-2])
 
@@ -228,7 +228,7 @@ def marker(object_key: bytes) -> bytes:
     return MARKERS + object_key[2:]
 
 
-def null_version(object_key: bytes) -> bytes:
+def null_version_pointer_key(object_key: bytes) -> bytes:
     """Return the key of the pointer to an object's noncurrent null version.
 
     The pointer holds the order of that version, which the id "null" does not contain.
@@ -236,7 +236,7 @@ def null_version(object_key: bytes) -> bytes:
     return b"y/" + object_key[2:]
 
 
-def versions_of(object_key: bytes) -> bytes:
+def noncurrent_versions_prefix(object_key: bytes) -> bytes:
     """Return the key prefix of an object's noncurrent versions."""
     return VERSIONS + object_key[2:]
 
@@ -255,19 +255,19 @@ def order_of_version(version_key: bytes) -> int:
     return _ORDER_MAX - int.from_bytes(version_key[-8:], "big")
 
 
-def object_of(record_key: bytes) -> bytes:
+def current_key_of_version(record_key: bytes) -> bytes:
     """Convert the key of any version or delete marker to the key of the object's current record."""
     if record_key.startswith(VERSIONS):
         return OBJECTS + record_key[2:-8]
     return OBJECTS + record_key[2:]
 
 
-def object_of_upload(upload_key: bytes) -> bytes:
+def object_key_of_upload(upload_key: bytes) -> bytes:
     """Return the key of the object record that completing this upload will write."""
     return OBJECTS + upload_key[2:-16]
 
 
-def uploads_of(bucket_id: BucketId) -> bytes:
+def bucket_uploads_prefix(bucket_id: BucketId) -> bytes:
     return UPLOADS + bucket_id
 
 
@@ -275,12 +275,12 @@ def upload(bucket_id: BucketId, key: bytes, upload_id: UploadId) -> bytes:
     return UPLOADS + bucket_id + escape(key) + END + upload_id
 
 
-def finished_upload(upload_key: bytes) -> bytes:
+def finished_upload_key(upload_key: bytes) -> bytes:
     """Return the key to which an upload's record moves when the upload is completed."""
     return FINISHED + upload_key[2:]
 
 
-def parts_of(upload_id: UploadId) -> bytes:
+def upload_parts_prefix(upload_id: UploadId) -> bytes:
     return PARTS + upload_id
 
 
@@ -294,7 +294,7 @@ def garbage(identity: GroupId | BlobId | bytes) -> bytes:
     return GARBAGE + identity
 
 
-def tombstone(name: bytes) -> bytes:
+def tombstone_key(name: bytes) -> bytes:
     """Return the key of the tombstone for a deleted bucket, account or IAM entity with this id.
 
     Ids are never reused. Tombstones share the garbage prefix, but a clash with a random group id is
@@ -303,22 +303,22 @@ def tombstone(name: bytes) -> bytes:
     return TOMBSTONES + name
 
 
-def references_of(group: GroupId | bytes) -> bytes:
+def group_references_prefix(group: GroupId | bytes) -> bytes:
     """Return the key prefix of the references to a blob group."""
     return REFERENCES + group + b"/"
 
 
 def reference(group: GroupId | bytes, record_key: bytes) -> bytes:
     """Return the key that records that an additional record uses a blob group."""
-    return references_of(group) + record_key
+    return group_references_prefix(group) + record_key
 
 
-def record_of_reference(key: bytes) -> bytes:
+def record_key_of_reference(key: bytes) -> bytes:
     """Return the key of the record that holds this reference to a blob group."""
     return key[len(REFERENCES) + _GROUP_SIZE_BYTES + 1 :]
 
 
-def reduced_width(record_key: bytes) -> bytes:
+def reencode_marker_key(record_key: bytes) -> bytes:
     """Return the key that queues an object for re-encoding because it has too few shards.
 
     Such objects were written while drives were offline.
@@ -331,7 +331,7 @@ def damage(partition: Partition, slot: Slot) -> bytes:
     return DAMAGE + partition.to_bytes(2, "big") + slot.to_bytes(2, "big")
 
 
-def marked_slot(key: bytes) -> bytes:
+def slot_of_damage_mark(key: bytes) -> bytes:
     """Return the encoded drive slot in a damage mark's key, or b"" for any other key."""
     return key[-2:] if key.startswith(DAMAGE) else b""
 
@@ -340,27 +340,27 @@ def kms_key(key_id: str) -> bytes:
     return KMS_KEYS + key_id.encode()
 
 
-def snapshot_parts(number: int) -> bytes:
+def snapshot_parts_prefix(number: int) -> bytes:
     """Return the key prefix of one metadata snapshot's parts. Older snapshots sort before it."""
     return SNAPSHOT_PARTS + number.to_bytes(8, "big")
 
 
-def snapshot_part(number: int, part: int) -> bytes:
+def snapshot_part_key(number: int, part: int) -> bytes:
     """Return the metadata key of one part of a metadata snapshot.
 
     The part's shards also store this key in their headers, as their owner.
     """
-    return snapshot_parts(number) + part.to_bytes(4, "big")
+    return snapshot_parts_prefix(number) + part.to_bytes(4, "big")
 
 
-def traffic_of(span: bytes) -> bytes:
+def traffic_history_prefix(span: bytes) -> bytes:
     """Return the key prefix of the traffic history at the resolution named by `span`."""
     return TRAFFIC + span
 
 
 def traffic(span: bytes, number: int) -> bytes:
     """Return the key of the request counts for one time slot of the traffic history."""
-    return traffic_of(span) + number.to_bytes(8, "big")
+    return traffic_history_prefix(span) + number.to_bytes(8, "big")
 
 
 def size_history(bucket_id: BucketId | bytes) -> bytes:
@@ -376,7 +376,7 @@ def destination(name: str) -> bytes:
     return DESTINATIONS + name.encode()
 
 
-def events_of(destination_name: str) -> bytes:
+def event_queue_prefix(destination_name: str) -> bytes:
     """Return the key prefix of the events queued for a destination, which sort oldest first."""
     return EVENTS + destination_name.encode() + b"/"
 
@@ -388,7 +388,7 @@ def queue_of_event(event_key: bytes) -> bytes:
 
 def event(destination_name: str, at_ms: int, unique: bytes) -> bytes:
     """Return the key of a queued event. `unique` separates events of the same millisecond."""
-    return events_of(destination_name) + at_ms.to_bytes(8, "big") + unique
+    return event_queue_prefix(destination_name) + at_ms.to_bytes(8, "big") + unique
 
 
 def remote(name: str) -> bytes:
@@ -396,19 +396,19 @@ def remote(name: str) -> bytes:
     return REMOTES + name.encode()
 
 
-def replications_of(bucket_id: BucketId) -> bytes:
+def replication_tasks_prefix(bucket_id: BucketId) -> bytes:
     """Return the key prefix of all of a bucket's replication tasks."""
     return REPLICATIONS + bucket_id
 
 
-def queues_of(replications: bytes) -> bytes:
+def replication_queues_prefix(replications: bytes) -> bytes:
     """Return the key prefix of a bucket's per-destination queues, which excludes legacy tasks."""
     return replications + _DESTINATION_MARK
 
 
-def replication_queue(bucket_id: BucketId, destination: bytes) -> bytes:
+def replication_queue_prefix(bucket_id: BucketId, destination: bytes) -> bytes:
     """Return the key prefix of a bucket's replication queue for one destination, oldest first."""
-    return queues_of(replications_of(bucket_id)) + destination
+    return replication_queues_prefix(replication_tasks_prefix(bucket_id)) + destination
 
 
 def replication(queue: bytes, order: int, commit_id: bytes, *, is_new: bool) -> bytes:
@@ -431,14 +431,16 @@ def queue_of_backfill(key: bytes) -> bytes:
     return REPLICATIONS + key[len(BACKFILLS) :]
 
 
-def failed_replications(queue: bytes) -> bytes:
+def failed_replications_prefix(queue: bytes) -> bytes:
     """Return the key prefix of a queue's failed tasks. They sort after all other tasks."""
     return queue + b"\xff"
 
 
-def failed_replication(key: bytes, at_ms: int) -> bytes:
+def failed_replication_key(key: bytes, at_ms: int) -> bytes:
     """Return the key to which a replication task moves when it fails at `at_ms`."""
-    return failed_replications(queue_of(key)) + at_ms.to_bytes(8, "big") + key[-16:]
+    return (
+        failed_replications_prefix(queue_prefix_of_task(key)) + at_ms.to_bytes(8, "big") + key[-16:]
+    )
 
 
 def is_failed_replication(replication_key: bytes) -> bool:
@@ -446,7 +448,7 @@ def is_failed_replication(replication_key: bytes) -> bool:
     return replication_key.startswith(b"\xff", _QUEUE_SIZE_BYTES)
 
 
-def queue_of(replication_key: bytes) -> bytes:
+def queue_prefix_of_task(replication_key: bytes) -> bytes:
     """Return the prefix of the queue that contains a replication task.
 
     Legacy tasks, from when a bucket had only one destination, give the bucket's prefix instead.
@@ -470,11 +472,11 @@ def destination_of_queue(queue: bytes) -> bytes:
     return queue[_BUCKET_SIZE_BYTES + len(_DESTINATION_MARK) : _QUEUE_SIZE_BYTES]
 
 
-def bucket_quota(bucket_id: BucketId) -> bytes:
+def bucket_quota_key(bucket_id: BucketId) -> bytes:
     return BUCKET_QUOTAS + bucket_id
 
 
-def account_quota(account_id: str) -> bytes:
+def account_quota_key(account_id: str) -> bytes:
     return ACCOUNT_QUOTAS + account_id.encode()
 
 

@@ -15,7 +15,7 @@ from placement.metastore.interface import (
     Put,
     Txn,
     exists,
-    unchanged,
+    key_unchanged_condition,
 )
 
 _TRIES = 20
@@ -28,7 +28,7 @@ async def set_bucket_quota(metadata: Metadata, bucket: str, quota: Quota | None)
     """
     for attempt in range(_TRIES):
         entry = await metadata.buckets.read_unchecked(bucket)
-        change = _quota_write(keys.bucket_quota(entry.bucket_id), quota, bucket)
+        change = _quota_write(keys.bucket_quota_key(entry.bucket_id), quota, bucket)
         if await _try_write(metadata, entry.unchanged, change):
             return
         await metadata.transactions.back_off(attempt, first_seconds=0.001)
@@ -41,7 +41,7 @@ async def set_account_quota(metadata: Metadata, name_or_id: str, quota: Quota | 
     Raises NoSuchAccount or QuotaInvalid.
     """
     record = await metadata.accounts.get_by_name_or_id(name_or_id)
-    change = _quota_write(keys.account_quota(record.account_id), quota, "")
+    change = _quota_write(keys.account_quota_key(record.account_id), quota, "")
     if not await _try_write(metadata, exists(keys.account(record.account_id)), change):
         raise TooMuchContention(f"account {record.name} was deleted during the request")
 
@@ -57,7 +57,7 @@ async def read_usage(metadata: Metadata, bucket_id: bytes) -> UsageRecord | None
     return None if found is None else decode(UsageRecord, found.value)
 
 
-async def store_settings(metadata: Metadata) -> StoreSettings:
+async def read_store_settings(metadata: Metadata) -> StoreSettings:
     (found,) = await metadata.metastore.get_many([keys.STORE_SETTINGS])
     return StoreSettings() if found is None else decode(StoreSettings, found.value)
 
@@ -70,7 +70,9 @@ async def change_settings(
         (found,) = await metadata.metastore.get_many([keys.STORE_SETTINGS])
         current = StoreSettings() if found is None else decode(StoreSettings, found.value)
         new = change(current)
-        compare = unchanged(keys.STORE_SETTINGS, 0 if found is None else found.mod_revision)
+        compare = key_unchanged_condition(
+            keys.STORE_SETTINGS, 0 if found is None else found.mod_revision
+        )
         if new == current or await _try_write(
             metadata, compare, Put(keys.STORE_SETTINGS, encode(new))
         ):

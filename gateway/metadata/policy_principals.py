@@ -67,7 +67,7 @@ async def _resolve_id(identities: Identities, accounts: Accounts, written: str) 
     """Find the account of a unique id that a policy names directly. Raises MalformedPolicy."""
     unique_id = written.partition(":")[0]
     for account in await accounts.list():
-        (entity,) = await identities.by_ids(account.account_id, [unique_id])
+        (entity,) = await identities.get_entities_by_ids(account.account_id, [unique_id])
         if entity is not None:
             return PolicyPrincipal(
                 written=written, unique_id=written, account_id=account.account_id
@@ -85,7 +85,9 @@ async def current_arns(
     names: dict[PolicyPrincipal, str] = {}
     for account_id, listed in by_account.items():
         ids = [each.unique_id.partition(":")[0] for each in listed]
-        for each, entity in zip(listed, await identities.by_ids(account_id, ids), strict=True):
+        for each, entity in zip(
+            listed, await identities.get_entities_by_ids(account_id, ids), strict=True
+        ):
             session = each.unique_id.partition(":")[2]
             if entity is None:
                 names[each] = each.unique_id

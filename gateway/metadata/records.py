@@ -375,7 +375,7 @@ class GarbageRecord(Record, frozen=True, kw_only=True):
     claimed: bool = False
 
 
-class MapCurrent(Record, frozen=True, kw_only=True):
+class CurrentMapEpochRecord(Record, frozen=True, kw_only=True):
     """The newest epoch of the cluster map."""
 
     epoch: int
@@ -424,7 +424,7 @@ def decode(kind: type[R], data: bytes) -> R:
         raise RecordError(f"damaged {kind.__name__}: {error}") from error
 
 
-def decode_listed(values: Sequence[bytes]) -> list[ListedObject]:
+def decode_listed_objects(values: Sequence[bytes]) -> list[ListedObject]:
     """Decode the fields that object listings need from many records. Raises RecordError."""
     return _decode_many(ListedObject, values, _listed_decoder)
 

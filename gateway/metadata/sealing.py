@@ -5,7 +5,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from gateway.metadata.errors import UnsealFailed
+from gateway.metadata.errors import SecretDecryptionFailed
 from placement.runtime.clock import Randomness
 
 CLUSTER_KEY_SIZE_BYTES = 32
@@ -32,12 +32,12 @@ class SealingKey:
         return nonce + self._cipher.encrypt(nonce, secret, belongs_to)
 
     def open(self, sealed: bytes, belongs_to: bytes) -> bytes:
-        """Decrypt a secret that `seal` encrypted. Raises UnsealFailed."""
+        """Decrypt a secret that `seal` encrypted. Raises SecretDecryptionFailed."""
         try:
             return self._cipher.decrypt(
                 sealed[:NONCE_SIZE_BYTES], sealed[NONCE_SIZE_BYTES:], belongs_to
             )
         except (InvalidTag, ValueError) as error:
-            raise UnsealFailed(
+            raise SecretDecryptionFailed(
                 "a stored secret cannot be decrypted with the cluster key"
             ) from error

@@ -130,7 +130,7 @@ class SnapshotState(Record, frozen=True, kw_only=True):
         return self.whole or (bool(self.kept) and not self.alone)
 
 
-class RebuiltRecord(Record, frozen=True, kw_only=True):
+class MetadataRebuiltRecord(Record, frozen=True, kw_only=True):
     """Marks metadata that was rebuilt from the drives or is older than the drives expect.
 
     Garbage collection and the sweep pause until an operator confirms. `running` means that the
@@ -146,7 +146,7 @@ class RebuiltRecord(Record, frozen=True, kw_only=True):
     behind: bool = False
 
 
-def is_included(key: bytes) -> bool:
+def is_included_in_snapshot(key: bytes) -> bool:
     """Return whether snapshots include a key. Process status and recomputable data are excluded."""
     return not key.startswith(_EXCLUDED_PREFIXES)
 
@@ -178,7 +178,7 @@ def digest_of(data: bytes) -> bytes:
     return xxhash.xxh3_128_digest(data)
 
 
-def size_of(changes: Iterable[KeyChange]) -> int:
+def estimate_changes_size_bytes(changes: Iterable[KeyChange]) -> int:
     """Estimate the size of the changes in bytes before compression."""
     return sum(len(key) + len(value or b"") + 8 for key, value in changes)
 
@@ -206,7 +206,7 @@ def oldest_number_to_keep(state: SnapshotState) -> int:
     return state.kept[-COMPLETE_SNAPSHOTS_KEPT] if len(state.kept) >= COMPLETE_SNAPSHOTS_KEPT else 0
 
 
-def age_of(state: SnapshotState, now_ms: int) -> float:
+def snapshot_age_seconds(state: SnapshotState, now_ms: int) -> float:
     """Return a snapshot's age in seconds.
 
     The absolute value is used, so that a clock that ran ahead does not delay the next snapshot.
@@ -214,11 +214,11 @@ def age_of(state: SnapshotState, now_ms: int) -> float:
     return abs(now_ms - state.started_ms) / 1000
 
 
-def is_due(state: SnapshotState, now_ms: int, every_seconds: float) -> bool:
+def is_snapshot_due(state: SnapshotState, now_ms: int, every_seconds: float) -> bool:
     """Return whether to start a new snapshot, because the last is old or its change log is long."""
     if not state.whole or not state.log_size_bytes:
         return False
-    age_seconds = age_of(state, now_ms)
+    age_seconds = snapshot_age_seconds(state, now_ms)
     pages_size_bytes = state.size_bytes - state.log_size_bytes
     too_long = state.log_size_bytes > max(pages_size_bytes, LOG_SIZE_BYTES_MIN)
     return age_seconds >= every_seconds or (too_long and age_seconds >= every_seconds / 100)

@@ -35,9 +35,9 @@ from gateway.metadata.unreadable import entry_or_placeholder, record_or_placehol
 from gateway.metadata.watch import PrefixWatcher
 from gateway.s3.message import Principal
 from placement.metastore.interface import (
-    GuardedScan,
     GuardedValue,
     Metastore,
+    PageWithGuardKey,
     Range,
     RangeResult,
     prefix_end,
@@ -57,12 +57,12 @@ class ObjectPageSource:
     def __init__(self, metadata: "Metadata", entry: BucketEntry) -> None:
         self._metadata = metadata
         self._entry = entry
-        self._objects = keys.objects_of(entry.bucket_id)
+        self._objects = keys.current_objects_prefix(entry.bucket_id)
 
     async def page(self, prefix: bytes, start: ListingPosition, limit: int) -> KeyPage:
         """Return a page of objects. Raises NoSuchBucket if the bucket was deleted or recreated."""
         first = self._objects + keys.escape(prefix)
-        begin = max(first, self._begin(start))
+        begin = max(first, self._range_start_key(start))
         end = prefix_end(first)
         if begin >= end:
             return KeyPage([], [], more=False)
@@ -84,7 +84,7 @@ class ObjectPageSource:
         (result,) = await self._metadata.snapshot(entry, (Range(begin, end, limit),))
         return [kv.key for kv in result.kvs], [kv.value for kv in result.kvs], result.more
 
-    def _begin(self, start: ListingPosition) -> bytes:
+    def _range_start_key(self, start: ListingPosition) -> bytes:
         if start.origin is StartMode.AFTER:
             return self._objects + keys.escape(start.key) + keys.END + b"\x00"
         bound = self._objects + keys.escape(start.key)
@@ -99,7 +99,9 @@ class SyncMetastore(Protocol):
         """Read a key and the revision of the key `guard` atomically."""
         ...
 
-    def scan_guarded_now(self, key: bytes, end: bytes, limit: int, guard: bytes) -> GuardedScan:
+    def scan_guarded_now(
+        self, key: bytes, end: bytes, limit: int, guard: bytes
+    ) -> PageWithGuardKey:
         """Read up to `limit` keys in [key, end) and the revision of the key `guard` atomically."""
         ...
 
@@ -276,7 +278,7 @@ class Metadata:
         entry = self.buckets.cached.get(bucket)
         if entry is None or self._get_guarded_now is None:
             return None
-        record_key = keys.object_(entry.bucket_id, key.encode())
+        record_key = keys.current_object_key(entry.bucket_id, key.encode())
         revision, value, mod_revision = self._get_guarded_now(
             record_key, keys.BUCKETS + bucket.encode()
         )
@@ -316,7 +318,7 @@ class Metadata:
             check_bucket_access(current, principal)
         raise BucketBusy(bucket)
 
-    def bucket_for_new_key(self, bucket: str) -> BucketEntry | None:
+    def cached_bucket_for_new_key(self, bucket: str) -> BucketEntry | None:
         """Return the cached bucket if a write may skip `lookup` and assume that its key is new.
 
         The write must then commit with `presumed`. Access has not been checked. Return None if the
@@ -342,7 +344,7 @@ class Metadata:
         """
         bucket, *results = await self.metastore.read((Range(entry.key), *requests))
         kv = bucket.kvs[0] if bucket.kvs else None
-        self.buckets.require_same(entry, kv)
+        self.buckets.require_same_bucket(entry, kv)
         return tuple(results)
 
     def pages(self, entry: BucketEntry) -> ObjectPageSource:

@@ -22,7 +22,7 @@ from gateway.metadata.records import (
     RecordError,
     UnreadableRecord,
     decode,
-    decode_listed,
+    decode_listed_objects,
     decode_versions,
     encode,
 )
@@ -61,12 +61,12 @@ def require_readable(entry: ObjectEntry) -> None:
         raise ObjectRecordDamaged(f"the metadata record of {entry.key!r} is damaged")
 
 
-def listed_objects(values: Sequence[bytes]) -> list[ListedObject]:
+def decode_objects_for_listing(values: Sequence[bytes]) -> list[ListedObject]:
     """Decode object records for a listing, using placeholders for damaged ones."""
-    return _decode_with_placeholders(values, [b""] * len(values), decode_listed)
+    return _decode_with_placeholders(values, [b""] * len(values), decode_listed_objects)
 
 
-def listed_versions(found: Sequence[KeyValue]) -> list[ListedVersion]:
+def decode_versions_for_listing(found: Sequence[KeyValue]) -> list[ListedVersion]:
     """Decode version records for a listing, using placeholders for damaged ones."""
     return _decode_with_placeholders(
         [kv.value for kv in found], [kv.key for kv in found], decode_versions

@@ -8,7 +8,7 @@ from functools import partial
 from placement.errors import PlacementError
 from placement.metastore.interface import Metastore, prefix_end
 from placement.runtime.clock import Clock, Randomness
-from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 
 _log = logging.getLogger("ostraka.metadata")
 RETRY_SECONDS_MIN = 0.05
@@ -42,7 +42,9 @@ class PrefixWatcher:
     def start(self) -> None:
         assert not self._tasks
         self._tasks = [
-            start_supervised(partial(self._follow, prefix), self._clock, f"watch of {prefix!r}")
+            start_restarting_task(
+                partial(self._watch_prefix, prefix), self._clock, f"watch of {prefix!r}"
+            )
             for prefix in self._prefixes
         ]
 
@@ -51,7 +53,7 @@ class PrefixWatcher:
             await cancel_and_wait(task)
         self._tasks = []
 
-    async def _follow(self, prefix: bytes) -> None:
+    async def _watch_prefix(self, prefix: bytes) -> None:
         pause_seconds = RETRY_SECONDS_MIN
         while True:
             self._lost()

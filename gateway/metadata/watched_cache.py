@@ -8,7 +8,7 @@ from collections.abc import Callable
 from placement.errors import PlacementError
 from placement.metastore.interface import Event, KeyValue, Metastore, Range, prefix_end
 from placement.runtime.clock import Clock, Randomness
-from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 
 RETRY_SECONDS = 0.5
 _PAGE_RECORDS = 1000
@@ -46,7 +46,9 @@ class WatchedCache:
 
     def start(self) -> None:
         assert self._task is None
-        self._task = start_supervised(self._follow, self._clock, f"mirror of {self._prefix!r}")
+        self._task = start_restarting_task(
+            self._load_and_watch, self._clock, f"mirror of {self._prefix!r}"
+        )
 
     async def close(self) -> None:
         if self._task is not None:
@@ -72,7 +74,7 @@ class WatchedCache:
                 seen[kv.key] = kv.mod_revision
                 # The revision can also decrease, if etcd was restored from a backup.
                 if self._known.get(kv.key) != kv.mod_revision:
-                    self._store(kv)
+                    self._record_and_report_key(kv)
             if not page.more:
                 break
             start = page.kvs[-1].key + b"\x00"
@@ -82,7 +84,7 @@ class WatchedCache:
         self._loaded.set()
         return revision
 
-    async def _follow(self) -> None:
+    async def _load_and_watch(self) -> None:
         while True:
             try:
                 revision = await self.load()
@@ -100,10 +102,10 @@ class WatchedCache:
         if not event.deleted:
             # Skip the event if `load` already read a newer value.
             if self._known.get(event.kv.key, 0) < event.kv.mod_revision:
-                self._store(event.kv)
+                self._record_and_report_key(event.kv)
         elif self._known.pop(event.kv.key, None) is not None:
             self._changed(event.kv.key, None)
 
-    def _store(self, kv: KeyValue) -> None:
+    def _record_and_report_key(self, kv: KeyValue) -> None:
         self._known[kv.key] = kv.mod_revision
         self._changed(kv.key, kv.value)

@@ -5,7 +5,7 @@ from typing import Any
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import EntityKind, IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import PREFIX, managed_policy
-from gateway.iam.action import ActionCall, HttpContext
+from gateway.iam.action import ActionCall, CallHttpContext
 from gateway.iam.permissions import authorize
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import IamForm
@@ -16,7 +16,7 @@ from gateway.s3.message import Principal
 class MinioCaller:
     """The authenticated caller of a MinIO admin API request, on whose behalf IAM actions run."""
 
-    def __init__(self, http_context: HttpContext, principal: Principal) -> None:
+    def __init__(self, http_context: CallHttpContext, principal: Principal) -> None:
         self._http_context = http_context
         self._principal = principal
 

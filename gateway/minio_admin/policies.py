@@ -16,15 +16,15 @@ from gateway.minio_admin.request import MinioAdminRequest
 from gateway.s3.headers import format_iso8601
 
 
-def _allow_policy(*actions: str) -> str:
+def _build_allow_policy(*actions: str) -> str:
     statement = {"Effect": "Allow", "Action": list(actions), "Resource": ["arn:aws:s3:::*"]}
     return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
 
 
 MINIO_POLICIES: Final = {
-    "readonly": _allow_policy("s3:GetBucketLocation", "s3:GetObject"),
-    "readwrite": _allow_policy("s3:*"),
-    "writeonly": _allow_policy("s3:PutObject"),
+    "readonly": _build_allow_policy("s3:GetBucketLocation", "s3:GetObject"),
+    "readwrite": _build_allow_policy("s3:*"),
+    "writeonly": _build_allow_policy("s3:PutObject"),
 }
 """The policies that every MinIO server has, according to MinIO's documentation.
 
@@ -34,10 +34,12 @@ Each is created in an account when it is first attached there.
 
 async def add_policy(caller: MinioCaller, request: MinioAdminRequest) -> None:
     """Create a policy, or replace the document of an existing one."""
-    await _put(caller, request.required_parameter("name"), request.body.decode("utf-8", "replace"))
+    await _create_or_replace_policy(
+        caller, request.required_parameter("name"), request.body.decode("utf-8", "replace")
+    )
 
 
-async def _put(caller: MinioCaller, name: str, document: str) -> None:
+async def _create_or_replace_policy(caller: MinioCaller, name: str, document: str) -> None:
     policy = await caller.try_find(POLICY, name)
     if policy is None:
         await caller.run_action("CreatePolicy", PolicyName=name, PolicyDocument=document)
@@ -78,7 +80,7 @@ async def policy_info(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     policy = await caller.try_find(POLICY, name)
     if policy is not None:
         await caller.require_permission("GetPolicy", PolicyArn=policy.arn)
-        document, created_ms = _document(policy), policy.record.created_ms
+        document, created_ms = _decode_policy_document(policy), policy.record.created_ms
     elif name in MINIO_POLICIES:
         document = json.loads(MINIO_POLICIES[name])
     else:
@@ -95,17 +97,19 @@ async def list_policies(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     await caller.require_permission("ListPolicies")
     documents = {each.name: json.loads(each.document) for each in ALL}
     documents |= {name: json.loads(document) for name, document in MINIO_POLICIES.items()}
-    return documents | {each.record.name: _document(each) for each in await caller.list_all(POLICY)}
+    return documents | {
+        each.record.name: _decode_policy_document(each) for each in await caller.list_all(POLICY)
+    }
 
 
-def _document(policy: IamEntity) -> Any:
+def _decode_policy_document(policy: IamEntity) -> Any:
     return json.loads(unpack_policy(policy.record.document))
 
 
 async def attach(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     body = request.document()
     kind, name = _parse_user_or_group(body.get("user"), body.get("group"))
-    names = await change_policies(
+    names = await attach_or_detach_policies(
         caller, kind, name, _parse_policy_names(body.get("policies")), attaches=True
     )
     return {"policiesAttached": names, "updatedAt": request.now}
@@ -114,7 +118,7 @@ async def attach(caller: MinioCaller, request: MinioAdminRequest) -> Any:
 async def detach(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     body = request.document()
     kind, name = _parse_user_or_group(body.get("user"), body.get("group"))
-    names = await change_policies(
+    names = await attach_or_detach_policies(
         caller, kind, name, _parse_policy_names(body.get("policies")), attaches=False
     )
     return {"policiesDetached": names, "updatedAt": request.now}
@@ -126,23 +130,23 @@ async def set_policies(caller: MinioCaller, request: MinioAdminRequest) -> None:
     kind, name = GROUP if is_group else USER, request.required_parameter("userOrGroup")
     requested = split_policy_names(request.query.get("policyName"))
     attached = await grants.attached_policies(caller.identities, await caller.find(kind, name))
-    await change_policies(caller, kind, name, requested, attaches=True)
+    await attach_or_detach_policies(caller, kind, name, requested, attaches=True)
     removed = [each for each, _ in attached if each not in requested]
-    await change_policies(caller, kind, name, removed, attaches=False)
+    await attach_or_detach_policies(caller, kind, name, removed, attaches=False)
 
 
 def split_policy_names(text: str | None) -> list[str]:
     return [each for each in (text or "").split(",") if each]
 
 
-async def change_policies(
+async def attach_or_detach_policies(
     caller: MinioCaller, kind: EntityKind, name: str, policies: Sequence[str], *, attaches: bool
 ) -> list[str]:
     """Attach or detach policies for a user or group, and return the policies' names."""
     await caller.find(kind, name)
     for policy in policies:
         if attaches and policy in MINIO_POLICIES and await caller.try_find(POLICY, policy) is None:
-            await _put(caller, policy, MINIO_POLICIES[policy])
+            await _create_or_replace_policy(caller, policy, MINIO_POLICIES[policy])
         arn = await caller.policy_arn(policy)
         action = f"{'Attach' if attaches else 'Detach'}{kind.title}Policy"
         await caller.run_action(action, **{f"{kind.title}Name": name, "PolicyArn": arn})
@@ -165,7 +169,7 @@ def _parse_policy_names(policies: object) -> list[str]:
     return policies
 
 
-async def policy_entities(caller: MinioCaller, request: MinioAdminRequest) -> Any:
+async def list_policy_attachments(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     """Return the policy attachments by user, by group and by policy."""
     await caller.require_permission("ListPolicies")
     mappings: dict[EntityKind, list[tuple[str, list[str]]]] = {}

@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 
 from gateway.context import Context
 from gateway.domain.identity.iam import IamError
-from gateway.failures import classify_failure
+from gateway.failures import convert_failure_to_s3_error
 from gateway.http.message import BodyTooLargeError, HttpRequest
-from gateway.iam.action import HttpContext
+from gateway.iam.action import CallHttpContext
 from gateway.iam.provider_keys import ProviderKeys
 from gateway.iam.service import read_signed_body
 from gateway.metadata.errors import TooMuchContention
@@ -70,7 +70,7 @@ _ROUTES: Final = {
         policies.detach, encrypted_request=True, encrypted_response=True
     ),
     ("GET", "idp/builtin/policy-entities"): MinioRoute(
-        policies.policy_entities, encrypted_response=True
+        policies.list_policy_attachments, encrypted_response=True
     ),
 }
 _SUBJECT_PARAMETERS: Final = ("accessKey", "group", "name", "policyName", "userOrGroup")
@@ -139,7 +139,7 @@ class MinioAdmin:
         except BodyTooLargeError:
             code, status, message = "EntityTooLarge", 400, "The request body is too large."
         except Exception as error:
-            s3_error = classify_failure(http, error)
+            s3_error = convert_failure_to_s3_error(http, error)
             code, status, message = s3_error.code.code, s3_error.code.status, s3_error.message
         http.error_code = code
         result = {
@@ -162,7 +162,9 @@ class MinioAdmin:
             async with self._derivation_lock:
                 body = await asyncio.to_thread(decrypt_message, secret, body)
         now = format_iso8601(self._context.clock.now_ms())
-        caller = MinioCaller(HttpContext(self._context, request, self._provider_keys), principal)
+        caller = MinioCaller(
+            CallHttpContext(self._context, request, self._provider_keys), principal
+        )
         result = await route.handle(caller, MinioAdminRequest(request.query, body, now))
         if result is None:
             return S3Response(200)

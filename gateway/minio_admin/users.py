@@ -15,7 +15,7 @@ from gateway.metadata.identities.credentials import ACCESS_KEY, SECRET
 from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.records import AccessKeyRecord, decode
 from gateway.minio_admin.caller import MinioCaller
-from gateway.minio_admin.policies import change_policies, split_policy_names
+from gateway.minio_admin.policies import attach_or_detach_policies, split_policy_names
 from gateway.minio_admin.request import MinioAdminRequest
 from gateway.s3.headers import format_iso8601
 
@@ -51,7 +51,9 @@ async def add_user(caller: MinioCaller, request: MinioAdminRequest) -> None:
         if user is None:
             await caller.run_action("DeleteUser", UserName=name)
         raise
-    await change_policies(caller, USER, name, split_policy_names(body.get("policy")), attaches=True)
+    await attach_or_detach_policies(
+        caller, USER, name, split_policy_names(body.get("policy")), attaches=True
+    )
     if state == "Inactive":
         await caller.run_action("UpdateAccessKey", UserName=name, AccessKeyId=name, Status=state)
 
@@ -67,7 +69,7 @@ async def remove_user(caller: MinioCaller, request: MinioAdminRequest) -> None:
         await caller.run_action("DetachUserPolicy", UserName=name, PolicyArn=arn)
     for policy, _ in user.record.inline:
         await caller.run_action("DeleteUserPolicy", UserName=name, PolicyName=policy)
-    for group in await caller.identities.by_ids(caller.account_id, user.record.groups):
+    for group in await caller.identities.get_entities_by_ids(caller.account_id, user.record.groups):
         if group is not None:
             await caller.run_action(
                 "RemoveUserFromGroup", UserName=name, GroupName=group.record.name
@@ -105,7 +107,7 @@ async def _describe_users(caller: MinioCaller, users: Sequence[IamEntity]) -> di
         each for user in users for each in (*user.record.groups, *user.record.attached)
     }
     stored_ids = sorted(each for each in referenced_ids if managed_policy(each) is None)
-    entities = await caller.identities.by_ids(caller.account_id, stored_ids)
+    entities = await caller.identities.get_entities_by_ids(caller.account_id, stored_ids)
     names = {each.record.unique_id: each.record.name for each in entities if each is not None}
     for arn in referenced_ids:
         if (built_in := managed_policy(arn)) is not None:

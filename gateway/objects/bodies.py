@@ -45,7 +45,7 @@ class StreamBody:
         return bytes(data)
 
 
-class StartedBody:
+class ReplayingBody:
     """A request body that replays the bytes already read from another body, then the rest."""
 
     def __init__(self, start: bytearray, rest: DecodedBody) -> None:

@@ -66,7 +66,7 @@ class BufferPool:
     def try_acquire(self) -> memoryview | None:
         """Return a buffer without waiting, or None if none is available."""
         if self._free:
-            return self._take_free()
+            return self._take_free_buffer()
         if self._allocated < self._count + self._late:
             self._allocated += 1
             return _allocate_prefaulted(self.size_bytes)
@@ -77,8 +77,8 @@ class BufferPool:
         self._allocated -= 1
         self._allocate_for_waiters()
 
-    def mark_late(self) -> bool:
-        """Exempt a buffer held by a slow client from the pool's limit until `unmark_late`.
+    def exempt_slow_buffer(self) -> bool:
+        """Exempt a buffer held by a slow client from the pool's limit until `end_slow_buffer_exemption`.
 
         Return False if too many buffers are exempt already.
         """
@@ -88,11 +88,11 @@ class BufferPool:
         self._allocate_for_waiters()
         return True
 
-    def unmark_late(self) -> None:
+    def end_slow_buffer_exemption(self) -> None:
         """Count a slow client's buffer toward the limit again, and free any surplus buffer."""
         self._late -= 1
         if self._free and self._allocated > self._count + self._late:
-            self._take_free()
+            self._take_free_buffer()
             self._allocated -= 1
 
     def release(self, buffer: memoryview) -> None:
@@ -110,7 +110,7 @@ class BufferPool:
         if self._timer is None:
             self._start_idle_timer()
 
-    def _take_free(self) -> memoryview:
+    def _take_free_buffer(self) -> memoryview:
         buffer = self._free.pop()
         self._unused = min(self._unused, len(self._free))
         return buffer
@@ -118,9 +118,9 @@ class BufferPool:
     def _start_idle_timer(self) -> None:
         self._unused = len(self._free)
         loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(UNUSED_SECONDS, self._drop_unused)
+        self._timer = loop.call_later(UNUSED_SECONDS, self._free_idle_buffers)
 
-    def _drop_unused(self) -> None:
+    def _free_idle_buffers(self) -> None:
         self._timer = None
         del self._free[: self._unused]
         self._allocated -= self._unused

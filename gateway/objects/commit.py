@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from gateway.metadata.errors import CommitPreconditionFailed, GroupReclaimed
+from gateway.metadata.errors import BlobGroupReclaimed, CommitPreconditionFailed
 from gateway.metadata.records import BlobRef, Record, encode
 from gateway.metadata.transactions.stored_blob import ShardsNotStored, StoredBlob
 from gateway.objects.errors import NotEnoughDrives, PlacementChanged, WriteQuorumMissed
@@ -54,7 +54,7 @@ async def commit_blob(
             except ShardsNotStored as error:
                 last = error
                 publishing, stored, use_carrier = False, None, False
-            except (WriteQuorumMissed, GroupReclaimed) as error:
+            except (WriteQuorumMissed, BlobGroupReclaimed) as error:
                 last = error
                 publishing, stored = False, None
                 staged = await objects.restage(staged)

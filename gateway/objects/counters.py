@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 
 @dataclass(slots=True)
-class BlobCounts:
+class DegradedBlobCounts:
     """Counts of degraded blob reads and writes.
 
     A read is degraded if a shard was unavailable at its expected location, so that others were read

@@ -44,7 +44,9 @@ class DamageReports:
         if len(self._reported_at) > RECENT_REPORTS_MAX:
             self._reported_at.popitem(last=False)
         self.sent += 1
-        task = asyncio.create_task(self._send(location.node, *shard), name="report damage")
+        task = asyncio.create_task(
+            self._send_damage_report(location.node, *shard), name="report damage"
+        )
         self._running.add(task)
         task.add_done_callback(self._running.discard)
 
@@ -53,7 +55,7 @@ class DamageReports:
         if self._running:
             await asyncio.wait(self._running)
 
-    async def _send(self, node: str, drive: DriveId, shard: ShardId) -> None:
+    async def _send_damage_report(self, node: str, drive: DriveId, shard: ShardId) -> None:
         # The report is not needed: an unreachable node is noticed anyway.
         with contextlib.suppress(PeerUnavailable):
             await self._nodes[node].report_damage(drive, shard)

@@ -19,13 +19,13 @@ from gateway.domain.storage.ciphertext import (
     BLOCK_STORED_SIZE_BYTES,
     TAG_SIZE_BYTES,
     CipherBlock,
-    blocks_of,
-    stored_range,
+    cipher_blocks_for_range,
+    ciphertext_range,
     stored_size,
 )
 from gateway.metadata.records import BlobRef
 from gateway.objects.errors import BlobDamaged
-from gateway.objects.hashing import Hashing, NoHashing, hash_whole
+from gateway.objects.hashing import Hashing, NoHashing, hash_in_memory_body
 from gateway.objects.interface import Objects, StagedWrite
 from gateway.objects.reader import BlobStream
 from gateway.objects.staging import MEMORY_SIZE_BYTES_MAX
@@ -49,7 +49,7 @@ class BlobCipher:
         """Encrypt block `number` and return its ciphertext and tag."""
         return self._aead.encrypt(number.to_bytes(12, "big"), plain, _LABEL)
 
-    def seal_into(self, number: int, plain: Buffer, stored: memoryview) -> None:
+    def encrypt_block_into(self, number: int, plain: Buffer, stored: memoryview) -> None:
         """Encrypt block `number` into the buffer `stored`."""
         self._aead.encrypt_into(number.to_bytes(12, "big"), plain, _LABEL, stored)
 
@@ -60,7 +60,7 @@ class BlobCipher:
         except InvalidTag as error:
             raise _authentication_error(number) from error
 
-    def open_into(self, number: int, stored: Buffer, room: memoryview) -> None:
+    def decrypt_block_into(self, number: int, stored: Buffer, room: memoryview) -> None:
         """Decrypt block `number` into the start of a buffer. Raises BlobDamaged."""
         room = room[: len(stored) - TAG_SIZE_BYTES]
         try:
@@ -68,14 +68,14 @@ class BlobCipher:
         except InvalidTag as error:
             raise _authentication_error(number) from error
 
-    def seal_all(self, data: bytes) -> bytes:
+    def encrypt_blob(self, data: bytes) -> bytes:
         if len(data) <= BLOCK_PLAIN_SIZE_BYTES:
             return self.seal(0, data) if data else b""
         view, size = memoryview(data), BLOCK_PLAIN_SIZE_BYTES
         starts = range(0, len(data), size)
         return b"".join(self.seal(n, view[at : at + size]) for n, at in enumerate(starts))
 
-    def open_all(self, stored: bytes) -> bytes:
+    def decrypt_blob(self, stored: bytes) -> bytes:
         """Decrypt an entire small blob. Raises BlobDamaged."""
         if len(stored) <= BLOCK_STORED_SIZE_BYTES:
             return self.open(0, stored) if stored else b""
@@ -110,13 +110,13 @@ async def stage_body(
     stored = stored_size(size_bytes)
     if stored <= MEMORY_SIZE_BYTES_MAX:
         data = await body.read_all(size_bytes)
-        await hash_whole(digests, data)
-        return await objects.stage_bytes(cipher.seal_all(data), group=group, scheme=scheme)
+        await hash_in_memory_body(digests, data)
+        return await objects.stage_bytes(cipher.encrypt_blob(data), group=group, scheme=scheme)
     sealing = EncryptingBody(body, cipher, digests)
     return await objects.stage(sealing, stored, NoHashing(), group=group, scheme=scheme)
 
 
-async def stage_encrypted_to_end(
+async def stage_encrypted_unsized_body(
     objects: Objects,
     body: DecodedBody,
     size_bytes_max: int,
@@ -155,31 +155,31 @@ class EncryptingBody:
 
     async def read_into(self, buffer: memoryview) -> int:
         """Fill the buffer with ciphertext. Return the byte count, short only at the end."""
-        filled = self._take_spill(buffer)
+        filled = self._copy_leftover_bytes(buffer)
         while filled < len(buffer) and not self._ended:
             blocks = (len(buffer) - filled) // BLOCK_STORED_SIZE_BYTES
-            plain = await self._receive(min(max(blocks, 1), _SCRATCH_BLOCKS))
+            plain = await self._read_plaintext_blocks(min(max(blocks, 1), _SCRATCH_BLOCKS))
             for start in range(0, len(plain), BLOCK_PLAIN_SIZE_BYTES):
                 piece = plain[start : start + BLOCK_PLAIN_SIZE_BYTES]
                 end = filled + len(piece) + TAG_SIZE_BYTES
                 if end <= len(buffer):
-                    self._cipher.seal_into(self._number, piece, buffer[filled:end])
+                    self._cipher.encrypt_block_into(self._number, piece, buffer[filled:end])
                     filled = end
                 else:
                     self._spill = memoryview(self._cipher.seal(self._number, piece))
-                    filled += self._take_spill(buffer[filled:])
+                    filled += self._copy_leftover_bytes(buffer[filled:])
                 self._number += 1
         if self._ended:
             await self._wait_for_hashing()
         return filled
 
-    def _take_spill(self, buffer: memoryview) -> int:
+    def _copy_leftover_bytes(self, buffer: memoryview) -> int:
         taken = min(len(self._spill), len(buffer))
         buffer[:taken] = self._spill[:taken]
         self._spill = self._spill[taken:]
         return taken
 
-    async def _receive(self, blocks: int) -> memoryview:
+    async def _read_plaintext_blocks(self, blocks: int) -> memoryview:
         """Read the next plaintext blocks and start hashing them in threads."""
         if len(self._scratches) < 2:
             size = _SCRATCH_BLOCKS * BLOCK_PLAIN_SIZE_BYTES
@@ -233,7 +233,7 @@ async def read_encrypted(objects: Objects, pieces: Sequence[EncryptedPiece]) -> 
     if not pieces:
         return BlobStream.of(b"")
     stored = [
-        (piece.ref, *stored_range(piece.offset, piece.length, piece.ref.size_bytes))
+        (piece.ref, *ciphertext_range(piece.offset, piece.length, piece.ref.size_bytes))
         for piece in pieces
     ]
     stream = await objects.read(stored)
@@ -241,9 +241,11 @@ async def read_encrypted(objects: Objects, pieces: Sequence[EncryptedPiece]) -> 
     return BlobStream(sum(piece.length for piece in pieces), await anext(groups), groups)
 
 
-def _blocks(pieces: Sequence[EncryptedPiece]) -> Iterator[tuple[BlobCipher, CipherBlock]]:
+def _iter_cipher_blocks(
+    pieces: Sequence[EncryptedPiece],
+) -> Iterator[tuple[BlobCipher, CipherBlock]]:
     for piece in pieces:
-        for block in blocks_of(piece.offset, piece.length, piece.ref.size_bytes):
+        for block in cipher_blocks_for_range(piece.offset, piece.length, piece.ref.size_bytes):
             yield piece.cipher, block
 
 
@@ -254,7 +256,7 @@ async def _decrypt_stream(
 
     An incomplete block at the end of a group is held until the next group arrives.
     """
-    blocks = _blocks(pieces)
+    blocks = _iter_cipher_blocks(pieces)
     current = next(blocks, None)
     held = bytearray()
     room = memoryview(b"")
@@ -277,7 +279,7 @@ async def _decrypt_stream(
                     whole = bytes(held) + whole
                     held.clear()
                 view = view[lacking:]
-                cipher.open_into(block.number, whole, room[end:])
+                cipher.decrypt_block_into(block.number, whole, room[end:])
                 if block.skip:  # a piece's first block: drop the bytes before the range
                     plain.append(room[start:end])
                     start = end = end + block.skip

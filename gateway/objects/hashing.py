@@ -30,7 +30,9 @@ class NoHashing:
     def update_rest(self, buffer: memoryview) -> None: ...
 
 
-async def hash_whole(digests: Hashing, data: bytes, threads: Executor | None = None) -> None:
+async def hash_in_memory_body(
+    digests: Hashing, data: bytes, threads: Executor | None = None
+) -> None:
     """Hash a body that is in memory. A large body uses `threads` or the default executor."""
     if len(data) <= INLINE_SIZE_BYTES_MAX:
         _update_digests(digests, data)

@@ -17,7 +17,7 @@ from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.hashing import Hashing
 from gateway.s3.message import DecodedBody, ResponseStream
 from placement.ids import GroupId
-from placement.schemes import Scheme, Schemes
+from placement.schemes import Scheme, StorageClassSchemes
 
 
 class StagedWrite(Protocol):
@@ -41,7 +41,7 @@ class Objects(Protocol):
     """
 
     @property
-    def schemes(self) -> Schemes:
+    def schemes(self) -> StorageClassSchemes:
         """The current default scheme and the schemes of storage classes."""
         ...
 

@@ -25,8 +25,8 @@ from gateway.s3.message import DecodedBody
 from placement.buffer import Buffer
 from placement.codec import Codec, checksum_bytes, codec_for
 from placement.errors import NO_SPACE_ERRNOS
-from placement.fragment_binding import shard_seed, stripe_seed
-from storage_node.interface import Outcome, StagedShard
+from placement.fragment_binding import shard_checksum_seed, stripe_checksum_seed
+from storage_node.interface import ShardOutcome, StagedShard
 from storage_node.io.shard_file import BLOCK_SIZE_BYTES, ShardFile
 
 AppendToShard = Callable[[int, Sequence[Buffer]], Awaitable[bool]]
@@ -116,7 +116,7 @@ class LargeWriter:
         """Whether the blob exceeds one buffer. Its files are then written with direct I/O."""
         bind_checksums = bind_checksums and self._geometry.stripes > 1
         self._places = [
-            shard_seed(staged.ref.blob, index, staged.ref.k) if bind_checksums else None
+            shard_checksum_seed(staged.ref.blob, index, staged.ref.k) if bind_checksums else None
             for index in range(self._layout.regions)
         ]
         self._block = BLOCK_SIZE_BYTES if self._is_long else 1
@@ -155,17 +155,19 @@ class LargeWriter:
                         buffer = buffers[0]
                     else:
                         buffers.append(buffer)
-                batch = await self._fill_in_time(body, buffer, stripe, buffers, append)
+                batch = await self._fill_batch_releasing_if_slow(
+                    body, buffer, stripe, buffers, append
+                )
                 stripe += len(batch.sizes)
                 encoding = buffer
                 received_bytes += sum(batch.sizes)
                 await self._finish_encoding(append)
                 if batch.ended:
-                    self._shrink(received_bytes)
+                    self._set_final_blob_size(received_bytes)
                 await self._start_batch(batch)
             await self._finish_encoding(append)
             await self._finish_all_writes()
-            await self._write_tails()
+            await self._write_final_partial_blocks()
             # Reading past the end processes the trailers and runs the body's final checks.
             extra = await body.read_into(buffers[0][:1])
             assert extra == 0, "the body is longer than its declared size"
@@ -188,7 +190,7 @@ class LargeWriter:
             shards = left[1:]
         self._require_quorum()
 
-    async def _fill_in_time(
+    async def _fill_batch_releasing_if_slow(
         self,
         body: DecodedBody,
         buffer: memoryview,
@@ -214,7 +216,7 @@ class LargeWriter:
 
                 timer = loop.call_later(IDLE_SECONDS, idle)
                 try:
-                    batch = await self._fill(body, buffer, first)
+                    batch = await self._fill_batch_from_body(body, buffer, first)
                     filled.set()
                     if idling is not None:
                         await idling
@@ -254,12 +256,12 @@ class LargeWriter:
         is_late = False
         try:
             while not await _wait_for_event(filled, SLOW_SECONDS):
-                is_late = is_late or pool.mark_late()
+                is_late = is_late or pool.exempt_slow_buffer()
                 if loop.time() >= end and pool.has_waiters:
                     limit.reschedule(loop.time())
         finally:
             if is_late:
-                pool.unmark_late()
+                pool.end_slow_buffer_exemption()
 
     async def _start_batch(self, batch: _Batch) -> None:
         """Start hashing and encoding a batch in threads."""
@@ -275,7 +277,7 @@ class LargeWriter:
         self._lanes.append(lane)
         self._coding += (
             self._threads.coding.submit(self._hash, batch),
-            self._threads.coding.submit(self._encode, batch, lane),
+            self._threads.coding.submit(self._encode_and_submit_batch, batch, lane),
         )
 
     def _release_when_idle(self, buffers: list[memoryview]) -> None:
@@ -319,15 +321,17 @@ class LargeWriter:
         )
         return True
 
-    def _free(self, lane: _BatchWrite) -> None:
+    def _release_encoding_buffer(self, lane: _BatchWrite) -> None:
         if lane.region is not None:
             self._memory.regions.release(lane.region)
 
-    def outcome_of(self, index: int) -> Outcome:
+    def failed_shard_outcome(self, index: int) -> ShardOutcome:
         """Return the outcome to report for a failed shard: drive full or drive failed."""
-        return Outcome.DRIVE_FULL if index in self.full else Outcome.DRIVE_FAILED
+        return ShardOutcome.DRIVE_FULL if index in self.full else ShardOutcome.DRIVE_FAILED
 
-    async def _fill(self, body: DecodedBody, buffer: memoryview, first: int) -> _Batch:
+    async def _fill_batch_from_body(
+        self, body: DecodedBody, buffer: memoryview, first: int
+    ) -> _Batch:
         batch = _Batch(buffer, first, [])
         last = min(first + self._layout.stripes, self._geometry.stripes)
         for position, stripe in enumerate(range(first, last)):
@@ -343,7 +347,7 @@ class LargeWriter:
             batch.sizes.append(size)
         return batch
 
-    def _shrink(self, size_bytes: int) -> None:
+    def _set_final_blob_size(self, size_bytes: int) -> None:
         """Set the blob's final size after the body ended early. No batch may be in progress.
 
         Data already written stays valid, because only the last stripe's layout depends on the size.
@@ -359,7 +363,7 @@ class LargeWriter:
             await asyncio.wrap_future(future)
         self._coding.clear()
         if self.remote:
-            await self._send(append)
+            await self._send_batch_to_remote_nodes(append)
             self._require_quorum()
 
     def _require_quorum(self) -> None:
@@ -367,7 +371,7 @@ class LargeWriter:
             kind = StoreFull if self.full else NotEnoughDrives
             raise kind("too many drives failed while the body was written")
 
-    async def _send(self, append: AppendToShard) -> None:
+    async def _send_batch_to_remote_nodes(self, append: AppendToShard) -> None:
         """Send the current batch's parts for remote shards to all their nodes concurrently."""
         remote, self.remote = self.remote, {}
         indices = [index for index in remote if index not in self._staged.failed]
@@ -393,7 +397,7 @@ class LargeWriter:
         whole = await self._wait_for_writes(lane.writes)
         self._lanes.popleft()
         if whole:
-            self._free(lane)
+            self._release_encoding_buffer(lane)
         elif lane.region is not None:
             self._memory.regions.abandon()
 
@@ -420,7 +424,7 @@ class LargeWriter:
         self._staged.failed.update(piece.index for piece in pieces)
         self._abandoned.append(write)
 
-    async def _write_tails(self) -> None:
+    async def _write_final_partial_blocks(self) -> None:
         """Write each shard's final partial block."""
         end = self._geometry.shard_size_bytes
         pieces = [
@@ -430,7 +434,7 @@ class LargeWriter:
         ]
         lane = _BatchWrite(None)
         self._lanes.append(lane)
-        self._submit(lane, pieces, ends=True)
+        self._submit_disk_writes(lane, pieces, ends=True)
         await self._finish_oldest_write()
 
     # These run in threads
@@ -452,13 +456,13 @@ class LargeWriter:
             start = position * slot
             self._digests.update_md5(batch.buffer[start : start + size])
 
-    def _encode(self, batch: _Batch, lane: _BatchWrite) -> None:
+    def _encode_and_submit_batch(self, batch: _Batch, lane: _BatchWrite) -> None:
         """Update the digests other than MD5, encode the batch and submit its disk writes."""
         region = lane.region
         assert region is not None
         offset = self._geometry.shard_offset(batch.first)
         ahead = offset % self._block
-        end = self._lay_out(batch, region, ahead)
+        end = self._encode_batch_into_region(batch, region, ahead)
         whole = end - end % self._block
         pieces = []
         for index, shard in enumerate(self._staged.shards):
@@ -472,9 +476,9 @@ class LargeWriter:
             self._carried[index] = bytes(region[start + whole : start + end])
             part = region[start : start + whole]
             pieces.append(_ShardPiece(index, self._files[index], part, offset - ahead))
-        self._submit(lane, pieces)
+        self._submit_disk_writes(lane, pieces)
 
-    def _lay_out(self, batch: _Batch, region: memoryview, at: int) -> int:
+    def _encode_batch_into_region(self, batch: _Batch, region: memoryview, at: int) -> int:
         """Encode a batch into `region`, writing each shard's data from offset `at` of its part.
 
         Return the offset at which the checksums and fragments end.
@@ -493,12 +497,12 @@ class LargeWriter:
             for index in range(k):
                 fragments[index][:] = stripe[index * length : (index + 1) * length]
             for begin, fragment, place in zip(begins, fragments, self._places, strict=True):
-                seed = stripe_seed(place, batch.first + position)
+                seed = stripe_checksum_seed(place, batch.first + position)
                 region[begin - CHECKSUM_SIZE_BYTES : begin] = checksum_bytes(fragment, seed)
             at += CHECKSUM_SIZE_BYTES + length
         return at
 
-    def _submit(
+    def _submit_disk_writes(
         self, lane: _BatchWrite, pieces: Sequence[_ShardPiece], *, ends: bool = False
     ) -> None:
         """Submit the pieces for writing, with one thread per device."""
@@ -506,9 +510,9 @@ class LargeWriter:
         for piece in pieces:
             by_device.setdefault(piece.file.device, []).append(piece)
         for one in by_device.values():
-            lane.writes[self._threads.disks.submit(self._write, one, ends)] = one
+            lane.writes[self._threads.disks.submit(self._write_shard_pieces, one, ends)] = one
 
-    def _write(self, pieces: Sequence[_ShardPiece], ends: bool) -> None:
+    def _write_shard_pieces(self, pieces: Sequence[_ShardPiece], ends: bool) -> None:
         for piece in pieces:
             if piece.index in self._staged.failed:
                 continue

@@ -9,7 +9,7 @@ from placement.buffer import Buffer
 from placement.cluster_map import MapDrive
 from placement.codec import verify_fragment
 from placement.ids import BlobId, DriveId
-from storage_node.interface import CHECKSUM_SIZE_BYTES, GetShard, NodeInterface, ShardId
+from storage_node.interface import CHECKSUM_SIZE_BYTES, GetShardRequest, NodeInterface, ShardId
 
 READ_NOW_SIZE_BYTES_MAX = 256 << 10
 
@@ -18,7 +18,7 @@ READ_NOW_SIZE_BYTES_MAX = 256 << 10
 class LocalNodeReader(Protocol):
     """A client for a node on this host, which can read shards synchronously."""
 
-    def get_now(self, reads: Sequence[GetShard]) -> tuple[Buffer | None, ...]:
+    def get_now(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | None, ...]:
         """Read shards synchronously. Each None in the result must be read with `get` instead."""
         ...
 
@@ -35,7 +35,7 @@ class LocalSmallReader:
         self._known: dict[str, tuple[NodeInterface, LocalNodeReader | None]] = {}
         self._topology = topology
 
-    def _reader(self, name: str) -> LocalNodeReader | None:
+    def _sync_reader_for_node(self, name: str) -> LocalNodeReader | None:
         """Return the node's client if it supports synchronous reads, caching the check."""
         node = self._nodes.get(name)
         if node is None:
@@ -53,7 +53,7 @@ class LocalSmallReader:
         if size > READ_NOW_SIZE_BYTES_MAX or size > ref.stripe_size_bytes:
             return None
         blob = BlobId(ref.blob)
-        order = self._topology.read_orders(blob, ref.k + ref.m)[0]
+        order = self._topology.candidate_drives_per_map(blob, ref.k + ref.m)[0]
         length = CHECKSUM_SIZE_BYTES + -(-size // ref.k)
         if ref.k == 1:
             return self._read_copy(blob, order[: 1 + ref.m], length)
@@ -62,10 +62,12 @@ class LocalSmallReader:
     def _read_copy(self, blob: BlobId, drives: Sequence[MapDrive], length: int) -> bytes | None:
         unhealthy = self._topology.unhealthy
         for index, drive in enumerate(drives):
-            node = self._reader(drive.node)
+            node = self._sync_reader_for_node(drive.node)
             if node is None or drive.slot in unhealthy:
                 continue
-            (data,) = node.get_now([GetShard(drive.drive_id, ShardId(blob, index), 0, length)])
+            (data,) = node.get_now(
+                [GetShardRequest(drive.drive_id, ShardId(blob, index), 0, length)]
+            )
             if data is None or len(data) != length:
                 return None
             if (plain := verify_fragment(data)) is not None:
@@ -79,14 +81,14 @@ class LocalSmallReader:
     ) -> bytes | None:
         unhealthy = self._topology.unhealthy
         name = drives[0].node
-        node = self._reader(name)
+        node = self._sync_reader_for_node(name)
         if node is None or len(drives) < ref.k:
             return None
         for drive in drives:
             if drive.slot in unhealthy or drive.node != name:
                 return None
         got = node.get_now(
-            [GetShard(d.drive_id, ShardId(blob, i), 0, length) for i, d in enumerate(drives)]
+            [GetShardRequest(d.drive_id, ShardId(blob, i), 0, length) for i, d in enumerate(drives)]
         )
         fragments: list[Buffer] = []
         for index, data in enumerate(got):

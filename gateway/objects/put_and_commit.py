@@ -7,13 +7,13 @@ from gateway.objects.small_blobs import single_node_message
 from gateway.objects.staging import StagedBytes
 from placement.errors import OutcomeUnknown, PlacementError
 from placement.metastore.interface import Txn, TxnResult
-from storage_node.interface import Outcome
+from storage_node.interface import ShardOutcome
 from storage_node.rpc.put_and_commit import PutAndCommitClient
 
-_STORED = Outcome.STORED
+_STORED = ShardOutcome.STORED
 
 
-class ShardsWithCommit:
+class ShardsAndCommitSender:
     """Sends a small blob's shards and its commit transaction to one process in a single call."""
 
     def __init__(

@@ -16,6 +16,6 @@ class ReadLatency:
         self._seconds += (seconds - self._seconds) / 16
 
     @property
-    def late_after_seconds(self) -> float:
+    def hedge_delay_seconds(self) -> float:
         """How long to wait for a shard before also requesting a spare one."""
         return min(max(self._seconds * HEDGE_FACTOR, HEDGE_SECONDS_MIN), HEDGE_SECONDS_MAX)

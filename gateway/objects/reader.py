@@ -13,11 +13,11 @@ from gateway.domain.storage.ranges import (
     CHECKSUM_SIZE_BYTES,
     ReadStep,
     StripeGeometry,
-    split_into_steps,
+    split_into_read_steps,
 )
-from gateway.domain.storage.read_plan import ReadPlan, ShardSource, choose_copy
+from gateway.domain.storage.read_plan import ReadPlan, ShardSource, choose_copy_to_read
 from gateway.metadata.records import BlobRef
-from gateway.objects.counters import BlobCounts
+from gateway.objects.counters import DegradedBlobCounts
 from gateway.objects.errors import BlobDamaged, BlobUnavailable
 from gateway.objects.read_latency import ReadLatency
 from gateway.objects.staging import geometry_of
@@ -25,10 +25,10 @@ from gateway.objects.topology import Topology
 from placement.buffer import Buffer
 from placement.codec import codec_for
 from placement.errors import PeerUnavailable
-from placement.fragment_binding import matches_checksum, shard_seed
+from placement.fragment_binding import matches_checksum, shard_checksum_seed
 from placement.ids import BlobId
 from placement.rpc.frames import ResponseTimeout
-from storage_node.interface import GetShard, NodeInterface, Outcome, ShardId
+from storage_node.interface import GetShardRequest, NodeInterface, ShardId, ShardOutcome
 
 STEP_SIZE_BYTES = 2 << 20
 DEADLINE_SECONDS = 30.0
@@ -49,7 +49,7 @@ class ReadContext:
     topology: Topology
     latency: ReadLatency
     report: Callable[[ShardSource, BlobId], None]
-    counts: BlobCounts
+    counts: DegradedBlobCounts
 
 
 class BlobReader:
@@ -61,10 +61,10 @@ class BlobReader:
         self.blob = BlobId(ref.blob)
         self._context = context
         topology = context.topology
-        orders = topology.read_orders(self.blob, ref.k + ref.m)
+        orders = topology.candidate_drives_per_map(self.blob, ref.k + ref.m)
         loads, first = topology.loads, None
         if ref.k == 1:
-            first = choose_copy(orders[0][: 1 + ref.m], topology.unhealthy, loads)
+            first = choose_copy_to_read(orders[0][: 1 + ref.m], topology.unhealthy, loads)
         self._plan = ReadPlan(ref.k, ref.m, orders, topology.unhealthy, loads.loaded, first or 0)
         self._failed: set[ShardSource] = set()
         """Failures of the current step only, because a long read outlives node restarts and shard
@@ -93,11 +93,11 @@ class BlobReader:
     def _needs_decoding(self, step: ReadStep, fragments: Mapping[int, memoryview]) -> bool:
         return self._ref.k > 1 and any(index not in fragments for index in step.indices)
 
-    def record_failure(self, location: ShardSource, outcome: Outcome) -> None:
+    def record_failure(self, location: ShardSource, outcome: ShardOutcome) -> None:
         """Record that a shard is missing or damaged at a location, or that its drive failed."""
         self._plan.record_failure(location)
         self._failed.add(location)
-        if outcome is Outcome.DRIVE_FAILED:
+        if outcome is ShardOutcome.DRIVE_FAILED:
             self._context.topology.record_outcome(location.drive, outcome)
         else:
             self._bad.append(location)
@@ -152,7 +152,9 @@ class _StepFetch:
         self._offset = geometry.shard_offset(step.first)
         self._length = geometry.shard_offset(step.last) - self._offset
         self._fragments: dict[int, memoryview] = {}
-        self._pending: dict[asyncio.Task[Sequence[Buffer | Outcome]], tuple[ShardSource, ...]] = {}
+        self._pending: dict[
+            asyncio.Task[Sequence[Buffer | ShardOutcome]], tuple[ShardSource, ...]
+        ] = {}
         self._resent: set[ShardSource] = set()
 
     async def run(self) -> dict[int, memoryview]:
@@ -165,18 +167,18 @@ class _StepFetch:
         try:
             while True:
                 locations = plan.next_reads()
-                self._send(locations)
+                self._request_shards(locations)
                 if plan.done:
                     break
                 if plan.outstanding:  # `_pending` may also hold abandoned requests
-                    await self._wait(deadline)
+                    await self._wait_for_responses(deadline)
                 elif locations:
                     continue  # all completed synchronously, some failing: try spares
-                elif plan.needs_search:
+                elif plan.needs_search_of_all_nodes:
                     await self._reader.search()
                     deadline = loop.time() + DEADLINE_SECONDS
                 else:
-                    raise self._reader.unreadable_error(plan.good_count)
+                    raise self._reader.unreadable_error(plan.verified_shard_count)
         finally:
             plan.abandon()
             for task in self._pending:
@@ -186,22 +188,22 @@ class _StepFetch:
         self._context.latency.add(loop.time() - started)
         return self._fragments
 
-    def _send(self, locations: Sequence[ShardSource]) -> None:
+    def _request_shards(self, locations: Sequence[ShardSource]) -> None:
         if self._length >= SEPARATE_REQUEST_SIZE_BYTES_MIN:
             for location in locations:
-                self._send_to(location.node, (location,))
+                self._request_shards_from_node(location.node, (location,))
             return
         by_node: dict[str, list[ShardSource]] = {}
         for location in locations:
             by_node.setdefault(location.node, []).append(location)
         for node, group in by_node.items():
-            self._send_to(node, tuple(group))
+            self._request_shards_from_node(node, tuple(group))
 
-    def _send_to(self, node: str, locations: tuple[ShardSource, ...]) -> None:
+    def _request_shards_from_node(self, node: str, locations: tuple[ShardSource, ...]) -> None:
         client = self._context.nodes.get(node)
         if client is None:
             for location in locations:
-                self._reader.record_failure(location, Outcome.DRIVE_FAILED)
+                self._reader.record_failure(location, ShardOutcome.DRIVE_FAILED)
             return
         reads = self._build_requests(locations)
         get_now = getattr(client, "get_now", None)
@@ -217,16 +219,16 @@ class _StepFetch:
                 return
             locations = tuple(rest)
             reads = self._build_requests(locations)
-        task = asyncio.ensure_future(self._timed_get(client, reads))
+        task = asyncio.ensure_future(self._read_shards_recording_latency(client, reads))
         self._pending[task] = locations
 
-    async def _timed_get(
-        self, client: NodeInterface, reads: Sequence[GetShard]
-    ) -> Sequence[Buffer | Outcome]:
+    async def _read_shards_recording_latency(
+        self, client: NodeInterface, reads: Sequence[GetShardRequest]
+    ) -> Sequence[Buffer | ShardOutcome]:
         """Read shards from a node, and record the load and latency of each drive."""
         loads, loop = self._context.topology.loads, asyncio.get_running_loop()
         for read in reads:
-            loads.record_start(read.drive, read.length)
+            loads.record_read_start(read.drive, read.length)
         began, completed = loop.time(), False
         try:
             responses = await client.get(reads)
@@ -235,17 +237,17 @@ class _StepFetch:
         finally:
             seconds = loop.time() - began
             for read in reads:
-                loads.record_end(read.drive, read.length, seconds, completed=completed)
+                loads.record_read_end(read.drive, read.length, seconds, completed=completed)
 
-    def _build_requests(self, locations: Sequence[ShardSource]) -> list[GetShard]:
+    def _build_requests(self, locations: Sequence[ShardSource]) -> list[GetShardRequest]:
         return [
-            GetShard(
+            GetShardRequest(
                 location.drive, ShardId(self._blob, location.index), self._offset, self._length
             )
             for location in locations
         ]
 
-    async def _wait(self, deadline: float) -> None:
+    async def _wait_for_responses(self, deadline: float) -> None:
         loop = asyncio.get_running_loop()
         fresh = any(
             location not in self._resent
@@ -253,7 +255,7 @@ class _StepFetch:
             for location in locations
         )
         left = max(deadline - loop.time(), 0.001)
-        timeout = min(self._context.latency.late_after_seconds, left) if fresh else left
+        timeout = min(self._context.latency.hedge_delay_seconds, left) if fresh else left
         done, _ = await asyncio.wait(
             self._pending, timeout=timeout, return_when=asyncio.FIRST_COMPLETED
         )
@@ -269,18 +271,18 @@ class _StepFetch:
             except PeerUnavailable:
                 self._context.topology.record_unreachable(locations[0].node)
                 for location in locations:
-                    self._reader.record_failure(location, Outcome.DRIVE_FAILED)
+                    self._reader.record_failure(location, ShardOutcome.DRIVE_FAILED)
                 continue
             for location, response in zip(locations, responses, strict=True):
                 self._handle_response(location, response)
         if not done:
             if fresh:
-                self._hedge()
+                self._request_spare_shards()
             else:
                 for location in self._plan.outstanding:
                     self._reader.record_timeout(location)
 
-    def _hedge(self) -> None:
+    def _request_spare_shards(self) -> None:
         """Request spare shards because the outstanding reads are taking too long.
 
         Slow reads that shared a request are resent separately, so that one slow drive does not
@@ -291,18 +293,18 @@ class _StepFetch:
                 if location in self._resent:
                     continue
                 self._resent.add(location)
-                self._plan.record_late(location)
+                self._plan.record_slow_read(location)
                 if len(locations) > 1:
-                    self._send_to(location.node, (location,))
+                    self._request_shards_from_node(location.node, (location,))
 
-    def _handle_response(self, location: ShardSource, response: Buffer | Outcome) -> None:
+    def _handle_response(self, location: ShardSource, response: Buffer | ShardOutcome) -> None:
         if location not in self._plan.outstanding:
             return
-        if isinstance(response, Outcome):
+        if isinstance(response, ShardOutcome):
             self._reader.record_failure(location, response)
             return
         view = memoryview(response)
-        place = shard_seed(self._reader.blob, location.index, self._reader.geometry.k)
+        place = shard_checksum_seed(self._reader.blob, location.index, self._reader.geometry.k)
         if has_valid_checksums(self._reader.geometry, self._step, view, place):
             self._fragments[location.index] = view
             self._plan.record_success(location)
@@ -312,7 +314,7 @@ class _StepFetch:
                 if other in self._resent:
                     self._context.topology.record_slow(other.drive)
         else:
-            self._reader.record_failure(location, Outcome.DAMAGED)
+            self._reader.record_failure(location, ShardOutcome.DAMAGED)
 
 
 def has_valid_checksums(
@@ -402,7 +404,7 @@ async def read_ranges(
         if length == 0:
             continue
         reader = BlobReader(ref, context)
-        for step in split_into_steps(reader.geometry, offset, length, STEP_SIZE_BYTES):
+        for step in split_into_read_steps(reader.geometry, offset, length, STEP_SIZE_BYTES):
             yield await reader.read(step)
 
 

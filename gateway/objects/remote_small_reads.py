@@ -3,14 +3,20 @@
 import asyncio
 from collections.abc import Mapping
 
-from gateway.domain.storage.read_plan import choose_copy
+from gateway.domain.storage.read_plan import choose_copy_to_read
 from gateway.metadata.records import BlobRef
 from gateway.objects.read_latency import ReadLatency
 from gateway.objects.topology import Topology
 from placement.codec import verify_fragment
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
-from storage_node.interface import CHECKSUM_SIZE_BYTES, GetShard, NodeInterface, Outcome, ShardId
+from storage_node.interface import (
+    CHECKSUM_SIZE_BYTES,
+    GetShardRequest,
+    NodeInterface,
+    ShardId,
+    ShardOutcome,
+)
 
 
 class RemoteSmallReader:
@@ -28,8 +34,8 @@ class RemoteSmallReader:
         if ref.k != 1 or not 0 < ref.size_bytes <= ref.stripe_size_bytes:
             return None
         topology, blob = self._topology, BlobId(ref.blob)
-        order = topology.read_orders(blob, 1 + ref.m)[0][: 1 + ref.m]
-        index = choose_copy(order, topology.unhealthy, topology.loads)
+        order = topology.candidate_drives_per_map(blob, 1 + ref.m)[0][: 1 + ref.m]
+        index = choose_copy_to_read(order, topology.unhealthy, topology.loads)
         if index is None:
             return None
         drive = order[index]
@@ -38,21 +44,21 @@ class RemoteSmallReader:
             return None
         length = CHECKSUM_SIZE_BYTES + ref.size_bytes
         loads, loop = topology.loads, asyncio.get_running_loop()
-        loads.record_start(drive.drive_id, length)
+        loads.record_read_start(drive.drive_id, length)
         began, completed = loop.time(), False
         try:
-            async with asyncio.timeout(self._latency.late_after_seconds):
+            async with asyncio.timeout(self._latency.hedge_delay_seconds):
                 (data,) = await node.get(
-                    [GetShard(drive.drive_id, ShardId(blob, index), 0, length)]
+                    [GetShardRequest(drive.drive_id, ShardId(blob, index), 0, length)]
                 )
             completed = True
         except (PeerUnavailable, TimeoutError):
             return None
         finally:
             seconds = loop.time() - began
-            loads.record_end(drive.drive_id, length, seconds, completed=completed)
+            loads.record_read_end(drive.drive_id, length, seconds, completed=completed)
         self._latency.add(seconds)
-        if isinstance(data, Outcome) or len(data) != length:
+        if isinstance(data, ShardOutcome) or len(data) != length:
             return None
         plain = verify_fragment(data)
         return None if plain is None else bytes(plain)

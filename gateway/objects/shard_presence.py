@@ -62,7 +62,7 @@ class _ShardSearch:
         unhealthy = self._topology.unhealthy
         for ref in self._incomplete:
             width = ref.k + ref.m
-            order = self._topology.read_orders(BlobId(ref.blob), width)[0]
+            order = self._topology.candidate_drives_per_map(BlobId(ref.blob), width)[0]
             names.update([drive.node for drive in order if drive.slot not in unhealthy][:width])
         return names & self._nodes.keys()
 
@@ -71,7 +71,7 @@ class _ShardSearch:
         refs = self._incomplete
         blobs = [BlobId(ref.blob) for ref in refs]
         unusable = self._topology.offline - self._topology.recovering
-        tasks = [asyncio.create_task(self._locate(name, blobs)) for name in names]
+        tasks = [asyncio.create_task(self._locate_shards_on_node(name, blobs)) for name in names]
         try:
             for response in asyncio.as_completed(tasks):
                 for ref, infos in zip(refs, await response, strict=False):
@@ -85,7 +85,9 @@ class _ShardSearch:
             for task in tasks:
                 task.cancel()
 
-    async def _locate(self, name: str, blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardInfo]]:
+    async def _locate_shards_on_node(
+        self, name: str, blobs: Sequence[BlobId]
+    ) -> Sequence[Sequence[ShardInfo]]:
         try:
             async with asyncio.timeout(NODE_SECONDS_MAX):
                 return await self._nodes[name].locate(blobs)

@@ -11,13 +11,13 @@ from placement.cluster_map import MapDrive
 from placement.codec import checksum_bytes, codec_for
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
-from storage_node.interface import CHECKSUM_SIZE_BYTES, NodeInterface, Outcome, PutShard
+from storage_node.interface import CHECKSUM_SIZE_BYTES, NodeInterface, PutShardRequest, ShardOutcome
 
 ROUNDS_MAX = 4
 """Maximum number of rounds in which shards of failed drives are sent to other drives."""
 
 
-async def put_small(
+async def store_small_blob_shards(
     staged: StagedBytes,
     envelope: Callable[[int], bytes],
     nodes: Mapping[str, NodeInterface],
@@ -28,15 +28,15 @@ async def put_small(
     Failed shards are retried on other writable drives while any are left.
     """
     plan = staged.plan
-    shards = _Shards(staged, envelope)
+    shards = _EncodedSmallBlob(staged, envelope)
     targets = dict(enumerate(plan.targets))
-    results = await _put(targets, shards, nodes, topology)
-    if list(results.values()).count(Outcome.STORED) == len(targets):
+    results = await _send_shards_to_nodes(targets, shards, nodes, topology)
+    if list(results.values()).count(ShardOutcome.STORED) == len(targets):
         staged.stored = targets
         return set(targets)
     tried: set[DriveId] = set()
     staged.failed_slots = tuple(
-        drive.slot for index, drive in targets.items() if results[index] is not Outcome.STORED
+        drive.slot for index, drive in targets.items() if results[index] is not ShardOutcome.STORED
     )
     for _ in range(ROUNDS_MAX):
         failed = _record_outcomes(results, targets, staged, topology)
@@ -45,7 +45,7 @@ async def put_small(
         targets = replacement_drives(plan, failed, order, topology.writable, tried)
         if not targets:
             break
-        results = await _put(targets, shards, nodes, topology)
+        results = await _send_shards_to_nodes(targets, shards, nodes, topology)
     else:
         _record_outcomes(results, targets, staged, topology)
     return set(staged.stored)
@@ -54,11 +54,11 @@ async def put_small(
 def single_node_message(staged: StagedBytes, envelope: Callable[[int], bytes]) -> "Message":
     """Return the message with all of a blob's shards, for a plan whose drives are on one node."""
     plan = staged.plan
-    return _Shards(staged, envelope).message(range(plan.scheme.width), plan.targets)
+    return _EncodedSmallBlob(staged, envelope).message(range(plan.scheme.width), plan.targets)
 
 
 def _record_outcomes(
-    results: Mapping[int, Outcome],
+    results: Mapping[int, ShardOutcome],
     targets: Mapping[int, MapDrive],
     staged: StagedBytes,
     topology: Topology,
@@ -67,7 +67,7 @@ def _record_outcomes(
     failed = set()
     for index, outcome in results.items():
         drive = targets[index]
-        if outcome is Outcome.STORED:
+        if outcome is ShardOutcome.STORED:
             staged.stored[index] = drive
         else:
             topology.record_outcome(drive.drive_id, outcome)
@@ -75,7 +75,7 @@ def _record_outcomes(
     return failed
 
 
-class _Shards:
+class _EncodedSmallBlob:
     """A small blob's encoded fragments, from which the messages to nodes are built."""
 
     def __init__(self, staged: StagedBytes, envelope: Callable[[int], bytes]) -> None:
@@ -96,40 +96,42 @@ class _Shards:
         if self._copy is not None:
             length = sum(map(len, self._copy))
             return [
-                PutShard(drive.drive_id, blob, index, envelope(index), 0, length)
+                PutShardRequest(drive.drive_id, blob, index, envelope(index), 0, length)
                 for index, drive in targets
             ], self._copy
-        puts: list[PutShard] = []
+        puts: list[PutShardRequest] = []
         payload: list[Buffer] = []
         offset = 0
         for index, drive in targets:
             fragment = self._fragments[index]
             length = CHECKSUM_SIZE_BYTES + len(fragment)
             payload += (checksum_bytes(fragment), fragment)
-            puts.append(PutShard(drive.drive_id, blob, index, envelope(index), offset, length))
+            puts.append(
+                PutShardRequest(drive.drive_id, blob, index, envelope(index), offset, length)
+            )
             offset += length
         return puts, payload
 
 
-Message = tuple[list[PutShard], list[Buffer]]
+Message = tuple[list[PutShardRequest], list[Buffer]]
 """A put request to one node: the shard descriptors and the buffers that hold their data."""
 
 
-async def _put(
+async def _send_shards_to_nodes(
     targets: Mapping[int, MapDrive],
-    shards: _Shards,
+    shards: _EncodedSmallBlob,
     nodes: Mapping[str, NodeInterface],
     topology: Topology,
-) -> dict[int, Outcome]:
+) -> dict[int, ShardOutcome]:
     """Send the shards concurrently, in one message per node, and return the outcomes by index."""
     by_node: dict[str, list[int]] = {}
     for index, drive in targets.items():
         by_node.setdefault(drive.node, []).append(index)
-    results: dict[int, Outcome] = {}
+    results: dict[int, ShardOutcome] = {}
 
     async def on_node(name: str, indices: list[int]) -> None:
         message = shards.message(indices, [targets[index] for index in indices])
-        outcomes = await _send(name, message, nodes, topology)
+        outcomes = await _send_message_to_node(name, message, nodes, topology)
         results.update(zip(indices, outcomes, strict=True))
 
     (own_name, own_indices), *others = by_node.items()
@@ -140,9 +142,9 @@ async def _put(
     return results
 
 
-async def _send(
+async def _send_message_to_node(
     name: str, message: Message, nodes: Mapping[str, NodeInterface], topology: Topology
-) -> Sequence[Outcome]:
+) -> Sequence[ShardOutcome]:
     """Send one message to a node. If the node is unreachable, all its shards count as failed."""
     puts, payload = message
     node = nodes.get(name)
@@ -151,4 +153,4 @@ async def _send(
             return await node.put(puts, payload)
         except PeerUnavailable:
             topology.record_unreachable(name)
-    return [Outcome.DRIVE_FAILED] * len(puts)
+    return [ShardOutcome.DRIVE_FAILED] * len(puts)

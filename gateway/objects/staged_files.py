@@ -14,10 +14,16 @@ from gateway.s3.message import DecodedBody
 from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
-from storage_node.interface import CommitShard, NodeInterface, Outcome, ShardId, StagedShard
+from storage_node.interface import (
+    CommitShardRequest,
+    NodeInterface,
+    ShardId,
+    ShardOutcome,
+    StagedShard,
+)
 
 
-class FileWrites:
+class ShardFileWriter:
     """Opens, writes, commits and aborts the shard files of large blobs on the nodes."""
 
     def __init__(
@@ -33,7 +39,7 @@ class FileWrites:
         Return None if a drive fails. The failure is recorded, so the caller can make a new plan.
         """
         blob = BlobId(ref.blob)
-        opened: list[StagedShard | Outcome] = [Outcome.DRIVE_FAILED] * len(plan.targets)
+        opened: list[StagedShard | ShardOutcome] = [ShardOutcome.DRIVE_FAILED] * len(plan.targets)
 
         async def on_node(name: str, indices: Sequence[int]) -> None:
             wanted = [(plan.targets[i].drive_id, ShardId(blob, i)) for i in indices]
@@ -41,16 +47,16 @@ class FileWrites:
             for index, response in zip(indices, responses, strict=True):
                 opened[index] = response
 
-        await self._each_node(_group_by_node(plan, range(len(plan.targets))), on_node)
+        await self._call_nodes_concurrently(_group_by_node(plan, range(len(plan.targets))), on_node)
         shards: list[StagedShard] = []
         for index, response in enumerate(opened):
-            if isinstance(response, Outcome):
+            if isinstance(response, ShardOutcome):
                 self._topology.record_outcome(plan.targets[index].drive_id, response)
             else:
                 shards.append(response)
         if len(shards) == len(opened):
             return tuple(shards)
-        await self._drop(plan, shards)
+        await self._abort_staged_shards(plan, shards)
         return None
 
     async def receive(
@@ -73,16 +79,16 @@ class FileWrites:
         )
         succeeded = False
         try:
-            await writer.receive(body, self._appender(staged))
+            await writer.receive(body, self._build_shard_appender(staged))
             if staged.failed:
                 # These files will never be committed, and a full drive needs the space.
                 left_out = [shard for shard in staged.shards if shard.shard.index in staged.failed]
-                await self._drop(staged.plan, left_out)
+                await self._abort_staged_shards(staged.plan, left_out)
             succeeded = True
         finally:
             for index in staged.failed:
                 drive = staged.plan.targets[index].drive_id
-                self._topology.record_outcome(drive, writer.outcome_of(index))
+                self._topology.record_outcome(drive, writer.failed_shard_outcome(index))
             if not succeeded:
                 await asyncio.shield(self.abort(staged))
 
@@ -92,20 +98,22 @@ class FileWrites:
         """
         length = geometry_of(staged.ref).shard_size_bytes
         plan = staged.plan
-        outcomes = dict.fromkeys(range(len(plan.targets)), Outcome.DRIVE_FAILED)
+        outcomes = dict.fromkeys(range(len(plan.targets)), ShardOutcome.DRIVE_FAILED)
         alive = [i for i in outcomes if i not in staged.failed]
 
         async def on_node(name: str, indices: Sequence[int]) -> None:
             commits = [
-                CommitShard(plan.targets[i].drive_id, staged.shards[i].token, envelope(i), length)
+                CommitShardRequest(
+                    plan.targets[i].drive_id, staged.shards[i].token, envelope(i), length
+                )
                 for i in indices
             ]
             responses = await self._nodes[name].commit(commits)
             outcomes.update(zip(indices, responses, strict=True))
 
-        await self._each_node(_group_by_node(plan, alive), on_node)
+        await self._call_nodes_concurrently(_group_by_node(plan, alive), on_node)
         for index in alive:
-            if outcomes[index] is Outcome.STORED:
+            if outcomes[index] is ShardOutcome.STORED:
                 staged.stored[index] = plan.targets[index]
             else:
                 staged.failed.add(index)
@@ -116,18 +124,18 @@ class FileWrites:
         """Delete the staged files that were not committed."""
         left = [s for s in staged.shards if s.shard.index not in staged.stored]
         staged.failed.update(shard.shard.index for shard in left)
-        await self._drop(staged.plan, left)
+        await self._abort_staged_shards(staged.plan, left)
 
-    async def _drop(self, plan: WritePlan, shards: Sequence[StagedShard]) -> None:
+    async def _abort_staged_shards(self, plan: WritePlan, shards: Sequence[StagedShard]) -> None:
         by_index = {shard.shard.index: shard for shard in shards}
 
         async def on_node(name: str, indices: Sequence[int]) -> None:
             dropped = [(by_index[i].drive, by_index[i].token) for i in indices]
             await self._nodes[name].abort(dropped)
 
-        await self._each_node(_group_by_node(plan, list(by_index)), on_node)
+        await self._call_nodes_concurrently(_group_by_node(plan, list(by_index)), on_node)
 
-    def _appender(
+    def _build_shard_appender(
         self, staged: StagedFiles
     ) -> Callable[[int, Sequence[Buffer]], Coroutine[object, object, bool]]:
         async def append(index: int, buffers: Sequence[Buffer]) -> bool:
@@ -138,11 +146,11 @@ class FileWrites:
             except PeerUnavailable:
                 self._topology.record_unreachable(node)
                 return False
-            return outcome in (Outcome.DONE, Outcome.STORED)
+            return outcome in (ShardOutcome.DONE, ShardOutcome.STORED)
 
         return append
 
-    async def _each_node(
+    async def _call_nodes_concurrently(
         self,
         by_node: Mapping[str, Sequence[int]],
         on_node: Callable[[str, Sequence[int]], Coroutine[object, object, None]],

@@ -8,9 +8,9 @@ from gateway.domain.storage.write_plan import WritePlan, check_quorum
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.objects.bodies import StartedBody, StreamBody
+from gateway.objects.bodies import ReplayingBody, StreamBody
 from gateway.objects.buffers import WriteBuffers
-from gateway.objects.counters import BlobCounts
+from gateway.objects.counters import DegradedBlobCounts
 from gateway.objects.damage_reports import DamageReports
 from gateway.objects.errors import (
     BlobDamaged,
@@ -19,17 +19,17 @@ from gateway.objects.errors import (
     StoreFull,
     WriteQuorumMissed,
 )
-from gateway.objects.hashing import Hashing, NoHashing, hash_whole
+from gateway.objects.hashing import Hashing, NoHashing, hash_in_memory_body
 from gateway.objects.interface import StagedWrite
 from gateway.objects.large_blobs import WriterThreads
 from gateway.objects.local_small_reads import LocalSmallReader
-from gateway.objects.put_and_commit import ShardsWithCommit
+from gateway.objects.put_and_commit import ShardsAndCommitSender
 from gateway.objects.read_latency import ReadLatency
 from gateway.objects.reader import BlobStream, ReadContext, read_ranges
 from gateway.objects.remote_small_reads import RemoteSmallReader
 from gateway.objects.shard_presence import require_shards
-from gateway.objects.small_blobs import put_small
-from gateway.objects.staged_files import FileWrites
+from gateway.objects.small_blobs import store_small_blob_shards
+from gateway.objects.staged_files import ShardFileWriter
 from gateway.objects.staging import (
     MEMORY_SIZE_BYTES_MAX,
     StagedBlob,
@@ -43,7 +43,7 @@ from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId, GroupId
 from placement.metastore.interface import Compare, Put, exists
 from placement.runtime.clock import Clock, Randomness
-from placement.schemes import Scheme, Schemes
+from placement.schemes import Scheme, StorageClassSchemes
 from storage_node.formats.shard import ShardEnvelope, make_envelope_encoder
 from storage_node.interface import (
     CHECKSUM_SIZE_BYTES,
@@ -95,10 +95,12 @@ class ObjectStore:
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="blob")
         self._disk_threads = ThreadPoolExecutor(DISK_THREADS, thread_name_prefix="disk")
         self._damage = DamageReports(nodes)
-        self.counts = BlobCounts()
+        self.counts = DegradedBlobCounts()
         latency = ReadLatency()
         self._read_context = ReadContext(nodes, topology, latency, self._damage.report, self.counts)
-        self._files = FileWrites(nodes, topology, WriterThreads(self._threads, self._disk_threads))
+        self._files = ShardFileWriter(
+            nodes, topology, WriterThreads(self._threads, self._disk_threads)
+        )
         self._ids = b""
         self._local_reads = LocalSmallReader(nodes, topology)
         self._remote_reads = RemoteSmallReader(nodes, topology, latency)
@@ -110,7 +112,7 @@ class ObjectStore:
         self._disk_threads.shutdown(wait=False)
 
     @property
-    def schemes(self) -> Schemes:
+    def schemes(self) -> StorageClassSchemes:
         """The schemes of the newest cluster map."""
         return self._topology.map.schemes
 
@@ -126,13 +128,13 @@ class ObjectStore:
         scheme: Scheme | None = None,
     ) -> StagedWrite:
         """Receive and hash `size_bytes` from the body. Raises its errors and `NotEnoughDrives`."""
-        blob, plan, map_compare = self._plan(size_bytes, scheme)
+        blob, plan, map_compare = self._plan_new_blob(size_bytes, scheme)
         ref = _make_blob_ref(blob, plan, size_bytes)
         if not _fits_memory(ref):
             return await self._stage_files(body, size_bytes, digests, group, scheme)
         data = await body.read_all(size_bytes)
         assert len(data) == size_bytes, "a body shorter than its declared size must raise"
-        await hash_whole(digests, data, self._threads)
+        await hash_in_memory_body(digests, data, self._threads)
         return StagedBytes(ref, group or GroupId(blob), plan, map_compare, data, scheme)
 
     async def stage_to_end(
@@ -147,18 +149,18 @@ class ObjectStore:
         start = bytearray(min(size_bytes_max, MEMORY_SIZE_BYTES_MAX) + 1)
         count = await body.read_into(memoryview(start))
         if count == len(start):
-            whole = StartedBody(start, body)
+            whole = ReplayingBody(start, body)
             return await self._stage_files(
                 whole, size_bytes_max, digests, None, scheme, may_end_early=True
             )
         data = bytes(memoryview(start)[:count])
-        await hash_whole(digests, data, self._threads)
+        await hash_in_memory_body(digests, data, self._threads)
         return await self.stage_bytes(data, scheme=scheme)
 
     async def stage_bytes(
         self, data: bytes, *, group: GroupId | None = None, scheme: Scheme | None = None
     ) -> StagedWrite:
-        blob, plan, map_compare = self._plan(len(data), scheme, group)
+        blob, plan, map_compare = self._plan_new_blob(len(data), scheme, group)
         ref = _make_blob_ref(blob, plan, len(data))
         if _fits_memory(ref):
             return StagedBytes(ref, group or GroupId(blob), plan, map_compare, data, scheme)
@@ -200,9 +202,9 @@ class ObjectStore:
         """
         blob = _as_staged_blob(staged)
         blob.window = blob.window or self._topology.window_compare
-        envelope = self._envelopes(blob, owner_key, record)
+        envelope = self._build_envelope_encoder(blob, owner_key, record)
         if isinstance(blob, StagedBytes):
-            stored = await put_small(blob, envelope, self._nodes, self._topology)
+            stored = await store_small_blob_shards(blob, envelope, self._nodes, self._topology)
         else:
             stored = await self._files.commit(blob, envelope)
         return await self._require_quorum(blob, stored)
@@ -219,7 +221,9 @@ class ObjectStore:
             return None
         if plan.reduced_width:
             self.counts.degraded_writes += 1
-        carrier = ShardsWithCommit(blob, self._envelopes(blob, owner_key, record), joint)
+        carrier = ShardsAndCommitSender(
+            blob, self._build_envelope_encoder(blob, owner_key, record), joint
+        )
         blob.window = self._topology.window_compare
         return StoredBlob(
             blob.ref, (blob.map_compare, blob.window), (), plan.reduced_width, carrier
@@ -234,7 +238,7 @@ class ObjectStore:
         swept.
         """
         blob = _as_staged_blob(staged)
-        self._topology.forget_marks(
+        self._topology.evict_cached_damage_marks(
             [
                 keys.damage(self._topology.partition(BlobId(blob.ref.blob)), d.slot)
                 for d in self._topology.map.drives
@@ -320,7 +324,7 @@ class ObjectStore:
 
     # Internals
 
-    def _plan(
+    def _plan_new_blob(
         self, size_bytes: int, scheme: Scheme | None = None, group: GroupId | None = None
     ) -> tuple[BlobId, WritePlan, Compare]:
         """Return a new blob id, its write plan, and the condition that the map is unchanged.
@@ -352,7 +356,7 @@ class ObjectStore:
     ) -> StagedFiles:
         """Stage a large body in shard files, choosing other drives if a file fails to open."""
         for _ in range(len(self._topology.map.drives) + 1):
-            blob, plan, map_compare = self._plan(size_bytes, scheme, group)
+            blob, plan, map_compare = self._plan_new_blob(size_bytes, scheme, group)
             ref = _make_blob_ref(blob, plan, size_bytes)
             shards = await self._files.open(ref, plan)
             if shards is not None:
@@ -364,7 +368,7 @@ class ObjectStore:
                 return staged
         raise _too_few_drives_error(self._topology, scheme)
 
-    def _envelopes(
+    def _build_envelope_encoder(
         self, blob: StagedBlob, owner_key: bytes, record: bytes
     ) -> Callable[[int], bytes]:
         """Return a function that gives the encoded envelope for each shard index."""
@@ -416,7 +420,7 @@ class ObjectStore:
             if marks_in_commit:
                 puts = [Put(keys.damage(partition, slot), MARK) for slot in slots]
             else:
-                marks = await self._topology.ensure_marks(partition, slots)
+                marks = await self._topology.ensure_damage_marks(partition, slots)
                 compares += map(exists, marks)
         return StoredBlob(blob.ref, tuple(compares), tuple(puts), plan.reduced_width)
 
@@ -460,5 +464,5 @@ def _fits_memory(ref: BlobRef) -> bool:
 
 def _too_few_drives_error(topology: Topology, scheme: Scheme | None) -> NotEnoughDrives:
     wanted = scheme or topology.map.scheme
-    kind = StoreFull if topology.lacks_room else NotEnoughDrives
+    kind = StoreFull if topology.is_blocked_by_full_drives else NotEnoughDrives
     return kind(f"{len(topology.writable)} drives are writable, which is too few for {wanted}")

@@ -16,13 +16,18 @@ from gateway.domain.storage.write_plan import (
     COPIES_SIZE_BYTES_MAX,
     WritePlan,
     plan_write,
-    scheme_for,
+    scheme_for_blob_size,
 )
 from gateway.metadata import keys
-from gateway.metadata.records import MapCurrent, decode
+from gateway.metadata.records import CurrentMapEpochRecord, decode
 from gateway.metadata.transactions.write_windows import is_open, window_compare
 from placement.cluster_map import ClusterMap, MapDrive
-from placement.errors import Compacted, MetastoreUnavailable, NewerFormat, PeerUnavailable
+from placement.errors import (
+    MetadataFormatTooNew,
+    MetastoreUnavailable,
+    PeerUnavailable,
+    RevisionCompacted,
+)
 from placement.hashing import Placement, partition_of, takes_writes
 from placement.ids import BlobId, DriveId, Epoch, Partition, Slot
 from placement.membership.view import MembershipView
@@ -33,13 +38,13 @@ from placement.metastore.interface import (
     Range,
     Txn,
     absent,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
-from placement.schemes import Scheme, widest_that_fits
-from storage_node.interface import LOST, READABLE, DriveCondition, NodeInterface, Outcome
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
+from placement.schemes import Scheme, widest_scheme_that_fits
+from storage_node.interface import LOST, READABLE, DriveCondition, NodeInterface, ShardOutcome
 
 _log = logging.getLogger("ostraka.topology")
 
@@ -110,19 +115,21 @@ class Topology:
 
     async def start(self) -> None:
         """Load and start following the map and drive health. Raises `MetastoreUnavailable`."""
-        await self._load()
+        await self._load_cluster_maps()
         await self.poll()
         if self._view is not None:
-            self._view.changed.append(self._members_changed)
+            self._view.changed.append(self._on_members_changed)
         self._tasks = [
-            start_supervised(self._follow, self._clock, "following the cluster map"),
-            start_supervised(self._poll_forever, self._clock, "polling the drives"),
+            start_restarting_task(
+                self._watch_cluster_map, self._clock, "following the cluster map"
+            ),
+            start_restarting_task(self._poll_forever, self._clock, "polling the drives"),
         ]
 
     async def close(self) -> None:
         if self._view is not None:
             with contextlib.suppress(ValueError):
-                self._view.changed.remove(self._members_changed)
+                self._view.changed.remove(self._on_members_changed)
         for task in self._tasks:
             await cancel_and_wait(task)
         self._tasks = []
@@ -131,7 +138,7 @@ class Topology:
 
     @property
     def map(self) -> ClusterMap:
-        return self._current.map
+        return self._current_placement.map
 
     @property
     def earlier_maps(self) -> tuple[ClusterMap, ...]:
@@ -172,7 +179,7 @@ class Topology:
         """The drives in the map that are known to be partly or completely unreadable."""
         return frozenset(
             drive.drive_id
-            for drive in self._current.map.drives
+            for drive in self._current_placement.map.drives
             if drive.drive_id in self._failed_at
             or self._conditions.get(drive.drive_id) not in READABLE
         )
@@ -188,20 +195,20 @@ class Topology:
         return self._lost
 
     def partition(self, blob: BlobId) -> Partition:
-        return partition_of(blob, self._current.map.partition_count)
+        return partition_of(blob, self._current_placement.map.partition_count)
 
     @property
     def placement(self) -> Placement:
         """The placement tables of the newest map."""
-        return self._current
+        return self._current_placement
 
     def write_order(self, blob: BlobId, width: int = 0) -> tuple[MapDrive, ...]:
         """Return the drives for a new blob of `width` shards, in order of preference."""
-        return self._current.write_order(blob, width)
+        return self._current_placement.write_order(blob, width)
 
-    def read_orders(self, blob: BlobId, width: int = 0) -> list[tuple[MapDrive, ...]]:
+    def candidate_drives_per_map(self, blob: BlobId, width: int = 0) -> list[tuple[MapDrive, ...]]:
         """Return the drives that may hold a blob's shards under each map in use, newest first."""
-        orders = [self._current.read_order(blob, width)]
+        orders = [self._current_placement.read_order(blob, width)]
         for placement in self._earlier:
             order = placement.read_order(blob, width)
             if order not in orders:
@@ -219,8 +226,8 @@ class Topology:
         plan = self._plans.get(key)
         if plan is not None:
             return plan
-        target = scheme_for(scheme or self._current.map.scheme, size_bytes)
-        fitting = widest_that_fits(target, self._writable_count)
+        target = scheme_for_blob_size(scheme or self._current_placement.map.scheme, size_bytes)
+        fitting = widest_scheme_that_fits(target, self._writable_count)
         if fitting is None:
             return None
         if len(self._plans) >= PLANS_MAX:
@@ -230,23 +237,23 @@ class Topology:
         return plan
 
     @property
-    def lacks_room(self) -> bool:
+    def is_blocked_by_full_drives(self) -> bool:
         """Whether writes lack enough drives only because some drives are full."""
         full = [
             drive
-            for drive in self._current.map.drives
+            for drive in self._current_placement.map.drives
             if drive.drive_id in self._full_at
             or self._conditions.get(drive.drive_id) is DriveCondition.FULL
         ]
-        return bool(full) and len(full) + len(self._writable) > self._current.map.scheme.m
+        return bool(full) and len(full) + len(self._writable) > self._current_placement.map.scheme.m
 
     # Observations from reads and writes
 
-    def record_outcome(self, drive: DriveId, outcome: Outcome) -> None:
+    def record_outcome(self, drive: DriveId, outcome: ShardOutcome) -> None:
         """Record an operation's outcome on a drive, so that failed and full drives are avoided."""
-        if outcome is Outcome.DRIVE_FAILED:
+        if outcome is ShardOutcome.DRIVE_FAILED:
             self._failed_at[drive] = self._clock.monotonic()
-        elif outcome is Outcome.DRIVE_FULL:
+        elif outcome is ShardOutcome.DRIVE_FULL:
             self._full_at[drive] = self._clock.monotonic()
         else:
             return
@@ -255,7 +262,7 @@ class Topology:
     def record_unreachable(self, node: str) -> None:
         """Avoid an unreachable node's drives until the node reports again."""
         now = self._clock.monotonic()
-        for drive in self._current.map.drives:
+        for drive in self._current_placement.map.drives:
             if drive.node == node:
                 self._failed_at[drive.drive_id] = now
         self._recompute_health()
@@ -267,7 +274,7 @@ class Topology:
 
     # Damage marks
 
-    async def ensure_marks(self, partition: Partition, slots: Sequence[Slot]) -> list[bytes]:
+    async def ensure_damage_marks(self, partition: Partition, slots: Sequence[Slot]) -> list[bytes]:
         """Mark these drives of a partition for repair, and return the keys of the marks.
 
         Marks that this process wrote earlier are assumed to exist. Raises `MetastoreUnavailable`.
@@ -281,13 +288,13 @@ class Topology:
                 self._marks.add(mark)
         return marks
 
-    def forget_marks(self, marks: Sequence[bytes]) -> None:
-        """Drop damage marks from the cache, so that `ensure_marks` writes them again."""
+    def evict_cached_damage_marks(self, marks: Sequence[bytes]) -> None:
+        """Drop damage marks from the cache, so that `ensure_damage_marks` writes them again."""
         self._marks.difference_update(marks)
 
     async def refresh(self) -> None:
         """Reload the cluster map immediately. Raises `MetastoreUnavailable`."""
-        await self._load()
+        await self._load_cluster_maps()
 
     async def poll(self) -> None:
         """Fetch the state of every node's drives concurrently."""
@@ -296,7 +303,7 @@ class Topology:
             await self._poll_node(*nodes[0])
         else:
             await asyncio.gather(*(self._poll_node(name, node) for name, node in nodes))
-        known = {drive.drive_id for drive in self._current.map.drives}
+        known = {drive.drive_id for drive in self._current_placement.map.drives}
         for table in (self._conditions, self._failed_at, self._full_at, self._slow_until):
             for drive in [drive for drive in table if drive not in known]:
                 del table[drive]
@@ -315,7 +322,7 @@ class Topology:
             if self._is_served_elsewhere(name, report.drive):
                 continue
             self._conditions[report.drive] = report.condition
-            self.loads.record_busy(report.drive, report.busy)
+            self.loads.record_operations_in_flight(report.drive, report.busy)
             if self._failed_at.get(report.drive, requested_at) < requested_at:
                 del self._failed_at[report.drive]
             if self._full_at.get(report.drive, requested_at) < requested_at:
@@ -333,11 +340,11 @@ class Topology:
     # Internals
 
     @property
-    def _current(self) -> Placement:
+    def _current_placement(self) -> Placement:
         assert self._placement is not None, "start() must be called first"
         return self._placement
 
-    async def _load(self) -> int:
+    async def _load_cluster_maps(self) -> int:
         """Load every cluster map still in use, and return the revision to watch from."""
         known = self._read_revision
         for _ in range(8):
@@ -348,25 +355,25 @@ class Topology:
                     " or `ostraka admin init` was not run"
                 )
             (current,) = found_current.kvs
-            epoch = Epoch(decode(MapCurrent, current.value).epoch)
-            (found,) = await self._metastore.get_many([keys.map_epoch(epoch)])
+            epoch = Epoch(decode(CurrentMapEpochRecord, current.value).epoch)
+            (found,) = await self._metastore.get_many([keys.map_epoch_key(epoch)])
             if found is None:
                 continue  # a newer epoch was published between the reads
             newest = ClusterMap.decode(found.value)
-            by_epoch = await self._maps_of(newest)
+            by_epoch = await self._load_earlier_maps(newest)
             if found_current.revision < self._read_revision != known:
                 return found_current.revision  # a concurrent call loaded a newer state
             earlier = [by_epoch[e] for e in newest.open_epochs if e in by_epoch]
             self._adopt_maps(newest, earlier, by_epoch)
             self._read_revision = found_current.revision
             self._map_revision = current.mod_revision
-            self._map_compare = unchanged(keys.MAP_CURRENT, current.mod_revision)
+            self._map_compare = key_unchanged_condition(keys.MAP_CURRENT, current.mod_revision)
             self._windows = frozenset(keys.window_number(kv.key) for kv in found_windows.kvs)
             self._window_compare = window_compare(self._windows)
             return found_current.revision
         raise MetastoreUnavailable("the cluster map changes faster than it can be read")
 
-    async def _maps_of(self, newest: ClusterMap) -> dict[Epoch, ClusterMap]:
+    async def _load_earlier_maps(self, newest: ClusterMap) -> dict[Epoch, ClusterMap]:
         """Load the earlier maps still in use, and the maps from which placement is derived."""
         known = {epoch: stored for epoch, stored in self._by_epoch.items() if epoch < newest.epoch}
         wanted = {*newest.open_epochs, *newest.lineage}
@@ -376,7 +383,7 @@ class Topology:
             missing = sorted(wanted - known.keys())[:_MAPS_PER_READ]
             if not missing:
                 return {epoch: known[epoch] for epoch in wanted}
-            for kv in await self._metastore.get_many([keys.map_epoch(e) for e in missing]):
+            for kv in await self._metastore.get_many([keys.map_epoch_key(e) for e in missing]):
                 if kv is None:
                     raise MetastoreUnavailable(
                         "an earlier cluster map that the current one depends on is missing"
@@ -423,10 +430,10 @@ class Topology:
         )
         return stored if served == stored.drives else dataclasses.replace(stored, drives=served)
 
-    def _members_changed(self) -> None:
-        before = self._current
+    def _on_members_changed(self) -> None:
+        before = self._current_placement
         self._rebuild_placements()
-        self._recompute_health(changed=before is not self._current)
+        self._recompute_health(changed=before is not self._current_placement)
 
     def _recompute_health(self, *, changed: bool = False) -> None:
         """Recompute the sets of drives by health, and drop cached write plans if they are stale."""
@@ -435,7 +442,7 @@ class Topology:
         unhealthy = set()
         recovering = set()
         lost = set()
-        for drive in self._current.map.drives:
+        for drive in self._current_placement.map.drives:
             condition = self._conditions.get(drive.drive_id)
             failed = drive.drive_id in self._failed_at
             registered = self._is_registered(drive.drive_id)
@@ -451,25 +458,27 @@ class Topology:
                 lost.add(drive.drive_id)
         if changed or writable != self._writable:
             self._writable = frozenset(writable)
-            eligible = [drive for drive in self._current.map.drives if takes_writes(drive)]
+            eligible = [
+                drive for drive in self._current_placement.map.drives if takes_writes(drive)
+            ]
             self._writable_count = len([drive for drive in eligible if drive.slot in writable])
             self._plans.clear()
         self._unhealthy = frozenset(unhealthy)
         self._recovering, self._lost = frozenset(recovering), frozenset(lost)
 
-    async def _follow(self) -> None:
+    async def _watch_cluster_map(self) -> None:
         """Load the map and watch it for changes, starting again whenever the watch fails."""
         while True:
             try:
-                revision = await self._load()
+                revision = await self._load_cluster_maps()
                 watch = self._metastore.watch(_MAPS, prefix_end(_MAPS), start_revision=revision + 1)
                 async for batch in watch:
                     if any(_is_map_or_window_key(event.kv.key) for event in batch.events):
-                        await self._load()
-            except NewerFormat as error:
+                        await self._load_cluster_maps()
+            except MetadataFormatTooNew as error:
                 _log.error("%s", error)
                 await self._clock.sleep(UPGRADE_REMINDER_SECONDS)
-            except (MetastoreUnavailable, Compacted, PeerUnavailable) as error:
+            except (MetastoreUnavailable, RevisionCompacted, PeerUnavailable) as error:
                 _log.info("the watch of the cluster map ended: %s", error)
             await self._clock.sleep(RETRY_SECONDS)
 

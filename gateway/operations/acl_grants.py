@@ -126,11 +126,11 @@ async def _resolve_grantee(context: Context, grant: RequestedGrant) -> str:
             raise invalid_argument("uri", grant.value, "Invalid group uri")
         return group
     if grant.kind == BY_EMAIL:
-        account_id = await accounts.by_email(grant.value)
+        account_id = await accounts.find_id_by_email(grant.value)
         if account_id is None:
             raise S3Error(ErrorCode.UNRESOLVABLE_GRANT_BY_EMAIL)
         return account_id
-    account_id = await accounts.by_canonical_id(grant.value)
+    account_id = await accounts.find_id_by_canonical_id(grant.value)
     if account_id is None:
         raise invalid_argument("CanonicalUser/ID", grant.value, "Invalid id")
     return account_id

@@ -39,7 +39,7 @@ async def find_bucket(context: Context, target: BucketTarget) -> BucketEntry:
     return await context.metadata.bucket(target.bucket, target.principal)
 
 
-async def change_bucket(
+async def update_bucket_record(
     context: Context, target: BucketTarget, change: Callable[[BucketRecord], BucketRecord]
 ) -> BucketEntry:
     """Apply `change` to the bucket's record and return the updated entry.
@@ -50,5 +50,7 @@ async def change_bucket(
 
 
 async def set_bucket_fields(context: Context, target: BucketTarget, **fields: Any) -> None:
-    """Set fields of the bucket's record. Raises the same errors as `change_bucket`."""
-    await change_bucket(context, target, lambda record: msgspec.structs.replace(record, **fields))
+    """Set fields of the bucket's record. Raises the same errors as `update_bucket_record`."""
+    await update_bucket_record(
+        context, target, lambda record: msgspec.structs.replace(record, **fields)
+    )

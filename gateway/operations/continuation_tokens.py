@@ -16,14 +16,14 @@ def encode_token(name: str) -> str:
 def decode_token(token: str) -> str:
     """Return the name in a continuation token, or "" for an empty one. Raises InvalidArgument."""
     if len(token) > _TOKEN_LENGTH_MAX:
-        raise invalid_token(token)
+        raise invalid_token_error(token)
     try:
         return urlsafe_b64decode(token).decode()
     except ValueError:
-        raise invalid_token(token) from None
+        raise invalid_token_error(token) from None
 
 
-def invalid_token(token: str) -> S3Error:
+def invalid_token_error(token: str) -> S3Error:
     return invalid_argument(
         "continuation-token", token, "The continuation token provided is incorrect"
     )

@@ -17,14 +17,14 @@ from placement import errors as placement
 ErrorMapping = ErrorCode | Callable[..., S3Error]
 
 
-def _bucket_error(code: ErrorCode) -> Callable[..., S3Error]:
+def _bucket_error_factory(code: ErrorCode) -> Callable[..., S3Error]:
     def build(error: Exception) -> S3Error:
         return S3Error(code, details={"BucketName": str(getattr(error, "bucket", ""))})
 
     return build
 
 
-def _not_empty(error: metadata.BucketNotEmpty) -> S3Error:
+def _bucket_not_empty_error(error: metadata.BucketNotEmpty) -> S3Error:
     code = ErrorCode.BUCKET_NOT_EMPTY
     message = f"{code.message}. You must delete all versions in the bucket."
     return S3Error(code, message if error.versioned else None, details={"BucketName": error.bucket})
@@ -33,7 +33,7 @@ def _not_empty(error: metadata.BucketNotEmpty) -> S3Error:
 def _no_such_bucket(error: metadata.NoSuchBucket) -> S3Error:
     is_valid_name = is_legacy_bucket_name(error.bucket)
     code = ErrorCode.NO_SUCH_BUCKET if is_valid_name else ErrorCode.INVALID_BUCKET_NAME
-    return _bucket_error(code)(error)
+    return _bucket_error_factory(code)(error)
 
 
 def _no_such_key(error: metadata.NoSuchKey) -> S3Error:
@@ -88,7 +88,7 @@ def _malformed_policy(error: MalformedPolicy) -> S3Error:
     return S3Error(ErrorCode.MALFORMED_POLICY, str(error))
 
 
-def _unavailable(message: str) -> Callable[..., S3Error]:
+def _unavailable_error_factory(message: str) -> Callable[..., S3Error]:
     """Return a factory for a 503 error. SDKs print its message after their last retry."""
     return lambda _: S3Error(ErrorCode.SERVICE_UNAVAILABLE, message)
 
@@ -100,14 +100,14 @@ ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     EncryptionError: _encryption_error,
     kms.KeyNotFound: _no_such_master_key,
     kms.KeyServiceDenied: ErrorCode.ACCESS_DENIED,
-    kms.KeyServiceUnavailable: _unavailable("The key service cannot be reached."),
+    kms.KeyServiceUnavailable: _unavailable_error_factory("The key service cannot be reached."),
     kms.KeyServiceError: ErrorCode.INTERNAL_ERROR,
     MalformedPolicy: _malformed_policy,
     metadata.NoSuchBucket: _no_such_bucket,
     metadata.NotBucketOwner: ErrorCode.ACCESS_DENIED,
-    metadata.BucketNameTaken: _bucket_error(ErrorCode.BUCKET_ALREADY_EXISTS),
-    metadata.BucketAlreadyOwned: _bucket_error(ErrorCode.BUCKET_ALREADY_OWNED_BY_YOU),
-    metadata.BucketNotEmpty: _not_empty,
+    metadata.BucketNameTaken: _bucket_error_factory(ErrorCode.BUCKET_ALREADY_EXISTS),
+    metadata.BucketAlreadyOwned: _bucket_error_factory(ErrorCode.BUCKET_ALREADY_OWNED_BY_YOU),
+    metadata.BucketNotEmpty: _bucket_not_empty_error,
     metadata.TooManyBuckets: ErrorCode.TOO_MANY_BUCKETS,
     metadata.NoSuchKey: _no_such_key,
     metadata.PreconditionFailed: _precondition_failed,
@@ -121,7 +121,7 @@ ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     metadata.GarbageBacklogged: ErrorCode.SLOW_DOWN,
     metadata.CommitPreconditionFailed: ErrorCode.OPERATION_ABORTED,
     metadata.NewKeyPredictionFailed: ErrorCode.OPERATION_ABORTED,
-    metadata.GroupReclaimed: ErrorCode.SERVICE_UNAVAILABLE,
+    metadata.BlobGroupReclaimed: ErrorCode.SERVICE_UNAVAILABLE,
     # Accounts are managed on the admin port, so the caller's can be deleted mid-request
     metadata.NoSuchAccount: ErrorCode.ACCESS_DENIED,
     metadata.AccountExists: ErrorCode.OPERATION_ABORTED,
@@ -131,7 +131,7 @@ ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     metadata.DestinationInvalid: ErrorCode.INVALID_REQUEST,
     metadata.DestinationExists: ErrorCode.OPERATION_ABORTED,
     metadata.NoSuchDestination: ErrorCode.INVALID_ARGUMENT,
-    metadata.UnsealFailed: ErrorCode.INTERNAL_ERROR,
+    metadata.SecretDecryptionFailed: ErrorCode.INTERNAL_ERROR,
     metadata.MetadataError: ErrorCode.INTERNAL_ERROR,
     ObjectRecordDamaged: lambda _: S3Error(
         ErrorCode.INTERNAL_ERROR,
@@ -139,35 +139,37 @@ ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     ),
     RecordError: ErrorCode.INTERNAL_ERROR,
     # Storage and metadata store failures
-    placement.MetastoreUnavailable: _unavailable("The store's metadata cannot be reached."),
-    placement.MetastoreFull: _unavailable(
+    placement.MetastoreUnavailable: _unavailable_error_factory(
+        "The store's metadata cannot be reached."
+    ),
+    placement.MetastoreFull: _unavailable_error_factory(
         "The store is full: there is no room for more metadata. Reads and deletes still work."
     ),
     placement.MetastoreDenied: ErrorCode.SERVICE_UNAVAILABLE,
-    placement.NewerFormat: ErrorCode.SERVICE_UNAVAILABLE,
+    placement.MetadataFormatTooNew: ErrorCode.SERVICE_UNAVAILABLE,
     placement.OutcomeUnknown: ErrorCode.SERVICE_UNAVAILABLE,
     placement.PeerUnavailable: ErrorCode.SERVICE_UNAVAILABLE,
-    placement.Compacted: ErrorCode.SERVICE_UNAVAILABLE,
+    placement.RevisionCompacted: ErrorCode.SERVICE_UNAVAILABLE,
     placement.LeaseNotFound: ErrorCode.SERVICE_UNAVAILABLE,
-    placement.CodingError: ErrorCode.INTERNAL_ERROR,
+    placement.ErasureCodingError: ErrorCode.INTERNAL_ERROR,
     placement.RequestTooLarge: ErrorCode.INTERNAL_ERROR,
     placement.DuplicateKey: ErrorCode.INTERNAL_ERROR,
     placement.ProtocolError: ErrorCode.INTERNAL_ERROR,
     placement.PlacementError: ErrorCode.INTERNAL_ERROR,
-    objects.StoreFull: _unavailable(
+    objects.StoreFull: _unavailable_error_factory(
         "The store is full: its drives have no room for new objects. Delete objects or add "
         "drives. Space from deleted objects becomes available after about 30 seconds."
     ),
-    objects.NotEnoughDrives: _unavailable(
+    objects.NotEnoughDrives: _unavailable_error_factory(
         "Too few drives are accepting writes. Reads may still work."
     ),
     objects.WriteQuorumMissed: ErrorCode.SERVICE_UNAVAILABLE,
     objects.PlacementChanged: ErrorCode.SERVICE_UNAVAILABLE,
-    objects.BlobUnavailable: _unavailable(
+    objects.BlobUnavailable: _unavailable_error_factory(
         "Too many drives that hold this object are offline. It can be read when they are back "
         "online."
     ),
-    objects.BlobDamaged: _unavailable(
+    objects.BlobDamaged: _unavailable_error_factory(
         "This object cannot be read because too much of its data is missing or damaged. Contact "
         "the operator of the store."
     ),

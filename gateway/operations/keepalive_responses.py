@@ -50,9 +50,9 @@ def with_keepalive(
                 head.set_result(headers)
 
         work = asyncio.ensure_future(handle(context, params, announce))
-        await _wait(work, timeout_seconds=KEEPALIVE_SECONDS)
+        await _wait_for_first_or_timeout(work, timeout_seconds=KEEPALIVE_SECONDS)
         if not work.done():
-            await _wait(work, head)
+            await _wait_for_first_or_timeout(work, head)
         if work.done():
             return work.result()
         # Retrieve the exception, since the result is never read if the client disconnects.
@@ -96,12 +96,14 @@ class KeepaliveStream:
             yield [declaration]
             while not work.done():
                 yield [_PADDING]
-                await _wait(work, timeout_seconds=KEEPALIVE_SECONDS)
+                await _wait_for_first_or_timeout(work, timeout_seconds=KEEPALIVE_SECONDS)
             document = self._final_response().body
             assert isinstance(document, bytes)
             yield [document.removeprefix(declaration)]
         finally:
-            await _wait(work)  # finish the work even if the client has disconnected
+            await _wait_for_first_or_timeout(
+                work
+            )  # finish the work even if the client has disconnected
 
     def _final_response(self) -> S3Response:
         try:
@@ -114,7 +116,7 @@ class KeepaliveStream:
         return response
 
 
-async def _wait(
+async def _wait_for_first_or_timeout(
     work: "asyncio.Task[Any]", *others: "asyncio.Future[Any]", timeout_seconds: float | None = None
 ) -> None:
     """Wait until the first future finishes or the timeout expires. Cancellation cancels `work`."""

@@ -10,8 +10,8 @@ from typing import Final
 from gateway.context import Context
 from gateway.domain.storage_classes import (
     STANDARD,
-    ClassNotMapped,
     StorageChoice,
+    StorageClassHasNoScheme,
     already_has_scheme,
     choose_storage,
     unsupported_reason,
@@ -50,13 +50,15 @@ def resolve_storage(context: Context, entry: BucketEntry, storage_class: str) ->
         return _DEFAULT_STORAGE
     try:
         return choose_storage(storage_class, bucket_scheme, context.objects.schemes)
-    except ClassNotMapped:
+    except StorageClassHasNoScheme:
         raise S3Error(
             ErrorCode.INVALID_STORAGE_CLASS, details={_REQUESTED: storage_class}
         ) from None
 
 
-async def shares_scheme(context: Context, storage: StorageChoice, source: ObjectRecord) -> bool:
+async def source_uses_same_scheme(
+    context: Context, storage: StorageChoice, source: ObjectRecord
+) -> bool:
     """Return whether the source's blobs already use the copy's scheme. Raises BlobDamaged."""
     blobs = await blob_layouts(source, context.objects)
     return already_has_scheme(storage, source.scheme, blobs, context.objects.schemes)

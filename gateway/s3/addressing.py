@@ -31,7 +31,7 @@ _PLUS: Final = ord("+")
 _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 
 
-def split_target(target: bytes) -> tuple[bytes, bytes]:
+def split_path_and_query(target: bytes) -> tuple[bytes, bytes]:
     """Split an origin-form request target into the raw path and the raw query (without "?")."""
     path, _, query = target.partition(b"?")
     return path, query
@@ -167,7 +167,7 @@ def is_bucket_name(name: str) -> bool:
     )
 
 
-def regional_namespace(name: str) -> tuple[str, str] | None:
+def parse_regional_bucket_name(name: str) -> tuple[str, str] | None:
     """Return (account ID, region) if the bucket name is in an account regional namespace.
 
     Only that account may create such a bucket. Source: S3 User Guide, "Namespaces for general

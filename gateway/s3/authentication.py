@@ -6,7 +6,7 @@ from gateway.s3 import sigv2, sigv4
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request
 
-SignatureClaim = sigv4.SigV4Claim | sigv2.SigV2Claim
+SignatureClaim = sigv4.UnverifiedSigV4Signature | sigv2.UnverifiedSigV2Signature
 
 TEMPORARY_KEY_PREFIX: Final = "ASIA"
 """The prefix of temporary access keys."""
@@ -17,7 +17,7 @@ _MULTIPLE_MECHANISMS_MESSAGE: Final = (
 )
 
 
-def parse_claim(request: S3Request, *, region: str) -> SignatureClaim | None:
+def parse_unverified_signature(request: S3Request, *, region: str) -> SignatureClaim | None:
     """Parse the request's signature without verifying it. Return None if the request is anonymous.
 
     The caller looks up the secret for `claim.access_key` (InvalidAccessKeyId if there is none) and
@@ -32,7 +32,7 @@ def parse_claim(request: S3Request, *, region: str) -> SignatureClaim | None:
         or "Signature" in query
     )
     if not authorization:
-        return _parse_query_claim(request, region) if in_query else None
+        return _parse_presigned_signature(request, region) if in_query else None
     if in_query:
         raise S3Error(ErrorCode.INVALID_ARGUMENT, _MULTIPLE_MECHANISMS_MESSAGE)
     if authorization.startswith(sigv4.ALGORITHM):
@@ -55,7 +55,7 @@ def parse_claim(request: S3Request, *, region: str) -> SignatureClaim | None:
     return claim
 
 
-def _parse_query_claim(request: S3Request, region: str) -> SignatureClaim:
+def _parse_presigned_signature(request: S3Request, region: str) -> SignatureClaim:
     query = request.query
     if "X-Amz-Algorithm" in query:
         if "AWSAccessKeyId" in query or "Signature" in query:

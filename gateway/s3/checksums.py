@@ -231,7 +231,9 @@ def parse_algorithm(name: str) -> ChecksumAlgorithm:
     return algorithm
 
 
-def upload_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, ChecksumType] | None:
+def parse_upload_checksum_headers(
+    headers: Mapping[str, str],
+) -> tuple[ChecksumAlgorithm, ChecksumType] | None:
     """Return the checksum algorithm and type that CreateMultipartUpload requests, if any.
 
     CRC64NVME supports only FULL_OBJECT. Other CRCs default to COMPOSITE, and hashes support only
@@ -276,7 +278,7 @@ def parse_checksum_type(value: str | None) -> ChecksumType | None:
         ) from None
 
 
-def header_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, str] | None:
+def parse_checksum_header(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, str] | None:
     """Return (algorithm, base64 value) of the request's x-amz-checksum-* header, if it has one.
 
     Raises InvalidRequest if there are several or the algorithm is unknown.

@@ -20,7 +20,7 @@ from gateway.s3.signature import (
     STREAMING_UNSIGNED_TRAILER,
     VerifiedSignature,
     cached_signer,
-    signature_mismatch,
+    signature_mismatch_error,
     signatures_equal,
 )
 
@@ -41,7 +41,7 @@ class AwsChunkedDecoder:
     """An incremental decoder for an aws-chunked body.
 
     Pass raw bytes to `decode_into`, or receive the current chunk's data in place and report it with
-    `record_data`. Chunks can be of any size and are not buffered, so data is returned before its
+    `record_data_read_in_place`. Chunks can be of any size and are not buffered, so data is returned before its
     signature is checked. A body is valid only once `done` is true.
 
     Raises S3Error: SignatureDoesNotMatch, IncompleteBody, InvalidChunkSizeError or
@@ -80,7 +80,7 @@ class AwsChunkedDecoder:
 
     def decode_whole(self, raw: bytes) -> bytes:
         """Decode a complete raw body in one call. The decoder must not have been used yet."""
-        data = self._decode_single(raw)
+        data = self._try_decode_single_chunk(raw)
         if data is None:
             target = bytearray(min(self._undeclared_bytes, len(raw)))
             _, produced = self.decode_into(memoryview(raw), memoryview(target))
@@ -89,7 +89,7 @@ class AwsChunkedDecoder:
             data = bytes(target)
         return data
 
-    def _decode_single(self, raw: bytes) -> bytes | None:
+    def _try_decode_single_chunk(self, raw: bytes) -> bytes | None:
         """Decode the usual small body: one signed data chunk, the final chunk and no trailers.
 
         Return None if the body has any other form.
@@ -105,9 +105,9 @@ class AwsChunkedDecoder:
             return None
         data = raw[head.end() : end]
         self._chunk_signature = head[2].decode("ascii")
-        self._check_chunk(hashlib.sha256(data).hexdigest())
+        self._verify_chunk_signature(hashlib.sha256(data).hexdigest())
         self._chunk_signature = tail[1].decode("ascii")
-        self._check_chunk(_EMPTY_SHA256)
+        self._verify_chunk_signature(_EMPTY_SHA256)
         self._undeclared_bytes = 0
         self.done = True
         return data
@@ -129,7 +129,7 @@ class AwsChunkedDecoder:
                     break
                 piece = source[position : position + count]
                 target[produced : produced + count] = piece
-                self.record_data(piece)
+                self.record_data_read_in_place(piece)
                 position += count
                 produced += count
             else:
@@ -138,7 +138,7 @@ class AwsChunkedDecoder:
                     self._handle_line(self, line)
         return position, produced
 
-    def record_data(self, piece: memoryview) -> None:
+    def record_data_read_in_place(self, piece: memoryview) -> None:
         """Record data of the current chunk (at most `chunk_left_bytes`) that was read in place."""
         assert len(piece) <= self.chunk_left_bytes
         if self._signed:
@@ -146,7 +146,7 @@ class AwsChunkedDecoder:
         self.chunk_left_bytes -= len(piece)
         if self.chunk_left_bytes == 0:
             if self._signed:
-                self._check_chunk(self._chunk_hash.hexdigest())
+                self._verify_chunk_signature(self._chunk_hash.hexdigest())
             self._handle_line = AwsChunkedDecoder._end_chunk
 
     def finish(self) -> None:
@@ -185,7 +185,7 @@ class AwsChunkedDecoder:
             self._chunk_signature = self._parse_signature(parameter.decode("latin-1"))
         if size_bytes == 0:
             if self._signed:
-                self._check_chunk(_EMPTY_SHA256)
+                self._verify_chunk_signature(_EMPTY_SHA256)
             self._handle_line = AwsChunkedDecoder._handle_trailer_line
             return
         if self._last_size_bytes < MIN_CHUNK_BYTES:
@@ -220,15 +220,15 @@ class AwsChunkedDecoder:
     def _length_error(self, size_bytes: int) -> S3Error:
         """Return the error for a length mismatch, counting one more chunk of `size_bytes`."""
         provided = self._decoded_size_bytes - self._undeclared_bytes + size_bytes
-        return incomplete_body(provided, self._decoded_size_bytes)
+        return incomplete_body_error(provided, self._decoded_size_bytes)
 
     def _chunk_string_to_sign(self, digest: str) -> str:
         return f"{self._string_head}{self._previous}\n{_EMPTY_SHA256}\n{digest}"
 
-    def _check_chunk(self, digest: str) -> None:
-        self._check(self._chunk_string_to_sign(digest), self._chunk_signature)
+    def _verify_chunk_signature(self, digest: str) -> None:
+        self._verify_signature(self._chunk_string_to_sign(digest), self._chunk_signature)
 
-    def _check(self, string_to_sign: str, given: str) -> None:
+    def _verify_signature(self, string_to_sign: str, given: str) -> None:
         expected = self._signer.sign(string_to_sign.encode("latin-1"))
         if not signatures_equal(expected, given):
             raise self._mismatch_error(string_to_sign, given)
@@ -236,7 +236,7 @@ class AwsChunkedDecoder:
 
     def _mismatch_error(self, string_to_sign: str, given: str) -> S3Error:
         verified = self._verified
-        return signature_mismatch(
+        return signature_mismatch_error(
             verified.access_key, string_to_sign, given, verified.canonical_request
         )
 
@@ -268,11 +268,11 @@ class AwsChunkedDecoder:
             canonical = "".join(f"{name}:{value}\n" for name, value in self.trailers.items())
             digest = hashlib.sha256(canonical.encode("latin-1")).hexdigest()
             head = f"AWS4-HMAC-SHA256-TRAILER\n{self._verified.timestamp}\n{self._verified.scope}\n"
-            self._check(f"{head}{self._previous}\n{digest}", self._trailer_signature)
+            self._verify_signature(f"{head}{self._previous}\n{digest}", self._trailer_signature)
         self.done = True
 
 
-def incomplete_body(provided_bytes: int, expected_bytes: int) -> S3Error:
+def incomplete_body_error(provided_bytes: int, expected_bytes: int) -> S3Error:
     """Return an IncompleteBody error that reports the received and the declared size."""
     return S3Error(
         ErrorCode.INCOMPLETE_BODY,

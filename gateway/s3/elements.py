@@ -82,7 +82,9 @@ def children_of(parent: "etree._Element", known: Collection[str]) -> dict[str, "
     return children
 
 
-def conditions_of(parent: "etree._Element", known: Collection[str]) -> list["etree._Element"]:
+def filter_condition_elements(
+    parent: "etree._Element", known: Collection[str]
+) -> list["etree._Element"]:
     """Return the conditions of a Filter: at most one, or the two or more inside its And element.
 
     Conditions inside And are not checked against `known`.
@@ -97,6 +99,6 @@ def conditions_of(parent: "etree._Element", known: Collection[str]) -> list["etr
     return list(parts["And"])
 
 
-def texts_of(parent: "etree._Element", known: Collection[str]) -> dict[str, str]:
+def child_texts_by_name(parent: "etree._Element", known: Collection[str]) -> dict[str, str]:
     """Return the text of each child by name, rejecting repeated, unknown and nested elements."""
     return {name: text_of(child) for name, child in children_of(parent, known).items()}

@@ -121,7 +121,7 @@ class FormParser:
     def feed(self, data: bytes) -> None:
         assert not self.stopped
         self._data += data
-        while not self.stopped and self._advance():
+        while not self.stopped and self._run_parse_step():
             pass
         buffered_bytes = 0 if self.stopped else len(self._data)
         if self._form_bytes + buffered_bytes > FORM_LIMIT_BYTES:
@@ -130,7 +130,7 @@ class FormParser:
                 details={"MaxPostPreDataLengthBytes": str(FORM_LIMIT_BYTES)},
             )
 
-    def _advance(self) -> bool:
+    def _run_parse_step(self) -> bool:
         """Run one parsing step. Return False if more data is needed."""
         match self._state:
             case _ParserState.PREAMBLE | _ParserState.VALUE:
@@ -141,7 +141,7 @@ class FormParser:
                 assert self._state is _ParserState.HEADERS
                 return self._read_part_headers()
 
-    def _take(self, count: int) -> bytes:
+    def _consume_bytes(self, count: int) -> bytes:
         taken = bytes(self._data[:count])
         del self._data[:count]
         self._form_bytes += count
@@ -151,10 +151,10 @@ class FormParser:
         position = self._data.find(self._delimiter)
         if position < 0:
             return False
-        value = self._take(position)
+        value = self._consume_bytes(position)
         if self._state is _ParserState.VALUE:
             self.fields.append((self._name, value))
-        self._take(len(self._delimiter))
+        self._consume_bytes(len(self._delimiter))
         self._state = _ParserState.DELIMITER
         return True
 
@@ -162,7 +162,7 @@ class FormParser:
         if len(self._data) < 2:
             return False
         if self._data.startswith(b"--"):
-            self._take(2)
+            self._consume_bytes(2)
             self._state = _ParserState.END
             return True
         end = self._data.find(b"\r\n")
@@ -171,7 +171,7 @@ class FormParser:
             raise malformed_form("the boundary is followed by unexpected data")
         if end < 0:
             return False
-        self._take(end)
+        self._consume_bytes(end)
         self._state = _ParserState.HEADERS
         return True
 
@@ -180,7 +180,7 @@ class FormParser:
         end = self._data.find(b"\r\n\r\n")
         if end < 0:
             return False
-        block = self._take(end + 4)
+        block = self._consume_bytes(end + 4)
         self._name, file_name = _parse_part_headers(block[2:end])
         if self._name != FILE_FIELD:
             self._state = _ParserState.VALUE
@@ -270,7 +270,7 @@ class FormFile:
         behind = position + len(self._delimiter)
         # `_buffered` directly follows the buffer, and may start with the rest of the delimiter.
         after = bytes(buffer[behind:count]) + self._buffered[max(0, behind - count) :]
-        await self._read_tail(after)
+        await self._read_fields_after_file(after)
         self._check_minimum_size()
         return position
 
@@ -301,7 +301,7 @@ class FormFile:
                 details={"ProposedSize": str(self.received_bytes), "MinSizeAllowed": str(minimum)},
             )
 
-    async def _read_tail(self, data: bytes) -> None:
+    async def _read_fields_after_file(self, data: bytes) -> None:
         """Read the rest of the form. Fields after the file are validated but ignored."""
         parser = FormParser(self._boundary, after_file=True)
         parser.feed(data)

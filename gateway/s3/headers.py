@@ -85,7 +85,7 @@ def format_iso8601(milliseconds: int) -> str:
     return moment.isoformat(timespec="milliseconds") + "Z"
 
 
-def format_modified(milliseconds: int) -> str:
+def format_modified_time(milliseconds: int) -> str:
     """Format a creation or modification time for XML, rounded down to whole seconds as in S3.
 
     Rounding makes a listing agree with the Last-Modified header. Clients such as Hadoop compare the
@@ -147,7 +147,7 @@ def parse_etags(text: str, *, weak: bool = False) -> ETags:
     return ETags(any=False, tags=tuple(tags))
 
 
-def range_applies(if_range: str, *, etag: str, modified_ms: int) -> bool:
+def if_range_matches(if_range: str, *, etag: str, modified_ms: int) -> bool:
     """Return whether If-Range matches the object's ETag or its Last-Modified time to the second.
 
     Weak tags never match (RFC 9110 section 13.1.5).
@@ -290,7 +290,7 @@ _OVERRIDES: Final = {
 }
 
 
-def content_headers(headers: Mapping[str, str]) -> tuple[str, tuple[tuple[str, str], ...]]:
+def extract_content_headers(headers: Mapping[str, str]) -> tuple[str, tuple[tuple[str, str], ...]]:
     """Return the content type ("" for the default) and the other content headers to store.
 
     `aws-chunked` describes the transfer, not the object, so it is removed from Content-Encoding.

@@ -190,7 +190,7 @@ class S3Request(msgspec.Struct):
         return value
 
 
-class ObjectAccess(NamedTuple):
+class ObjectAccessLogRecord(NamedTuple):
     """An access log record for an object that a request touched other than the one in its path.
 
     `version` is the version ID that the request specified.
@@ -214,4 +214,4 @@ class S3Response(msgspec.Struct):
     headers: list[tuple[str, str]] = []
     body: bytes | ResponseStream = b""
     content_length: int | None = None
-    deletes: Sequence[ObjectAccess] = ()
+    deletes: Sequence[ObjectAccessLogRecord] = ()

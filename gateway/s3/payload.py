@@ -12,10 +12,10 @@ from gateway.s3.checksums import (
     Digests,
     decode_base64,
     encode_base64,
-    header_checksum,
+    parse_checksum_header,
     trailer_algorithm,
 )
-from gateway.s3.chunked import AwsChunkedDecoder, incomplete_body
+from gateway.s3.chunked import AwsChunkedDecoder, incomplete_body_error
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.headers import parse_digits
 from gateway.s3.signature import (
@@ -122,7 +122,7 @@ class Payload:
         return None if self._checksum is None else self._checksum[0]
 
     @property
-    def has_integrity(self) -> bool:
+    def has_md5_or_checksum(self) -> bool:
         """Whether the client sent a Content-MD5 or an additional checksum."""
         return self._content_md5 is not None or self._checksum is not None
 
@@ -168,12 +168,12 @@ class Payload:
                     },
                 )
         if self._content_md5 is not None:
-            compare_md5(self._content_md5, digests, document=document)
+            verify_body_md5(self._content_md5, digests, document=document)
         if self._checksum is not None:
             algorithm, expected = self._checksum
             if expected is None:
                 expected = algorithm.decode(self.trailers[algorithm.header])
-            compare_checksum(algorithm, expected, digests)
+            verify_body_checksum(algorithm, expected, digests)
 
     async def read_into(self, buffer: memoryview) -> int:
         """Fill the buffer and return the byte count, which is short only at the end of the body.
@@ -260,16 +260,16 @@ class Payload:
                 count = await self._raw.read_into(piece)
                 if count < len(piece):
                     raise S3Error(ErrorCode.BODY_TERMINATED)
-                decoder.record_data(piece)
+                decoder.record_data_read_in_place(piece)
                 filled += count
             else:
                 await self._read_ahead()
         self._left_bytes -= filled
         if self._left_bytes == 0 and not decoder.done:
-            await self._read_end(decoder)
+            await self._consume_final_framing(decoder)
         return filled
 
-    async def _read_end(self, decoder: AwsChunkedDecoder) -> None:
+    async def _consume_final_framing(self, decoder: AwsChunkedDecoder) -> None:
         """Consume the framing after the last data byte, without draining any excess data."""
         nothing = memoryview(bytearray(0))
         while True:
@@ -332,7 +332,7 @@ def make_payload(
             raise S3Error(ErrorCode.MISSING_CONTENT_LENGTH)
         size_bytes = raw.size_bytes
         if decoded_size_bytes is not None and decoded_size_bytes < size_bytes:
-            raise incomplete_body(size_bytes, decoded_size_bytes)
+            raise incomplete_body_error(size_bytes, decoded_size_bytes)
     if trailer is not None and not (verified.framed and form in _WITH_TRAILERS):
         raise S3Error(ErrorCode.MALFORMED_TRAILER)
     skips_sha256 = decoder is not None or form == UNSIGNED_PAYLOAD
@@ -355,7 +355,7 @@ def has_body_headers(headers: Mapping[str, str], verified: VerifiedSignature) ->
     return any(name.startswith(_CHECKSUM_PREFIX) and name != _CHECKSUM_MODE for name in headers)
 
 
-def compare_md5(expected: bytes, digests: Digests, *, document: bool = False) -> None:
+def verify_body_md5(expected: bytes, digests: Digests, *, document: bool = False) -> None:
     """Raise BadDigest unless the body's MD5 equals the one that the client declared.
 
     As in AWS, the error shows the expected digest in hex for an object and in base64 for a
@@ -371,7 +371,7 @@ def compare_md5(expected: bytes, digests: Digests, *, document: bool = False) ->
         )
 
 
-def compare_checksum(algorithm: ChecksumAlgorithm, expected: bytes, digests: Digests) -> None:
+def verify_body_checksum(algorithm: ChecksumAlgorithm, expected: bytes, digests: Digests) -> None:
     """Raise BadDigest unless the body's additional checksum equals the declared one."""
     if digests.checksum != expected:
         raise S3Error(
@@ -406,7 +406,7 @@ def declared_checksum(
 
     The checksum is None if it will arrive in a trailer.
     """
-    in_header = header_checksum(headers)
+    in_header = parse_checksum_header(headers)
     if in_header is not None and trailer is not None:
         raise S3Error(ErrorCode.INVALID_REQUEST, "Expecting a single x-amz-checksum- header")
     expected: tuple[ChecksumAlgorithm, bytes | None] | None = None

@@ -83,7 +83,7 @@ def parse_policy(encoded: str) -> PostPolicy:
         raise _invalid_policy("invalid Base64 encoding.")
     try:
         document = json.loads(
-            _to_standard_json(raw.decode("utf-8")), object_pairs_hook=_unique_keys
+            _to_standard_json(raw.decode("utf-8")), object_pairs_hook=_reject_duplicate_keys
         )
     except (ValueError, RecursionError):
         raise _invalid_policy("Invalid JSON.") from None
@@ -107,7 +107,7 @@ def _to_standard_json(text: str) -> str:
     return _JSON_ESCAPE.sub(replace, text)
 
 
-def _unique_keys(pairs: list[tuple[str, object]]) -> dict[str, object]:
+def _reject_duplicate_keys(pairs: list[tuple[str, object]]) -> dict[str, object]:
     members = dict(pairs)
     if len(members) < len(pairs):
         raise ValueError("duplicate key")

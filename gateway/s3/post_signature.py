@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from gateway.s3 import sigv4
 from gateway.s3.authentication import require_temporary_key
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
-from gateway.s3.signature import signature_mismatch, signatures_equal
+from gateway.s3.signature import signature_mismatch_error, signatures_equal
 
 AUTHENTICATION_FIELDS: Final = frozenset(
     {
@@ -22,7 +22,7 @@ AUTHENTICATION_FIELDS: Final = frozenset(
 """Form fields that authenticate the caller and do not describe the object."""
 
 
-class PostClaim(NamedTuple):
+class UnverifiedFormSignature(NamedTuple):
     """The unverified signature of an upload form.
 
     `date` and `region` come from the SigV4 credential and are "" for SigV2. `signed_at` is in
@@ -48,7 +48,7 @@ class PostClaim(NamedTuple):
         else:
             expected = b64encode(hmac.digest(secret.encode(), text, "sha1")).decode("ascii")
         if not signatures_equal(expected, self.signature):
-            raise signature_mismatch(self.access_key, self.policy, self.signature)
+            raise signature_mismatch_error(self.access_key, self.policy, self.signature)
         if self.signed_at is not None and now > self.signed_at + sigv4.MAX_EXPIRES_SECONDS:
             raise S3Error(ErrorCode.ACCESS_DENIED, "Invalid according to Policy: Policy expired.")
 
@@ -61,7 +61,7 @@ def form_session_token(fields: Mapping[str, str], access_key: str) -> str | None
     return token
 
 
-def parse_post_claim(fields: Mapping[str, str], region: str) -> PostClaim | None:
+def parse_form_signature(fields: Mapping[str, str], region: str) -> UnverifiedFormSignature | None:
     """Parse a form's signature fields, keyed by lowercase name. Return None if it is anonymous.
 
     Raises InvalidArgument if the signature fields are incomplete, and AccessDenied if the policy is
@@ -73,7 +73,7 @@ def parse_post_claim(fields: Mapping[str, str], region: str) -> PostClaim | None
     if claimed == {"policy"}:
         raise S3Error(ErrorCode.ACCESS_DENIED)
     if "x-amz-algorithm" not in fields and "x-amz-signature" not in fields:
-        return PostClaim(
+        return UnverifiedFormSignature(
             _required_field(fields, "AWSAccessKeyId"),
             _required_field(fields, "policy"),
             _required_field(fields, "Signature"),
@@ -92,12 +92,12 @@ def parse_post_claim(fields: Mapping[str, str], region: str) -> PostClaim | None
         _required_field(fields, "X-Amz-Credential"), {}, region, ErrorCode.INVALID_ARGUMENT
     )
     timestamp = _required_field(fields, "X-Amz-Date")
-    signed_at = sigv4.timestamp_seconds(timestamp)
+    signed_at = sigv4.parse_sigv4_timestamp(timestamp)
     if signed_at is None or timestamp[:8] != scope[:8]:
         raise invalid_argument(
             "X-Amz-Date", timestamp, "X-Amz-Date must be formated via ISO8601 Long format"
         )
-    return PostClaim(
+    return UnverifiedFormSignature(
         access_key,
         _required_field(fields, "policy"),
         _required_field(fields, "X-Amz-Signature"),
@@ -110,11 +110,11 @@ def parse_post_claim(fields: Mapping[str, str], region: str) -> PostClaim | None
 def _required_field(fields: Mapping[str, str], name: str) -> str:
     value = fields.get(name.lower())
     if not value:
-        raise missing_field(name)
+        raise missing_field_error(name)
     return value
 
 
-def missing_field(name: str) -> S3Error:
+def missing_field_error(name: str) -> S3Error:
     """Return the InvalidArgument error for a required field that does not precede the file."""
     return invalid_argument(
         name,

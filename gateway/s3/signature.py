@@ -89,12 +89,12 @@ def signatures_equal(expected: str, provided: str) -> bool:
     return hmac.compare_digest(expected.encode("ascii"), provided.encode("utf-8", "replace"))
 
 
-def headers_not_signed(names: Sequence[str]) -> S3Error:
+def unsigned_headers_error(names: Sequence[str]) -> S3Error:
     """Return the AccessDenied error for headers that must be signed but are not."""
     return S3Error(ErrorCode.HEADERS_NOT_SIGNED, details={"HeadersNotSigned": ", ".join(names)})
 
 
-def check_skew(signed_at: float, now: float, request_time: str) -> None:
+def check_clock_skew(signed_at: float, now: float, request_time: str) -> None:
     """Raise RequestTimeTooSkewed unless the request was signed within 15 minutes of `now`."""
     if abs(now - signed_at) > MAX_SKEW_SECONDS:
         raise S3Error(
@@ -107,7 +107,7 @@ def check_skew(signed_at: float, now: float, request_time: str) -> None:
         )
 
 
-def signature_mismatch(
+def signature_mismatch_error(
     access_key: str, string_to_sign: str, provided: str, canonical_request: str | None = None
 ) -> S3Error:
     """Return a SignatureDoesNotMatch error that includes the signed text, to help debug clients."""
@@ -123,7 +123,7 @@ def signature_mismatch(
     return S3Error(ErrorCode.SIGNATURE_DOES_NOT_MATCH, details=details)
 
 
-def headers_in_query(request: S3Request) -> dict[str, str]:
+def query_as_headers(request: S3Request) -> dict[str, str]:
     """Return the query parameters in the form of headers: lowercase names and latin-1 values.
 
     SDKs move some headers into the query of a presigned URL.
@@ -145,7 +145,7 @@ def merge_query_headers(request: S3Request, moved: Mapping[str, str]) -> None:
         request.headers.setdefault(name, value)
 
 
-def request_expired(expires_at: int, now: float, window: str | None = None) -> S3Error:
+def request_expired_error(expires_at: int, now: float, window: str | None = None) -> S3Error:
     """Return the AccessDenied error for an expired presigned URL."""
     details = {} if window is None else {"X-Amz-Expires": window}
     details["Expires"] = format_iso8601(expires_at * 1000)

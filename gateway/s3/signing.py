@@ -42,11 +42,11 @@ def authorization_header(
     `x-amz-content-sha256`.
     """
     timestamp, names = headers["x-amz-date"], sorted(headers)
-    signature = _signature(
+    signature = _compute_signature(
         credentials, method, target, headers, timestamp, headers["x-amz-content-sha256"]
     )
     return (
-        f"{ALGORITHM} Credential={credentials.access_key}/{_scope(credentials, timestamp)},"
+        f"{ALGORITHM} Credential={credentials.access_key}/{_credential_scope(credentials, timestamp)},"
         f"SignedHeaders={';'.join(names)},Signature={signature}"
     )
 
@@ -62,7 +62,7 @@ def presign_target(
     """Return the request target with a query signature that is valid for `seconds` seconds."""
     parameters = {
         "X-Amz-Algorithm": ALGORITHM,
-        "X-Amz-Credential": f"{credentials.access_key}/{_scope(credentials, timestamp)}",
+        "X-Amz-Credential": f"{credentials.access_key}/{_credential_scope(credentials, timestamp)}",
         "X-Amz-Date": timestamp,
         "X-Amz-Expires": str(seconds),
         "X-Amz-SignedHeaders": "host",
@@ -70,15 +70,17 @@ def presign_target(
     if credentials.session_token:
         parameters["X-Amz-Security-Token"] = credentials.session_token
     target += ("&" if "?" in target else "?") + urlencode(parameters)
-    signature = _signature(credentials, method, target, {"host": host}, timestamp, UNSIGNED_PAYLOAD)
+    signature = _compute_signature(
+        credentials, method, target, {"host": host}, timestamp, UNSIGNED_PAYLOAD
+    )
     return f"{target}&X-Amz-Signature={signature}"
 
 
-def _scope(credentials: SigningCredentials, timestamp: str) -> str:
+def _credential_scope(credentials: SigningCredentials, timestamp: str) -> str:
     return f"{timestamp[:8]}/{credentials.region}/{credentials.service}/aws4_request"
 
 
-def _signature(
+def _compute_signature(
     credentials: SigningCredentials,
     method: str,
     target: str,
@@ -100,5 +102,5 @@ def _signature(
         credentials.secret_key, timestamp[:8], credentials.region, credentials.service
     )
     return signer.sign(
-        string_to_sign(timestamp, _scope(credentials, timestamp), canonical).encode()
+        string_to_sign(timestamp, _credential_scope(credentials, timestamp), canonical).encode()
     )

@@ -17,13 +17,13 @@ from gateway.s3.signature import (
     REPLICATION_HEADER_PREFIXES,
     UNSIGNED_PAYLOAD,
     VerifiedSignature,
-    check_skew,
-    headers_in_query,
-    headers_not_signed,
+    check_clock_skew,
     merge_query_headers,
-    request_expired,
-    signature_mismatch,
+    query_as_headers,
+    request_expired_error,
+    signature_mismatch_error,
     signatures_equal,
+    unsigned_headers_error,
 )
 
 SCHEME: Final = "AWS "
@@ -45,7 +45,7 @@ _SIGNED_PARAMETERS: Final = frozenset(
 """Query parameters that are part of the canonicalized resource."""
 
 
-class SigV2Claim(NamedTuple):
+class UnverifiedSigV2Signature(NamedTuple):
     """The unverified SigV2 signature of a request.
 
     `date` is the date line of the string to sign. `expires_at` is set only for a presigned URL.
@@ -65,18 +65,19 @@ class SigV2Claim(NamedTuple):
         SignatureDoesNotMatch, RequestTimeTooSkewed, AccessDenied (expired) or InvalidArgument.
         """
         if self.expires_at is None:
-            check_skew(self.signed_at, now, self.date or self.request.headers["x-amz-date"])
+            check_clock_skew(self.signed_at, now, self.date or self.request.headers["x-amz-date"])
         elif now > self.expires_at:
-            raise request_expired(self.expires_at, now)
+            raise request_expired_error(self.expires_at, now)
         string_to_sign = self._string_to_sign()
         if not self._signature_matches(secret, string_to_sign) and not any(
-            self._signature_matches(secret, variant) for variant in self._variants()
+            self._signature_matches(secret, variant)
+            for variant in self._alternative_strings_to_sign()
         ):
-            raise signature_mismatch(self.access_key, string_to_sign, self.signature)
+            raise signature_mismatch_error(self.access_key, string_to_sign, self.signature)
         if unsigned := [
             name for name in self.request.headers if name.startswith(REPLICATION_HEADER_PREFIXES)
         ]:
-            raise headers_not_signed(unsigned)
+            raise unsigned_headers_error(unsigned)
         merge_query_headers(self.request, self._query_headers())
         return VerifiedSignature(self.request.headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD))
 
@@ -84,10 +85,10 @@ class SigV2Claim(NamedTuple):
         digest = hmac.digest(secret.encode(), string_to_sign.encode("latin-1", "replace"), "sha1")
         return signatures_equal(b64encode(digest).decode("ascii"), self.signature)
 
-    def _variants(self) -> Iterator[str]:
+    def _alternative_strings_to_sign(self) -> Iterator[str]:
         """Yield the alternative strings that some clients sign for the same request."""
         slashes = [""]
-        if self._names_bucket_only():
+        if self._is_bucket_only_request():
             # SDKs sign a bucket's path with a trailing slash that they do not always send.
             slashes.append("/")
             yield self._string_to_sign(slash="/")
@@ -96,7 +97,7 @@ class SigV2Claim(NamedTuple):
             for slash in slashes:
                 yield self._string_to_sign(slash=slash, bare=True)
 
-    def _names_bucket_only(self) -> bool:
+    def _is_bucket_only_request(self) -> bool:
         request = self.request
         return (
             request.bucket is not None
@@ -132,7 +133,7 @@ class SigV2Claim(NamedTuple):
             return {}
         return {
             name: value
-            for name, value in headers_in_query(self.request).items()
+            for name, value in query_as_headers(self.request).items()
             if name.startswith("x-amz-") or name in _QUERY_HEADERS
         }
 
@@ -155,7 +156,7 @@ class SigV2Claim(NamedTuple):
         return path + "?" + "&".join(name + value for name, value in arguments)
 
 
-def parse_header(request: S3Request) -> SigV2Claim:
+def parse_header(request: S3Request) -> UnverifiedSigV2Signature:
     """Parse an `Authorization: AWS key:signature` header.
 
     Raises InvalidArgument if it is malformed, and AccessDenied if the request has no valid date.
@@ -173,7 +174,7 @@ def parse_header(request: S3Request) -> SigV2Claim:
     signed_at = parse_http_date(date)
     if signed_at is None:
         raise S3Error(ErrorCode.DATE_MISSING)
-    return SigV2Claim(
+    return UnverifiedSigV2Signature(
         access_key,
         signature,
         # With x-amz-date, which is among the signed headers, the date line is empty.
@@ -184,7 +185,7 @@ def parse_header(request: S3Request) -> SigV2Claim:
     )
 
 
-def parse_query(request: S3Request) -> SigV2Claim:
+def parse_query(request: S3Request) -> UnverifiedSigV2Signature:
     """Parse the SigV2 parameters of a presigned URL. Raises AccessDenied if they are invalid."""
     query = request.query
     access_key = query.get("AWSAccessKeyId")
@@ -201,4 +202,4 @@ def parse_query(request: S3Request) -> SigV2Claim:
         raise S3Error(
             ErrorCode.ACCESS_DENIED, f"Invalid date (should be seconds since epoch): {expires}"
         )
-    return SigV2Claim(access_key, signature, expires, 0, expires_at, request)
+    return UnverifiedSigV2Signature(access_key, signature, expires, 0, expires_at, request)

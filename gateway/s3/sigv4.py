@@ -1,7 +1,7 @@
 """Verifies AWS Signature Version 4, in the Authorization header or in the query.
 
-`parse_header` and `parse_query` return an unverified `SigV4Claim`. The caller looks up the secret
-key and calls `SigV4Claim.verify`. Source: S3 API Reference, "Authenticating Requests (AWS Signature
+`parse_header` and `parse_query` return an unverified `UnverifiedSigV4Signature`. The caller looks up the secret
+key and calls `UnverifiedSigV4Signature.verify`. Source: S3 API Reference, "Authenticating Requests (AWS Signature
 Version 4)".
 """
 
@@ -30,14 +30,14 @@ from gateway.s3.signature import (
     Signer,
     VerifiedSignature,
     cached_signer,
-    check_skew,
+    check_clock_skew,
     collapse_whitespace,
-    headers_in_query,
-    headers_not_signed,
     merge_query_headers,
-    request_expired,
-    signature_mismatch,
+    query_as_headers,
+    request_expired_error,
+    signature_mismatch_error,
     signatures_equal,
+    unsigned_headers_error,
 )
 
 ALGORITHM: Final = "AWS4-HMAC-SHA256"
@@ -73,7 +73,7 @@ _ESCAPED: Final = re.compile(r"(?:[A-Za-z0-9\-._~]|%[0-9A-F]{2})*", re.ASCII)
 """
 
 
-class SigV4Claim(msgspec.Struct, frozen=True):
+class UnverifiedSigV4Signature(msgspec.Struct, frozen=True):
     """The unverified SigV4 signature of a request.
 
     `content_sha256` is the value that the body is checked against, and `signed_payload` is the
@@ -112,9 +112,11 @@ class SigV4Claim(msgspec.Struct, frozen=True):
                 if signatures_equal(expected, self.signature):
                     break
             else:
-                raise signature_mismatch(self.access_key, string_to_sign, self.signature, canonical)
+                raise signature_mismatch_error(
+                    self.access_key, string_to_sign, self.signature, canonical
+                )
         if self.expires_seconds is not None:
-            adopt_query_headers(self.request, self.signed_headers)
+            copy_presigned_query_headers(self.request, self.signed_headers)
             return VerifiedSignature(self.content_sha256)
         return VerifiedSignature(
             self.content_sha256,
@@ -145,15 +147,15 @@ class SigV4Claim(msgspec.Struct, frozen=True):
 
     def _check_time(self, now: float) -> None:
         if self.expires_seconds is None:
-            check_skew(self.signed_at, now, self.timestamp)
+            check_clock_skew(self.signed_at, now, self.timestamp)
             return
         if now > self.signed_at + self.expires_seconds:
-            raise request_expired(
+            raise request_expired_error(
                 self.signed_at + self.expires_seconds, now, str(self.expires_seconds)
             )
         if self.signed_at > now:
             try:
-                check_skew(self.signed_at, now, self.timestamp)
+                check_clock_skew(self.signed_at, now, self.timestamp)
             except S3Error:
                 raise S3Error(ErrorCode.REQUEST_NOT_YET_VALID) from None
 
@@ -163,7 +165,7 @@ class SigV4Claim(msgspec.Struct, frozen=True):
         if self.expires_seconds is not None and not headers.keys() >= set(names):
             # Version 2 of the JavaScript SDK lists headers as signed that it sends only in the
             # query.
-            headers = {**headers_in_query(request), **headers}
+            headers = {**query_as_headers(request), **headers}
         lines = "".join([f"{name}:{headers.get(name, '')}\n" for name in names])
         if "  " in lines or "\t" in lines:
             lines = "".join(
@@ -186,7 +188,9 @@ class SigV4Claim(msgspec.Struct, frozen=True):
         return canonical_request(request.method, path, query, lines, names, self.signed_payload)
 
 
-def parse_header(request: S3Request, region: str, *, service: str = SERVICE) -> SigV4Claim:
+def parse_header(
+    request: S3Request, region: str, *, service: str = SERVICE
+) -> UnverifiedSigV4Signature:
     """Parse an `Authorization: AWS4-HMAC-SHA256 …` header. `region` is the gateway's region.
 
     For a service other than S3, any region is accepted and x-amz-content-sha256 is optional. The
@@ -206,7 +210,7 @@ def parse_header(request: S3Request, region: str, *, service: str = SERVICE) -> 
     )
     if not signature:
         raise _malformed_header(_COMPONENTS)
-    timestamp, signed_at = _header_time(headers)
+    timestamp, signed_at = _parse_request_time(headers)
     if timestamp[:8] != scope[:8]:
         raise _malformed_header(
             f"{_MALFORMED}Invalid credential date. Date is not the same as X-Amz-Date."
@@ -221,7 +225,7 @@ def parse_header(request: S3Request, region: str, *, service: str = SERVICE) -> 
         )
     _check_content_sha256(content_sha256)
     _check_signed_headers(request, signed_headers)
-    return SigV4Claim(
+    return UnverifiedSigV4Signature(
         access_key,
         scope,
         scope_region,
@@ -237,7 +241,7 @@ def parse_header(request: S3Request, region: str, *, service: str = SERVICE) -> 
     )
 
 
-def parse_query(request: S3Request, region: str) -> SigV4Claim:
+def parse_query(request: S3Request, region: str) -> UnverifiedSigV4Signature:
     """Parse the SigV4 parameters of a presigned URL.
 
     As in S3, x-amz-content-sha256 need not be signed, because HTTP clients add it themselves.
@@ -263,8 +267,8 @@ def parse_query(request: S3Request, region: str) -> SigV4Claim:
     access_key, scope, scope_region = parse_credential(
         credential, request.query, region, ErrorCode.AUTHORIZATION_QUERY_PARAMETERS_ERROR
     )
-    names = _signed_names(signed_headers)
-    signed_at = timestamp_seconds(timestamp)
+    names = _parse_signed_header_names(signed_headers)
+    signed_at = parse_sigv4_timestamp(timestamp)
     if signed_at is None:
         raise _query_error("X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"")
     if timestamp[:8] != scope[:8]:
@@ -277,7 +281,7 @@ def parse_query(request: S3Request, region: str) -> SigV4Claim:
     content_sha256 = query.get("X-Amz-Content-Sha256", in_header)
     is_signed = "X-Amz-Content-Sha256" in query or "x-amz-content-sha256" in names
     _check_signed_headers(request, (*names, "x-amz-content-sha256"))
-    return SigV4Claim(
+    return UnverifiedSigV4Signature(
         access_key,
         scope,
         scope_region,
@@ -321,7 +325,7 @@ def get_signer(secret: str, date: str, region: str, service: str) -> Signer:
 
 
 @lru_cache(maxsize=256)
-def timestamp_seconds(timestamp: str) -> int | None:
+def parse_sigv4_timestamp(timestamp: str) -> int | None:
     """Parse `yyyymmddThhmmssZ` into seconds since the epoch, or return None if it is invalid."""
     if _TIMESTAMP.fullmatch(timestamp) is None:
         return None
@@ -394,7 +398,7 @@ _CHECKSUM_VALUE: Final = re.compile(
 )
 
 
-def adopt_query_headers(request: S3Request, signed: tuple[str, ...] = ()) -> None:
+def copy_presigned_query_headers(request: S3Request, signed: tuple[str, ...] = ()) -> None:
     """Copy x-amz- and conditional headers from a presigned URL's query into the request headers.
 
     SDKs move these headers into the query, and S3 treats them as headers. A real header takes
@@ -403,7 +407,7 @@ def adopt_query_headers(request: S3Request, signed: tuple[str, ...] = ()) -> Non
     """
     moved = {
         name: value
-        for name, value in headers_in_query(request).items()
+        for name, value in query_as_headers(request).items()
         if name in signed
         or name in _CONDITIONS
         or (
@@ -448,7 +452,7 @@ def _parse_header_prefix(
         ErrorCode.AUTHORIZATION_HEADER_MALFORMED,
         service,
     )
-    return access_key, scope, scope_region, _signed_names(signed_headers)
+    return access_key, scope, scope_region, _parse_signed_header_names(signed_headers)
 
 
 def _missing_field_error(fields: Mapping[str, str]) -> S3Error:
@@ -460,7 +464,7 @@ def _missing_field_error(fields: Mapping[str, str]) -> S3Error:
     return _malformed_header(_COMPONENTS)
 
 
-def _signed_names(signed_headers: str) -> tuple[str, ...]:
+def _parse_signed_header_names(signed_headers: str) -> tuple[str, ...]:
     names = tuple(signed_headers.split(";", MAX_SIGNED_HEADERS))
     if len(names) > MAX_SIGNED_HEADERS:
         raise S3Error(ErrorCode.INVALID_REQUEST, "Too many signed headers.")
@@ -539,13 +543,13 @@ def parse_credential(
     return access_key, f"{date}/{scope_region}/{service}/aws4_request", scope_region
 
 
-def _header_time(headers: dict[str, str]) -> tuple[str, int]:
+def _parse_request_time(headers: dict[str, str]) -> tuple[str, int]:
     """Return (SigV4 timestamp, seconds since the epoch) from x-amz-date, or else from Date."""
     text = headers.get("x-amz-date")
     if text is None:
         text = headers.get("date", "")
     text = text.strip()
-    seconds = timestamp_seconds(text)
+    seconds = parse_sigv4_timestamp(text)
     if seconds is not None:
         return text, seconds
     seconds = parse_http_date(text)
@@ -599,7 +603,7 @@ def _check_signed_headers(request: S3Request, signed: tuple[str, ...]) -> None:
     if "host" not in signed:
         unsigned.insert(0, "host")
     if unsigned:
-        raise headers_not_signed(unsigned)
+        raise unsigned_headers_error(unsigned)
 
 
 def _malformed_header(message: str) -> S3Error:

@@ -2,13 +2,13 @@
 
 from dataclasses import dataclass
 
-from gateway.domain.broker_addresses import system_of
+from gateway.domain.broker_addresses import broker_system_for_url
 from gateway.domain.notifications import destination_arn
 from gateway.metadata.errors import DestinationExists, DestinationInvalid, NoSuchDestination
 from gateway.metadata.settings.destinations import DestinationRecord
 from gateway.metadata.store import Metadata
 from ops.admin.errors import AdminError
-from ops.keeper.notifications.brokers.clients import ClientMissing, require_client
+from ops.keeper.notifications.brokers.clients import BrokerLibraryMissing, require_client_library
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,12 +35,12 @@ class DestinationService:
         self, name: str, url: str, authorization: str, *, replace: bool
     ) -> DestinationView:
         try:
-            system = system_of(url)
+            system = broker_system_for_url(url)
             if system:
-                require_client(system)
+                require_client_library(system)
             record = await self._destinations.create(name, url, authorization, replace=replace)
             return _to_view(record)
-        except (DestinationInvalid, ClientMissing) as error:
+        except (DestinationInvalid, BrokerLibraryMissing) as error:
             raise AdminError(
                 400, "InvalidInput", str(error), "invalid_destination", name=name
             ) from error

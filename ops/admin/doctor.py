@@ -43,7 +43,7 @@ class DoctorReport(msgspec.Struct, frozen=True):
     now_seconds: float
 
 
-class Disk(msgspec.Struct, frozen=True, kw_only=True):
+class FilesystemInfo(msgspec.Struct, frozen=True, kw_only=True):
     """The filesystem under a directory that the store writes to."""
 
     path: str
@@ -70,7 +70,7 @@ class DoctorInputs(msgspec.Struct, frozen=True, kw_only=True):
     """The days until each certificate file expires."""
     regions: Mapping[str, str] = {}
     """The S3 region that each machine's gateway serves."""
-    disks: tuple[Disk, ...] = ()
+    disks: tuple[FilesystemInfo, ...] = ()
     descriptors_max: int = 1 << 20
     is_open_without_tls: bool = False
 
@@ -137,8 +137,11 @@ def _check_etcd(inputs: DoctorInputs) -> _Findings:
 
 def _check_space(inputs: DoctorInputs) -> _Findings:
     for drive in inputs.status.drives:
-        if _free_share(drive) < FREE_SHARE_MIN and drive.state == "up":
-            yield f"drive {drive.path} has {_free_share(drive):.0%} free", "OstrakaCapacityLow"
+        if _free_space_fraction(drive) < FREE_SHARE_MIN and drive.state == "up":
+            yield (
+                f"drive {drive.path} has {_free_space_fraction(drive):.0%} free",
+                "OstrakaCapacityLow",
+            )
     for disk in inputs.disks:
         if disk.free_share < FREE_SHARE_MIN and not _is_drive(disk, inputs):
             yield f"the disk of {disk.path} has {disk.free_share:.0%} free", "OstrakaMetadataFull"
@@ -206,11 +209,11 @@ def _check_settings(inputs: DoctorInputs) -> _Findings:
         )
 
 
-def _free_share(drive: DriveStatus) -> float:
+def _free_space_fraction(drive: DriveStatus) -> float:
     return drive.free_bytes / drive.capacity_bytes if drive.capacity_bytes else 1.0
 
 
-def _is_drive(disk: Disk, inputs: DoctorInputs) -> bool:
+def _is_drive(disk: FilesystemInfo, inputs: DoctorInputs) -> bool:
     return disk.path in {drive.path for drive in inputs.status.drives}
 
 

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from cryptography import x509
 
-from ops.admin.doctor import Disk, DoctorInputs
+from ops.admin.doctor import DoctorInputs, FilesystemInfo
 from ops.admin.status import StatusResponse
 from ops.config.process_settings import ProcessSettings
 from ops.monitoring.metrics import CommitCounts, DriveCounts
@@ -59,9 +59,9 @@ async def gather_doctor_inputs(
         commits=sum(one.commits for one in own),
         commit_seconds=sum(one.seconds for one in own),
         round_trips={name: one.round_trip if one else None for name, one in timings.items()},
-        certificates=certificate_days(settings, _now_seconds()),
+        certificates=days_until_certificates_expire(settings, _now_seconds()),
         regions=regions,
-        disks=tuple(_disks(settings)),
+        disks=tuple(_measure_filesystems(settings)),
         descriptors_max=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
         is_open_without_tls=bool(
             settings.bind
@@ -106,7 +106,9 @@ def is_clock_synchronized() -> bool:
         return True
 
 
-def certificate_days(settings: ProcessSettings, now_seconds: float) -> dict[str, float]:
+def days_until_certificates_expire(
+    settings: ProcessSettings, now_seconds: float
+) -> dict[str, float]:
     """Return the days until each of this process's certificates expires, or -1 if unreadable."""
     files = [settings.tls_cert]
     if settings.cluster is not None:
@@ -123,7 +125,7 @@ def certificate_days(settings: ProcessSettings, now_seconds: float) -> dict[str,
     return days
 
 
-def _disks(settings: ProcessSettings) -> Iterable[Disk]:
+def _measure_filesystems(settings: ProcessSettings) -> Iterable[FilesystemInfo]:
     """Yield the filesystems under the directories of `serve`. A gateway has none."""
     if not settings.directory:
         return
@@ -134,6 +136,6 @@ def _disks(settings: ProcessSettings) -> Iterable[Disk]:
         except OSError:
             continue
         free = room.f_bavail / room.f_blocks if room.f_blocks else 1.0
-        yield Disk(
+        yield FilesystemInfo(
             path=path, device=device, filesystem=filesystems.get(device, ""), free_share=free
         )

@@ -7,7 +7,7 @@ ops/text/languages.
 
 import msgspec
 
-from placement.errors import CodedError
+from placement.errors import OperatorError
 
 
 class Notice(msgspec.Struct, frozen=True):
@@ -46,7 +46,9 @@ class AdminError(Exception):
         self.reason, self.values = reason, values
 
     @classmethod
-    def from_coded(cls, status: int, code: str, error: CodedError, reason: str) -> "AdminError":
+    def from_coded_error(
+        cls, status: int, code: str, error: OperatorError, reason: str
+    ) -> "AdminError":
         """Wrap an error of a lower layer. `reason` is used if that error has no code."""
         text = str(error)
         sentence = f"{text[:1].upper()}{text[1:].removesuffix('.')}."

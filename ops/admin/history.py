@@ -30,7 +30,7 @@ class HistoryResponse(msgspec.Struct, frozen=True):
     full_in_seconds: float | None
 
 
-class History:
+class HistoryReader:
     """Reads the traffic and size samples that gateways and the keeper have recorded."""
 
     def __init__(self, metastore: Metastore, clock: Clock) -> None:

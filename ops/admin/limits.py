@@ -22,10 +22,10 @@ from gateway.metadata.errors import (
 from gateway.metadata.limit_changes import (
     change_settings,
     read_quota,
+    read_store_settings,
     read_usage,
     set_account_quota,
     set_bucket_quota,
-    store_settings,
 )
 from gateway.metadata.limit_records import QuotaRecord, StoreSettings, UsageRecord
 from gateway.metadata.records import AccountRecord, decode
@@ -140,7 +140,7 @@ class QuotaService:
         page = await _with_admin_errors(self._metadata.metastore.range(request))
         entries = [decode_bucket_entry(kv.key[len(keys.BUCKETS) :].decode(), kv) for kv in page.kvs]
         usages = await self._read_many([keys.usage(each.bucket_id) for each in entries])
-        quotas = await self._read_many([keys.bucket_quota(each.bucket_id) for each in entries])
+        quotas = await self._read_many([keys.bucket_quota_key(each.bucket_id) for each in entries])
         views = [
             _to_bucket_view(
                 entry,
@@ -161,7 +161,7 @@ class QuotaService:
     async def bucket(self, name: str) -> BucketView:
         """Return a bucket. Its usage is counted now unless the keeper tracks it."""
         entry = await _with_admin_errors(self._metadata.buckets.read_unchecked(name))
-        key = keys.bucket_quota(entry.bucket_id)
+        key = keys.bucket_quota_key(entry.bucket_id)
         quota = await _with_admin_errors(read_quota(self._metadata, key))
         usage = await _with_admin_errors(read_usage(self._metadata, entry.bucket_id))
         held = await self._count_usage(entry) if usage is None else _tracked_usage(usage)
@@ -187,7 +187,7 @@ class QuotaService:
     async def bucket_quota(self, name: str) -> BucketView:
         """Return a bucket with its quota, and with its usage if the keeper tracks it."""
         entry = await _with_admin_errors(self._metadata.buckets.read_unchecked(name))
-        key = keys.bucket_quota(entry.bucket_id)
+        key = keys.bucket_quota_key(entry.bucket_id)
         quota = await _with_admin_errors(read_quota(self._metadata, key))
         usage = await _with_admin_errors(read_usage(self._metadata, entry.bucket_id))
         return _to_bucket_view(entry, quota, None if usage is None else _tracked_usage(usage))
@@ -201,7 +201,7 @@ class QuotaService:
         record: AccountRecord = await _with_admin_errors(
             self._metadata.accounts.get_by_name_or_id(name)
         )
-        key = keys.account_quota(record.account_id)
+        key = keys.account_quota_key(record.account_id)
         quota = await _with_admin_errors(read_quota(self._metadata, key))
         held = ZERO_USAGE
         for usage in self._metadata.quotas.usage.values():
@@ -210,7 +210,7 @@ class QuotaService:
         return AccountView(record.account_id, record.name, _to_limits(quota), *held)
 
     async def settings(self) -> SettingsView:
-        return _to_settings_view(await _with_admin_errors(store_settings(self._metadata)))
+        return _to_settings_view(await _with_admin_errors(read_store_settings(self._metadata)))
 
     async def set_settings(
         self,

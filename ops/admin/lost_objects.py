@@ -10,7 +10,7 @@ import binascii
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from gateway.domain.versions import version_text
+from gateway.domain.versions import format_version_id
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import BUCKET_ID_SIZE_BYTES
 from gateway.metadata.records import BlobRef, BucketRecord, ObjectRecord, decode
@@ -76,7 +76,7 @@ class LostObject:
 
 
 @dataclass(frozen=True, slots=True)
-class LostPage:
+class LostObjectsPage:
     """One page of unreadable object versions, found by checking `examined` versions.
 
     `after` is the next page's cursor, or "". `silent` lists the registered nodes that did not
@@ -172,36 +172,40 @@ class LostObjectFinder:
         self._clients = clients
         self._reports = reports
 
-    async def page(self, after: str = "", bucket: str = "", prefix: str = "") -> LostPage:
+    async def page(self, after: str = "", bucket: str = "", prefix: str = "") -> LostObjectsPage:
         """Return a page of unreadable objects, filtered by bucket and prefix. Raises AdminError."""
         position = ScanPosition.parse(after)
         clock = self._clients.clock
         until = clock.monotonic() + PAGE_SECONDS
         try:
-            checker = _PageChecker(self._clients, {r.drive: r for r in await self._reports()})
+            checker = _VersionLossChecker(
+                self._clients, {r.drive: r for r in await self._reports()}
+            )
             lost: list[LostObject] = []
             examined = 0
             began = clock.monotonic()
-            async for batch in self._batches(position, bucket, keys.escape(prefix.encode())):
+            async for batch in self._iter_version_batches(
+                position, bucket, keys.escape(prefix.encode())
+            ):
                 lost += await checker.find_lost(batch.versions)
                 examined += len(batch.versions)
                 is_full = examined >= OBJECTS_PER_PAGE or len(lost) >= LOST_PER_PAGE
                 if is_full or clock.monotonic() >= until:
-                    return LostPage(tuple(lost), examined, batch.after.text, checker.silent)
+                    return LostObjectsPage(tuple(lost), examined, batch.after.text, checker.silent)
                 await clock.sleep(clock.monotonic() - began)
                 began = clock.monotonic()
-            return LostPage(tuple(lost), examined, "", checker.silent)
+            return LostObjectsPage(tuple(lost), examined, "", checker.silent)
         except (MetastoreUnavailable, PeerUnavailable) as error:
             raise unavailable(error) from error
 
-    async def _batches(
+    async def _iter_version_batches(
         self, position: ScanPosition, wanted: str, prefix: bytes
     ) -> AsyncIterator[VersionBatch]:
         """Yield the object versions in batches.
 
         An empty batch follows each bucket, so that a page can also end among many empty buckets.
         """
-        async for name, record in self._buckets(position, wanted):
+        async for name, record in self._iter_buckets(position, wanted):
             within = record.bucket_id + prefix
             start = record.bucket_id + (position.start if name == position.bucket else b"")
             async for kvs in scan_versions(self._clients.metastore, within, start):
@@ -209,7 +213,7 @@ class LostObjectFinder:
                     yield batch
             yield VersionBatch((), ScanPosition(f"{name}\x00"))
 
-    async def _buckets(
+    async def _iter_buckets(
         self, position: ScanPosition, wanted: str
     ) -> AsyncIterator[tuple[str, BucketRecord]]:
         metastore = self._clients.metastore
@@ -254,7 +258,7 @@ def _position_after(version: ScannedVersion) -> ScanPosition:
     return ScanPosition(version.bucket, within + b"\x00")
 
 
-class _PageChecker:
+class _VersionLossChecker:
     """Checks the versions of one page, using the drive reports from the start of that page."""
 
     def __init__(self, clients: Clients, reports: dict[DriveId, DriveReport]) -> None:
@@ -274,7 +278,7 @@ class _PageChecker:
         Suspects are checked twice, because shards move and versions may be replaced or deleted
         meanwhile.
         """
-        suspects = [version for version, _ in await self._losses(batch)]
+        suspects = [version for version, _ in await self._find_losses(batch)]
         if not suspects:
             return []
         now = await self._clients.metastore.get_many([version.kv.key for version in suspects])
@@ -283,9 +287,11 @@ class _PageChecker:
             for version, kv in zip(suspects, now, strict=True)
             if kv is not None and kv.mod_revision == version.kv.mod_revision
         ]
-        return [self._to_lost_object(version, loss) for version, loss in await self._losses(still)]
+        return [
+            self._to_lost_object(version, loss) for version, loss in await self._find_losses(still)
+        ]
 
-    async def _losses(
+    async def _find_losses(
         self, batch: Sequence[ScannedVersion]
     ) -> list[tuple[ScannedVersion, VersionLoss]]:
         found = await self._locate_blobs([ref for version in batch for ref in version.direct_blobs])
@@ -339,13 +345,13 @@ class _PageChecker:
         absent: dict[DriveId, MapDrive] = {}
         for homes in placement.preferred_drives_by_epoch(BlobId(blob.ref.blob), width):
             for index in blob.missing:
-                if index < len(homes) and self._condition(homes[index].drive_id):
+                if index < len(homes) and self._why_unreadable(homes[index].drive_id):
                     absent.setdefault(homes[index].drive_id, homes[index])
             if _count_shards(blob) + len(absent) >= blob.ref.k:
                 break
         return list(absent.values())
 
-    def _condition(self, drive: DriveId) -> str:
+    def _why_unreadable(self, drive: DriveId) -> str:
         """Return why a drive cannot be read, or "" if it can."""
         place, member = self._places.get(drive), self._clients.member
         if place is None:
@@ -366,14 +372,14 @@ class _PageChecker:
                 drive.node,
                 drive.host,
                 drive.zone,
-                self._condition(drive.drive_id),
+                self._why_unreadable(drive.drive_id),
             )
             for drive in loss.drives.values()
         ]
         return LostObject(
             bucket=version.bucket,
-            key=keys.key_of_object(keys.object_of(version.kv.key)).decode(),
-            version_id=version_text(record.version_id),
+            key=keys.s3_key_of_record_key(keys.current_key_of_version(version.kv.key)).decode(),
+            version_id=format_version_id(record.version_id),
             is_latest=version.kv.key.startswith(keys.OBJECTS),
             size_bytes=record.size_bytes,
             shards_left=loss.left,

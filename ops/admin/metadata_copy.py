@@ -16,7 +16,7 @@ from ops.store.clients import Clients
 from placement.membership.records import MACHINES, MachineRecord
 from placement.membership.records import decode as decode_membership
 from placement.metastore.interface import Range, prefix_end
-from placement.metastore.pages import pages_under
+from placement.metastore.pages import iter_pages_with_prefix
 
 PAGE_KEYS: Final = 256
 
@@ -38,7 +38,7 @@ class SnapshotPartData(msgspec.Struct, frozen=True):
     data: bytes
 
 
-class MetadataCopy:
+class MetadataSnapshotReader:
     """Reads the newest metadata snapshot of a running store. All methods raise AdminError."""
 
     def __init__(self, clients: Clients) -> None:
@@ -46,7 +46,7 @@ class MetadataCopy:
 
     async def parts(self) -> SnapshotIndex:
         """Return the snapshot's identity and its parts in order."""
-        plan = await self._plan()
+        plan = await self._load_restore_plan()
         end = plan.end
         machines = await self._clients.metastore.range(Range(MACHINES, prefix_end(MACHINES)))
         records = [decode_membership(MachineRecord, kv.value) for kv in machines.kvs]
@@ -68,7 +68,7 @@ class MetadataCopy:
         )
 
     async def part(self, number: int, part: int) -> SnapshotPartData:
-        (found,) = await self._clients.metastore.get_many([keys.snapshot_part(number, part)])
+        (found,) = await self._clients.metastore.get_many([keys.snapshot_part_key(number, part)])
         if found is None:
             raise AdminError(
                 404,
@@ -87,9 +87,11 @@ class MetadataCopy:
             ) from error
         return SnapshotPartData(data)
 
-    async def _plan(self) -> RestorePlan:
+    async def _load_restore_plan(self) -> RestorePlan:
         found = []
-        pages = pages_under(self._clients.metastore, keys.SNAPSHOT_PARTS, page_keys=PAGE_KEYS)
+        pages = iter_pages_with_prefix(
+            self._clients.metastore, keys.SNAPSHOT_PARTS, page_keys=PAGE_KEYS
+        )
         async for page in pages:
             for kv in page.kvs:
                 try:

@@ -8,7 +8,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
-from gateway.domain.versions import VersionIdKind, classify_version_id, version_bytes, version_text
+from gateway.domain.versions import (
+    VersionIdKind,
+    classify_version_id,
+    format_version_id,
+    version_bytes,
+)
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
@@ -21,7 +26,7 @@ from ops.store.clients import Clients
 from placement.cluster_map import MapDrive
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.ids import BlobId, DriveId
-from storage_node.interface import READABLE, DriveReport, NodeInterface, Outcome, ShardId
+from storage_node.interface import READABLE, DriveReport, NodeInterface, ShardId, ShardOutcome
 
 VERIFY_SECONDS = 60.0
 """A node's timeout for reading its shards of one blob. After it they count as missing."""
@@ -82,8 +87,8 @@ class ShardLocator:
         clock = self._clients.clock
         until = clock.monotonic() + PAGE_SECONDS
         try:
-            version = await self._version(bucket, key, version_id)
-            refs = await self._refs(version)
+            version = await self._require_version(bucket, key, version_id)
+            refs = await self._read_blob_refs(version)
             pinned = version.record.commit_id.hex()
             begin = _parse_cursor(after, pinned)
             checker = _BlobChecker(self._clients, await self._reports())
@@ -96,13 +101,13 @@ class ShardLocator:
             raise unavailable(error) from error
         reached = begin + len(blobs)
         left = f"{pinned}.{reached}" if reached < len(refs) else ""
-        return ShardsPage(version_text(version.record.version_id), tuple(blobs), left)
+        return ShardsPage(format_version_id(version.record.version_id), tuple(blobs), left)
 
-    async def _version(self, bucket: str, key: str, version_id: str) -> ObjectEntry:
+    async def _require_version(self, bucket: str, key: str, version_id: str) -> ObjectEntry:
         (kv,) = await self._clients.metastore.get_many([keys.bucket(bucket)])
         try:
             entry = self._clients.metadata.buckets.cache_entry(bucket, kv)
-            found = await self._find(entry, key, version_id)
+            found = await self._find_version(entry, key, version_id)
         except NoSuchBucket as error:
             raise no_such_bucket(bucket) from error
         if found is None or found.record.delete_marker:
@@ -135,7 +140,9 @@ class ShardLocator:
             ) from error
         return found
 
-    async def _find(self, entry: BucketEntry, key: str, version_id: str) -> ObjectEntry | None:
+    async def _find_version(
+        self, entry: BucketEntry, key: str, version_id: str
+    ) -> ObjectEntry | None:
         if version_id:
             if classify_version_id(version_id) is not VersionIdKind.NAMED:
                 raise AdminError(
@@ -151,7 +158,7 @@ class ShardLocator:
         (kv,) = await self._clients.metastore.get_many([object_key])
         return entry_or_placeholder(object_key, kv)
 
-    async def _refs(self, version: ObjectEntry) -> list[BlobRef]:
+    async def _read_blob_refs(self, version: ObjectEntry) -> list[BlobRef]:
         try:
             return await blobs_of(version.record, self._clients.objects)
         except ObjectsError:
@@ -255,6 +262,6 @@ async def _verify_on_node(name: str, node: NodeInterface, blob: BlobId) -> Seque
     except (PeerUnavailable, TimeoutError):
         return ()
     return [
-        _VerifiedShard(name, drive, shard.index, not isinstance(stat, Outcome))
+        _VerifiedShard(name, drive, shard.index, not isinstance(stat, ShardOutcome))
         for (drive, shard), stat in zip(wanted, stats, strict=True)
     ]

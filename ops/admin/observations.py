@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from ops.build import EARLIER_RELEASE
-from ops.health.inputs import EmptyDirectory, Etcd, EtcdMember, LastSeen
+from ops.health.inputs import EmptyDirectory, EtcdMember, LastKnownDriveState, ObservedEtcdState
 from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
 from ops.keeper.repair.drive_last_seen import LastSeenDrives
 from ops.runtime.process_metrics import MetadataStats
@@ -29,10 +29,10 @@ _FAILED_READS_SECONDS: Final = 60.0
 _SAMPLES_MAX: Final = 256
 
 
-def summarize_etcd(statuses: Sequence[MemberStatus], *, responds: bool) -> Etcd:
+def summarize_etcd(statuses: Sequence[MemberStatus], *, responds: bool) -> ObservedEtcdState:
     """Summarize the members' statuses. `responds` says whether a linearizable read succeeded."""
     if not any(status.reachable for status in statuses):
-        return Etcd(responds=responds)
+        return ObservedEtcdState(responds=responds)
     alarms = {alarm for status in statuses for alarm in status.alarms}
     corrupt = {alarm.member_id for alarm in alarms if alarm.kind is AlarmKind.CORRUPT}
     # While there is no leader at all, lacking one does not show which members are at fault.
@@ -48,12 +48,15 @@ def summarize_etcd(statuses: Sequence[MemberStatus], *, responds: bool) -> Etcd:
         )
         for status in statuses
     ]
-    return Etcd(
-        responds=responds, members=members, is_full=_is_full(statuses), is_corrupt=bool(corrupt)
+    return ObservedEtcdState(
+        responds=responds,
+        members=members,
+        is_full=_is_etcd_full(statuses),
+        is_corrupt=bool(corrupt),
     )
 
 
-def lost_key_file(directory: str, cluster_key: bytes) -> str:
+def key_file_path_if_lost(directory: str, cluster_key: bytes) -> str:
     """Return the path of a store's key file if it does not hold this key, or else ""."""
     path = Path(directory, "cluster.key")
     try:
@@ -63,25 +66,27 @@ def lost_key_file(directory: str, cluster_key: bytes) -> str:
     return "" if is_intact else str(path)
 
 
-def etcd_space(statuses: Sequence[MemberStatus]) -> MetadataStats | None:
+def etcd_database_sizes(statuses: Sequence[MemberStatus]) -> MetadataStats | None:
     """Return the database sizes of the largest etcd member, or None if no member reported any."""
     reported = [status for status in statuses if not status.error]
     if not reported:
         return None
     largest = max(reported, key=lambda status: status.size_bytes)
     return MetadataStats(
-        largest.size_bytes, largest.in_use_bytes, largest.quota_bytes, _is_full(statuses)
+        largest.size_bytes, largest.in_use_bytes, largest.quota_bytes, _is_etcd_full(statuses)
     )
 
 
-def _is_full(statuses: Sequence[MemberStatus]) -> bool:
+def _is_etcd_full(statuses: Sequence[MemberStatus]) -> bool:
     headroom = headroom_bytes(statuses)
     return (headroom is not None and headroom <= 0) or any(
         alarm.kind is AlarmKind.NOSPACE for status in statuses for alarm in status.alarms
     )
 
 
-def last_seen_of(last_seen: LastSeenDrives, *, is_current: bool) -> dict[DriveId, LastSeen]:
+def last_seen_of(
+    last_seen: LastSeenDrives, *, is_current: bool
+) -> dict[DriveId, LastKnownDriveState]:
     """Return each drive's last known state from the keeper's record.
 
     Unless `is_current`, the record may be ten minutes old, so the time of a more recent outage is
@@ -89,7 +94,7 @@ def last_seen_of(last_seen: LastSeenDrives, *, is_current: bool) -> dict[DriveId
     """
     written_ms = max((entry.seen_ms for entry in last_seen.values()), default=0)
     return {
-        DriveId(bytes.fromhex(drive)): LastSeen(
+        DriveId(bytes.fromhex(drive)): LastKnownDriveState(
             one.path,
             one.shards,
             one.seen_ms / 1000 if is_current or one.seen_ms < written_ms else None,
@@ -112,7 +117,7 @@ def empty_directories_of(
     }
 
 
-class FailedReads:
+class FailedReadTracker:
     """Tracks how many client reads recently found too few intact shards although all drives were online.
 
     The scrub may need weeks to reach such an object, so until then the failed read is the only evidence.
@@ -175,7 +180,7 @@ class NodeSurveyor:
         """Query all registered nodes concurrently, leaving out those that do not respond."""
         assert self._clients.member is not None
         nodes, records = dict(self._clients.live_nodes), dict(self._clients.member.view.nodes)
-        responses = await asyncio.gather(*map(self._query, nodes.values()))
+        responses = await asyncio.gather(*map(self._query_stats_and_clock, nodes.values()))
         survey, is_own_clock_listed = NodeSurvey(), False
         for name, response in zip(nodes, responses, strict=True):
             if response is None or name not in records:
@@ -201,7 +206,7 @@ class NodeSurveyor:
             self._refreshing.cancel()
             await asyncio.wait([self._refreshing])
 
-    async def _query(self, node: NodeInterface) -> tuple[_NodeStats, float] | None:
+    async def _query_stats_and_clock(self, node: NodeInterface) -> tuple[_NodeStats, float] | None:
         """Return a node's statistics and how many seconds its clock is ahead of ours."""
         try:
             async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):

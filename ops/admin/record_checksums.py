@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 from gateway.metadata import keys
-from gateway.metadata.snapshots import is_included
+from gateway.metadata.snapshots import is_included_in_snapshot
 from ops.admin.observations import NodeSurveyor
 from ops.build import EARLIER_RELEASE
 from ops.config.process_settings import ClusterSettings
@@ -12,7 +12,7 @@ from ops.errors import OperationFailed
 from ops.store.session import cluster_session
 from placement.membership.records import CLUSTER
 from placement.metastore.etcd import EtcdMetastore, headroom_bytes
-from placement.metastore.interface import KeyValue, Put, Range, Txn, unchanged
+from placement.metastore.interface import KeyValue, Put, Range, Txn, key_unchanged_condition
 from placement.metastore.transactions import EVERYTHING_AFTER
 
 PAGE_RECORDS = 500
@@ -25,7 +25,9 @@ history.
 _QUEUES = (keys.GARBAGE, keys.DAMAGE, keys.EVENTS, keys.REPLICATIONS)
 
 
-async def upgrade_cluster(settings: ClusterSettings, report: Callable[[int], None]) -> int:
+async def upgrade_cluster_to_checksums(
+    settings: ClusterSettings, report: Callable[[int], None]
+) -> int:
     """Add checksums, unless a process of an earlier release is running. Raises OperationFailed."""
     async with cluster_session(settings) as clients:
         versions = (await NodeSurveyor(clients).survey()).versions
@@ -72,7 +74,9 @@ async def _rewrite_page(etcd: EtcdMetastore, page: Range) -> tuple[int, bytes | 
     records, last_key = await etcd.list_without_checksum(page)
     results = await asyncio.gather(
         *(
-            etcd.txn(Txn((unchanged(kv.key, kv.mod_revision),), (Put(kv.key, kv.value),)))
+            etcd.txn(
+                Txn((key_unchanged_condition(kv.key, kv.mod_revision),), (Put(kv.key, kv.value),))
+            )
             for kv in records
             if _is_long_lived(kv)
         )
@@ -82,4 +86,4 @@ async def _rewrite_page(etcd: EtcdMetastore, page: Range) -> tuple[int, bytes | 
 
 def _is_long_lived(kv: KeyValue) -> bool:
     """Return False for leases, queues and progress records, which are soon rewritten anyway."""
-    return is_included(kv.key) and not kv.lease and not kv.key.startswith(_QUEUES)
+    return is_included_in_snapshot(kv.key) and not kv.lease and not kv.key.startswith(_QUEUES)

@@ -62,18 +62,18 @@ class RequestTrace:
         self._drive_counts = drive_counts
 
     async def requests(self, watcher: str, selection: TraceFilter) -> TracedRequests:
-        samples = await self._collect(TracePoll(watcher, False, selection))
+        samples = await self._collect_samples(TracePoll(watcher, False, selection))
         requests = [request for sample in samples for request in sample.requests]
         requests.sort(key=lambda request: request.at_ms)
         return TracedRequests(requests, sum(sample.lost for sample in samples))
 
     async def tallies(self, watcher: str) -> RequestTallies:
         totals: dict[tuple[str, str], RequestTally] = {}
-        for sample in await self._collect(TracePoll(watcher, True)):
+        for sample in await self._collect_samples(TracePoll(watcher, True)):
             for operation, bucket, counts in sample.stats:
                 totals.setdefault((operation, bucket), RequestTally(operation, bucket)).add(counts)
         return RequestTallies(list(totals.values()), await self._drive_counts())
 
-    async def _collect(self, query: TracePoll) -> list[TraceSample]:
+    async def _collect_samples(self, query: TracePoll) -> list[TraceSample]:
         responses = await self._call_workers(WorkerVerb.TRACE, msgspec.msgpack.encode(query))
         return [msgspec.msgpack.decode(response, type=TraceSample) for response in responses]

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from ops.health.inputs import NODE_AWAY, Etcd, HealthInputs
+from ops.health.inputs import NODE_AWAY, HealthInputs, ObservedEtcdState
 from ops.health.problems import Code, problem
 from ops.health.result import Health, State, Tolerance
 from ops.keeper.job_status import JobStatuses
@@ -93,7 +93,7 @@ def status_response(status: Status) -> StatusResponse:
         orphan_shards=status.jobs.sweep.orphans if status.jobs.sweep else 0,
         tolerance=max(health.tolerance.drives or 0, 0),
         # Clients recognize `serve` by an epoch of 0.
-        epoch=cluster.epoch if cluster and isinstance(inputs.metadata, Etcd) else 0,
+        epoch=cluster.epoch if cluster and isinstance(inputs.metadata, ObservedEtcdState) else 0,
         moving=bool(cluster and cluster.open_epochs),
         jobs=status.jobs,
         scheme=health.scheme,
@@ -115,12 +115,12 @@ def _drive_status(report: DriveReport, state: DriveState, inputs: HealthInputs) 
         shards=seen.shards if seen else report.shards,
         last_seen_seconds=seen.at_seconds if seen else None,
         made_here=report.path in inputs.self_created_paths,
-        disk=disk_of(report),
+        disk=disk_id_of(report),
         busy=round(report.busy, 2),
     )
 
 
-def disk_of(report: DriveReport) -> str:
+def disk_id_of(report: DriveReport) -> str:
     """Return an id that is equal for drives on the same disk of a machine, or "" if unknown."""
     if not report.device:
         return ""

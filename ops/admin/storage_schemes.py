@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from gateway.domain.storage_classes import unmappable_reason
+from gateway.domain.storage_classes import reason_class_cannot_have_scheme
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
 from gateway.metadata.records import BucketRecord
@@ -14,7 +14,12 @@ from ops.store.clients import Clients
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable
-from placement.map_changes import MapChangeError, require_scheme_fits, with_class, without_class
+from placement.map_changes import (
+    MapChangeError,
+    require_scheme_fits,
+    with_storage_class_retired,
+    with_storage_class_scheme,
+)
 from placement.schemes import Scheme
 
 
@@ -39,26 +44,28 @@ class ValidScheme(msgspec.Struct, frozen=True):
     scheme: str
 
 
-class StorageSchemes:
+class StorageSchemeService:
     """Reads and changes schemes, which gateways then pick up. All methods raise AdminError."""
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
 
     async def classes(self) -> ClassSchemes:
-        cluster = await self._map()
+        cluster = await self._read_cluster_map()
         return _to_class_schemes(cluster)
 
-    async def set_class(self, name: str, scheme: str) -> ClassSchemes:
-        reason = unmappable_reason(name)
+    async def set_class_scheme(self, name: str, scheme: str) -> ClassSchemes:
+        reason = reason_class_cannot_have_scheme(name)
         if reason is not None:
             raise AdminError(400, "InvalidInput", f"{reason}.", "invalid_storage_class", name=name)
         wanted = _parse_scheme(scheme)
-        return _to_class_schemes(await self._change(lambda now: with_class(now, name, wanted)))
+        return _to_class_schemes(
+            await self._edit_cluster_map(lambda now: with_storage_class_scheme(now, name, wanted))
+        )
 
     async def unset_class(self, name: str) -> ClassSchemes:
         """Stop accepting new objects in a storage class."""
-        if (await self._map()).schemes.for_class(name) is None:
+        if (await self._read_cluster_map()).schemes.for_class(name) is None:
             raise AdminError(
                 404,
                 "NoSuchEntity",
@@ -66,7 +73,9 @@ class StorageSchemes:
                 "class_without_scheme",
                 name=name,
             )
-        return _to_class_schemes(await self._change(lambda now: without_class(now, name)))
+        return _to_class_schemes(
+            await self._edit_cluster_map(lambda now: with_storage_class_retired(now, name))
+        )
 
     async def validate(self, scheme: str) -> ValidScheme:
         """Parse a scheme, and check that the store has enough drives for it."""
@@ -75,9 +84,11 @@ class StorageSchemes:
     async def _parse_and_check(self, scheme: str) -> Scheme:
         wanted = _parse_scheme(scheme)
         try:
-            require_scheme_fits(await self._map(), wanted)
+            require_scheme_fits(await self._read_cluster_map(), wanted)
         except MapChangeError as error:
-            raise AdminError.from_coded(409, "SchemeRefused", error, "scheme_rejected") from error
+            raise AdminError.from_coded_error(
+                409, "SchemeRefused", error, "scheme_rejected"
+            ) from error
         return wanted
 
     async def bucket(self, name: str) -> BucketScheme:
@@ -87,7 +98,7 @@ class StorageSchemes:
             raise no_such_bucket(name) from error
         return await self._bucket_scheme(entry)
 
-    async def set_bucket(self, name: str, scheme: str) -> BucketScheme:
+    async def set_bucket_scheme(self, name: str, scheme: str) -> BucketScheme:
         """Set the scheme of a bucket's new STANDARD objects. "" selects the default."""
         named: tuple[int, int] | None = None
         if scheme:
@@ -113,23 +124,25 @@ class StorageSchemes:
 
     async def _bucket_scheme(self, entry: BucketEntry) -> BucketScheme:
         own = entry.record.scheme
-        default = str((await self._map()).scheme)
+        default = str((await self._read_cluster_map()).scheme)
         scheme = default if own is None else str(Scheme(*own))
         return BucketScheme(entry.name, scheme, own is not None)
 
-    async def _map(self) -> ClusterMap:
+    async def _read_cluster_map(self) -> ClusterMap:
         cluster, _ = await MapStore(self._clients.metastore).current()
         if cluster is None:
             raise AdminError(503, "ServiceUnavailable", "There is no cluster map yet.", "no_map")
         return cluster
 
-    async def _change(self, edit: Callable[[ClusterMap], ClusterMap]) -> ClusterMap:
+    async def _edit_cluster_map(self, edit: Callable[[ClusterMap], ClusterMap]) -> ClusterMap:
         try:
             new = await MapStore(self._clients.metastore).change(edit)
             # This process sees the change at once, and the others through their watches.
             await self._clients.topology.refresh()
         except MapChangeError as error:
-            raise AdminError.from_coded(409, "SchemeRefused", error, "scheme_rejected") from error
+            raise AdminError.from_coded_error(
+                409, "SchemeRefused", error, "scheme_rejected"
+            ) from error
         except (OperationFailed, MetastoreUnavailable) as error:
             raise unavailable(error) from error
         return new

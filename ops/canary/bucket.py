@@ -25,7 +25,7 @@ from placement.errors import PeerUnavailable
 from placement.ids import BlobId, BucketId
 from placement.metastore.interface import KeyValue, Metastore, Put, Txn
 from placement.runtime.clock import Clock, Randomness
-from storage_node.interface import NodeInterface, Outcome, ShardId
+from storage_node.interface import NodeInterface, ShardId, ShardOutcome
 from storage_node.rpc.put_and_commit import PutAndCommitClient
 
 OWNER: Final = Principal("canary", "", "", "", "")
@@ -65,10 +65,10 @@ class CanaryTransactions(Transactions):
 
     deleted_blob = b""
 
-    async def _run(self, txn: Txn, carrier: ShardCarrier | None) -> TxnOutcome:
+    async def _run_with_retries(self, txn: Txn, carrier: ShardCarrier | None) -> TxnOutcome:
         entry = keys.garbage(self.deleted_blob)
         writes = tuple(op for op in txn.success if not (isinstance(op, Put) and op.key == entry))
-        return await super()._run(Txn(txn.compares, writes, txn.failure), carrier)
+        return await super()._run_with_retries(Txn(txn.compares, writes, txn.failure), carrier)
 
 
 def canary_metadata(
@@ -123,6 +123,6 @@ class CanaryObjects(ObjectStore):
             try:
                 (outcome,) = await self._nodes[drive.node].delete([shard])
             except (KeyError, PeerUnavailable):
-                outcome = Outcome.DRIVE_FAILED
-            is_deleted &= outcome in (Outcome.DONE, Outcome.MISSING)
+                outcome = ShardOutcome.DRIVE_FAILED
+            is_deleted &= outcome in (ShardOutcome.DONE, ShardOutcome.MISSING)
         return blob.ref.blob if is_deleted else b""

@@ -30,7 +30,7 @@ from ops.errors import OperationFailed
 from ops.store.clients import Clients
 from placement.errors import PlacementError
 from placement.metastore.interface import Range, prefix_end
-from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 from storage_node.rpc.client import RemoteNodeClient
 from storage_node.rpc.put_and_commit import PutAndCommitClient
 
@@ -116,7 +116,7 @@ class Canary:
     def start(self) -> None:
         """Start the periodic write, read and delete in the background, unless the canary is off."""
         if self._interval_seconds:
-            self._task = start_supervised(self._run, self._clock, "canary")
+            self._task = start_restarting_task(self._run, self._clock, "canary")
 
     async def close(self) -> None:
         """Stop the canary, briefly waiting for its requests so that no object is left behind."""
@@ -153,16 +153,20 @@ class Canary:
         async with self._in_round:
             self._copy_store_state()
             data = self._clients.randomness.token(SIZE_BYTES)
-            if await self._measure("write", lambda: self._request("PutObject", self._key, data)):
-                await self._measure("read", lambda: self._read(data))
+            if await self._run_and_record_step(
+                "write", lambda: self._request("PutObject", self._key, data)
+            ):
+                await self._run_and_record_step("read", lambda: self._read(data))
             else:
-                await self._measure("read", self._read_absent)
+                await self._run_and_record_step("read", self._verify_object_is_absent)
             # The shards go first: a crash then leaves a record, which any canary can find and
             # delete. If a shard cannot be deleted now, the blob is queued as ordinary garbage.
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
                     self._transactions.deleted_blob = await self._objects.delete_last_blob()
-            await self._measure("delete", lambda: self._request("DeleteObject", self._key))
+            await self._run_and_record_step(
+                "delete", lambda: self._request("DeleteObject", self._key)
+            )
 
     async def _run(self) -> None:
         while True:
@@ -178,9 +182,11 @@ class Canary:
         """Copy the store's settings and garbage backlog, which also affect client requests."""
         real = self._clients.metadata
         self._context.metadata.quotas.settings = real.quotas.settings
-        self._transactions.backlog = real.transactions.backlog.copy_of_published()
+        self._transactions.backlog = real.transactions.backlog.copy_from_published_count()
 
-    async def _measure(self, step: Step, request: Callable[[], Awaitable[object]]) -> bool:
+    async def _run_and_record_step(
+        self, step: Step, request: Callable[[], Awaitable[object]]
+    ) -> bool:
         """Run one step, record its outcome, and return whether it succeeded."""
         began, text = self._clock.monotonic(), ""
         self._running = step, began
@@ -188,9 +194,9 @@ class Canary:
             async with asyncio.timeout(TIMEOUT_SECONDS):
                 await request()
         except Exception as error:
-            text = _describe(error) or f"InternalError: {error!r}"
+            text = _describe_error(error) or f"InternalError: {error!r}"
             last = self._finished.get(step)
-            if not _describe(error) and (last is None or last.error != text):
+            if not _describe_error(error) and (last is None or last.error != text):
                 log.exception("the canary's %s failed unexpectedly", step)
         finally:
             self._running = None
@@ -225,7 +231,7 @@ class Canary:
         if await self._request("GetObject", self._key) != written:
             raise _WrongResponse("the bytes that were read differ from the bytes that were written")
 
-    async def _read_absent(self) -> None:
+    async def _verify_object_is_absent(self) -> None:
         try:
             await self._request("GetObject", f"{self._key}-absent")
         except NoSuchKey:
@@ -242,12 +248,14 @@ class Canary:
                 before = self._seen_records
                 self._seen_records = {(kv.key, kv.mod_revision) for kv in page.kvs}
                 for record_key, _ in sorted(before & self._seen_records):
-                    await self._request("DeleteObject", keys.key_of_object(record_key).decode())
+                    await self._request(
+                        "DeleteObject", keys.s3_key_of_record_key(record_key).decode()
+                    )
         except (PlacementError, TimeoutError) as error:
             log.info("objects of earlier canaries are left for the next search: %r", error)
 
 
-def _describe(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     """Return the S3 error code that a client would get, and the cause. Return "" for a bug."""
     if isinstance(error, TimeoutError):
         return _TIMED_OUT

@@ -7,7 +7,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from ops.canary.result import CanaryResult
 
 
-def canary_families(canary: CanaryResult) -> Iterator[Metric]:
+def canary_metric_families(canary: CanaryResult) -> Iterator[Metric]:
     """Yield the canary's metrics, which have no series while it is off."""
     success = GaugeMetricFamily(
         "ostraka_canary_success",

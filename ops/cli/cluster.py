@@ -86,7 +86,12 @@ def node(
     bind: Annotated[str, typer.Option(help="Address of the admin port.")] = "127.0.0.1",
 ) -> None:
     """Run a storage node of a cluster, in the foreground."""
-    from ops.processes.node.process import NodeOptions, absolute_drives, run_node, server_tls
+    from ops.processes.node.process import (
+        NodeOptions,
+        build_server_tls_context,
+        expand_drive_paths,
+        run_node,
+    )
     from ops.processes.sockets import open_port
     from ops.processes.startup import run_cluster_process
     from placement.rpc.handshake import parse_address
@@ -101,13 +106,13 @@ def node(
             )
         options = NodeOptions(
             cluster=cluster.settings(),
-            drives=absolute_drives(drive),
+            drives=expand_drive_paths(drive),
             listen_host=listen_host,
             listen_port=listen_port,
             advertise_host=advertise or listen_host,
             host=host_label or socket.gethostname(),
             zone=zone,
-            tls=server_tls(tls_cert, tls_key),
+            tls=build_server_tls_context(tls_cert, tls_key),
             wire_only=wire_only,
             admin_listener=None
             if admin_port is None

@@ -71,7 +71,7 @@ def up(
     from ops.machine.preflight import check_new_machine, check_restart
     from ops.machine.tokens import TokenRejected
     from ops.processes.forks import set_process_title
-    from ops.processes.node.process import absolute_drives
+    from ops.processes.node.process import expand_drive_paths
 
     configure_logging(logs, "up")
     if how.join is not None:
@@ -79,7 +79,7 @@ def up(
     try:
         repair_files(MachineDirectory(directory), print_error)
         changes = SettingChanges(
-            machine, absolute_drives(drive) if drive else (), given_s3_options(context, s3)
+            machine, expand_drive_paths(drive) if drive else (), given_s3_options(context, s3)
         )
         start = plan_start(MachineDirectory(directory), how, changes)
         if start.known is None:
@@ -92,33 +92,33 @@ def up(
         )
         start = start.with_etcd(program)
         if not how.foreground and service.can_install():
-            _run_service(start, logs)
+            _start_machine_service(start, logs)
         else:
-            _run(start)
+            _run_machine_in_foreground(start)
     except (ConfigError, TokenRejected, ValueError) as error:
         raise exit_with_error(error) from None
     except (OperationFailed, OSError) as error:
         raise exit_with_error(error, status=1) from None
 
 
-def _run(start: StartPlan) -> None:
+def _run_machine_in_foreground(start: StartPlan) -> None:
     """Set the machine up if it is new, and run it in the foreground."""
     from ops.machine.children import Machine
     from ops.processes.systemd import READY, notify
-    from ops.store.file_owner import act_as_owner
+    from ops.store.file_owner import switch_to_directory_owner
 
-    act_as_owner(start.directory.path)
+    switch_to_directory_owner(start.directory.path)
     start.directory.create()
     lock = start.directory.lock()
     try:
-        settings = _set_up(start)
+        settings = _set_up_machine(start)
         notify(READY)
         Machine(start.directory, settings).run()
     finally:
         os.close(lock)
 
 
-def _run_service(start: StartPlan, logs: LogOptions) -> None:
+def _start_machine_service(start: StartPlan, logs: LogOptions) -> None:
     """Set the machine up if it is new, and start its service."""
     from ops.machine import service
 
@@ -130,7 +130,7 @@ def _run_service(start: StartPlan, logs: LogOptions) -> None:
     if start.known is None or start.options.alone:
         lock = machine_directory.lock()  # otherwise the running service holds the lock
         try:
-            settings = _set_up(start)
+            settings = _set_up_machine(start)
         finally:
             os.close(lock)
     else:
@@ -141,10 +141,10 @@ def _run_service(start: StartPlan, logs: LogOptions) -> None:
     )
     if settings.machines <= 1:
         with contextlib.suppress(KeyboardInterrupt):
-            _await_ready(settings)
+            _wait_for_gateway(settings)
 
 
-def _await_ready(settings: MachineSettings) -> None:
+def _wait_for_gateway(settings: MachineSettings) -> None:
     """Wait up to `READY_SECONDS` for the gateway, so that the store is usable afterwards."""
     import asyncio
 
@@ -165,12 +165,12 @@ def _await_ready(settings: MachineSettings) -> None:
     print_status(f"ready {url}")
 
 
-def _set_up(start: StartPlan) -> MachineSettings:
+def _set_up_machine(start: StartPlan) -> MachineSettings:
     """Prepare the machine's directory for its processes, and return its settings."""
     from ops.machine.agent import renew_certificate
     from ops.machine.conversion import convert_store
-    from ops.machine.moving import prepare_move
-    from ops.machine.restoring import continue_alone, restore_machine
+    from ops.machine.moving import prepare_address_change
+    from ops.machine.restoring import force_single_member_cluster, restore_machine
     from ops.machine.set_up import create_cluster, detect_own_address, join_cluster
     from ops.machine.tokens import JoinToken
     from placement.runtime.clock import SystemClock
@@ -179,20 +179,20 @@ def _set_up(start: StartPlan) -> MachineSettings:
     if start.known is not None:
         _update_known_machine(start)
         if settings.former_addresses:
-            prepare_move(machine_directory, settings)
+            prepare_address_change(machine_directory, settings)
         if start.options.alone or machine_directory.state().goes_on_alone:
-            continue_alone(machine_directory, settings, print_status)
+            force_single_member_cluster(machine_directory, settings, print_status)
         renew_certificate(machine_directory, settings, SystemClock().now_ns())
         _print_machine(machine_directory, settings)
         return settings
     if start.converts_store:
         settings = convert_store(machine_directory, settings, print_status)
         _print_machine(machine_directory, settings)
-        _show_invitations(machine_directory, settings)
+        _print_join_commands(machine_directory, settings)
     elif start.options.restore is not None:
         settings = restore_machine(machine_directory, settings, start.options.restore, print_status)
         _print_machine(machine_directory, settings)
-        _show_invitations(machine_directory, settings)
+        _print_join_commands(machine_directory, settings)
     elif (join := start.options.join) is not None:
         token = JoinToken.parse(_read_token(join))
         settings = join_cluster(machine_directory, settings, token, print_status)
@@ -207,7 +207,7 @@ def _set_up(start: StartPlan) -> MachineSettings:
         create_cluster(machine_directory, settings, credentials_from_environment(os.environ))
         _print_machine(machine_directory, settings)
         _show_keys(machine_directory)
-        _show_invitations(machine_directory, settings)
+        _print_join_commands(machine_directory, settings)
     return settings
 
 
@@ -248,7 +248,7 @@ def _show_keys(machine_directory: MachineDirectory) -> None:
     )
 
 
-def _show_invitations(machine_directory: MachineDirectory, settings: MachineSettings) -> None:
+def _print_join_commands(machine_directory: MachineDirectory, settings: MachineSettings) -> None:
     """Print a join command per expected machine, but only on a terminal: tokens are secret."""
     from ops.machine.set_up import new_token
 
@@ -264,10 +264,10 @@ def _load_machine(
     directory: Path, *, may_have_left: bool = False
 ) -> tuple[MachineDirectory, MachineSettings]:
     """Load the settings that `ostraka up` stored in a directory, or exit with an error."""
-    from ops.store.file_owner import act_as_owner
+    from ops.store.file_owner import switch_to_directory_owner
 
     try:
-        act_as_owner(directory)
+        switch_to_directory_owner(directory)
         machine_directory = MachineDirectory(directory)
         settings = machine_directory.settings()
         if settings is None or (machine_directory.has_left() and not may_have_left):

@@ -163,7 +163,7 @@ def main() -> None:
 
 
 @functools.cache
-def parser(*, with_admin: bool) -> Any:
+def build_cli_parser(*, with_admin: bool) -> Any:
     """Return the command-line parser. `admin` is optional because it is slow to import."""
     if with_admin:
         from ops.cli.admin.main import admin
@@ -179,7 +179,7 @@ def parser(*, with_admin: bool) -> Any:
 def run(argv: Sequence[str]) -> int:
     """Run a command line and return its exit status."""
     try:
-        status = parser(with_admin="admin" in argv[:1])(
+        status = build_cli_parser(with_admin="admin" in argv[:1])(
             argv, prog_name="ostraka", standalone_mode=False
         )
     except UsageError as error:
@@ -203,7 +203,7 @@ def _command_suggestions(argv: Sequence[str]) -> dict[str, str]:
     """Map names that users may mistype, such as `status`, to the full commands to suggest."""
     if "admin" in argv[:1]:
         return {}
-    commands = parser(with_admin=True).commands["admin"].commands
+    commands = build_cli_parser(with_admin=True).commands["admin"].commands
     return {name: f"ostraka admin {name}" for name in commands} | {
         "join": "ostraka up --join TOKEN"
     }

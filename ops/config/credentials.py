@@ -58,7 +58,7 @@ def validate_credentials(access_key: object, secret_key: object) -> Credentials:
     return Credentials(access_key, Secret(secret_key))
 
 
-def read_authorization(file: Path | None) -> Secret:
+def read_authorization_header(file: Path | None) -> Secret:
     """Read an Authorization header from a one-line file, or return "" without a file."""
     if file is None:
         return NO_SECRET

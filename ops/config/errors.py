@@ -8,7 +8,7 @@ class ConfigError(Exception):
     """The configuration is invalid, or does not fit this machine. The message is for the user."""
 
 
-def cannot_listen(bind: str, port: int, option: str, error: OSError) -> ConfigError:
+def build_listen_error(bind: str, port: int, option: str, error: OSError) -> ConfigError:
     """Return the error for a port that could not be opened. `option` is the one that sets it."""
     if isinstance(error, socket.gaierror) or error.errno == errno.EADDRNOTAVAIL:
         remedy = "Set --bind to an address of this machine"

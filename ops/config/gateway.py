@@ -51,7 +51,7 @@ class GatewayConfig:
         check_ports(self.ports)
         if not 1 <= self.workers <= WORKERS_MAX:
             raise ConfigError(f"--workers must be between 1 and {WORKERS_MAX}, not {self.workers}")
-        require_key_pair(self.tls_cert, self.tls_key)
+        require_certificate_with_key(self.tls_cert, self.tls_key)
         for file in (self.tls_cert, self.tls_key):
             if file is not None and not file.is_file():
                 raise ConfigError(f"{file} is not a file. Check --tls-cert and --tls-key")
@@ -79,9 +79,9 @@ class GatewayConfig:
         ports = {"--port": self.port, "--admin-port": self.admin_port}
         return ports if self.website_port is None else ports | {"--website-port": self.website_port}
 
-    def own_url(self, port: int) -> str:
+    def local_client_url(self, port: int) -> str:
         """Return the URL at which a client on this machine reaches `port`."""
-        return own_url(self.bind, port, secure=self.tls_cert is not None)
+        return local_client_url(self.bind, port, secure=self.tls_cert is not None)
 
 
 def check_ports(ports: Mapping[str, int]) -> None:
@@ -94,12 +94,12 @@ def check_ports(ports: Mapping[str, int]) -> None:
             raise ConfigError(f"{' and '.join(same)} must differ, but both are {port}")
 
 
-def require_key_pair(certificate: Path | None, key: Path | None) -> None:
+def require_certificate_with_key(certificate: Path | None, key: Path | None) -> None:
     if (certificate is None) != (key is None):
         raise ConfigError("--tls-cert and --tls-key must be given together")
 
 
-def own_url(bind: str, port: int, *, secure: bool) -> str:
+def local_client_url(bind: str, port: int, *, secure: bool) -> str:
     """Return the URL at which a client on this machine reaches a port that is bound to `bind`.
 
     A wildcard address becomes the loopback address of the same family, because an IPv6 socket does

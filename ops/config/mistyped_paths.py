@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from ops.runtime.mounts import is_mount_point, unescape
+from ops.runtime.mounts import is_mount_point, unescape_mount_path
 
 ENTRIES_MAX = 10_000
 """The maximum number of directory entries to search for a similar name."""
@@ -99,4 +99,4 @@ def _mount_points(filesystems: Path) -> Iterator[str]:
     for line in lines:
         fields = line.partition("#")[0].split()
         if len(fields) > 1 and fields[1].startswith("/"):
-            yield unescape(fields[1])
+            yield unescape_mount_path(fields[1])

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from ops.config.credentials import read_authorization
+from ops.config.credentials import read_authorization_header
 from ops.config.environment import TRUSTED_PROXIES
 from ops.config.gateway import GatewayConfig, default_workers
 
@@ -122,7 +122,7 @@ class S3Options:
             trusted_proxies=tuple(self.trusted_proxy or ()),
             access_log=self.access_log,
             audit_log=self.audit_log,
-            audit_authorization=read_authorization(self.audit_authorization_file),
+            audit_authorization=read_authorization_header(self.audit_authorization_file),
             encrypt_at_rest=self.encrypt_at_rest,
             customer_keys_over_http=self.customer_keys_over_http,
             vault=read_vault_file(self.vault),

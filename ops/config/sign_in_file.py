@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from gateway.domain.identity.iam import PROVIDER_URL, role_in_arn
+from gateway.domain.identity.iam import PROVIDER_URL, parse_role_arn
 from gateway.http_client.client import is_loopback_http
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_base_url
@@ -59,7 +59,7 @@ def read_sign_in_file(path: Path | None) -> SignInSettings | None:
             "provider"
         )
     for role in content.roles:
-        if role_in_arn(role) is None:
+        if parse_role_arn(role) is None:
             raise ConfigError(f"{option}: {role!r} is not the ARN of a role")
     if not content.roles:
         raise ConfigError(f"{option}: roles must list at least one role that trusts the provider")

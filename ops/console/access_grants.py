@@ -77,19 +77,17 @@ def parse_grant(document: str) -> Grant | None:
         return None
 
 
-def grant_name(bucket: str, folder: str, level: str, number: int = 0) -> str:
+def grant_policy_name(bucket: str, folder: str, level: str, number: int = 0) -> str:
     """Return a stable policy name that is unique to a bucket, folder and access level.
 
     Each `number` gives an alternative name, for use when someone has edited the policy with the
     previous name.
     """
     digest = sha256(f"{'/' * number}{level}/{bucket}/{folder}".encode()).hexdigest()[:12]
-    return (
-        f"{legacy_grant_name(bucket, folder, level)[: _NAME_LENGTH_MAX - 1 - len(digest)]}-{digest}"
-    )
+    return f"{legacy_grant_policy_name(bucket, folder, level)[: _NAME_LENGTH_MAX - 1 - len(digest)]}-{digest}"
 
 
-def legacy_grant_name(bucket: str, folder: str, level: str) -> str:
+def legacy_grant_policy_name(bucket: str, folder: str, level: str) -> str:
     """Return the policy name that earlier releases gave a grant. It is not unique to a folder."""
     name = re.sub(r"[^A-Za-z0-9+=,.@_-]+", "-", f"{level}-{bucket}-{folder}".strip("/"))
     return name[:_NAME_LENGTH_MAX].strip("-")

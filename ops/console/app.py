@@ -19,10 +19,10 @@ from ops.console.forms import (
     form_value,
     is_same_origin,
     is_script_request,
-    local_path,
     previous_page_url,
     read_form,
-    with_note,
+    safe_redirect_path,
+    set_note_cookie,
 )
 from ops.console.handlers import Handler, Routes
 from ops.console.pages.browse import BrowsePages
@@ -38,7 +38,7 @@ from ops.console.pages.settings import SettingPages
 from ops.console.pages.status import OperatorPages
 from ops.console.pages.uploads import UploadPages
 from ops.console.session import SessionCookies
-from ops.console.sign_in import SignIn
+from ops.console.sign_in import OidcSignInFlow
 from ops.console.static_files import ConsoleFiles
 from ops.console.store import ConsoleError, CredentialsInvalid, StoreClient, StoreEndpoints
 from ops.text.language import (
@@ -74,7 +74,7 @@ class Console:
         endpoints: StoreEndpoints,
         sessions: SessionCookies,
         clock: Clock,
-        sign_in: SignIn | None = None,
+        sign_in: OidcSignInFlow | None = None,
     ) -> None:
         self._endpoints = endpoints
         self._sessions = sessions
@@ -110,11 +110,11 @@ class Console:
     def create_app(self) -> FastAPI:
         app = FastAPI(openapi_url=None, redirect_slashes=False)
         app.mount("/static", self._files)
-        app.middleware("http")(self._secure_request)
+        app.middleware("http")(self._apply_language_and_security)
         for status in (404, 405):
             app.add_exception_handler(status, self._not_found)
-        app.add_api_route("/health/live", _liveness, methods=["GET"])
-        app.add_api_route("/language", _choose_language, methods=["POST"])
+        app.add_api_route("/health/live", _answer_liveness_probe, methods=["GET"])
+        app.add_api_route("/language", _save_language_choice, methods=["POST"])
         self._login.add_routes(app)
         for method, path, handler in self._routes():
             app.add_api_route(path, self._require_session(handler), methods=[method])
@@ -135,7 +135,7 @@ class Console:
             *DrivePages(self._render_page).routes(),
         )
 
-    async def _secure_request(
+    async def _apply_language_and_security(
         self, request: Request, call_next: Callable[[Request], Awaitable[Response]]
     ) -> Response:
         """Select the request's language, reject cross-site writes, and add the security headers."""
@@ -209,13 +209,13 @@ def _redirect_to_login(request: Request, note: str) -> Response:
         return PlainTextResponse(note or translate("login.again"), 401)
     response = RedirectResponse(f"/login?{urlencode({'back': current_page_url(request)})}", 303)
     response.delete_cookie(SESSION_COOKIE)
-    return with_note(response, note) if note else response
+    return set_note_cookie(response, note) if note else response
 
 
-async def _choose_language(request: Request) -> Response:
+async def _save_language_choice(request: Request) -> Response:
     """Save the selected language in a cookie, and redirect back to the page."""
     form = await read_form(request)
-    response = RedirectResponse(local_path(form_value(form, "back")), 303)
+    response = RedirectResponse(safe_redirect_path(form_value(form, "back")), 303)
     response.set_cookie(
         LANGUAGE_COOKIE,
         form_value(form, "language") if form_value(form, "language") in languages() else "",
@@ -226,6 +226,6 @@ async def _choose_language(request: Request) -> Response:
     return response
 
 
-async def _liveness() -> Response:
+async def _answer_liveness_probe() -> Response:
     """Respond to a liveness probe of the console process. The store's health is not checked."""
     return PlainTextResponse("ok\n")

@@ -45,7 +45,7 @@ async def stream_zip(store: StoreClient, job: BulkJob) -> AsyncIterator[bytes]:
     names: set[str] = set()
     with zipfile.ZipFile(output, "w", allowZip64=True) as file:
         async for entry in _selected_objects(store, job, missing):
-            name = _reserve_name(entry_name(entry.key.removeprefix(job.base)), names)
+            name = _reserve_name(safe_zip_entry_name(entry.key.removeprefix(job.base)), names)
             info = zipfile.ZipInfo(name, _zip_date(entry.modified))
             info.file_size = entry.size_bytes
             info.external_attr = _FILE_ATTRIBUTES
@@ -71,7 +71,7 @@ async def stream_zip(store: StoreClient, job: BulkJob) -> AsyncIterator[bytes]:
     yield output.take()
 
 
-def entry_name(key: str) -> str:
+def safe_zip_entry_name(key: str) -> str:
     """Convert an object key to a ZIP entry name that cannot escape the extraction directory."""
     parts = key.replace("\\", "_").replace("\0", "_").split("/")
     safe_parts = [part + "_" if part in (".", "..") else part.replace(":", "_") for part in parts]

@@ -15,10 +15,10 @@ from ops.console import responses
 from ops.console.copies import (
     ObjectRef,
     copy_object,
-    leading_markers,
+    make_version_current,
     md5_header,
     move_object,
-    restore_object,
+    newest_delete_markers,
 )
 from ops.console.errors import describe_error
 from ops.console.store import ConsoleError, StoreClient, parse_response
@@ -92,7 +92,7 @@ class _Cursor(NamedTuple):
         return f"{self.folder}/{self.version}/{self.key}"
 
 
-async def run_step(store: StoreClient, job: BulkJob, cursor: str) -> StepResult:
+async def run_bulk_job_step(store: StoreClient, job: BulkJob, cursor: str) -> StepResult:
     """Run one step of a bulk job from `cursor`. An empty cursor starts with the job's keys.
 
     Raises ConsoleError if a folder cannot be listed.
@@ -120,7 +120,9 @@ async def _process_keys(
         case "delete":
             await delete_objects(store, job.bucket, [(key, "") for key in keys], result)
         case "restore":
-            await _for_each(keys, lambda key: restore_object(store, job.bucket, key), result)
+            await _run_concurrently_and_count(
+                keys, lambda key: make_version_current(store, job.bucket, key), result
+            )
         case "copy" | "move":
             action = copy_object if job.action == "copy" else move_object
 
@@ -128,7 +130,7 @@ async def _process_keys(
                 target = ObjectRef(job.target_bucket, job.target + key.removeprefix(job.base))
                 await action(store, ObjectRef(job.bucket, key), target)
 
-            await _for_each(keys, transfer, result)
+            await _run_concurrently_and_count(keys, transfer, result)
         case _:
             raise ConsoleError(404, "", translate("error_page.not_found"))
 
@@ -185,7 +187,7 @@ def _markers_to_remove(entries: tuple[responses.ListedObject, ...]) -> list[resp
         marker
         for versions in by_key.values()
         if versions[0].is_latest and not all(each.is_marker for each in versions)
-        for marker in leading_markers(tuple(versions))
+        for marker in newest_delete_markers(tuple(versions))
     ]
 
 
@@ -199,7 +201,7 @@ async def delete_objects(
     async def delete_one(each: tuple[str, str]) -> None:
         await store.delete(bucket, *each)
 
-    await _for_each(unbatchable, delete_one, result)
+    await _run_concurrently_and_count(unbatchable, delete_one, result)
     for begin in range(0, len(batchable), DELETES_PER_STEP):
         batch = batchable[begin : begin + DELETES_PER_STEP]
         objects = (
@@ -230,7 +232,7 @@ async def delete_objects(
             result.record_failure(key, error)
 
 
-async def _for_each(
+async def _run_concurrently_and_count(
     items: Iterable[str] | Iterable[tuple[str, str]],
     action: Callable[..., Awaitable[None]],
     result: StepResult,

@@ -69,7 +69,9 @@ async def move_object(store: StoreClient, source: ObjectRef, target: ObjectRef) 
         raise ConsoleError(409, "", translate("object.replaced_during_move")) from error
 
 
-async def restore_object(store: StoreClient, bucket: str, key: str, version: str = "") -> None:
+async def make_version_current(
+    store: StoreClient, bucket: str, key: str, version: str = ""
+) -> None:
     """Restore a version by copying it over the current object.
 
     If `version` is empty, undelete the key by removing its delete markers instead.
@@ -80,14 +82,16 @@ async def restore_object(store: StoreClient, bucket: str, key: str, version: str
         )
         return
     versions = (await store.list_versions(bucket, key, "")).versions
-    markers = leading_markers(versions)
+    markers = newest_delete_markers(versions)
     if len(markers) == len(versions):
         raise ConsoleError(404, "", translate("object.no_previous_version"))
     for marker in markers:
         await store.delete(bucket, key, marker.version)
 
 
-def leading_markers(versions: tuple[responses.ListedObject, ...]) -> list[responses.ListedObject]:
+def newest_delete_markers(
+    versions: tuple[responses.ListedObject, ...],
+) -> list[responses.ListedObject]:
     """Return the delete markers at the start of a key's versions, given newest first."""
     markers = []
     for each in versions:

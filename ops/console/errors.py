@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from ops.admin.errors import Notice
-from ops.text.language import has_text, translate
+from ops.text.language import has_translation, translate
 
 _SPECIFIC_ERRORS: Final = (
     ("ValidationError", re.compile(r"at '(user|group|role|policy)Name'"), "invalid_name"),
@@ -29,7 +29,7 @@ def describe_error(code: str, message: str) -> str:
     for error_code, pattern, name in _SPECIFIC_ERRORS:
         if code == error_code and pattern.search(message):
             return translate(f"errors.{name}")
-    key = f"errors.{code}" if has_text(f"errors.{code}") else "errors.other"
+    key = f"errors.{code}" if has_translation(f"errors.{code}") else "errors.other"
     return translate(key, message=message or code)
 
 

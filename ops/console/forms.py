@@ -55,10 +55,10 @@ async def require_unchanged(form: Form, load_current: Callable[[], Awaitable[str
 def redirect(page: str, note: str, **query: str) -> Response:
     """Redirect to a page with the given query parameters, and show `note` on that page."""
     response = RedirectResponse(f"{page}?{urlencode(query)}" if query else page, 303)
-    return with_note(response, note)
+    return set_note_cookie(response, note)
 
 
-def with_note(response: Response, note: str) -> Response:
+def set_note_cookie(response: Response, note: str) -> Response:
     """Set the cookie that makes the next page show `note`, and return the response."""
     if len(note) > NOTE_LENGTH_MAX:  # Browsers drop oversized cookies.
         note = note[:NOTE_LENGTH_MAX] + "…"
@@ -66,7 +66,7 @@ def with_note(response: Response, note: str) -> Response:
     return response
 
 
-async def gather_permitted(*requests: Awaitable[Any]) -> list[Any]:
+async def gather_allowing_denials(*requests: Awaitable[Any]) -> list[Any]:
     """Run requests concurrently, returning a ConsoleError in place of each result that is denied.
 
     This lets a page omit the sections that the user cannot see. The error is raised instead if all
@@ -106,7 +106,7 @@ def _path_and_query(address: URL) -> str:
     return address.path + (f"?{address.query}" if address.query else "")
 
 
-def local_path(target: str) -> str:
+def safe_redirect_path(target: str) -> str:
     """Turn an untrusted redirect target into a path on this site.
 
     Two leading slashes would name another host, even with whitespace between them, which browsers

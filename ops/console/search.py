@@ -59,7 +59,7 @@ class FolderView(NamedTuple):
         return "/objects?" + urlencode({name: value for name, value in query.items() if value})
 
     @property
-    def is_plain(self) -> bool:
+    def is_plain_listing(self) -> bool:
         """Whether a plain S3 listing produces this view, without searching or sorting."""
         return not self.text and not self.order
 
@@ -82,7 +82,7 @@ async def search_folder(
 ) -> SearchResult:
     """Search or sort a folder, starting at `token`, until the time limit for one request."""
     if view.order:
-        return await _top_by_order(store, clock, view, token)
+        return await _search_top_sorted_keys(store, clock, view, token)
     return await _search_by_name(store, clock, view, token)
 
 
@@ -114,7 +114,7 @@ async def _search_by_name(
     return SearchResult(FolderPage((), tuple(matches.values()), last and f"/{last}"), keys_searched)
 
 
-async def _top_by_order(
+async def _search_top_sorted_keys(
     store: StoreClient, clock: Clock, view: FolderView, token: str
 ) -> SearchResult:
     """Read keys until the time limit, and return the top ones in the view's sort order."""

@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from gateway.metadata.errors import UnsealFailed
+from gateway.metadata.errors import SecretDecryptionFailed
 from gateway.metadata.sealing import SealingKey
 from placement.runtime.clock import Clock, Randomness
 
@@ -89,12 +89,12 @@ class SessionCookies:
             session if session is not None and session.expires_ms > self._clock.now_ms() else None
         )
 
-    def begin_sign_in(self, pending: PendingSignIn) -> str:
+    def encrypt_pending_sign_in(self, pending: PendingSignIn) -> str:
         """Return the cookie value for a pending sign-in, valid for SIGN_IN_SECONDS."""
         expires_ms = self._clock.now_ms() + SIGN_IN_SECONDS * 1000
         return self._seal(msgspec.structs.replace(pending, expires_ms=expires_ms), _SIGN_IN)
 
-    def find_sign_in(self, cookie: str) -> PendingSignIn | None:
+    def decrypt_pending_sign_in(self, cookie: str) -> PendingSignIn | None:
         """Decrypt a pending sign-in cookie. Return None if it is invalid or has expired."""
         pending = self._unseal(cookie, PendingSignIn, _SIGN_IN)
         return (
@@ -109,5 +109,5 @@ class SessionCookies:
         try:
             plaintext = self._sealing.open(urlsafe_b64decode(cookie), purpose)
             return msgspec.msgpack.decode(plaintext, type=kind)
-        except (binascii.Error, ValueError, UnsealFailed, msgspec.MsgspecError):
+        except (binascii.Error, ValueError, SecretDecryptionFailed, msgspec.MsgspecError):
             return None

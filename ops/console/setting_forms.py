@@ -215,7 +215,7 @@ def find_error_field(message: str, fields: tuple[Field, ...], row: Row) -> str:
     return ""
 
 
-def audience_policy(bucket: str, audience: str) -> str:
+def policy_for_access_preset(bucket: str, audience: str) -> str:
     """Return the bucket policy for a preset level of public access, or "" for a private bucket."""
     if audience not in ("read", "list"):
         return ""
@@ -230,14 +230,14 @@ def _public_statement(action: str, resource: str) -> dict[str, Any]:
     return {"Effect": "Allow", "Principal": "*", "Action": action, "Resource": resource}
 
 
-def policy_audience(bucket: str, policy: str) -> str:
+def access_preset_of_policy(bucket: str, policy: str) -> str:
     """Return the access preset that a bucket policy equals, or else CUSTOM_POLICY."""
     if not policy:
         return "nobody"
     with contextlib.suppress(ValueError):
         for audience in AUDIENCES:
             if audience != "nobody" and json.loads(policy) == json.loads(
-                audience_policy(bucket, audience)
+                policy_for_access_preset(bucket, audience)
             ):
                 return audience
     return CUSTOM_POLICY

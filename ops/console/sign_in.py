@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote_plus, urlencode, urlsplit
 
-from gateway.domain.identity.web_tokens import TokenInvalid, WebToken, read_token
+from gateway.domain.identity.web_tokens import TokenInvalid, WebToken, parse_unverified_token
 from gateway.http_client.client import REQUEST_ERRORS, HttpClient, is_loopback_http
 from ops.config.sign_in_settings import SignInSettings
 from ops.console import responses
@@ -50,7 +50,7 @@ class ProviderEndpoints(NamedTuple):
     takes_basic: bool
 
 
-class SignIn:
+class OidcSignInFlow:
     """Signs users in with one OpenID Connect provider. Failures raise ConsoleError with advice."""
 
     def __init__(
@@ -62,7 +62,7 @@ class SignIn:
 
     async def begin(self, back: str) -> tuple[str, PendingSignIn]:
         """Return the provider's authorization URL, and the state needed to verify its response."""
-        provider = await self._discover()
+        provider = await self._discover_endpoints()
         state, nonce, verifier = (_random_token(self._randomness) for _ in range(3))
         challenge = urlsafe_b64encode(sha256(verifier.encode()).digest()).rstrip(b"=").decode()
         query = {
@@ -91,17 +91,17 @@ class SignIn:
         if "code" not in callback:
             log.warning("%s rejected a sign-in: %.200r", name, callback.get("error", ""))
             raise ConsoleError(403, "", translate("sign_in.rejected", name=name))
-        text = await self._exchange(callback["code"], pending.verifier)
+        text = await self._exchange_code_for_token(callback["code"], pending.verifier)
         try:
-            token = read_token(text)
+            token = parse_unverified_token(text)
             verify_id_token(token, self.settings, pending.nonce)
         except TokenInvalid as error:
             raise self._configuration_error(
                 f"the ID token is not valid for this sign-in: {error}"
             ) from error
-        return await self._assume(text, display_name(token))
+        return await self._assume_first_trusting_role(text, display_name(token))
 
-    async def _discover(self) -> ProviderEndpoints:
+    async def _discover_endpoints(self) -> ProviderEndpoints:
         issuer = self.settings.issuer
         document = await self._fetch_json(issuer.rstrip("/") + _DISCOVERY_PATH)
         urls = [document.get(f"{name}_endpoint") for name in ("authorization", "token")]
@@ -116,9 +116,9 @@ class SignIn:
         methods = document.get("token_endpoint_auth_methods_supported", ["client_secret_basic"])
         return ProviderEndpoints(str(urls[0]), str(urls[1]), "client_secret_basic" in methods)
 
-    async def _exchange(self, code: str, verifier: str) -> str:
+    async def _exchange_code_for_token(self, code: str, verifier: str) -> str:
         """Exchange a single-use authorization code for an ID token."""
-        provider, settings = await self._discover(), self.settings
+        provider, settings = await self._discover_endpoints(), self.settings
         form = {
             "grant_type": "authorization_code",
             "code": code,
@@ -149,7 +149,7 @@ class SignIn:
                 f"cannot read the client secret file {self.settings.client_secret_file}"
             ) from error
 
-    async def _assume(self, token: str, person: str) -> Session:
+    async def _assume_first_trusting_role(self, token: str, person: str) -> Session:
         """Assume the first configured role that trusts the token, for as long as it allows."""
         for role in self.settings.roles:
             for hours in range(HOURS_MAX, 0, -1):

@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 _PROVIDER: Final = ":oidc-provider/"
 
 
-class Trust(NamedTuple):
+class TrustedPrincipal(NamedTuple):
     """Describes who may assume a role.
 
     If `kind` is "account", `principal` is the ID of an account whose users may do so. If it is
@@ -22,7 +22,7 @@ class Trust(NamedTuple):
     value: str = ""
 
 
-def trust_policy(trust: Trust) -> str:
+def trust_policy(trust: TrustedPrincipal) -> str:
     """Build the JSON trust policy that lets the given principal assume a role."""
     statement: dict[str, Any] = {"Effect": "Allow"}
     if trust.kind == "provider":
@@ -44,7 +44,7 @@ def trust_policy(trust: Trust) -> str:
     return json.dumps({"Version": "2012-10-17", "Statement": [statement]}, indent=2)
 
 
-def parse_trust(text: str) -> Trust | None:
+def parse_trust(text: str) -> TrustedPrincipal | None:
     """Parse a trust policy. Return None if the trust form cannot represent it exactly."""
     try:
         document = json.loads(text)
@@ -54,16 +54,20 @@ def parse_trust(text: str) -> Trust | None:
     return trust if json.loads(trust_policy(trust)) == document else None
 
 
-def _infer_trust(statement: dict[str, Any]) -> Trust:
+def _infer_trust(statement: dict[str, Any]) -> TrustedPrincipal:
     principal = statement["Principal"]
     if "Federated" not in principal:
         arn = str(principal["AWS"])
         is_account = arn.endswith(":root")
-        return Trust("account", arn.split(":")[4]) if is_account else Trust("person", arn)
+        return (
+            TrustedPrincipal("account", arn.split(":")[4])
+            if is_account
+            else TrustedPrincipal("person", arn)
+        )
     arn = str(principal["Federated"])
     name = arn.partition(_PROVIDER)[2]
     conditions = statement["Condition"]
     claims = {**conditions["StringEquals"], **conditions.get("ForAnyValue:StringEquals", {})}
     client = claims.pop(f"{name}:aud")
     claim, value = next(iter(claims.items()), ("", ""))
-    return Trust("provider", arn, client, claim.removeprefix(f"{name}:"), value)
+    return TrustedPrincipal("provider", arn, client, claim.removeprefix(f"{name}:"), value)

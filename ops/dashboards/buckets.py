@@ -5,7 +5,7 @@ from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Variab
 _SELECTOR = '{job=~"$job",bucket=~"$bucket"}'
 
 
-def _per_bucket(metric: str) -> str:
+def _max_per_bucket_expression(metric: str) -> str:
     """Select a per-bucket metric. Every gateway and keeper reports the same value, so use max."""
     return f"max by (bucket) ({metric}{_SELECTOR})"
 
@@ -24,7 +24,11 @@ BUCKETS = Dashboard(
                     title="Size",
                     description="Logical size of current objects, noncurrent versions and parts of "
                     "incomplete uploads.",
-                    queries=(Query(_per_bucket("ostraka_bucket_size_bytes"), "{{bucket}}"),),
+                    queries=(
+                        Query(
+                            _max_per_bucket_expression("ostraka_bucket_size_bytes"), "{{bucket}}"
+                        ),
+                    ),
                     unit="bytes",
                     width=12,
                     stacked=True,
@@ -32,7 +36,9 @@ BUCKETS = Dashboard(
                 Panel(
                     title="Objects",
                     description="Number of current objects and noncurrent versions.",
-                    queries=(Query(_per_bucket("ostraka_bucket_objects"), "{{bucket}}"),),
+                    queries=(
+                        Query(_max_per_bucket_expression("ostraka_bucket_objects"), "{{bucket}}"),
+                    ),
                     width=12,
                     stacked=True,
                 ),
@@ -74,8 +80,8 @@ BUCKETS = Dashboard(
                     "rejected.",
                     queries=(
                         Query(
-                            f"{_per_bucket('ostraka_bucket_size_bytes')}"
-                            f" / {_per_bucket('ostraka_bucket_quota_bytes')}",
+                            f"{_max_per_bucket_expression('ostraka_bucket_size_bytes')}"
+                            f" / {_max_per_bucket_expression('ostraka_bucket_quota_bytes')}",
                             "{{bucket}}",
                         ),
                     ),
@@ -90,8 +96,8 @@ BUCKETS = Dashboard(
                     "rejected.",
                     queries=(
                         Query(
-                            f"{_per_bucket('ostraka_bucket_objects')}"
-                            f" / {_per_bucket('ostraka_bucket_quota_objects')}",
+                            f"{_max_per_bucket_expression('ostraka_bucket_objects')}"
+                            f" / {_max_per_bucket_expression('ostraka_bucket_quota_objects')}",
                             "{{bucket}}",
                         ),
                     ),

@@ -5,21 +5,21 @@ from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Variab
 _SELECTOR = '{job=~"$job",drive=~"$drive"}'
 
 
-def _gauge(metric: str) -> Query:
+def _gauge_query(metric: str) -> Query:
     return Query(f"max by (drive) ({metric}{_SELECTOR})", "{{drive}}")
 
 
-def _rate(metric: str, by: str, legend: str) -> Query:
+def _rate_query(metric: str, by: str, legend: str) -> Query:
     return Query(f"sum by ({by}) (rate({metric}{_SELECTOR}[$__rate_interval]))", legend)
 
 
-def _average(by: str, legend: str, selector: str = _SELECTOR) -> Query:
+def _average_query(by: str, legend: str, selector: str = _SELECTOR) -> Query:
     seconds = f"rate(ostraka_shard_operation_seconds_total{selector}[$__rate_interval])"
     count = f"rate(ostraka_shard_operations_total{selector}[$__rate_interval])"
     return Query(f"sum by ({by}) ({seconds}) / (sum by ({by}) ({count}) > 0)", legend)
 
 
-def _commits(metric: str, legend: str = "{{kind}}") -> Query:
+def _commit_query(metric: str, legend: str = "{{kind}}") -> Query:
     return Query(f'sum by (kind) (rate({metric}{{job=~"$job"}}[$__rate_interval]))', legend)
 
 
@@ -61,7 +61,7 @@ DRIVES = Dashboard(
                 Panel(
                     title="Shards",
                     description="Number of shards on each drive.",
-                    queries=(_gauge("ostraka_drive_shards"),),
+                    queries=(_gauge_query("ostraka_drive_shards"),),
                 ),
                 Panel(
                     title="Drives per node",
@@ -89,7 +89,7 @@ DRIVES = Dashboard(
                 Panel(
                     title="Quarantined shards",
                     description="Shards that failed checksum verification. Repair replaces them.",
-                    queries=(_gauge("ostraka_drive_quarantined_shards"),),
+                    queries=(_gauge_query("ostraka_drive_quarantined_shards"),),
                     width=12,
                 ),
             ),
@@ -100,21 +100,23 @@ DRIVES = Dashboard(
                 Panel(
                     title="Operations by drive",
                     description="Shard operations of all types per second.",
-                    queries=(_rate("ostraka_shard_operations_total", "drive", "{{drive}}"),),
+                    queries=(_rate_query("ostraka_shard_operations_total", "drive", "{{drive}}"),),
                     unit="ops",
                 ),
                 Panel(
                     title="Operations by type",
                     description="Shard operations per second on the selected drives.",
                     queries=(
-                        _rate("ostraka_shard_operations_total", "operation", "{{operation}}"),
+                        _rate_query("ostraka_shard_operations_total", "operation", "{{operation}}"),
                     ),
                     unit="ops",
                 ),
                 Panel(
                     title="Throughput by operation",
                     description="Shard bytes per second.",
-                    queries=(_rate("ostraka_shard_bytes_total", "operation", "{{operation}}"),),
+                    queries=(
+                        _rate_query("ostraka_shard_bytes_total", "operation", "{{operation}}"),
+                    ),
                     unit="Bps",
                 ),
             ),
@@ -125,21 +127,21 @@ DRIVES = Dashboard(
                 Panel(
                     title="Mean latency by drive",
                     description="A drive that is much slower than the others may be failing.",
-                    queries=(_average("drive", "{{drive}}"),),
+                    queries=(_average_query("drive", "{{drive}}"),),
                     unit="s",
                 ),
                 Panel(
                     title="Mean latency by operation",
                     description="Writes wait for flushes, so flush latency determines write "
                     "latency.",
-                    queries=(_average("operation", "{{operation}}"),),
+                    queries=(_average_query("operation", "{{operation}}"),),
                     unit="s",
                 ),
                 Panel(
                     title="Mean flush latency by drive",
                     description="A flush makes a group of writes durable.",
                     queries=(
-                        _average(
+                        _average_query(
                             "drive", "{{drive}}", '{job=~"$job",drive=~"$drive",operation="flush"}'
                         ),
                     ),
@@ -153,7 +155,7 @@ DRIVES = Dashboard(
                 Panel(
                     title="Commits",
                     description="Group commits per second, for shards and for metadata.",
-                    queries=(_commits("ostraka_commits_total"),),
+                    queries=(_commit_query("ostraka_commits_total"),),
                     unit="ops",
                 ),
                 Panel(

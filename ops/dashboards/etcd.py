@@ -6,12 +6,12 @@ from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES
 _SELECTOR = '{job=~"$job"}'
 
 
-def _quantile(metric: str) -> Query:
+def _quantile_query(metric: str) -> Query:
     rate = f"rate({metric}_bucket{_SELECTOR}[$__rate_interval])"
     return Query(f"histogram_quantile(0.99, sum by (instance, le) ({rate}))", "{{instance}}")
 
 
-def _rate(metric: str, legend: str = "") -> Query:
+def _rate_query(metric: str, legend: str = "") -> Query:
     return Query(f"sum by (job) (rate({metric}{_SELECTOR}[$__rate_interval]))", legend)
 
 
@@ -59,7 +59,7 @@ ETCD = Dashboard(
                             '{job=~"$job",kind="metadata"}[$__rate_interval]))',
                             "transactions",
                         ),
-                        _rate("ostraka_metadata_reads_total", "reads"),
+                        _rate_query("ostraka_metadata_reads_total", "reads"),
                     ),
                     unit="ops",
                     width=6,
@@ -76,8 +76,8 @@ ETCD = Dashboard(
                             "writes",
                         ),
                         Query(
-                            f"{_rate('ostraka_metadata_read_seconds_total').expression} / "
-                            f"clamp_min({_rate('ostraka_metadata_read_calls_total').expression}, "
+                            f"{_rate_query('ostraka_metadata_read_seconds_total').expression} / "
+                            f"clamp_min({_rate_query('ostraka_metadata_read_calls_total').expression}, "
                             "0.001)",
                             "reads",
                         ),
@@ -157,13 +157,13 @@ ETCD = Dashboard(
                     title="WAL fsync p99 latency",
                     description="Every commit waits for this fsync. Above 10 ms, the disk is too "
                     "slow.",
-                    queries=(_quantile("etcd_disk_wal_fsync_duration_seconds"),),
+                    queries=(_quantile_query("etcd_disk_wal_fsync_duration_seconds"),),
                     unit="s",
                 ),
                 Panel(
                     title="Backend commit p99 latency",
                     description="Above 25 ms, the disk is too slow.",
-                    queries=(_quantile("etcd_disk_backend_commit_duration_seconds"),),
+                    queries=(_quantile_query("etcd_disk_backend_commit_duration_seconds"),),
                     unit="s",
                 ),
                 Panel(

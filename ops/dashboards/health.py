@@ -28,7 +28,7 @@ def _tolerance_panel(title: str, description: str, metric: str, unit: str = "sho
     )
 
 
-def _gauge(metric: str, legend: str) -> Query:
+def _gauge_query(metric: str, legend: str) -> Query:
     return Query(f'max by (job) ({metric}{{job=~"$job"}})', legend)
 
 
@@ -363,15 +363,15 @@ HEALTH = Dashboard(
                     title="Map epoch",
                     description="Version of the current cluster map. It increases with every "
                     "change to drives or schemes.",
-                    queries=(_gauge("ostraka_map_epoch", "epoch"),),
+                    queries=(_gauge_query("ostraka_map_epoch", "epoch"),),
                 ),
                 Panel(
                     title="Pending moves",
                     description="Earlier map epochs that are still open, and shards that are not "
                     "yet on the drive that the current map assigns them.",
                     queries=(
-                        _gauge("ostraka_map_open_epochs", "open epochs"),
-                        _gauge("ostraka_misplaced_shards", "misplaced shards"),
+                        _gauge_query("ostraka_map_open_epochs", "open epochs"),
+                        _gauge_query("ostraka_misplaced_shards", "misplaced shards"),
                     ),
                 ),
                 Panel(
@@ -391,7 +391,7 @@ HEALTH = Dashboard(
                     title="Blobs with estimated tolerance",
                     description="The keeper tracks a limited number of drive sets individually. "
                     "For blobs on other sets, the reported tolerance is a lower bound.",
-                    queries=(_gauge("ostraka_coarse_blobs", "blobs"),),
+                    queries=(_gauge_query("ostraka_coarse_blobs", "blobs"),),
                 ),
                 Panel(
                     title="Background job rate",

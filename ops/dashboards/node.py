@@ -6,13 +6,15 @@ _SELECTOR = 'job=~"$job",instance=~"$instance"'
 _DRIVE = "{{instance}} {{drive}}"
 
 
-def _rate(metric: str, by: str, extra_labels: str = "") -> str:
+def _rate_expression(metric: str, by: str, extra_labels: str = "") -> str:
     return f"sum by ({by}) (rate({metric}{{{_SELECTOR}{extra_labels}}}[$__rate_interval]))"
 
 
-def _mean(by: str, extra_labels: str = "") -> str:
-    seconds = _rate("ostraka_shard_operation_seconds_total", by, extra_labels)
-    return f"{seconds} / ({_rate('ostraka_shard_operations_total', by, extra_labels)} > 0)"
+def _mean_expression(by: str, extra_labels: str = "") -> str:
+    seconds = _rate_expression("ostraka_shard_operation_seconds_total", by, extra_labels)
+    return (
+        f"{seconds} / ({_rate_expression('ostraka_shard_operations_total', by, extra_labels)} > 0)"
+    )
 
 
 def _panel(
@@ -23,7 +25,7 @@ def _panel(
     )
 
 
-def _process(metric: str, extra_labels: str = "") -> str:
+def _process_metric_expression(metric: str, extra_labels: str = "") -> str:
     return f"max by (instance, process) ({metric}{{{_SELECTOR}{extra_labels}}})"
 
 
@@ -46,35 +48,35 @@ NODE = Dashboard(
                 _panel(
                     "Operations by drive",
                     "Shard operations of all types per second.",
-                    _rate("ostraka_shard_operations_total", "instance, drive"),
+                    _rate_expression("ostraka_shard_operations_total", "instance, drive"),
                     _DRIVE,
                     "ops",
                 ),
                 _panel(
                     "Operations by type",
                     "Shard operations per second on all of the node's drives.",
-                    _rate("ostraka_shard_operations_total", "instance, operation"),
+                    _rate_expression("ostraka_shard_operations_total", "instance, operation"),
                     "{{instance}} {{operation}}",
                     "ops",
                 ),
                 _panel(
                     "Throughput by drive",
                     "Shard bytes per second.",
-                    _rate("ostraka_shard_bytes_total", "instance, drive"),
+                    _rate_expression("ostraka_shard_bytes_total", "instance, drive"),
                     _DRIVE,
                     "Bps",
                 ),
                 _panel(
                     "Mean latency by drive",
                     "A drive that is much slower than the others may be failing.",
-                    _mean("instance, drive"),
+                    _mean_expression("instance, drive"),
                     _DRIVE,
                     "s",
                 ),
                 _panel(
                     "Mean flush latency by drive",
                     "A flush makes a group of writes durable.",
-                    _mean("instance, drive", ',operation="flush"'),
+                    _mean_expression("instance, drive", ',operation="flush"'),
                     _DRIVE,
                     "s",
                 ),
@@ -86,20 +88,20 @@ NODE = Dashboard(
                 _panel(
                     "CPU",
                     "CPU cores used by each process.",
-                    _rate("ostraka_process_cpu_seconds_total", "instance, process"),
+                    _rate_expression("ostraka_process_cpu_seconds_total", "instance, process"),
                     "{{instance}} {{process}}",
                 ),
                 _panel(
                     "Event loop lag",
                     "Longest timer delay in the last one to two minutes.",
-                    _process("ostraka_event_loop_lag_seconds"),
+                    _process_metric_expression("ostraka_event_loop_lag_seconds"),
                     "{{instance}} {{process}}",
                     "s",
                 ),
                 _panel(
                     "Resident memory",
                     "Resident set size of each process.",
-                    _process("ostraka_process_memory_bytes", ',kind="resident"'),
+                    _process_metric_expression("ostraka_process_memory_bytes", ',kind="resident"'),
                     "{{instance}} {{process}}",
                     "bytes",
                 ),

@@ -17,7 +17,7 @@ ALERTS = OPS / "alerts" / "ostraka.yaml"
 DASHBOARDS = (HEALTH, TRAFFIC, BUCKETS, NODE, DRIVES, PROCESSES, ETCD)
 
 
-def generated() -> dict[Path, str]:
+def render_generated_files() -> dict[Path, str]:
     """Return the content of every generated file by path.
 
     The chart needs its own copies, because Helm reads only files inside the chart.

@@ -5,11 +5,11 @@ from ops.dashboards.model import Dashboard, Panel, Query, Row, Variable
 _SELECTOR = '{job=~"$job",operation=~"$operation"}'
 
 
-def _rate(metric: str, by: str, legend: str) -> Query:
+def _rate_query(metric: str, by: str, legend: str) -> Query:
     return Query(f"sum by ({by}) (rate({metric}{_SELECTOR}[$__rate_interval]))", legend)
 
 
-def _quantile(share: float, metric: str, legend: str, by: str = "job") -> Query:
+def _quantile_query(share: float, metric: str, legend: str, by: str = "job") -> Query:
     rate = f"rate({metric}_bucket{_SELECTOR}[$__rate_interval])"
     return Query(f"histogram_quantile({share}, sum by ({by}, le) ({rate}))", legend)
 
@@ -38,7 +38,7 @@ TRAFFIC = Dashboard(
                 Panel(
                     title="Requests by operation",
                     description="Requests per second.",
-                    queries=(_rate("ostraka_requests_total", "operation", "{{operation}}"),),
+                    queries=(_rate_query("ostraka_requests_total", "operation", "{{operation}}"),),
                     unit="reqps",
                     width=12,
                     stacked=True,
@@ -47,7 +47,7 @@ TRAFFIC = Dashboard(
                     title="Responses by code",
                     description="Responses per second, by HTTP status for successes and by S3 "
                     "error code for failures.",
-                    queries=(_rate("ostraka_requests_total", "code", "{{code}}"),),
+                    queries=(_rate_query("ostraka_requests_total", "code", "{{code}}"),),
                     unit="reqps",
                     width=12,
                     stacked=True,
@@ -65,14 +65,18 @@ TRAFFIC = Dashboard(
                 Panel(
                     title="Bytes received by operation",
                     description="Bytes per second in request bodies.",
-                    queries=(_rate("ostraka_received_bytes_total", "operation", "{{operation}}"),),
+                    queries=(
+                        _rate_query("ostraka_received_bytes_total", "operation", "{{operation}}"),
+                    ),
                     unit="Bps",
                     stacked=True,
                 ),
                 Panel(
                     title="Bytes sent by operation",
                     description="Bytes per second in response bodies.",
-                    queries=(_rate("ostraka_sent_bytes_total", "operation", "{{operation}}"),),
+                    queries=(
+                        _rate_query("ostraka_sent_bytes_total", "operation", "{{operation}}"),
+                    ),
                     unit="Bps",
                     stacked=True,
                 ),
@@ -85,9 +89,9 @@ TRAFFIC = Dashboard(
                     title="Time to first byte",
                     description="p50, p90 and p99 across all selected operations.",
                     queries=(
-                        _quantile(0.5, "ostraka_first_byte_seconds", "p50"),
-                        _quantile(0.9, "ostraka_first_byte_seconds", "p90"),
-                        _quantile(0.99, "ostraka_first_byte_seconds", "p99"),
+                        _quantile_query(0.5, "ostraka_first_byte_seconds", "p50"),
+                        _quantile_query(0.9, "ostraka_first_byte_seconds", "p90"),
+                        _quantile_query(0.99, "ostraka_first_byte_seconds", "p99"),
                     ),
                     unit="s",
                 ),
@@ -95,9 +99,9 @@ TRAFFIC = Dashboard(
                     title="Request duration",
                     description="Includes the transfer of the body, so large objects take longer.",
                     queries=(
-                        _quantile(0.5, "ostraka_request_seconds", "p50"),
-                        _quantile(0.9, "ostraka_request_seconds", "p90"),
-                        _quantile(0.99, "ostraka_request_seconds", "p99"),
+                        _quantile_query(0.5, "ostraka_request_seconds", "p50"),
+                        _quantile_query(0.9, "ostraka_request_seconds", "p90"),
+                        _quantile_query(0.99, "ostraka_request_seconds", "p99"),
                     ),
                     unit="s",
                 ),
@@ -105,7 +109,9 @@ TRAFFIC = Dashboard(
                     title="p99 time to first byte by operation",
                     description="1% of requests wait longer than this.",
                     queries=(
-                        _quantile(0.99, "ostraka_first_byte_seconds", "{{operation}}", "operation"),
+                        _quantile_query(
+                            0.99, "ostraka_first_byte_seconds", "{{operation}}", "operation"
+                        ),
                     ),
                     unit="s",
                 ),

@@ -12,7 +12,7 @@ from ops.health.data_rules import (
 )
 from ops.health.drive_rules import drive_problems
 from ops.health.drives import drives_of
-from ops.health.inputs import Etcd, HealthInputs
+from ops.health.inputs import HealthInputs, ObservedEtcdState
 from ops.health.problems import KINDS, Code, Effect
 from ops.health.result import Health, Problem, Severity, State, Tolerance
 from ops.health.system_rules import (
@@ -41,8 +41,12 @@ def assess(inputs: HealthInputs) -> Health:
     cluster, keeper = inputs.map, inputs.keeper
     if cluster is None or not inputs.metadata.responds:
         # Without the metadata store, drives only appear offline because their nodes cannot register.
-        margin = inputs.metadata.quorum_margin if isinstance(inputs.metadata, Etcd) else None
-        return _health(problems, Tolerance(etcd_members=margin), repairs_pending=1)
+        margin = (
+            inputs.metadata.quorum_margin
+            if isinstance(inputs.metadata, ObservedEtcdState)
+            else None
+        )
+        return _build_health(problems, Tolerance(etcd_members=margin), repairs_pending=1)
     drives = drives_of(inputs, cluster)
     offline = {drive.place.drive_id for drive in drives if not drive.is_readable}
     margins = placement_margins(cluster, inputs.earlier_maps, offline, keeper)
@@ -57,7 +61,7 @@ def assess(inputs: HealthInputs) -> Health:
         *orphan_problems(inputs),
         *request_problems(inputs),
     ]
-    return _health(
+    return _build_health(
         problems,
         tolerance,
         repairs_pending=pending,
@@ -66,7 +70,7 @@ def assess(inputs: HealthInputs) -> Health:
     )
 
 
-def _health(
+def _build_health(
     problems: list[Problem],
     tolerance: Tolerance,
     *,

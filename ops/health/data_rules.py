@@ -9,7 +9,7 @@ from ops.health.drives import Drive
 from ops.health.inputs import HealthInputs, LocalMetadata
 from ops.health.problems import Code, problem
 from ops.health.result import Problem, Severity
-from ops.health.tolerance import restart_margin
+from ops.health.tolerance import drive_loss_margin_for_restart
 from placement.cluster_map import ClusterMap
 
 RESTART_SECONDS_MAX: Final = 600.0
@@ -34,7 +34,7 @@ def readability_problems(
         yield problem(Code.RECORDS_DAMAGED, count=keeper.damaged_records)
     if (
         isinstance(inputs.metadata, LocalMetadata)
-        and (margin := restart_margin(cluster, drives)) < 0
+        and (margin := drive_loss_margin_for_restart(cluster, drives)) < 0
     ):
         yield problem(Code.RESTART_BLOCKED, count=-margin)
 
@@ -48,7 +48,7 @@ def redundancy_problems(
         yield problem(Code.NO_PARITY)
     if not 0 <= tolerance < promised:
         return
-    offline = [drive for drive in drives if not drive.is_readable and not drive.is_out]
+    offline = [drive for drive in drives if not drive.is_readable and not drive.is_declared_lost]
     if not offline and not pending and inputs.keeper.scanned_tolerance == tolerance:
         # The scan found nothing missing, so these objects were written under a scheme with less parity.
         yield problem(Code.WEAKER_OBJECTS, count=tolerance)

@@ -17,7 +17,7 @@ def drive_problems(
     inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], *, is_readable: bool
 ) -> Iterator[Problem]:
     """Yield drive and node problems. `is_readable` is true if all objects can be read."""
-    lost = [drive for drive in drives if drive.is_lost and not drive.is_out]
+    lost = [drive for drive in drives if drive.is_lost and not drive.is_declared_lost]
     for drive in lost:
         if not drive.is_on_silent_node:
             yield _lost_drive_problem(inputs, drive, may_replace=is_readable)
@@ -27,7 +27,7 @@ def drive_problems(
         yield from _node_replacement_advice(inputs, cluster, lost, silent)
     yield from _space_problems(inputs, cluster, drives)
     if recovering := [d for d in drives if d.report.condition is DriveCondition.RECOVERING]:
-        yield problem(Code.DRIVES_RECOVERING, drives=_summaries(recovering))
+        yield problem(Code.DRIVES_RECOVERING, drives=_affected_drive_summaries(recovering))
     yield from _drive_removal_problems(inputs, cluster, drives, is_readable=is_readable)
 
 
@@ -71,7 +71,9 @@ def _offline_node_problems(inputs: HealthInputs, silent: Sequence[Drive]) -> Ite
     for node, group in groupby(by_node, lambda drive: drive.place.node):
         drives = list(group)
         code = Code.NODE_UNREACHABLE if node in inputs.registered_nodes else Code.NODE_OFFLINE
-        yield problem(code, drives=_summaries(drives), node=node, host=drives[0].place.host)
+        yield problem(
+            code, drives=_affected_drive_summaries(drives), node=node, host=drives[0].place.host
+        )
 
 
 def _node_replacement_advice(
@@ -90,7 +92,9 @@ def _node_replacement_advice(
         yield problem(Code.MACHINE_NEEDED, left=left, scheme=str(cluster.scheme))
     elif auto_out_blocker(cluster, lost_ids) is None:
         command = admin_command(inputs, "drive", "out", *_short_ids(silent))
-        yield problem(Code.DRIVES_REPLACEABLE, drives=_summaries(silent), command=command)
+        yield problem(
+            Code.DRIVES_REPLACEABLE, drives=_affected_drive_summaries(silent), command=command
+        )
 
 
 def _space_problems(
@@ -105,7 +109,9 @@ def _space_problems(
         yield problem(Code.TOO_FEW_WRITABLE_DRIVES, count=writable, needed=needed)
     if full:
         code = Code.OUT_OF_SPACE if writable < needed <= writable + len(full) else Code.DRIVES_FULL
-        yield problem(code, drives=_summaries(full), command=command, total=len(in_use))
+        yield problem(
+            code, drives=_affected_drive_summaries(full), command=command, total=len(in_use)
+        )
 
 
 def _drive_removal_problems(
@@ -120,16 +126,22 @@ def _drive_removal_problems(
         emptied = []
     if unfinished := [drive for drive in draining if drive not in emptied]:
         shards = sum(drive.summary.shards for drive in unfinished)
-        yield problem(Code.DRIVES_DRAINING, drives=_summaries(unfinished), shards=shards)
+        yield problem(
+            Code.DRIVES_DRAINING, drives=_affected_drive_summaries(unfinished), shards=shards
+        )
     elif cluster.open_epochs:
         yield problem(Code.SHARDS_MOVING)
-    rebuilt = [d for d in drives if d.is_out and d.is_lost and not inputs.keeper.repairs_pending]
+    rebuilt = [
+        d for d in drives if d.is_declared_lost and d.is_lost and not inputs.keeper.repairs_pending
+    ]
     if (removable := [*emptied, *rebuilt]) and is_readable and not cluster.open_epochs:
         command = admin_command(inputs, "drive", "remove", *_short_ids(removable))
-        yield problem(Code.DRIVES_REMOVABLE, drives=_summaries(removable), command=command)
+        yield problem(
+            Code.DRIVES_REMOVABLE, drives=_affected_drive_summaries(removable), command=command
+        )
 
 
-def _summaries(drives: Sequence[Drive]) -> list[AffectedDrive]:
+def _affected_drive_summaries(drives: Sequence[Drive]) -> list[AffectedDrive]:
     return [drive.summary for drive in drives]
 
 

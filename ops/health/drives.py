@@ -37,7 +37,7 @@ class Drive:
         return takes_writes(self.place) and self.report.condition in WRITABLE
 
     @property
-    def is_out(self) -> bool:
+    def is_declared_lost(self) -> bool:
         """Whether the drive was declared permanently lost (`ostraka admin drive out`)."""
         return self.place.state is DriveState.OUT
 

@@ -14,7 +14,7 @@ NODE_AWAY = "its node is offline"
 
 
 @dataclass(frozen=True, slots=True)
-class LastSeen:
+class LastKnownDriveState:
     """The last known state of a drive. `at_seconds` is None until the keeper records the outage."""
 
     path: str
@@ -64,7 +64,7 @@ class EtcdMember:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Etcd:
+class ObservedEtcdState:
     """The observed state of etcd, the metadata store of a cluster."""
 
     responds: bool = True
@@ -92,7 +92,7 @@ class Etcd:
 class HealthInputs:
     """Everything that health depends on. Only `metadata` is required when the metadata store does not respond."""
 
-    metadata: LocalMetadata | Etcd
+    metadata: LocalMetadata | ObservedEtcdState
     now_seconds: float = 0.0
     map: ClusterMap | None = None
     earlier_maps: Sequence[ClusterMap] = ()
@@ -107,7 +107,7 @@ class HealthInputs:
     """The number of client reads at this gateway in the last minute that found too few intact
     shards although all drives were online.
     """
-    last_seen: Mapping[DriveId, LastSeen] = field(default_factory=dict)
+    last_seen: Mapping[DriveId, LastKnownDriveState] = field(default_factory=dict)
     empty_directories: Mapping[DriveId, EmptyDirectory] = field(default_factory=dict)
     self_created_paths: frozenset[str] = frozenset()
     """The drive directories that `serve --drives N` created, which it refills if empty."""

@@ -10,7 +10,7 @@ from ops.health.problems import KINDS
 from ops.health.result import Health, State
 
 
-def health_families(health: Health) -> Iterator[Metric]:
+def health_metric_families(health: Health) -> Iterator[Metric]:
     """Yield the health metrics. An unknown tolerance is omitted, since 0 would signal risk."""
     state = GaugeMetricFamily(
         "ostraka_health_state",

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.hashing import DriveRanking, takes_writes
 from placement.ids import DriveId, Partition
-from placement.schemes import Scheme, widest_that_fits
+from placement.schemes import Scheme, widest_scheme_that_fits
 
 _MAPS_CACHED = 12
 """The cache size: the current cluster map, up to eight earlier ones, and some spare."""
@@ -26,7 +26,7 @@ _RANKINGS_MAX = 1 << 20
 """The limit on drives times partitions, above which margins are estimated instead of computed."""
 
 
-class Margins(NamedTuple):
+class FailureMargins(NamedTuple):
     """How many more drives, machines and zones can fail before a partition becomes unreadable.
 
     A negative number means that a partition is already unreadable.
@@ -37,30 +37,32 @@ class Margins(NamedTuple):
     zones: int
 
 
-def weakest(margins: Iterable[Margins]) -> Margins:
-    return Margins(*map(min, zip(*margins, strict=True)))
+def weakest_margins(margins: Iterable[FailureMargins]) -> FailureMargins:
+    return FailureMargins(*map(min, zip(*margins, strict=True)))
 
 
-def margins_of(cluster: ClusterMap, offline: frozenset[DriveId]) -> Margins:
+def margins_of(cluster: ClusterMap, offline: frozenset[DriveId]) -> FailureMargins:
     """Return how many more failures objects placed by this map survive, under any scheme."""
     drives = tuple(drive for drive in cluster.drives if takes_writes(drive))
     if not drives:
-        return Margins(-1, -1, -1)
+        return FailureMargins(-1, -1, -1)
     # With too few drives, writes use a narrower scheme with the same parity.
     schemes = frozenset(
-        widest_that_fits(scheme, len(drives)) or Scheme(1, len(drives) - 1)
+        widest_scheme_that_fits(scheme, len(drives)) or Scheme(1, len(drives) - 1)
         for scheme in (cluster.scheme, *(scheme for _, scheme in cluster.classes))
     )
     if len(drives) * cluster.partition_count > _RANKINGS_MAX:
-        bound = weakest(worst_case_margins(drives, scheme, offline) for scheme in schemes)
+        bound = weakest_margins(worst_case_margins(drives, scheme, offline) for scheme in schemes)
         if bound.drives >= 0:
             return bound
-    return _margins(_table_of(drives, cluster.partition_count, schemes), offline)
+    return _compute_table_margins(
+        _build_partition_table(drives, cluster.partition_count, schemes), offline
+    )
 
 
 def worst_case_margins(
     drives: Sequence[MapDrive], scheme: Scheme, offline: frozenset[DriveId]
-) -> Margins:
+) -> FailureMargins:
     """Return how many more failures an object survives under the worst possible placement.
 
     This assumes that shards are spread evenly over zones, and over the machines of each zone.
@@ -69,19 +71,19 @@ def worst_case_margins(
     for drive in drives:
         zones.setdefault(drive.zone, {}).setdefault(drive.host, []).append(drive.drive_id)
     sizes = [sum(map(len, machines.values())) for machines in zones.values()]
-    zone_shares, machine_shares, lost = _largest_shares(sizes, scheme.width), [], 0
+    zone_shares, machine_shares, lost = _max_shards_per_domain(sizes, scheme.width), [], 0
     for machines, zone_share in zip(zones.values(), zone_shares, strict=True):
-        shares = _largest_shares([len(own) for own in machines.values()], zone_share)
+        shares = _max_shards_per_domain([len(own) for own in machines.values()], zone_share)
         lost_by_machine = [len(offline.intersection(own)) for own in machines.values()]
         lost += min(zone_share, sum(map(min, shares, lost_by_machine)))
         machine_shares += shares
     spare = scheme.m - lost
-    return Margins(
+    return FailureMargins(
         spare, _losses_survived(machine_shares, spare), _losses_survived(zone_shares, spare)
     )
 
 
-def _largest_shares(sizes: Sequence[int], shards: int) -> list[int]:
+def _max_shards_per_domain(sizes: Sequence[int], shards: int) -> list[int]:
     """Return the most shards that each domain can get when they are spread evenly over domains of these sizes."""
     level = next(n for n in range(shards + 1) if sum(min(size, n) for size in sizes) >= shards)
     return [min(size, level) for size in sizes]
@@ -112,13 +114,17 @@ class _PartitionTable:
                 field.blocks.clear()  # the full orders of 1,000 drives would take 130 MB
         self._intact = self._weakest_of(rows, frozenset())
 
-    def margins(self, offline: frozenset[DriveId]) -> Margins:
+    def margins(self, offline: frozenset[DriveId]) -> FailureMargins:
         """Return how many more failures the weakest partition survives."""
         numbers = frozenset(n for n, drive in enumerate(self._drives) if drive.drive_id in offline)
         rows = {row for number in numbers for row in self._rows_of[number]}
-        return weakest([self._intact, self._weakest_of(rows, numbers)]) if rows else self._intact
+        return (
+            weakest_margins([self._intact, self._weakest_of(rows, numbers)])
+            if rows
+            else self._intact
+        )
 
-    def _weakest_of(self, rows: Iterable[int], offline: frozenset[int]) -> Margins:
+    def _weakest_of(self, rows: Iterable[int], offline: frozenset[int]) -> FailureMargins:
         found = set()
         for row in rows:
             start = row * self._width
@@ -128,8 +134,8 @@ class _PartitionTable:
                 machines, zones = (
                     _domain_margin([domains[n] for n in online], spare) for domains in self._domains
                 )
-                found.add(Margins(spare, machines, zones))
-        return weakest(found)
+                found.add(FailureMargins(spare, machines, zones))
+        return weakest_margins(found)
 
 
 def _domain_margin(domains: Sequence[Hashable], spare: int) -> int:
@@ -156,12 +162,12 @@ def _losses_survived(shards_by_domain: Iterable[int], spare: int) -> int:
 
 
 @lru_cache(maxsize=_MAPS_CACHED)
-def _table_of(
+def _build_partition_table(
     drives: tuple[MapDrive, ...], partition_count: int, schemes: frozenset[Scheme]
 ) -> _PartitionTable:
     return _PartitionTable(drives, partition_count, schemes)
 
 
 @lru_cache(maxsize=2 * _MAPS_CACHED)
-def _margins(table: _PartitionTable, offline: frozenset[DriveId]) -> Margins:
+def _compute_table_margins(table: _PartitionTable, offline: frozenset[DriveId]) -> FailureMargins:
     return table.margins(offline)

@@ -5,7 +5,7 @@ from statistics import median_low
 from typing import Final
 
 from ops.build import EARLIER_RELEASE
-from ops.health.inputs import Etcd, HealthInputs, LocalMetadata
+from ops.health.inputs import HealthInputs, LocalMetadata, ObservedEtcdState
 from ops.health.problems import Code, problem
 from ops.health.result import Problem
 from placement.metastore.sqlite.reserve import SCARCE_SIZE_BYTES
@@ -17,10 +17,10 @@ SIGNATURE_SKEW_SECONDS_MAX: Final = 900.0
 _NAMES_MAX: Final = 5
 
 
-def metadata_problems(metadata: LocalMetadata | Etcd) -> Iterator[Problem]:
+def metadata_problems(metadata: LocalMetadata | ObservedEtcdState) -> Iterator[Problem]:
     return (
         _etcd_problems(metadata)
-        if isinstance(metadata, Etcd)
+        if isinstance(metadata, ObservedEtcdState)
         else _local_metadata_problems(metadata)
     )
 
@@ -38,7 +38,7 @@ def _local_metadata_problems(metadata: LocalMetadata) -> Iterator[Problem]:
         yield from _quota_problems([(metadata.size_bytes, metadata.quota_bytes)])
 
 
-def _etcd_problems(etcd: Etcd) -> Iterator[Problem]:
+def _etcd_problems(etcd: ObservedEtcdState) -> Iterator[Problem]:
     voters = [member for member in etcd.members if member.is_voter]
     down = [member.name for member in voters if not member.is_online]
     if etcd.is_corrupt:
@@ -93,7 +93,7 @@ def clock_problems(offsets: Mapping[str, float]) -> Iterator[Problem]:
 
 
 def version_problems(
-    versions: Mapping[str, str], metadata: LocalMetadata | Etcd
+    versions: Mapping[str, str], metadata: LocalMetadata | ObservedEtcdState
 ) -> Iterator[Problem]:
     """Yield a problem if processes run different builds, or an upgrade needs its last step."""
     builds = sorted(set(versions.values()))
@@ -105,7 +105,9 @@ def version_problems(
         yield problem(Code.MIXED_VERSIONS, versions="; ".join(groups))
     elif EARLIER_RELEASE in builds:
         return  # the upgrade has not begun
-    elif isinstance(metadata, Etcd) and metadata.responds and not metadata.has_checksums:
+    elif (
+        isinstance(metadata, ObservedEtcdState) and metadata.responds and not metadata.has_checksums
+    ):
         command = ("ostraka", "admin", "metadata", "add-checksums")
         yield problem(Code.NO_RECORD_CHECKSUMS, command=command)
 

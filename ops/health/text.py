@@ -5,7 +5,7 @@ from typing import Final
 
 from ops.health.problems import Code
 from ops.health.result import AffectedDrive, Health, Problem, Severity, State
-from ops.text.language import has_text, translate
+from ops.text.language import has_translation, translate
 from ops.text.units import duration_text
 
 _DRIVES_NAMED_MAX: Final = 3
@@ -92,4 +92,4 @@ def _drive_text(drive: AffectedDrive) -> str:
 def amount_text(count: float, unit: str) -> str:
     """Format a count in the unit that a background job reports."""
     key = f"units.{unit}"
-    return translate(key, count=round(count)) if has_text(key) else f"{count:,.0f} {unit}"
+    return translate(key, count=round(count)) if has_translation(key) else f"{count:,.0f} {unit}"

@@ -3,9 +3,9 @@
 from collections.abc import Collection, Sequence
 
 from ops.health.drives import Drive
-from ops.health.inputs import Etcd, HealthInputs, LocalMetadata
+from ops.health.inputs import HealthInputs, LocalMetadata, ObservedEtcdState
 from ops.health.keeper_findings import KeeperFindings
-from ops.health.partitions import Margins, margins_of, weakest
+from ops.health.partitions import FailureMargins, margins_of, weakest_margins
 from ops.health.result import Tolerance
 from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId
@@ -16,7 +16,7 @@ def placement_margins(
     earlier_maps: Sequence[ClusterMap],
     offline: Collection[DriveId],
     keeper: KeeperFindings,
-) -> Margins:
+) -> FailureMargins:
     """Return how many more failures the store survives, judging by where the cluster maps place
     shards.
 
@@ -27,7 +27,7 @@ def placement_margins(
     maps = [cluster, *(() if is_scan_current else earlier_maps)]
     known = {drive.drive_id for drive in cluster.drives}
     replaced = {drive.drive_id for one in maps for drive in one.drives} - known
-    margins = weakest([margins_of(one, frozenset(offline) | replaced) for one in maps])
+    margins = weakest_margins([margins_of(one, frozenset(offline) | replaced) for one in maps])
     written_off = {d.drive_id for d in cluster.drives if d.slot in keeper.written_off_slots}
     if not is_scan_current or written_off.isdisjoint(offline):
         return margins
@@ -35,20 +35,20 @@ def placement_margins(
     others = sum(d.drive_id in offline and d.drive_id not in written_off for d in cluster.drives)
     drives = max(margins.drives, margins_of(cluster, frozenset()).drives - others)
     floor = 0 if drives >= 0 else -1
-    return Margins(drives, max(margins.machines, floor), max(margins.zones, floor))
+    return FailureMargins(drives, max(margins.machines, floor), max(margins.zones, floor))
 
 
-def restart_margin(cluster: ClusterMap, drives: Sequence[Drive]) -> int:
+def drive_loss_margin_for_restart(cluster: ClusterMap, drives: Sequence[Drive]) -> int:
     """Return how many more drives `serve` can lose and still start again.
 
     Each record of the metadata log is on m + 1 drives of any partition, so only the number of lost drives matters.
     """
-    members = [drive for drive in drives if not drive.is_out]
+    members = [drive for drive in drives if not drive.is_declared_lost]
     return min(cluster.scheme.m, len(members) - 1) - sum(drive.is_lost for drive in members)
 
 
 def tolerance_of(
-    inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], margins: Margins
+    inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], margins: FailureMargins
 ) -> Tolerance:
     """Return how many more failures the store survives.
 
@@ -62,7 +62,7 @@ def tolerance_of(
     if keeper.unreadable_blobs:
         spare = min(spare, -1)
     if isinstance(metadata, LocalMetadata):
-        return Tolerance(drives=min(spare, max(restart_margin(cluster, drives), 0)))
+        return Tolerance(drives=min(spare, max(drive_loss_margin_for_restart(cluster, drives), 0)))
     in_use = [drive.place for drive in drives if drive.place.state is not DriveState.OUT]
     # Shards that are missing or not on their preferred drives may leave an object on fewer domains
     # than the map says.
@@ -97,7 +97,7 @@ def has_unverified_drives(keeper: KeeperFindings, drives: Sequence[Drive]) -> bo
 
 
 def _cap_by_etcd_quorum(
-    margin: int | None, etcd: Etcd, quorum: int, domain_of: dict[str, str]
+    margin: int | None, etcd: ObservedEtcdState, quorum: int, domain_of: dict[str, str]
 ) -> int | None:
     """Cap `margin` at the number of machines or zones that can fail before etcd loses its quorum.
 

@@ -41,7 +41,9 @@ def decode_samples(found: KeyValue | None) -> tuple[SizeSample, ...]:
         return ()
 
 
-def thin_samples(samples: Sequence[SizeSample], now_seconds: int) -> tuple[SizeSample, ...]:
+def downsample_size_history(
+    samples: Sequence[SizeSample], now_seconds: int
+) -> tuple[SizeSample, ...]:
     """Return the samples to keep: one per step for two days, then one per day for a month.
 
     Of older samples the newest is kept, because it gives the size at the start of the month.
@@ -58,7 +60,7 @@ def thin_samples(samples: Sequence[SizeSample], now_seconds: int) -> tuple[SizeS
     return tuple(kept)
 
 
-def is_due(last_seconds: int, now_seconds: int) -> bool:
+def is_size_sample_due(last_seconds: int, now_seconds: int) -> bool:
     """Return whether the next size sample is due. It is also due if the clock was set back."""
     return last_seconds // STEP_SECONDS != now_seconds // STEP_SECONDS
 

@@ -54,7 +54,7 @@ class TrafficRates(NamedTuple):
     most_seconds: list[float]
 
 
-def traffic_of(counts: RequestCounts) -> Traffic:
+def sum_request_counts(counts: RequestCounts) -> Traffic:
     """Sum the cumulative request counts over all operations."""
     operations = counts.operations.values()
     codes = [item for operation in operations for item in operation.codes.items()]
@@ -63,7 +63,7 @@ def traffic_of(counts: RequestCounts) -> Traffic:
         failures=sum(count for code, count in codes if code in _FAILURES),
         received_bytes=sum(operation.received_bytes for operation in operations),
         sent_bytes=sum(operation.sent_bytes for operation in operations),
-        latencies=_sums(operation.latency.counts for operation in operations),
+        latencies=_sum_columns(operation.latency.counts for operation in operations),
     )
 
 
@@ -73,7 +73,7 @@ def traffic_between(before: Traffic, now: Traffic) -> Traffic:
         failures=now.failures - before.failures,
         received_bytes=now.received_bytes - before.received_bytes,
         sent_bytes=now.sent_bytes - before.sent_bytes,
-        latencies=_sums((now.latencies, [-count for count in before.latencies])),
+        latencies=_sum_columns((now.latencies, [-count for count in before.latencies])),
     )
 
 
@@ -83,11 +83,11 @@ def add_traffic(one: Traffic, other: Traffic) -> Traffic:
         failures=one.failures + other.failures,
         received_bytes=one.received_bytes + other.received_bytes,
         sent_bytes=one.sent_bytes + other.sent_bytes,
-        latencies=_sums((one.latencies, other.latencies)),
+        latencies=_sum_columns((one.latencies, other.latencies)),
     )
 
 
-def _sums(rows: Iterable[Sequence[int]]) -> tuple[int, ...]:
+def _sum_columns(rows: Iterable[Sequence[int]]) -> tuple[int, ...]:
     """Sum the rows column by column, ignoring empty rows."""
     return tuple(map(sum, zip(*filter(None, rows), strict=False)))
 

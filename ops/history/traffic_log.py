@@ -19,8 +19,8 @@ from ops.history.traffic import (
     Traffic,
     TrafficSpan,
     add_traffic,
+    sum_request_counts,
     traffic_between,
-    traffic_of,
 )
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import (
@@ -31,11 +31,11 @@ from placement.metastore.interface import (
     Put,
     Range,
     Txn,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
 from placement.runtime.clock import Clock, Randomness
-from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 
 POLL_SECONDS: Final = 5.0
 """How often the workers' counts are polled. Counts since the last poll are lost at shutdown."""
@@ -66,7 +66,7 @@ class TrafficLog:
         self._running: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        self._running = start_supervised(self._run, self._clock, "request history")
+        self._running = start_restarting_task(self._run, self._clock, "request history")
 
     async def close(self) -> None:
         """Stop recording, and write the remaining counts within `FINISH_SECONDS`."""
@@ -96,7 +96,7 @@ class TrafficLog:
 
     async def take(self) -> None:
         """Poll the counts, and add the increase to the slot in which it happened."""
-        now = traffic_of(await self._counts())
+        now = sum_request_counts(await self._counts())
         before, self._before = self._before, now
         if before is None or now.requests == before.requests:
             return
@@ -109,10 +109,10 @@ class TrafficLog:
     async def write(self) -> None:
         """Add the buffered counts to the stored slots. Raises MetastoreUnavailable."""
         for number in sorted(self._unwritten):
-            await self._add(number * FINEST.slot_seconds, self._unwritten[number])
+            await self._add_to_stored_traffic(number * FINEST.slot_seconds, self._unwritten[number])
             del self._unwritten[number]
 
-    async def _add(self, at_seconds: int, counted: Traffic) -> None:
+    async def _add_to_stored_traffic(self, at_seconds: int, counted: Traffic) -> None:
         slots = [(span, at_seconds // span.slot_seconds) for span in SPANS.values()]
         names = [keys.traffic(span.letter, number) for span, number in slots]
         for attempt in range(ATTEMPTS):
@@ -123,7 +123,7 @@ class TrafficLog:
                 if kv is None:
                     changes += _expired_slot_deletions(span, number)
             compares = [
-                unchanged(name, 0 if kv is None else kv.mod_revision)
+                key_unchanged_condition(name, 0 if kv is None else kv.mod_revision)
                 for name, kv in zip(names, found, strict=True)
             ]
             if (await self._metastore.txn(Txn(tuple(compares), tuple(changes)))).succeeded:
@@ -137,7 +137,7 @@ class TrafficLog:
 
 async def read_traffic(metastore: Metastore, span: TrafficSpan) -> dict[int, Traffic]:
     """Read a span's stored traffic, by slot number. Raises MetastoreUnavailable."""
-    prefix = keys.traffic_of(span.letter)
+    prefix = keys.traffic_history_prefix(span.letter)
     found = await metastore.range(Range(prefix, prefix_end(prefix)))
     return {int.from_bytes(kv.key[len(prefix) :], "big"): _decode_traffic(kv) for kv in found.kvs}
 
@@ -151,7 +151,7 @@ def _decode_traffic(kv: KeyValue | None) -> Traffic:
 
 def _expired_slot_deletions(span: TrafficSpan, number: int) -> tuple[DeleteRange, DeleteRange]:
     """Return the deletions of expired slots, and of future slots that a wrong clock wrote."""
-    prefix = keys.traffic_of(span.letter)
+    prefix = keys.traffic_history_prefix(span.letter)
     oldest, newest = max(number - span.slots, 0), number + span.slots
     return (
         DeleteRange(prefix, keys.traffic(span.letter, oldest)),

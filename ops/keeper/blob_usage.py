@@ -8,11 +8,11 @@ from gateway.metadata.records import BlobRef, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, SnapshotState, has_reached_part, parse_part_key
 from gateway.metadata.transactions.blob_groups import claim
 from placement.ids import BlobId
-from placement.metastore.interface import Metastore, Put, Txn, unchanged
+from placement.metastore.interface import Metastore, Put, Txn, key_unchanged_condition
 from storage_node.formats.shard import ShardEnvelope
 
 
-def ref_of(envelope: ShardEnvelope) -> BlobRef:
+def blob_ref_from_envelope(envelope: ShardEnvelope) -> BlobRef:
     return BlobRef(
         blob=BlobId(envelope.blob),
         k=envelope.k,
@@ -30,7 +30,7 @@ class BlobUsage(Enum):
     ORPHAN = "orphan"
 
 
-async def usage_of(
+async def look_up_blob_usage(
     metastore: Metastore,
     envelope: ShardEnvelope,
     *,
@@ -39,12 +39,12 @@ async def usage_of(
 ) -> BlobUsage:
     """Look up a blob's usage linearizably. A blob whose record is damaged counts as used."""
     try:
-        return await _usage_of(metastore, envelope, now_ms, table_names)
+        return await _read_blob_usage(metastore, envelope, now_ms, table_names)
     except RecordError:
         return BlobUsage.USED
 
 
-async def _usage_of(
+async def _read_blob_usage(
     metastore: Metastore,
     envelope: ShardEnvelope,
     now_ms: int,
@@ -103,7 +103,7 @@ async def _part_claim_txn(metastore: Metastore, envelope: ShardEnvelope) -> Txn 
     except (RecordError, ValueError):
         return None
     compares = (
-        unchanged(envelope.owner_key, named.mod_revision if named is not None else 0),
-        unchanged(keys.SNAPSHOT, stored_state.mod_revision),
+        key_unchanged_condition(envelope.owner_key, named.mod_revision if named is not None else 0),
+        key_unchanged_condition(keys.SNAPSHOT, stored_state.mod_revision),
     )
     return Txn(compares, (Put(keys.SNAPSHOT, stored_state.value),))

@@ -25,7 +25,7 @@ class JobStatus(msgspec.Struct):
     last_error_seconds: float | None = None
 
 
-class RatedStatus(JobStatus):
+class JobRateStatus(JobStatus):
     """The status of a job that counts its work in a `unit`. Unknown values are null.
 
     `left` is the remaining work, and `part` is the fraction done of the largest backlog so far.
@@ -64,14 +64,14 @@ class DamagedRecordsStatus(msgspec.Struct):
     keys: list[str] = []
 
 
-class FormerMetadata(msgspec.Struct):
+class ReplacedMetadataFile(msgspec.Struct):
     """The database file that `serve` renamed when it restored its metadata from the drives."""
 
     path: str
     since_seconds: float
 
 
-class RepairStatus(RatedStatus):
+class RepairStatus(JobRateStatus):
     """The results of the shard scan. `epoch` is that of the last complete scan, or 0 before it."""
 
     epoch: int = 0
@@ -84,7 +84,7 @@ class RepairStatus(RatedStatus):
     damaged_records: DamagedRecordsStatus = msgspec.field(default_factory=DamagedRecordsStatus)
     rebuilt_shards: int = 0
     misplaced_shards: int | None = None
-    former_metadata: FormerMetadata | UnsetType = UNSET
+    former_metadata: ReplacedMetadataFile | UnsetType = UNSET
     due: bool = False
     unseen: int = 0
     away: int = 0
@@ -102,28 +102,28 @@ class RepairStatus(RatedStatus):
     known: int = 0
 
 
-class MovesStatus(RatedStatus):
+class ShardMovesStatus(JobRateStatus):
     """Shard moves after a map change. `waits_for` lists the offline drives that block them."""
 
     closed: int = 0
     waits_for: list[str] = []
 
 
-class GarbageStatus(RatedStatus):
+class GarbageStatus(JobRateStatus):
     """The deletion of replaced blobs. `read_bytes` are kept because a download still reads them."""
 
     pending: int = 0
     read_bytes: int = 0
 
 
-class ReencodingStatus(RatedStatus):
+class ReencodingStatus(JobRateStatus):
     """The re-encoding of objects that were written at reduced width."""
 
     pending: int = 0
     done: int = 0
 
 
-class SweepStatus(RatedStatus):
+class SweepStatus(JobRateStatus):
     """The search for shards that no record refers to."""
 
     passes: int = 0
@@ -137,7 +137,7 @@ class SweepStatus(RatedStatus):
     reclaimed_early_blobs: int = 0
 
 
-class ScrubStatus(RatedStatus):
+class ScrubStatus(JobRateStatus):
     """The verification of stored shards. Pass `number` has reached `partition` of `partitions`."""
 
     bytes: int = 0
@@ -152,7 +152,7 @@ class ScrubStatus(RatedStatus):
     oldest_age_seconds: float = 0.0
 
 
-class SnapshotStatus(RatedStatus):
+class SnapshotStatus(JobRateStatus):
     """The copy of the metadata on the drives. `number` is absent until the keeper has read it.
 
     `running`, `unconfirmed` (a rebuild awaits confirmation) and `behind` (the metadata is older than
@@ -169,7 +169,7 @@ class SnapshotStatus(RatedStatus):
     behind: float = 0.0
 
 
-class LifecycleStatus(RatedStatus):
+class LifecycleStatus(JobRateStatus):
     """The numbers of records that lifecycle rules have acted on, by outcome."""
 
     passes: int = 0
@@ -193,7 +193,7 @@ class DeliveryCounts(msgspec.Struct):
     dropped: int = 0
 
 
-class NotificationsStatus(RatedStatus):
+class NotificationsStatus(JobRateStatus):
     """The delivery of event notifications, by destination."""
 
     destinations: dict[str, DeliveryCounts] = {}
@@ -211,7 +211,7 @@ class ReplicationCounts(msgspec.Struct):
     failed: int = 0
 
 
-class ReplicationStatus(RatedStatus):
+class ReplicationStatus(JobRateStatus):
     """The replication of buckets to remote stores."""
 
     replicated: list[ReplicationCounts] = []
@@ -225,7 +225,7 @@ class AccountingStatus(JobStatus):
     recounts: int = 0
 
 
-class DeparturesStatus(JobStatus):
+class OfflineDrivesStatus(JobStatus):
     """The marking of offline drives as out. `away` holds the seconds that each has been offline."""
 
     away: dict[str, float] = {}
@@ -241,18 +241,18 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     """
 
     repair: RepairStatus | None = None
-    moves: MovesStatus | None = None
+    moves: ShardMovesStatus | None = None
     garbage: GarbageStatus | None = None
     reencoding: ReencodingStatus | None = msgspec.field(default=None, name="re-encoding")
     sweep: SweepStatus | None = None
     scrub: ScrubStatus | None = None
     snapshot: SnapshotStatus | None = None
     lifecycle: LifecycleStatus | None = None
-    inventories: RatedStatus | None = None
+    inventories: JobRateStatus | None = None
     replication: ReplicationStatus | None = None
     notifications: NotificationsStatus | None = None
     accounting: AccountingStatus | None = None
-    departures: DeparturesStatus | None = None
+    departures: OfflineDrivesStatus | None = None
     census: JobStatus | None = None
     uploads: JobStatus | None = None
     last_seen: JobStatus | None = msgspec.field(default=None, name="last-seen")

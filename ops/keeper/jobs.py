@@ -11,39 +11,43 @@ from ops.keeper.buckets.accounting import PUBLISH_SECONDS, BucketAccounting
 from ops.keeper.buckets.inventory_schedule import InventoryReports
 from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.buckets.size_samples import SizeSamples
-from ops.keeper.gc.ended_uploads import EndedUploads
+from ops.keeper.gc.ended_uploads import CompletedUploadCleanup
 from ops.keeper.gc.garbage import GarbageCollector
 from ops.keeper.gc.sweep import POLL_SECONDS as SWEEP_POLL_SECONDS
 from ops.keeper.gc.sweep import Sweep
 from ops.keeper.job_status import (
     AccountingStatus,
     DamagedRecordsStatus,
-    DeparturesStatus,
     GarbageStatus,
+    JobRateStatus,
     JobStatus,
     JobStatuses,
     LifecycleStatus,
-    MovesStatus,
     NotificationsStatus,
-    RatedStatus,
+    OfflineDrivesStatus,
     RedundancyCount,
     ReencodingStatus,
     RepairStatus,
     ReplicationStatus,
     ScrubStatus,
+    ShardMovesStatus,
     SnapshotStatus,
     SweepStatus,
 )
 from ops.keeper.metadata_snapshots import SnapshotWriter
 from ops.keeper.notifications.delivery import EventDelivery
-from ops.keeper.notifications.event_targets import EventTargets
-from ops.keeper.progress import ProgressEstimates, Work
+from ops.keeper.notifications.event_targets import EventSender
+from ops.keeper.progress import JobWorkCounts, ProgressEstimates
 from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
 from ops.keeper.repair.drive_last_seen import LastSeenRecorder
-from ops.keeper.repair.epoch_closing import EpochClosing, registered_conditions, reported_conditions
+from ops.keeper.repair.epoch_closing import (
+    EpochClosing,
+    cluster_drive_conditions_reader,
+    local_drive_conditions_reader,
+)
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.repair import Repair
-from ops.keeper.repair.scheme_change import SchemeChange
+from ops.keeper.repair.scheme_change import ObjectReencoder
 from ops.keeper.repair.scrub import Scrub
 from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.keeper.replication.replicator import Replicator, remote_client_factory
@@ -57,7 +61,7 @@ from placement.membership.leadership import NO_TERM
 from placement.metastore.interface import Compare
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 
-_Status = TypeVar("_Status", bound=RatedStatus)
+_Status = TypeVar("_Status", bound=JobRateStatus)
 ONLY_TERM = 1
 """The leadership term of a keeper that has no rivals, as under `serve`."""
 
@@ -97,9 +101,9 @@ class BackgroundJobs:
             term=lambda: term() if self.guard.may_delete else NO_TERM,
         )
         self.moves = EpochClosing(
-            registered_conditions(clients.metastore)
+            cluster_drive_conditions_reader(clients.metastore)
             if clients.machine is None
-            else reported_conditions(clients.node),
+            else local_drive_conditions_reader(clients.node),
             MapStore(clients.metastore),
             lambda: self.repair.progress,
             led,
@@ -111,20 +115,20 @@ class BackgroundJobs:
             clients.clock,
             clients.randomness,
         )
-        self.ended_uploads = EndedUploads(clients.metastore, clients.clock)
+        self.ended_uploads = CompletedUploadCleanup(clients.metastore, clients.clock)
         self.snapshot = SnapshotWriter(
             clients.metastore, clients.objects, clients.clock, clients.randomness, cpu_pressure
         )
         self.accounting = BucketAccounting(clients.metadata, clients.clock, clients.randomness)
-        recoding = SchemeChange(
+        recoding = ObjectReencoder(
             clients.metastore,
             clients.objects,
             clients.clock,
             clients.randomness,
-            lambda: self.view().writable_count,
+            lambda: self.view().writable_drive_count,
         )
         self.lifecycle = Lifecycle(clients.metadata, clients.clock, recoding)
-        self._event_targets = EventTargets(clients.clock)
+        self._event_targets = EventSender(clients.clock)
         self.notifications = EventDelivery(
             clients.metadata, clients.clock, self._event_targets.send
         )
@@ -149,7 +153,7 @@ class BackgroundJobs:
         )
         self.failures: dict[str, JobStatus] = {}
         """The runner records each job's failures here."""
-        self.departures_status: Callable[[], DeparturesStatus | None] = lambda: None
+        self.departures_status: Callable[[], OfflineDrivesStatus | None] = lambda: None
         """The job that marks offline drives out. It runs only in a cluster, whose keeper sets
         this.
         """
@@ -176,23 +180,31 @@ class BackgroundJobs:
         """Return the progress and the failures of every job."""
         repair, sweep, reencode = self._repair_status(), self.sweep.progress, self.reencode.progress
         garbage, replications, notifications = self.garbage, self.replications, self.notifications
-        scrubbed = Work("bytes", self.scrub.progress.bytes, eta_seconds=self.scrub.eta_seconds)
-        moves = self._status(MovesStatus, Work("bytes", repair.moved_bytes), self.moves.status())
+        scrubbed = JobWorkCounts(
+            "bytes", self.scrub.progress.bytes, eta_seconds=self.scrub.eta_seconds
+        )
+        moves = self._build_job_status(
+            ShardMovesStatus, JobWorkCounts("bytes", repair.moved_bytes), self.moves.status()
+        )
         if moves.per_second and repair.left:  # shards are moved as the scan reaches them
             moves.part, moves.eta_seconds = repair.part, repair.eta_seconds
         statuses = JobStatuses(
             repair=repair,
             moves=moves,
-            garbage=self._status(
+            garbage=self._build_job_status(
                 GarbageStatus,
-                Work("entries", garbage.deleted, garbage.pending),
+                JobWorkCounts("entries", garbage.deleted, garbage.pending),
                 {"pending": garbage.pending, "read_bytes": garbage.read_bytes},
             ),
-            reencoding=self._status(
-                ReencodingStatus, Work("objects", reencode.done, reencode.pending), asdict(reencode)
+            reencoding=self._build_job_status(
+                ReencodingStatus,
+                JobWorkCounts("objects", reencode.done, reencode.pending),
+                asdict(reencode),
             ),
             sweep=SweepStatus(
-                **self._rate(SweepStatus, Work("shards", sweep.scanned, sweep.left)),
+                **self._job_rate_fields(
+                    SweepStatus, JobWorkCounts("shards", sweep.scanned, sweep.left)
+                ),
                 passes=sweep.passes,
                 orphans=sweep.orphans,
                 removed=sweep.removed,
@@ -203,27 +215,29 @@ class BackgroundJobs:
                 halted_orphans=sweep.halted_orphans,
                 reclaimed_early_blobs=sweep.reclaimed_early_blobs,
             ),
-            scrub=self._status(ScrubStatus, scrubbed, self.scrub.status()),
-            snapshot=self._status(
+            scrub=self._build_job_status(ScrubStatus, scrubbed, self.scrub.status()),
+            snapshot=self._build_job_status(
                 SnapshotStatus,
-                Work("parts", self.snapshot.parts_written),
+                JobWorkCounts("parts", self.snapshot.parts_written),
                 self.snapshot.status()
                 | {"unconfirmed": float(self.guard.is_held), "behind": float(self.guard.is_behind)},
             ),
-            lifecycle=self._status(
+            lifecycle=self._build_job_status(
                 LifecycleStatus,
-                Work("records", self.lifecycle.progress.acted_on),
+                JobWorkCounts("records", self.lifecycle.progress.processed_record_count),
                 asdict(self.lifecycle.progress),
             ),
-            inventories=self._status(RatedStatus, Work("records", self.inventories.listed), {}),
-            replication=self._status(
+            inventories=self._build_job_status(
+                JobRateStatus, JobWorkCounts("records", self.inventories.listed), {}
+            ),
+            replication=self._build_job_status(
                 ReplicationStatus,
-                Work("versions", replications.sent, replications.waiting),
+                JobWorkCounts("versions", replications.sent, replications.waiting),
                 replications.status(),
             ),
-            notifications=self._status(
+            notifications=self._build_job_status(
                 NotificationsStatus,
-                Work("events", notifications.delivered, notifications.waiting),
+                JobWorkCounts("events", notifications.delivered, notifications.waiting),
                 notifications.status(),
             ),
             accounting=AccountingStatus(**asdict(self.accounting.progress)),
@@ -236,10 +250,12 @@ class BackgroundJobs:
     def _repair_status(self) -> RepairStatus:
         scan, topology = self.repair.progress, self._clients.topology
         return RepairStatus(
-            **self._rate(RepairStatus, Work("objects", scan.walked, scan.unwalked)),
+            **self._job_rate_fields(
+                RepairStatus, JobWorkCounts("objects", scan.walked, scan.unwalked)
+            ),
             epoch=scan.epoch,
             tolerance=scan.tolerance,
-            pending=scan.pending_with(self.view().live),
+            pending=scan.pending_shard_count(self.view().live),
             unrepairable=len(self.repair.unrepairable),
             covered_slots=self._slots_of(scan.covered),
             written_off_slots=self._slots_of(self.repair.written_off),
@@ -268,19 +284,23 @@ class BackgroundJobs:
             known=scan.known,
         )
 
-    def _rate(self, model: type[RatedStatus], work: Work) -> dict[str, Any]:
+    def _job_rate_fields(self, model: type[JobRateStatus], work: JobWorkCounts) -> dict[str, Any]:
         """Return the rate fields of the job that reports with `model`."""
         return msgspec.structs.asdict(self._estimates.estimate(model.__name__, work))
 
-    def _status(self, model: type[_Status], work: Work, counters: Mapping[str, object]) -> _Status:
+    def _build_job_status(
+        self, model: type[_Status], work: JobWorkCounts, counters: Mapping[str, object]
+    ) -> _Status:
         """Combine a job's rate with its own counters, which use the field names of JSON."""
         assert counters.keys() <= set(model.__struct_encode_fields__), model
-        return msgspec.convert({**self._rate(model, work), **counters}, model, strict=False)
+        return msgspec.convert(
+            {**self._job_rate_fields(model, work), **counters}, model, strict=False
+        )
 
     def _slots_of(self, drives: frozenset[DriveId]) -> list[int]:
         return sorted(d.slot for d in self._clients.topology.map.drives if d.drive_id in drives)
 
-    def _once_confirmed(
+    def _guard_with_trusted_metadata(
         self, work: Callable[[], Awaitable[bool | None]]
     ) -> Callable[[], Awaitable[bool | None]]:
         """Wrap a job that deletes, so that it runs only while the metadata can be trusted.
@@ -300,9 +320,9 @@ class BackgroundJobs:
 
     async def _sweep(self) -> None:
         if await self.sweep.is_due():
-            await self._once_confirmed(self.sweep.work)()
+            await self._guard_with_trusted_metadata(self.sweep.work)()
 
-    async def _notify(self) -> bool:
+    async def _deliver_notifications(self) -> bool:
         await self._event_targets.close_idle()
         return await self.notifications.work()
 
@@ -319,7 +339,7 @@ class BackgroundJobs:
         return [
             Job("repair", self._repair, every_seconds=0.5),
             Job("census", self.repair.redundancy.work, every_seconds=5.0),
-            Job("garbage", self._once_confirmed(self.garbage.work), every_seconds=3.0),
+            Job("garbage", self._guard_with_trusted_metadata(self.garbage.work), every_seconds=3.0),
             Job("re-encoding", self.reencode.work, every_seconds=1.0),
             Job(
                 "sweep",
@@ -340,7 +360,12 @@ class BackgroundJobs:
             Job("accounting", self.accounting.work, every_seconds=PUBLISH_SECONDS),
             Job("lifecycle", self.lifecycle.work, every_seconds=self.lifecycle.every_seconds),
             Job("inventories", self.inventories.work, self.inventories.every_seconds),
-            Job("notifications", self._notify, every_seconds=1.0, drop=self.notifications.close),
+            Job(
+                "notifications",
+                self._deliver_notifications,
+                every_seconds=1.0,
+                drop=self.notifications.close,
+            ),
             Job(
                 "replication",
                 self.replications.work,

@@ -29,14 +29,14 @@ from gateway.metadata.snapshots import (
     KeyChange,
     SnapshotPart,
     SnapshotState,
-    age_of,
     digest_of,
     encode_changes,
-    is_due,
-    is_included,
+    estimate_changes_size_bytes,
+    is_included_in_snapshot,
+    is_snapshot_due,
     oldest_number_to_keep,
     parse_part_key,
-    size_of,
+    snapshot_age_seconds,
 )
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.commit import commit_blob
@@ -44,7 +44,7 @@ from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
 from ops.config.environment import SNAPSHOT_SECONDS
 from ops.keeper.intervals import seconds_from_environment
-from placement.errors import Compacted, OutcomeUnknown, PlacementError
+from placement.errors import OutcomeUnknown, PlacementError, RevisionCompacted
 from placement.ids import GroupId
 from placement.membership.records import CLUSTER, ClusterRecord
 from placement.membership.records import decode as decode_membership
@@ -56,9 +56,9 @@ from placement.metastore.interface import (
     Put,
     Range,
     Txn,
-    unchanged,
+    key_unchanged_condition,
 )
-from placement.metastore.pages import pages_under
+from placement.metastore.pages import iter_pages_with_prefix
 from placement.metastore.transactions import EVERYTHING_AFTER, matches
 from placement.runtime.background_throttle import BackgroundThrottle
 from placement.runtime.clock import Clock, Randomness
@@ -92,7 +92,7 @@ _FIRST_KEY = b"\x00"
 log = logging.getLogger("ostraka.keeper.snapshot")
 
 
-def every_seconds() -> float:
+def snapshot_interval_seconds() -> float:
     """Return the interval between snapshots: one day, unless the environment overrides it."""
     return seconds_from_environment(SNAPSHOT_SECONDS, EVERY_SECONDS, 1.0, 366 * EVERY_SECONDS)
 
@@ -134,7 +134,7 @@ class SnapshotWriter:
         self._objects = objects
         self._clock = clock
         self._randomness = randomness
-        self._every_seconds = every_seconds()
+        self._every_seconds = snapshot_interval_seconds()
         self._log_seconds = min(LOG_SECONDS_MAX, self._every_seconds / 10)
         self._poll_seconds = min(POLL_SECONDS_MAX, self._every_seconds / 50)
         self._gap_seconds = min(GAP_SECONDS_MAX, self._every_seconds / 10)
@@ -201,20 +201,20 @@ class SnapshotWriter:
 
     async def _step(self, *, is_stopping: bool = False) -> bool:
         """Do one unit of work. With `is_stopping`, nothing is started or pruned."""
-        state, revision = await self._load()
+        state, revision = await self._load_state()
         if state is None:
-            state, revision = await self._begin(None, revision, gap=True)
+            state, revision = await self._begin_snapshot(None, revision, gap=True)
         try:
-            await self._poll(state, revision)
-        except Compacted:
+            await self._buffer_new_changes(state, revision)
+        except RevisionCompacted:
             self._pending = None
             gap_seconds = min(self._gap_seconds, state.size_bytes / GAP_BYTES_PER_SECOND)
-            if age_of(state, self._clock.now_ms()) < gap_seconds:
+            if snapshot_age_seconds(state, self._clock.now_ms()) < gap_seconds:
                 return False
             log.info(
                 "metadata changes were compacted before they were copied: starting a new snapshot"
             )
-            await self._begin(state, revision, gap=True)
+            await self._begin_snapshot(state, revision, gap=True)
             return True
         pending = self._pending
         assert pending is not None
@@ -231,17 +231,17 @@ class SnapshotWriter:
             self._checkpoint_at = -1e9
             await self._save_checkpoint(state, revision, pending)
             return False
-        if is_due(state, self._clock.now_ms(), self._every_seconds):
-            await self._begin(state, revision, gap=False)
+        if is_snapshot_due(state, self._clock.now_ms(), self._every_seconds):
+            await self._begin_snapshot(state, revision, gap=False)
             return True
-        if await self._prune(state):
+        if await self._prune_expired_snapshots(state):
             return True
         await self._save_checkpoint(state, revision, pending)
         return False
 
     # -- snapshot state -------------------------------------------------------------------------
 
-    async def _load(self) -> tuple[SnapshotState | None, int]:
+    async def _load_state(self) -> tuple[SnapshotState | None, int]:
         found, cluster = await self._metastore.get_many([keys.SNAPSHOT, CLUSTER])
         origin = None if cluster is None else decode_membership(ClusterRecord, cluster.value)
         if origin != self._origin:
@@ -264,7 +264,7 @@ class SnapshotWriter:
             if known_ms:
                 self._complete_ms, self._knows_completeness = known_ms, True
 
-    async def _begin(
+    async def _begin_snapshot(
         self, before: SnapshotState | None, revision: int, *, gap: bool
     ) -> tuple[SnapshotState, int]:
         """Start a snapshot. Without a `gap`, its changes continue the previous snapshot's."""
@@ -273,7 +273,7 @@ class SnapshotWriter:
         if before is None:
             state = SnapshotState(
                 chain=self._new_chain(),
-                number=await self._last_number() + 1,
+                number=await self._highest_snapshot_number() + 1,
                 started_ms=now_ms,
                 logged=present,
                 logged_ms=now_ms,
@@ -299,17 +299,22 @@ class SnapshotWriter:
 
     async def _put_state(self, state: SnapshotState, revision: int) -> int:
         done = await self._metastore.txn(
-            Txn((unchanged(keys.SNAPSHOT, revision),), (Put(keys.SNAPSHOT, encode(state)),))
+            Txn(
+                (key_unchanged_condition(keys.SNAPSHOT, revision),),
+                (Put(keys.SNAPSHOT, encode(state)),),
+            )
         )
         if not done.succeeded:
             raise _SnapshotTakenOver("another keeper has taken over the snapshot")
         self._set_state(state)
         return done.revision
 
-    async def _last_number(self) -> int:
+    async def _highest_snapshot_number(self) -> int:
         """Return the highest snapshot number of any part, or 0 if there are no parts."""
         number = 0
-        parts = pages_under(self._metastore, keys.SNAPSHOT_PARTS, page_keys=1000, keys_only=True)
+        parts = iter_pages_with_prefix(
+            self._metastore, keys.SNAPSHOT_PARTS, page_keys=1000, keys_only=True
+        )
         async for page in parts:
             if page.kvs:
                 number, _ = parse_part_key(page.kvs[-1].key)
@@ -330,8 +335,8 @@ class SnapshotWriter:
 
     # -- changes --------------------------------------------------------------------------------
 
-    async def _poll(self, state: SnapshotState, revision: int) -> None:
-        """Read new changes into the pending buffer, up to one part's size. Raises Compacted."""
+    async def _buffer_new_changes(self, state: SnapshotState, revision: int) -> None:
+        """Read new changes into the pending buffer, up to one part's size. Raises RevisionCompacted."""
         now = self._clock.monotonic()
         pending = self._pending
         if pending is None or pending.first != state.logged:
@@ -345,7 +350,7 @@ class SnapshotWriter:
         polled_ms = self._clock.now_ms()
         present = (await self._metastore.range(Range(keys.MAP_CURRENT))).revision
         if present < pending.last:
-            raise Compacted(present)  # the metadata was restored from an earlier state
+            raise RevisionCompacted(present)  # the metadata was restored from an earlier state
         if not pending.changes:
             # These changes happened after the last poll. Those found by the first poll have waited
             # through a restart, and are written immediately.
@@ -353,7 +358,7 @@ class SnapshotWriter:
         if present > pending.last:
             try:
                 await self._read_changes(pending, present)
-            except Compacted:
+            except RevisionCompacted:
                 # The embedded store drops its history when it stops. That is harmless if the only
                 # missing revision is the write of the snapshot state.
                 if revision != pending.last + 1:
@@ -378,10 +383,10 @@ class SnapshotWriter:
                 read = [
                     (event.kv.key, None if event.deleted or event.kv.lease else event.kv.value)
                     for event in batch.events
-                    if is_included(event.kv.key)
+                    if is_included_in_snapshot(event.kv.key)
                 ]
                 pending.changes += read
-                pending.size_bytes += size_of(read)
+                pending.size_bytes += estimate_changes_size_bytes(read)
                 pending.last = max(pending.last, batch.revision)
                 if pending.last >= present or pending.size_bytes >= PART_SIZE_BYTES:
                     return
@@ -436,7 +441,9 @@ class SnapshotWriter:
             kept=kept,
             told=pending.last,
         )
-        await self._write(state, revision, CHANGES, pending.changes, pending.last, after)
+        await self._store_and_commit_part(
+            state, revision, CHANGES, pending.changes, pending.last, after
+        )
         self._pending = None
         if after.is_restorable:
             self._complete_ms, self._knows_completeness = pending.as_of_ms, True
@@ -454,10 +461,12 @@ class SnapshotWriter:
             began = self._clock.monotonic()
             page = await self._metastore.range(Range(cursor, EVERYTHING_AFTER, limit=PAGE_KEYS))
             read: list[KeyChange] = [
-                (kv.key, kv.value) for kv in page.kvs if not kv.lease and is_included(kv.key)
+                (kv.key, kv.value)
+                for kv in page.kvs
+                if not kv.lease and is_included_in_snapshot(kv.key)
             ]
             found += read
-            size_bytes += size_of(read)
+            size_bytes += estimate_changes_size_bytes(read)
             more, read_at = page.more, page.revision
             if page.kvs:
                 cursor = page.kvs[-1].key + b"\x00"
@@ -470,11 +479,11 @@ class SnapshotWriter:
             paged_revision=read_at,
             keys=state.keys + len(found),
         )
-        await self._write(state, revision, PAGES, found, read_at, after)
+        await self._store_and_commit_part(state, revision, PAGES, found, read_at, after)
 
     # -- writing and deleting -------------------------------------------------------------------
 
-    async def _write(
+    async def _store_and_commit_part(
         self,
         state: SnapshotState,
         revision: int,
@@ -521,13 +530,13 @@ class SnapshotWriter:
             blob = made.data.blob
             changes_before = blob if kind == CHANGES else state.changes_before
             new_state = msgspec.structs.replace(after, before=blob, changes_before=changes_before)
-            compares = (unchanged(keys.SNAPSHOT, revision), *stored.compares)
+            compares = (key_unchanged_condition(keys.SNAPSHOT, revision), *stored.compares)
             writes = (Put(key, value), Put(keys.SNAPSHOT, encode(new_state)), *stored.puts)
             if not (await self._metastore.txn(Txn(compares, writes))).succeeded:
                 await self._raise_commit_failure(compares)
             return new_state
 
-        key = keys.snapshot_part(state.number, state.parts)
+        key = keys.snapshot_part_key(state.number, state.parts)
         staged = await self._objects.stage_bytes(data, group=GroupId(state.chain))
         self._set_state(await commit_blob(self._objects, staged, key, build, publish))
         self.parts_written += 1
@@ -542,9 +551,9 @@ class SnapshotWriter:
                 raise CommitPreconditionFailed(compare.key)
         raise _SnapshotTakenOver("another keeper has taken over the snapshot")
 
-    async def _prune(self, state: SnapshotState) -> bool:
+    async def _prune_expired_snapshots(self, state: SnapshotState) -> bool:
         """Queue a batch of parts of expired snapshots as garbage. Return whether there were any."""
-        end = keys.snapshot_parts(oldest_number_to_keep(state))
+        end = keys.snapshot_parts_prefix(oldest_number_to_keep(state))
         page = await self._metastore.range(Range(keys.SNAPSHOT_PARTS, end, limit=PRUNED_AT_ONCE))
         if not page.kvs:
             return False
@@ -562,6 +571,6 @@ class SnapshotWriter:
                 commit_id=b"", queued_ms=self._clock.now_ms(), blobs=(ref,), claimed=True
             )
             writes.append(Put(keys.garbage(ref.blob), encode(entry)))
-        compares = tuple(unchanged(kv.key, kv.mod_revision) for kv in page.kvs)
+        compares = tuple(key_unchanged_condition(kv.key, kv.mod_revision) for kv in page.kvs)
         await self._metastore.txn(Txn(compares, tuple(writes)))
         return True

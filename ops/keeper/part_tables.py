@@ -11,7 +11,7 @@ from gateway.objects.manifest import decode_parts
 _START_SIZE_BYTES = 8
 
 
-class PartTables:
+class PartTableCache:
     """Caches the blob ids in part tables.
 
     Only a prefix of each random id is kept, because an object may have 10,000 parts.
@@ -28,16 +28,16 @@ class PartTables:
         starts = self._starts[table.blob]
         if starts is None:
             return True
-        place = bisect_left(starts, _start_of(blob))
-        return place < len(starts) and starts[place] == _start_of(blob)
+        place = bisect_left(starts, _blob_id_prefix(blob))
+        return place < len(starts) and starts[place] == _blob_id_prefix(blob)
 
     async def _read(self, table: BlobRef) -> "array[int] | None":
         try:
             parts = decode_parts(await self._objects.read_bytes(table))
         except (ObjectsError, RecordError):
             return None
-        return array("Q", sorted(_start_of(part.data.blob) for part in parts))
+        return array("Q", sorted(_blob_id_prefix(part.data.blob) for part in parts))
 
 
-def _start_of(blob: bytes) -> int:
+def _blob_id_prefix(blob: bytes) -> int:
     return int.from_bytes(blob[:_START_SIZE_BYTES], "big")

@@ -6,7 +6,7 @@ Rates are sampled only when a caller asks for them.
 import math
 from dataclasses import dataclass
 
-from ops.keeper.job_status import RatedStatus
+from ops.keeper.job_status import JobRateStatus
 from placement.runtime.clock import Clock
 
 SMOOTHING_SECONDS = 30.0
@@ -15,7 +15,7 @@ SAMPLE_SECONDS_MIN = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class Work:
+class JobWorkCounts:
     """A job's work since the process started, and its remaining work, or None if unknown.
 
     A job that runs on a fixed schedule provides its own `eta_seconds`.
@@ -28,7 +28,7 @@ class Work:
 
 
 @dataclass(slots=True)
-class _Pace:
+class _JobRateState:
     at: float
     done: float
     per_second: float = 0.0
@@ -60,15 +60,15 @@ class ProgressEstimates:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._paces: dict[str, _Pace] = {}
+        self._paces: dict[str, _JobRateState] = {}
 
-    def estimate(self, name: str, work: Work) -> RatedStatus:
+    def estimate(self, name: str, work: JobWorkCounts) -> JobRateStatus:
         """Sample a job's counters, and return its rate and the time until it finishes."""
         now = self._clock.monotonic()
-        pace = self._paces.setdefault(name, _Pace(now, work.done))
+        pace = self._paces.setdefault(name, _JobRateState(now, work.done))
         rate = pace.sample(now, work.done)
         eta = work.eta_seconds
-        return RatedStatus(
+        return JobRateStatus(
             unit=work.unit,
             per_second=round(rate, 3),
             left=work.left,

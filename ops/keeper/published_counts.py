@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from gateway.metadata.limit_records import GarbageCountRecord, UsageRecord
 from gateway.metadata.records import RecordError, decode, encode
-from placement.metastore.interface import KeyValue, Metastore, Put, Txn, unchanged
+from placement.metastore.interface import KeyValue, Metastore, Put, Txn, key_unchanged_condition
 
 Count = UsageRecord | GarbageCountRecord
 
@@ -23,7 +23,7 @@ async def publish_counts(metastore: Metastore, publications: Iterable[CountUpdat
     compares, puts = [], []
     for key, found, counted in publications:
         assert published_revision(type(counted), found) <= counted.revision
-        compares.append(unchanged(key, 0 if found is None else found.mod_revision))
+        compares.append(key_unchanged_condition(key, 0 if found is None else found.mod_revision))
         puts.append(Put(key, encode(counted)))
     return (await metastore.txn(Txn(tuple(compares), tuple(puts)))).succeeded
 

@@ -46,9 +46,9 @@ class Keeper:
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
             for job in self._jobs:
-                group.create_task(self._repeat(job), name=job.name)
+                group.create_task(self._run_job_loop(job), name=job.name)
 
-    async def _repeat(self, job: Job) -> None:
+    async def _run_job_loop(self, job: Job) -> None:
         await self._clock.sleep(job.first_after_seconds)
         while True:
             begun = self._clock.monotonic()

@@ -17,7 +17,7 @@ DETACHED_MAX: Final = 64
 
 
 @dataclass(slots=True)
-class _Pause:
+class _BackoffState:
     seconds: float
     until: float
 
@@ -27,11 +27,11 @@ class TargetWorkers:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._pauses: dict[str, _Pause] = {}
+        self._pauses: dict[str, _BackoffState] = {}
         self._tasks: dict[str, asyncio.Task[bool]] = {}
         self._detached: list[tuple[str, asyncio.Task[bool]]] = []
 
-    def may_begin(self, name: str) -> bool:
+    def can_start_round(self, name: str) -> bool:
         """Return whether the target has no running round and is not backing off."""
         pause = self._pauses.get(name)
         is_pausing = pause is not None and self._clock.monotonic() < pause.until
@@ -66,7 +66,7 @@ class TargetWorkers:
         except asyncio.CancelledError:
             await self.close()
             raise
-        return self._reap() or bool(self._tasks)
+        return self._collect_finished_rounds() or bool(self._tasks)
 
     async def close(self) -> None:
         """Cancel all rounds and wait for them to end. The next leader repeats their work."""
@@ -88,10 +88,10 @@ class TargetWorkers:
         first, longest = PAUSE_SECONDS
         before = self._pauses.get(name)
         seconds = first if before is None or progressed else min(2 * before.seconds, longest)
-        self._pauses[name] = _Pause(seconds, self._clock.monotonic() + seconds)
+        self._pauses[name] = _BackoffState(seconds, self._clock.monotonic() + seconds)
         return before is None
 
-    def _reap(self) -> bool:
+    def _collect_finished_rounds(self) -> bool:
         ended = [(name, each) for name, each in self._tasks.items() if each.done()]
         for name, _ in ended:
             del self._tasks[name]

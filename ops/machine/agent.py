@@ -19,7 +19,7 @@ import msgspec
 
 from gateway.http_client.client import REQUEST_ERRORS, HttpClient
 from ops.admin import cluster as cluster_admin
-from ops.admin.drives.plans import map_warnings, max_shards_per_domain
+from ops.admin.drives.plans import max_shards_per_domain, redundancy_warnings
 from ops.config.cluster_ports import machine_addresses
 from ops.config.credentials import validate_credentials
 from ops.config.errors import ConfigError
@@ -29,12 +29,16 @@ from ops.machine.directory import EtcdBootstrap, MachineDirectory, MachineSettin
 from ops.machine.etcd.maintenance import maintain_etcd
 from ops.machine.etcd.membership import (
     MemberAction,
-    initial_cluster,
-    next_step,
+    initial_cluster_option,
+    plan_membership_step,
     target_member_count,
 )
 from ops.machine.etcd.peer_relay import start_relays
-from ops.machine.etcd.program import cluster_version, describe_mismatch, require_compatible_program
+from ops.machine.etcd.program import (
+    cluster_version,
+    describe_version_mismatch,
+    require_compatible_program,
+)
 from ops.machine.first_scheme import scheme_for_machines
 from ops.machine.joining import EtcdMismatch, JoinDeferred, JoinRequest, JoinServer
 from ops.machine.moving import plan_member_changes, require_own_address
@@ -105,7 +109,7 @@ async def _reconcile_and_admit(directory: MachineDirectory, settings: MachineSet
     metastore, cluster = await _connect_to_cluster(directory, settings, clock)
     _record_key_hash(directory, cluster)
     agent = Agent(directory, settings, metastore, cluster.cluster_id)
-    join_server = JoinServer(directory, clock, agent.check_machine)
+    join_server = JoinServer(directory, clock, agent.check_join_request)
     try:
         try:
             await join_server.open(settings.bind, settings.internal_port("join"))
@@ -207,7 +211,7 @@ class Agent:
             self._error_since = math.inf
             _log.warning("still retrying after an error: %s", message)
 
-    async def check_machine(self, request: JoinRequest) -> None:
+    async def check_join_request(self, request: JoinRequest) -> None:
         """Raise TokenRejected if a machine may not join, or JoinDeferred if it should retry
         later.
         """
@@ -219,7 +223,7 @@ class Agent:
             )
         if request.etcd_version:
             running = cluster_version(await self._metastore.maintenance.statuses())
-            if describe_mismatch(request.etcd_version, running):
+            if describe_version_mismatch(request.etcd_version, running):
                 raise EtcdMismatch(request.etcd_version, running)
         try:
             await self._require_free_name(request)
@@ -292,16 +296,16 @@ class Agent:
                 f" it, move {self._directory.path} away and run `ostraka up --join TOKEN --name OTHER` with its drives"
             )
         if settings.former_addresses:
-            await self._move_member()
+            await self._update_etcd_peer_urls()
         if record != known:
             await self._metastore.txn(Txn((), (Put(machine_key(record.name), encode(record)),)))
         if settings.former_addresses:
-            self._directory.finish_move(settings.address)
+            self._directory.finish_address_change(settings.address)
             self._settings = msgspec.structs.replace(settings, former_addresses=[])
             print_status(f"the cluster now knows {settings.name} at {settings.address}")
         return record
 
-    async def _move_member(self) -> None:
+    async def _update_etcd_peer_urls(self) -> None:
         api = self._metastore.member_api
         for change in plan_member_changes(self._settings, await api.all()):
             if change.peer_url:
@@ -322,9 +326,9 @@ class Agent:
         self._directory.write_endpoints(
             voter_urls(members) or self._directory.endpoints.read_text().split()
         )
-        step = next_step(
+        step = plan_membership_step(
             own,
-            runs=self._has_member(),
+            runs=self._can_run_etcd_member(),
             members=members,
             machines=machines.values(),
             lost=self._lost_machines(machines),
@@ -343,7 +347,7 @@ class Agent:
             members = await api.add_learner(own.etcd_peer_url)
         if step.action in (MemberAction.ADD, MemberAction.START):
             self._update_state(
-                etcd=EtcdBootstrap(state="existing", members=initial_cluster(own, members))
+                etcd=EtcdBootstrap(state="existing", members=initial_cluster_option(own, members))
             )
         elif step.action is MemberAction.FORGET:
             self._update_state(etcd=None)
@@ -355,12 +359,12 @@ class Agent:
             await api.promote(mine.id)
         return step.action is not MemberAction.NOTHING
 
-    def _has_member(self) -> bool:
+    def _can_run_etcd_member(self) -> bool:
         """Return whether this machine's etcd member can run, and record when it first has data."""
         start = self._state.etcd
         if start is not None and not start.has_run and self._directory.has_etcd_data():
             self._update_state(etcd=msgspec.structs.replace(start, has_run=True))
-        return self._directory.has_member(self._state)
+        return self._directory.has_startable_etcd_member(self._state)
 
     def _lost_machines(self, machines: dict[str, MachineRecord]) -> set[str]:
         online = {node.host for node in self._view.nodes.values()} | {self._settings.name}
@@ -434,7 +438,7 @@ class Agent:
         if len(online) > 1 and max_shards_per_domain(first_map) <= first_map.scheme.m:
             print_status("reads and writes continue if any one machine fails")
             return
-        for warning in map_warnings(first_map):
+        for warning in redundancy_warnings(first_map):
             print_status(f"warning: {warning.message}")
 
     def _print_if_changed(self, message: str) -> None:

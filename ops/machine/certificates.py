@@ -50,7 +50,7 @@ def new_ca(key: bytes) -> bytes:
         decipher_only=False,
     )
     certificate = (
-        _builder(name, name, private, _CA_VALIDITY)
+        _certificate_builder(name, name, private, _CA_VALIDITY)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
         .sign(private, hashes.SHA256())
@@ -84,7 +84,7 @@ def new_certificate(
         now + datetime.timedelta(seconds=LIFETIME_SECONDS),
     )
     certificate = (
-        _builder(_common_name(name), signer.subject, private, valid)
+        _certificate_builder(_common_name(name), signer.subject, private, valid)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(issuer, critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
@@ -176,7 +176,7 @@ def _general_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-def _builder(
+def _certificate_builder(
     subject: x509.Name,
     issuer: x509.Name,
     private: ec.EllipticCurvePrivateKey,

@@ -5,25 +5,25 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from storage_node.formats.checked_fields import has_checksum, is_intact, with_checksum
+from storage_node.formats.checked_fields import has_checksum, has_valid_checksum, with_checksum
 
 _Value = TypeVar("_Value")
 
 
-def encode_checked(value: object) -> bytes:
+def encode_checksummed_json(value: object) -> bytes:
     """Encode a value as indented JSON with a checksum. Paths are written as strings."""
     fields = json.loads(msgspec.json.encode(value, enc_hook=str))
     return json.dumps(with_checksum(fields), indent=2).encode() + b"\n"
 
 
-def decode_checked(data: bytes, kind: type[_Value]) -> _Value:
+def decode_checksummed_json(data: bytes, kind: type[_Value]) -> _Value:
     """Decode JSON, raising ValueError if it is damaged. A missing checksum is accepted."""
     try:
         value = msgspec.json.decode(data, type=kind, dec_hook=_construct)
     except msgspec.MsgspecError as error:
         raise ValueError(str(error)) from error
     fields = json.loads(data)
-    if has_checksum(fields) and not is_intact(fields):
+    if has_checksum(fields) and not has_valid_checksum(fields):
         raise ValueError("its checksum does not match")
     return value
 

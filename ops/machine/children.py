@@ -24,11 +24,16 @@ from ops.machine.etcd.runner import run_member
 from ops.machine.file_repair import FileRepairMonitor
 from ops.machine.peers import ETCD_UNREACHABLE_MESSAGE
 from ops.processes.gateway_command import run_gateway
-from ops.processes.node.process import NodeOptions, absolute_drives, run_node, server_tls
+from ops.processes.node.process import (
+    NodeOptions,
+    build_server_tls_context,
+    expand_drive_paths,
+    run_node,
+)
 from ops.processes.output import print_error
 from ops.processes.sockets import open_port
 from ops.processes.startup import run_cluster_process
-from ops.processes.supervisor import Child, Supervisor, SupervisorLink
+from ops.processes.supervisor import ChildProcessSpec, Supervisor, SupervisorLink
 from ops.processes.systemd import STOPPING, notify
 
 POLL_SECONDS: Final = 0.1
@@ -72,7 +77,7 @@ class Machine:
         try:
             while not supervisor.is_stopping and not self._directory.has_left():
                 supervisor.set_children(
-                    [self._child(*entry) for entry in self._wanted_programs().items()]
+                    [self._build_child_process(*entry) for entry in self._wanted_programs().items()]
                 )
                 supervisor.check_children()
                 supervisor.wait(POLL_SECONDS)
@@ -84,7 +89,7 @@ class Machine:
         """Return the programs that should be running now, by name and in start order."""
         directory, settings, state = self._directory, self._settings, self._newest_state()
         wanted: dict[str, _Program] = {}
-        if self._has_member(state):
+        if self._should_run_etcd_member(state):
             wanted["etcd"] = lambda _: run_member(directory, settings, state)
         if not self._supervisor.has_child("node") and not self._etcd_listens():
             if time.monotonic() > self._warn_at:
@@ -96,7 +101,7 @@ class Machine:
             wanted |= {"gateway": self._run_gateway, "keeper": self._run_keeper}
         return wanted
 
-    def _child(self, name: str, program: _Program) -> Child:
+    def _build_child_process(self, name: str, program: _Program) -> ChildProcessSpec:
         def run(link: SupervisorLink) -> int:
             os.setsid()  # signals from the terminal must reach only the supervisor
             os.dup2(self._stderr_fd, 2)
@@ -108,7 +113,7 @@ class Machine:
                 print_error(str(error))
                 return 2
 
-        return Child(
+        return ChildProcessSpec(
             name,
             run,
             stop_group=_STOP_GROUPS[name],
@@ -126,7 +131,7 @@ class Machine:
         directory, settings = self._directory, self._settings
         _discard_stdout()
         try:
-            drives = absolute_drives(settings.drives)
+            drives = expand_drive_paths(settings.drives)
         except ValueError as error:
             raise ConfigError(str(error)) from error
         health_port = settings.internal_port("node health")
@@ -138,7 +143,7 @@ class Machine:
             advertise_host=settings.address,
             host=settings.name,
             zone=settings.zone,
-            tls=server_tls(directory.certificate, directory.key),
+            tls=build_server_tls_context(directory.certificate, directory.key),
             admin_listener=open_port(settings.bind, health_port, "--cluster-port"),
         )
         return run_cluster_process("node", partial(run_node, options), link.heartbeat)
@@ -163,29 +168,29 @@ class Machine:
         return run_cluster_process("keeper", partial(run_cluster_keeper, options), link.heartbeat)
 
     def _newest_state(self) -> MachineState:
-        stamp = self._directory.state_stamp()
+        stamp = self._directory.state_file_change_stamp()
         self._files.check(now=stamp != self._state_stamp)
         if stamp != self._state_stamp:
             with contextlib.suppress(ConfigError):  # damaged; the next check repairs or reports it
                 self._state, self._state_stamp = self._directory.state(), stamp
         return self._state
 
-    def _has_member(self, state: MachineState) -> bool:
+    def _should_run_etcd_member(self, state: MachineState) -> bool:
         """Return whether this machine's etcd member should run.
 
         A member that has lost its data is not started. If it is still running it may continue,
         because it still has the data open and the other members may need its vote.
         """
-        if state.etcd is None or self._directory.has_member(state):
+        if state.etcd is None or self._directory.has_startable_etcd_member(state):
             self._advice = ""
             return state.etcd is not None
         runs = self._supervisor.is_running("etcd")
-        if (advice := self._advice_without_data(runs=runs)) != self._advice:
+        if (advice := self._missing_etcd_data_advice(runs=runs)) != self._advice:
             self._advice = advice
             print_error(advice)
         return runs
 
-    def _advice_without_data(self, *, runs: bool) -> str:
+    def _missing_etcd_data_advice(self, *, runs: bool) -> str:
         directory = self._directory
         is_alone = directory.endpoints.read_text().split() == [self._settings.etcd_url()]
         if is_alone:

@@ -40,7 +40,7 @@ def read_store_drives(directory: MachineDirectory) -> list[str]:
         return []
     store = _open_store(directory)
     os.close(store.lock)
-    if store.stage is not MigrationStage.SERVED and directory.planned_settings() is None:
+    if store.stage is not MigrationStage.SERVED and directory.read_conversion_settings() is None:
         raise ConfigError(
             f"the store in {directory.path} is moving, or has moved, to a cluster with an external "
             f"etcd. Continue with `ostraka admin migrate {directory.path}`"
@@ -52,7 +52,7 @@ def convert_store(
     directory: MachineDirectory, settings: MachineSettings, report: Callable[[str], None]
 ) -> MachineSettings:
     """Make the store a cluster's first machine, keeping its drives, buckets, users and keys."""
-    planned = directory.planned_settings()
+    planned = directory.read_conversion_settings()
     if planned is None:
         _require_space(directory, write_limit_bytes(settings.etcd_quota))
         settings = msgspec.structs.replace(

@@ -30,7 +30,7 @@ from ops.config.errors import ConfigError
 from ops.config.mistyped_paths import FSTAB, find_missing_mount
 from ops.config.port_options import S3Options
 from ops.config.process_settings import ClusterSettings
-from ops.machine.checked_json import decode_checked, encode_checked
+from ops.machine.checked_json import decode_checksummed_json, encode_checksummed_json
 from ops.store.directory import MACHINE_MOVING_NAME, MACHINE_NAME, flush_directory, write_durably
 from placement.rpc.handshake import format_address
 
@@ -170,15 +170,15 @@ class MachineDirectory:
         """Read the machine's settings, or return None if no machine is set up here."""
         return _read_settings(self.settings_file)
 
-    def planned_settings(self) -> MachineSettings | None:
+    def read_conversion_settings(self) -> MachineSettings | None:
         """Read the settings of an unfinished conversion from `serve`, or return None."""
         return _read_settings(self._planned)
 
     def write_settings(self, settings: MachineSettings) -> None:
         """Write the settings durably. The machine counts as set up once they exist."""
-        write_durably(self.settings_file, encode_checked(settings))
+        write_durably(self.settings_file, encode_checksummed_json(settings))
 
-    def finish_move(self, address: str) -> None:
+    def finish_address_change(self, address: str) -> None:
         """Record that the change to `address` is complete, unless the address has changed again."""
         settings = self.settings()
         if settings is not None and settings.address == address:
@@ -188,7 +188,7 @@ class MachineDirectory:
         """Store the settings for converting this directory's `serve` store into a cluster
         machine.
         """
-        write_durably(self._planned, encode_checked(settings))
+        write_durably(self._planned, encode_checksummed_json(settings))
 
     def activate_cluster_settings(self) -> None:
         """Activate the planned settings, which turns this `serve` store into a cluster machine."""
@@ -209,7 +209,7 @@ class MachineDirectory:
         except OSError:
             return True
 
-    def has_member(self, state: MachineState) -> bool:
+    def has_startable_etcd_member(self, state: MachineState) -> bool:
         """Return whether this machine has an etcd member that may be started.
 
         A member that has lost its data must not start. It would act as an empty cluster, and forget
@@ -248,13 +248,13 @@ class MachineDirectory:
     def state(self) -> MachineState:
         """Read state.json, or return an empty state if the file is missing. Raises ConfigError."""
         try:
-            return decode_checked(self.state_file.read_bytes(), MachineState)
+            return decode_checksummed_json(self.state_file.read_bytes(), MachineState)
         except FileNotFoundError:
             return MachineState()
         except (OSError, ValueError) as error:
             raise ConfigError(f"{self.state_file} cannot be read: {error}") from error
 
-    def state_stamp(self) -> tuple[int, int] | None:
+    def state_file_change_stamp(self) -> tuple[int, int] | None:
         """Return a value that changes whenever state.json is written."""
         try:
             stat = self.state_file.stat()
@@ -270,7 +270,7 @@ class MachineDirectory:
         write_durably(self.left_mark, b"")
 
     def write_state(self, state: MachineState) -> None:
-        write_durably(self.state_file, encode_checked(state))
+        write_durably(self.state_file, encode_checksummed_json(state))
 
     def write_endpoints(self, urls: list[str]) -> None:
         """Store the URLs of etcd's members, which processes reread when a member fails."""
@@ -281,10 +281,11 @@ class MachineDirectory:
         # Accept the current list as the previous one only if the checksummed copy confirms it.
         previous: list[str] = []
         with contextlib.suppress(OSError, ValueError):
-            copy = decode_checked(self.endpoints_copy.read_bytes(), EtcdEndpointsBackup)
+            copy = decode_checksummed_json(self.endpoints_copy.read_bytes(), EtcdEndpointsBackup)
             previous = listed if listed in (copy.urls, copy.previous) else []
         write_durably(
-            self.endpoints_copy, encode_checked(EtcdEndpointsBackup(urls=urls, previous=previous))
+            self.endpoints_copy,
+            encode_checksummed_json(EtcdEndpointsBackup(urls=urls, previous=previous)),
         )
         write_durably(self.endpoints, "".join(f"{url}\n" for url in urls).encode())
 
@@ -307,7 +308,7 @@ class MachineDirectory:
 
 def decode_settings(data: bytes) -> MachineSettings:
     """Decode the contents of machine.json. Raises ValueError if they are damaged."""
-    return decode_checked(data, MachineSettings)
+    return decode_checksummed_json(data, MachineSettings)
 
 
 def _read_settings(file: Path) -> MachineSettings | None:

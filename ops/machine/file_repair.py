@@ -19,7 +19,7 @@ import msgspec
 from ops.config.errors import ConfigError
 from ops.machine import certificates
 from ops.machine.agent import renew_certificate
-from ops.machine.checked_json import decode_checked, encode_checked
+from ops.machine.checked_json import decode_checksummed_json, encode_checksummed_json
 from ops.machine.directory import (
     EtcdBootstrap,
     EtcdEndpointsBackup,
@@ -44,7 +44,7 @@ Verify = Callable[[bytes], object]
 """A function that raises ValueError for damaged content. For JSON it returns the value."""
 
 
-class _Spare(msgspec.Struct, frozen=True):
+class _BackupCopies(msgspec.Struct, frozen=True):
     files: dict[str, bytes]
     """The backup copies of the files, by path relative to the machine's directory."""
 
@@ -63,7 +63,7 @@ def repair_files(directory: MachineDirectory, report: Report) -> None:
     if directory.has_left() or not (directory.settings_file.exists() or directory.spare.exists()):
         return
     try:
-        _Repair(directory, report).run()
+        _FileRepairPass(directory, report).run()
     finally:
         _chown_root_files(directory)
 
@@ -98,7 +98,7 @@ class FileRepairMonitor:
                 self._report(self._problem)
 
 
-class _Repair:
+class _FileRepairPass:
     """Verifies and repairs each file once, in the order in which they depend on each other."""
 
     def __init__(self, directory: MachineDirectory, report: Report) -> None:
@@ -106,7 +106,9 @@ class _Repair:
         self._report = report
         self._spares: dict[str, bytes] = {}
         with contextlib.suppress(ValueError):  # a damaged spare.json is rewritten below
-            self._spares = decode_checked(_read(directory.spare) or b"", _Spare).files
+            self._spares = decode_checksummed_json(
+                _read(directory.spare) or b"", _BackupCopies
+            ).files
         self._intact: dict[str, bytes] = {}
 
     def run(self) -> None:
@@ -115,19 +117,21 @@ class _Repair:
             f"Restore it from a backup. Otherwise move {directory.path} away and run `ostraka up --join TOKEN` with this"
             " machine's drives, or `ostraka up --restore FILE` if it is the only machine"
         )
-        settings = decode_settings(self._require(directory.settings_file, decode_settings, rejoin))
+        settings = decode_settings(
+            self._require_intact_file(directory.settings_file, decode_settings, rejoin)
+        )
         state = self._repair_state(settings)
-        self._require(
+        self._require_intact_file(
             directory.cluster_key,
             lambda key: _verify_cluster_key(key, state),
             f"{_COPY_FROM_PEER} with `ostraka admin backup restore FILE {directory.path}`",
         )
-        ca_certificate = self._require(
+        ca_certificate = self._require_intact_file(
             directory.ca_certificate,
             lambda pem: certificates.verify_issuer(pem, pem),
             _COPY_FROM_PEER,
         )
-        self._require(
+        self._require_intact_file(
             directory.ca_key,
             lambda key: certificates.verify_key(key, ca_certificate),
             _COPY_FROM_PEER,
@@ -135,41 +139,49 @@ class _Repair:
         self._repair_certificate(settings, ca_certificate)
         self._repair_endpoints(settings, state)
         self._repair_credentials()
-        self._write_if_changed(directory.spare, encode_checked(_Spare(self._intact)))
+        self._write_if_changed(
+            directory.spare, encode_checksummed_json(_BackupCopies(self._intact))
+        )
 
-    def _recover(self, path: Path, verify: Verify) -> bytes | None:
+    def _read_or_restore_file(self, path: Path, verify: Verify) -> bytes | None:
         """Return a file's content, restoring it if it is damaged, or None if no copy is intact."""
         name = str(path.relative_to(self._directory.path))
         content = _read(path)
-        if not _passes(verify, content):
+        if not _passes_verification(verify, content):
             content = self._spares.get(name)
-            if content is None or not _passes(verify, content):
+            if content is None or not _passes_verification(verify, content):
                 return None
-            self._report(f"{_describe(path)}: restoring it from {self._directory.spare.name}")
+            self._report(f"{_describe_file(path)}: restoring it from {self._directory.spare.name}")
             path.parent.mkdir(mode=0o700, exist_ok=True)
             write_durably(path, content)
         assert content is not None
         if path.suffix == ".json" and not has_checksum(json.loads(content)):
-            content = encode_checked(verify(content))  # written by an earlier release, or by hand
+            content = encode_checksummed_json(
+                verify(content)
+            )  # written by an earlier release, or by hand
             self._write_if_changed(path, content)
         self._intact[name] = content
         return content
 
-    def _require(self, path: Path, verify: Verify, remedy: str) -> bytes:
-        content = self._recover(path, verify)
+    def _require_intact_file(self, path: Path, verify: Verify, remedy: str) -> bytes:
+        content = self._read_or_restore_file(path, verify)
         if content is None:
             raise ConfigError(
-                f"{_describe(path)}, and {self._directory.spare.name} has no intact copy. {remedy}"
+                f"{_describe_file(path)}, and {self._directory.spare.name} has no intact copy. {remedy}"
             )
         return content
 
     def _repair_state(self, settings: MachineSettings) -> MachineState:
         directory = self._directory
         if (
-            self._recover(directory.state_file, lambda data: decode_checked(data, MachineState))
+            self._read_or_restore_file(
+                directory.state_file, lambda data: decode_checksummed_json(data, MachineState)
+            )
             is None
         ):
-            self._report(f"{_describe(directory.state_file)}: reading it from the cluster again")
+            self._report(
+                f"{_describe_file(directory.state_file)}: reading it from the cluster again"
+            )
             members = f"{settings.name}={settings.etcd_url('etcd peers')}"
             member = EtcdBootstrap(state="existing", members=members, has_run=True)
             directory.write_state(MachineState(etcd=member if directory.has_etcd_data() else None))
@@ -195,12 +207,14 @@ class _Repair:
         is_list = bool(lines) and all(map(_URL.fullmatch, lines))
         listed = [line.decode() for line in lines] if is_list else []
         try:
-            copy = decode_checked(_read(directory.endpoints_copy) or b"", EtcdEndpointsBackup)
+            copy = decode_checksummed_json(
+                _read(directory.endpoints_copy) or b"", EtcdEndpointsBackup
+            )
         except ValueError:
             copy = EtcdEndpointsBackup(urls=listed or _all_endpoints(settings, state))
-            self._write_if_changed(directory.endpoints_copy, encode_checked(copy))
+            self._write_if_changed(directory.endpoints_copy, encode_checksummed_json(copy))
         if not listed or listed not in (copy.urls, copy.previous):
-            self._report(f"{_describe(directory.endpoints)}: writing it again")
+            self._report(f"{_describe_file(directory.endpoints)}: writing it again")
             directory.write_endpoints(copy.urls)
 
     def _repair_credentials(self) -> None:
@@ -208,7 +222,10 @@ class _Repair:
         path = self._directory.credentials
         if (
             path.exists()
-            and self._recover(path, lambda data: decode_checked(data, _RootKeys)) is None
+            and self._read_or_restore_file(
+                path, lambda data: decode_checksummed_json(data, _RootKeys)
+            )
+            is None
         ):
             self._report(f"{path} is damaged. `ostraka root-keys` prints root's keys")
 
@@ -233,7 +250,7 @@ def _all_endpoints(settings: MachineSettings, state: MachineState) -> list[str]:
     return [machine.etcd_url() for machine in (settings, *others)]
 
 
-def _passes(verify: Verify, content: bytes | None) -> bool:
+def _passes_verification(verify: Verify, content: bytes | None) -> bool:
     if content is None:
         return False
     try:
@@ -243,7 +260,7 @@ def _passes(verify: Verify, content: bytes | None) -> bool:
     return True
 
 
-def _describe(path: Path) -> str:
+def _describe_file(path: Path) -> str:
     return f"{path} is {'damaged' if path.exists() else 'missing'}"
 
 

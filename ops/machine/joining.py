@@ -19,7 +19,7 @@ import msgspec
 
 from ops.machine.certificates import fingerprint
 from ops.machine.directory import MachineDirectory
-from ops.machine.etcd.program import describe_mismatch
+from ops.machine.etcd.program import describe_version_mismatch
 from ops.machine.tokens import JoinToken, TokenRejected, check_token, redeem_token
 from placement.rpc.handshake import format_address
 from placement.runtime.clock import Clock, SystemClock
@@ -184,20 +184,21 @@ def request_join(token: JoinToken, machine: JoinRequest) -> JoinResponse:
             "on a machine of the cluster, and copy the whole line that it prints"
         )
     if greeting.now_ns:
-        _require_same_time(token.host, SystemClock().now_ns() - greeting.now_ns)
+        _require_synchronized_clocks(token.host, SystemClock().now_ns() - greeting.now_ns)
     verified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     verified.load_verify_locations(cadata=ca_certificate.decode())
     response = _send_request(token, verified, msgspec.structs.replace(machine, secret=token.secret))
     if response.refused:
         raise TokenRejected(
-            describe_mismatch(machine.etcd_version, response.etcd_version) or response.refused
+            describe_version_mismatch(machine.etcd_version, response.etcd_version)
+            or response.refused
         )
     if response.wait:
         raise JoinDeferred(response.wait)
     return response
 
 
-def _require_same_time(host: str, ahead_ns: int) -> None:
+def _require_synchronized_clocks(host: str, ahead_ns: int) -> None:
     """Raise JoinDeferred if the clocks differ enough to invalidate signatures or certificates."""
     minutes = round(abs(ahead_ns) / 60e9)
     if minutes >= _CLOCK_SKEW_MINUTES_MAX:

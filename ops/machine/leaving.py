@@ -15,7 +15,7 @@ from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
 from ops.machine.agent import delete_machine_record, machine_key, read_machines, voter_urls
 from ops.machine.directory import MachineDirectory, MachineSettings
-from ops.machine.etcd.membership import next_removal
+from ops.machine.etcd.membership import next_member_to_remove
 from ops.machine.peers import OfflineMachines
 from ops.store.clients import Clients
 from ops.store.map_store import MapStore
@@ -74,7 +74,7 @@ async def leave_cluster(
         # another machine may have taken the name
         if own is None or (directory.has_left() and not own.leaving):
             raise OperationFailed(f"the cluster has no machine named {settings.name}")
-        await _empty_drives(clients, settings, report)
+        await _drain_drives_and_wait(clients, settings, report)
         leaving = msgspec.structs.replace(own, leaving=True)
         await _mark_leaving(metastore, leaving)
         await _hand_over_member(clients, metastore, leaving, directory, settings, report)
@@ -96,7 +96,7 @@ async def _own_drives(clients: Clients, settings: MachineSettings) -> list[Drive
     return [drive for drive in drives if drive.host == settings.name and drive.slot is not None]
 
 
-async def _empty_drives(
+async def _drain_drives_and_wait(
     clients: Clients, settings: MachineSettings, report: Callable[[str], None]
 ) -> None:
     maps = MapStore(clients.metastore)
@@ -169,7 +169,7 @@ async def _hand_over_member(
         if all(machine.leaving for machine in machines.values()):
             raise OperationFailed("this is the cluster's last machine, so it cannot leave")
         online = {node.host for node in clients.member.view.nodes.values()}
-        removed = next_removal(
+        removed = next_member_to_remove(
             own,
             members=members,
             machines=machines.values(),

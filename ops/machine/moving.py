@@ -45,15 +45,17 @@ def plan_member_changes(
     for member in members:
         is_own = member.name == settings.name if member.name else bool(former & {*member.peer_urls})
         if is_own and url not in member.peer_urls:
-            changes.append(_change(member, url))
+            changes.append(_build_member_change(member, url))
         elif not is_own and member.name and url in member.peer_urls:
             # This machine took over that member's address, and etcd rejects duplicate URLs. The member gets its
             # real URL when its own machine starts at a new address.
-            changes.insert(0, _change(member, f"https://{member.id:x}.{_UNUSED_HOST}:1"))
+            changes.insert(
+                0, _build_member_change(member, f"https://{member.id:x}.{_UNUSED_HOST}:1")
+            )
     return changes
 
 
-def _change(member: EtcdMember, peer_url: str) -> MemberChange:
+def _build_member_change(member: EtcdMember, peer_url: str) -> MemberChange:
     # Some etcd releases promote a learner whose URL is updated. A removed learner is simply added again.
     return MemberChange(member.id, "" if member.learner else peer_url)
 
@@ -81,7 +83,7 @@ def parse_peers(settings: MachineSettings, peers: Sequence[str]) -> list[str]:
     return urls
 
 
-def find_foreign_address(settings: MachineSettings) -> str:
+def find_unassigned_listen_address(settings: MachineSettings) -> str:
     """Return a configured listening address that this machine lacks, or "" if there is none."""
     for host in (etcd_host(settings), settings.bind):
         try:
@@ -95,7 +97,7 @@ def find_foreign_address(settings: MachineSettings) -> str:
 
 def require_own_address(settings: MachineSettings) -> None:
     """Raise OperationFailed if the machine no longer has the address that its settings name."""
-    if missing := find_foreign_address(settings):
+    if missing := find_unassigned_listen_address(settings):
         option = "--address" if missing == settings.address else "--bind"
         raise OperationFailed(
             f"this machine does not have the address {missing}. If its address has changed, run `ostraka up {option}"
@@ -140,7 +142,7 @@ def _accepts_connections(url: str) -> bool:
     return True
 
 
-def prepare_move(directory: MachineDirectory, settings: MachineSettings) -> None:
+def prepare_address_change(directory: MachineDirectory, settings: MachineSettings) -> None:
     """Configure the local etcd member to start, and be found, at the machine's new address."""
     state = directory.state()
     if state.etcd is None:

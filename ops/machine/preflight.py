@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import Final
 
 from ops.config.cluster_ports import PORTS
-from ops.config.errors import ConfigError, cannot_listen
+from ops.config.errors import ConfigError, build_listen_error
 from ops.config.mistyped_paths import find_missing_mount
 from ops.machine.commands import etcd_host
 from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.moving import (
-    find_foreign_address,
+    find_unassigned_listen_address,
     require_not_cloned,
     require_own_address,
     require_quorum,
@@ -54,7 +54,7 @@ def check_restart(start: StartPlan, known: MachineSettings) -> None:
         require_own_address(settings)
         return
     _require_resolvable(settings.address)
-    if find_foreign_address(settings) == settings.address:
+    if find_unassigned_listen_address(settings) == settings.address:
         raise _foreign_address_error(settings.address)
     require_own_address(settings)
     if not directory.is_running():
@@ -132,4 +132,4 @@ def _require_free_ports(settings: MachineSettings) -> None:
         except OSError as error:
             if error.errno == errno.EADDRNOTAVAIL and host != settings.bind:
                 raise _foreign_address_error(host) from error
-            raise cannot_listen(host, port, option, error) from error
+            raise build_listen_error(host, port, option, error) from error

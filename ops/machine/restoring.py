@@ -89,7 +89,9 @@ def _restore_backup(
     run_with_temporary_etcd(etcd_command(directory, settings, directory.state()), put)
 
 
-def continue_alone(directory: MachineDirectory, settings: MachineSettings, report: Report) -> None:
+def force_single_member_cluster(
+    directory: MachineDirectory, settings: MachineSettings, report: Report
+) -> None:
     """Make the local etcd member the only one, and lock other machines out. Safe to repeat."""
     state = directory.state()
     if state.etcd is None or not directory.has_etcd_data():

@@ -131,7 +131,7 @@ def start_service(directory: MachineDirectory, settings: MachineSettings, text: 
         user = pwd.getpwnam(name)
     except KeyError:
         home = ("--home-dir", str(directory.path), "--shell", "/usr/sbin/nologin")
-        _run("useradd", "--system", "--user-group", *home, name)
+        _run_command("useradd", "--system", "--user-group", *home, name)
         user = pwd.getpwnam(name)
     for path in (str(directory.path), *settings.drives):
         _chown_root_files(path, user.pw_uid, user.pw_gid)
@@ -139,9 +139,9 @@ def start_service(directory: MachineDirectory, settings: MachineSettings, text: 
         os.chown(log, user.pw_uid, user.pw_gid)
     _require_readable(settings.s3, user)
     (_UNITS / f"{NAME}.service").write_text(text)
-    _run("systemctl", "daemon-reload")
-    _run("systemctl", "enable", "--quiet", NAME)
-    _run("systemctl", "restart", NAME)
+    _run_command("systemctl", "daemon-reload")
+    _run_command("systemctl", "enable", "--quiet", NAME)
+    _run_command("systemctl", "restart", NAME)
 
 
 def _require_readable(s3: S3Options, user: pwd.struct_passwd) -> None:
@@ -172,7 +172,7 @@ def _chown_root_files(directory: str, user: int, group: int) -> None:
                 os.lchown(name, user, group)
 
 
-def _run(*argv: str) -> None:
+def _run_command(*argv: str) -> None:
     try:
         subprocess.run(argv, check=True, capture_output=True, text=True)
     except subprocess.CalledProcessError as error:

@@ -16,7 +16,7 @@ from ops.config.credentials import Credentials
 from ops.config.errors import ConfigError
 from ops.machine import certificates
 from ops.machine.agent import renew_certificate
-from ops.machine.checked_json import encode_checked
+from ops.machine.checked_json import encode_checksummed_json
 from ops.machine.directory import (
     ETCD_QUOTA_DEFAULT,
     EtcdBootstrap,
@@ -44,7 +44,7 @@ def create_cluster(
     credentials = credentials or new_credentials(randomness)
     root_keys = {"access_key": credentials.access_key, "secret_key": str(credentials.secret_key)}
     write_durably(directory.cluster_key, randomness.token(32))
-    write_durably(directory.credentials, encode_checked(root_keys))
+    write_durably(directory.credentials, encode_checksummed_json(root_keys))
     bootstrap_etcd(directory, settings)
     directory.write_settings(settings)
 

@@ -69,7 +69,7 @@ def plan_start(
         )
     if stored := read_store_drives(directory):
         _check_conversion_options(directory, stored, options, changes)
-        planned = directory.planned_settings()
+        planned = directory.read_conversion_settings()
         if planned is not None:
             reject_identity_change(planned, changes.machine)
             if changes.machine.address not in (None, planned.address):

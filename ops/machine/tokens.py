@@ -59,7 +59,7 @@ class JoinToken(msgspec.Struct, frozen=True, array_like=True):
         return token
 
 
-class _Invitation(msgspec.Struct):
+class _StoredTokenRecord(msgspec.Struct):
     until_ns: int
     machine: str = ""
 
@@ -72,7 +72,10 @@ def issue_token(
         if _read(file).until_ns < now_ns:
             file.unlink(missing_ok=True)
     token = JoinToken(_VERSION, host, port, fingerprint, randomness.token(_SECRET_SIZE_BYTES))
-    _write(_file(directory, token.secret), _Invitation(now_ns + int(LIFETIME_SECONDS * 1e9)))
+    _write_token_record(
+        _token_file_path(directory, token.secret),
+        _StoredTokenRecord(now_ns + int(LIFETIME_SECONDS * 1e9)),
+    )
     return token
 
 
@@ -80,12 +83,12 @@ def redeem_token(directory: Path, secret: bytes, machine: str, now_ns: int) -> N
     """Bind the token to `machine`, so that no other machine can use it. Raises TokenRejected."""
     invitation = check_token(directory, secret, machine, now_ns)
     invitation.machine = machine
-    _write(_file(directory, secret), invitation)
+    _write_token_record(_token_file_path(directory, secret), invitation)
 
 
-def check_token(directory: Path, secret: bytes, machine: str, now_ns: int) -> _Invitation:
+def check_token(directory: Path, secret: bytes, machine: str, now_ns: int) -> _StoredTokenRecord:
     """Return the stored record of a token without using the token up. Raises TokenRejected."""
-    invitation = _read(_file(directory, secret))
+    invitation = _read(_token_file_path(directory, secret))
     if invitation.until_ns < now_ns:
         raise TokenRejected(
             "the token is unknown or older than an hour. Run `ostraka invite` for a new one"
@@ -98,16 +101,16 @@ def check_token(directory: Path, secret: bytes, machine: str, now_ns: int) -> _I
     return invitation
 
 
-def _file(directory: Path, secret: bytes) -> Path:
+def _token_file_path(directory: Path, secret: bytes) -> Path:
     return directory / hashlib.sha256(secret).hexdigest()
 
 
-def _read(file: Path) -> _Invitation:
+def _read(file: Path) -> _StoredTokenRecord:
     try:
-        return msgspec.json.decode(file.read_bytes(), type=_Invitation)
+        return msgspec.json.decode(file.read_bytes(), type=_StoredTokenRecord)
     except (OSError, msgspec.MsgspecError):
-        return _Invitation(0)
+        return _StoredTokenRecord(0)
 
 
-def _write(file: Path, invitation: _Invitation) -> None:
+def _write_token_record(file: Path, invitation: _StoredTokenRecord) -> None:
     write_durably(file, msgspec.json.encode(invitation))

@@ -8,6 +8,6 @@ to about 140 bytes without tags or user metadata.
 """
 
 
-def objects_left(in_use_bytes: int, quota_bytes: int) -> int:
+def estimate_remaining_objects(in_use_bytes: int, quota_bytes: int) -> int:
     """Estimate how many more objects fit in the metadata store. Free database pages are reused."""
     return max(quota_bytes - in_use_bytes, 0) // OBJECT_SIZE_BYTES

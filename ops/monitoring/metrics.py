@@ -14,16 +14,16 @@ from prometheus_client.registry import Collector
 
 from gateway.domain.storage.garbage_backlog import ENTRIES_BEFORE_SLOWDOWN
 from gateway.metrics import LATENCY_BOUNDS_SECONDS, Histogram, RequestCounts
-from ops.canary.metrics import canary_families
+from ops.canary.metrics import canary_metric_families
 from ops.canary.result import CanaryResult
-from ops.health.metrics import health_families
+from ops.health.metrics import health_metric_families
 from ops.health.result import Health
 from ops.keeper.job_status import (
     DeliveryCounts,
     GarbageStatus,
+    JobRateStatus,
     JobStatuses,
     LifecycleStatus,
-    RatedStatus,
     RedundancyCount,
     RepairStatus,
     ReplicationCounts,
@@ -31,8 +31,8 @@ from ops.keeper.job_status import (
     SnapshotStatus,
     SweepStatus,
 )
-from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES, objects_left
-from ops.runtime.process_metrics import MetadataStats, ProcessCounts
+from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES, estimate_remaining_objects
+from ops.runtime.process_metrics import MetadataStats, ProcessResourceUsage
 from storage_node.interface import DriveCondition, DriveReport
 
 LIFECYCLE_OUTCOMES = (
@@ -80,7 +80,7 @@ class StoreCounts:
     drives: tuple[DriveReport, ...] = ()
     drive_counts: tuple[DriveCounts, ...] = ()
     commits: tuple[CommitCounts, ...] = ()
-    processes: tuple[ProcessCounts, ...] = ()
+    processes: tuple[ProcessResourceUsage, ...] = ()
     repairs_pending: int = 0
     repairs_done: int = 0
     jobs: JobStatuses = field(default_factory=JobStatuses)
@@ -108,15 +108,15 @@ class NodeCounts:
     drives: tuple[DriveReport, ...]
     drive_counts: tuple[DriveCounts, ...]
     commits: tuple[CommitCounts, ...]
-    processes: tuple[ProcessCounts, ...]
+    processes: tuple[ProcessResourceUsage, ...]
 
 
-def render(counts: StoreCounts) -> bytes:
+def render_store_metrics(counts: StoreCounts) -> bytes:
     """Render a store's metrics in Prometheus's text format."""
-    return _to_exposition(_families(counts))
+    return _to_exposition(_store_metric_families(counts))
 
 
-def render_node(counts: NodeCounts) -> bytes:
+def render_node_metrics(counts: NodeCounts) -> bytes:
     """Render a node's own metrics. Gateways and keepers report those of the cluster."""
     return _to_exposition(_node_families(counts))
 
@@ -135,7 +135,7 @@ class _FixedCollector(Collector):
         return self._families
 
 
-def _families(counts: StoreCounts) -> Iterator[Metric]:
+def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
     jobs = counts.jobs
     sweep, garbage = jobs.sweep or SweepStatus(), jobs.garbage or GarbageStatus()
     expiry = jobs.lifecycle or LifecycleStatus()
@@ -193,13 +193,13 @@ def _families(counts: StoreCounts) -> Iterator[Metric]:
     yield from _event_families(jobs.notifications.destinations if jobs.notifications else {})
     yield from _replication_families(jobs.replication.replicated if jobs.replication else ())
     yield from _rate_families(jobs)
-    yield from _stored_families(jobs.repair.stored if jobs.repair else None)
+    yield from _redundancy_families(jobs.repair.stored if jobs.repair else None)
     yield from _map_families(counts)
     yield from _bucket_families(counts.buckets)
     yield from _snapshot_families(jobs.snapshot)
     if counts.health is not None:
-        yield from health_families(counts.health)
-    yield from canary_families(counts.canary)
+        yield from health_metric_families(counts.health)
+    yield from canary_metric_families(counts.canary)
     scheme = GaugeMetricFamily(
         "ostraka_scheme_shards", "k and m of the scheme of new objects.", labels=["kind"]
     )
@@ -266,7 +266,10 @@ def _metadata_families(counts: StoreCounts) -> Iterator[Metric]:
         if counts.metadata.quota_bytes:
             quota.add_metric([], counts.metadata.quota_bytes)
             left.add_metric(
-                [], objects_left(counts.metadata.in_use_bytes, counts.metadata.quota_bytes)
+                [],
+                estimate_remaining_objects(
+                    counts.metadata.in_use_bytes, counts.metadata.quota_bytes
+                ),
             )
         full.add_metric([], float(counts.metadata.full))
     yield from (size, quota, left, full)
@@ -403,7 +406,7 @@ def _rate_families(jobs: JobStatuses) -> Iterator[Metric]:
         labels=["duty"],
     )
     for name, entry in sorted(jobs.items(), key=lambda item: item[0]):
-        if not isinstance(entry, RatedStatus) or not entry.unit:
+        if not isinstance(entry, JobRateStatus) or not entry.unit:
             continue
         rate.add_metric([name, entry.unit], entry.per_second)
         if entry.left is not None:
@@ -413,7 +416,7 @@ def _rate_families(jobs: JobStatuses) -> Iterator[Metric]:
     yield from (rate, left, eta)
 
 
-def _stored_families(stored: RedundancyCount | None) -> Iterator[Metric]:
+def _redundancy_families(stored: RedundancyCount | None) -> Iterator[Metric]:
     """Yield metrics that count blobs by how many drives they can still lose.
 
     There are no series before the first scan, because 0 would be wrong.
@@ -520,8 +523,10 @@ def _request_families(requests: RequestCounts) -> Iterator[Metric]:
     for name, operation in sorted(requests.operations.items()):
         for code, number in sorted(operation.codes.items()):
             total.add_metric([name, code], number)
-        latency.add_metric([name], _buckets(operation.latency), operation.latency.total)
-        first.add_metric([name], _buckets(operation.first_byte), operation.first_byte.total)
+        latency.add_metric([name], _histogram_buckets(operation.latency), operation.latency.total)
+        first.add_metric(
+            [name], _histogram_buckets(operation.first_byte), operation.first_byte.total
+        )
         received.add_metric([name], operation.received_bytes)
         sent.add_metric([name], operation.sent_bytes)
     yield from (total, latency, first, received, sent)
@@ -613,7 +618,7 @@ def _shard_families(counts: Iterable[DriveCounts]) -> Iterator[Metric]:
     yield from (operations, seconds, volume)
 
 
-def _process_families(processes: tuple[ProcessCounts, ...]) -> Iterator[Metric]:
+def _process_families(processes: tuple[ProcessResourceUsage, ...]) -> Iterator[Metric]:
     labels = ["process"]
     lag = GaugeMetricFamily(
         "ostraka_event_loop_lag_seconds",
@@ -639,7 +644,7 @@ def _process_families(processes: tuple[ProcessCounts, ...]) -> Iterator[Metric]:
     yield from (lag, memory, cpu, files)
 
 
-def _buckets(histogram: Histogram) -> list[tuple[str, float]]:
+def _histogram_buckets(histogram: Histogram) -> list[tuple[str, float]]:
     running, buckets = 0, []
     for bound, count in zip((*LATENCY_BOUNDS_SECONDS, None), histogram.counts, strict=True):
         running += count

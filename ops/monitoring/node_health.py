@@ -5,7 +5,7 @@ import dataclasses
 import msgspec
 
 from ops.monitoring.drive_counts import drive_counts, shard_commits
-from ops.monitoring.metrics import NodeCounts, render_node
+from ops.monitoring.metrics import NodeCounts, render_node_metrics
 from ops.monitoring.process_counters import MonotonicCounters
 from ops.runtime.process_metrics import ProcessWatch
 from storage_node.interface import LOST, DriveReport
@@ -48,7 +48,7 @@ class NodeHealth:
                 drive_counts=tuple(drive_counts(reports, stats, self._grown)),
                 commits=(shard_commits(stats, self._grown),),
             )
-        return render_node(counts)
+        return render_node_metrics(counts)
 
     def _with_node_name(self, report: DriveReport) -> DriveReport:
         return msgspec.structs.replace(report, path=f"{self.name}:{report.path}")

@@ -19,10 +19,10 @@ _TITLES = {
 
 def operations_table() -> str:
     """Return Markdown that lists the supported and unsupported operations of each resource type."""
-    return "\n\n".join("\n".join(_section(resource)) for resource in _TITLES)
+    return "\n\n".join("\n".join(_render_resource_section(resource)) for resource in _TITLES)
 
 
-def _section(resource: ResourceKind) -> Iterator[str]:
+def _render_resource_section(resource: ResourceKind) -> Iterator[str]:
     supported = {row.name: row.permission for row in OPERATIONS if row.match.resource is resource}
     missing = {row.name for row in UNSUPPORTED if row.match.resource is resource} - supported.keys()
     yield from (f"## {_TITLES[resource]}", "", "| Operation | Policy action |", "|---|---|")

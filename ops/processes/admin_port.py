@@ -3,15 +3,15 @@
 import socket
 
 from gateway.http.audit_log import AuditLog
-from ops.admin.api.app import admin_app
-from ops.admin.api.routing import Gate
-from ops.admin.api.server import AdminPort
+from ops.admin.api.app import build_admin_app
+from ops.admin.api.routing import BackendReadinessGate
+from ops.admin.api.server import AdminPortServer
 from ops.admin.backend.backend import AdminBackend
 from ops.config.process_settings import ProcessSettings
 from ops.processes.audit import open_audit_log, reopen_on_sighup
 
 
-class AdminApiPort(AdminPort):
+class AdminApiPort(AdminPortServer):
     """Serves the admin API with root's authentication, TLS, trusted proxies and the audit log.
 
     Health checks work from the start. Signed requests get 503 until `admit` is called.
@@ -19,11 +19,11 @@ class AdminApiPort(AdminPort):
 
     def __init__(self, settings: ProcessSettings, listener: socket.socket) -> None:
         self._settings = settings
-        self.gate = Gate()
+        self.gate = BackendReadinessGate()
         self._audit_log: AuditLog | None = None
         super().__init__(
             listener,
-            admin_app(self.gate, lambda: self._audit_log),
+            build_admin_app(self.gate, lambda: self._audit_log),
             settings.tls_cert,
             settings.tls_key,
             settings.trusted_proxies,

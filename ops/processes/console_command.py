@@ -6,13 +6,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from ops.admin.api.server import AdminPort
-from ops.config.errors import ConfigError, cannot_listen
-from ops.config.gateway import own_url
+from ops.admin.api.server import AdminPortServer
+from ops.config.errors import ConfigError, build_listen_error
+from ops.config.gateway import local_client_url
 from ops.config.sign_in_settings import SignInSettings
 from ops.console.app import Console
 from ops.console.session import SessionCookies
-from ops.console.sign_in import SignIn
+from ops.console.sign_in import OidcSignInFlow
 from ops.console.store import StoreEndpoints
 from ops.processes.output import print_status
 from ops.processes.startup import STOP_SIGNALS, run_process
@@ -42,8 +42,8 @@ def run_console_command(config: ConsoleConfig) -> None:
     try:
         listener = socket.create_server((config.bind, config.port), family=family)
     except OSError as error:
-        raise cannot_listen(config.bind, config.port, "--port", error) from error
-    address = own_url(config.bind, listener.getsockname()[1], secure=bool(config.tls_cert))
+        raise build_listen_error(config.bind, config.port, "--port", error) from error
+    address = local_client_url(config.bind, listener.getsockname()[1], secure=bool(config.tls_cert))
 
     async def main(stop: asyncio.Event, ready: Callable[[], None]) -> None:
         def announce() -> None:
@@ -74,9 +74,9 @@ async def serve_console(
     """
     clock, randomness = SystemClock(), SystemRandomness()
     sessions = SessionCookies(key, clock, randomness)
-    provider = None if sign_in is None else SignIn(sign_in, place, randomness)
+    provider = None if sign_in is None else OidcSignInFlow(sign_in, place, randomness)
     console = Console(place, sessions, clock, provider)
-    port = AdminPort(listener, console.create_app(), *certificate)
+    port = AdminPortServer(listener, console.create_app(), *certificate)
     await port.start()
     ready()
     await port.serve_until(stop)

@@ -23,7 +23,7 @@ _OOM_SCORE_INCREASE = 100
 """Added to a child's oom_score_adj. The unit is a thousandth of the available memory."""
 
 
-class Fork:
+class ForkedProcess:
     """A child process, with the part of `subprocess.Popen`'s interface that supervision needs."""
 
     def __init__(self, pid: int) -> None:
@@ -53,7 +53,7 @@ class Fork:
             os.kill(self.pid, number)
 
 
-def fork(program: Callable[[], int], name: str, closing: Iterable[int]) -> Fork:
+def fork(program: Callable[[], int], name: str, closing: Iterable[int]) -> ForkedProcess:
     """Run `program` in a child process titled `name`. The program returns the child's exit status.
 
     The child inherits all descriptors except `closing` and standard input, and is killed when the
@@ -70,7 +70,7 @@ def fork(program: Callable[[], int], name: str, closing: Iterable[int]) -> Fork:
             _run_child(program, name, closing, parent, mask)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-    return Fork(pid)
+    return ForkedProcess(pid)
 
 
 def _run_child(

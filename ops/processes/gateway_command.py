@@ -10,7 +10,7 @@ from ops.config.errors import ConfigError
 from ops.config.gateway import GatewayConfig
 from ops.config.process_settings import ClusterSettings, process_settings
 from ops.processes.output import print_error, print_status
-from ops.processes.roles import role_child
+from ops.processes.roles import build_child_for_role
 from ops.processes.serve import print_website_url
 from ops.processes.sockets import ListeningPorts
 from ops.processes.supervisor import (
@@ -50,15 +50,17 @@ def _supervise(
     )
     admin = ports.admin.fileno()
     children = [
-        role_child("admin", msgspec.structs.replace(settings, admin_fd=admin), (admin,)),
+        build_child_for_role("admin", msgspec.structs.replace(settings, admin_fd=admin), (admin,)),
         *ports.worker_children(settings),
     ]
     supervisor = Supervisor(children, print_error)
     try:
-        print_status(f"admin {config.own_url(ports.admin.getsockname()[1])} (health, metrics)")
+        print_status(
+            f"admin {config.local_client_url(ports.admin.getsockname()[1])} (health, metrics)"
+        )
         supervisor.start(math.inf)  # the workers wait for the cluster
         print_website_url(config, ports)
-        print_status(f"ready {config.own_url(ports.s3[0].getsockname()[1])}")
+        print_status(f"ready {config.local_client_url(ports.s3[0].getsockname()[1])}")
         notify(READY)
         supervisor.run()
         print_status("stopping")

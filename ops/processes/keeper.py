@@ -15,7 +15,7 @@ from ops.runtime.process_metrics import ProcessWatch
 from ops.store.clients import connect
 from ops.store.map_store import MapStore
 from ops.store.requested_scheme import apply_scheme
-from placement.runtime.cpu_pressure import RunQueueDelay
+from placement.runtime.cpu_pressure import CpuPressureMeter
 from placement.schemes import Scheme
 
 BUFFERS = 2
@@ -31,7 +31,9 @@ async def run_keeper(
         await apply_scheme(
             MapStore(clients.metastore), scheme, less_redundancy=settings.less_redundancy
         )
-    duties = BackgroundJobs(clients, encryption=settings.encryption, cpu_pressure=RunQueueDelay())
+    duties = BackgroundJobs(
+        clients, encryption=settings.encryption, cpu_pressure=CpuPressureMeter()
+    )
     canary = Canary(clients, settings.encryption)
     watch = ProcessWatch("keeper").start()
     backend = AdminBackend(

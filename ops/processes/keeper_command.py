@@ -22,23 +22,23 @@ from ops.config.process_settings import (
     process_settings,
 )
 from ops.keeper.gc.history_compaction import HistoryCompaction
-from ops.keeper.job_status import DeparturesStatus
+from ops.keeper.job_status import OfflineDrivesStatus
 from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import FINISH_SECONDS
-from ops.keeper.repair.absent_drives import OfflineDrives
+from ops.keeper.repair.absent_drives import OfflineDriveMonitor
 from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
 from ops.keeper.runner import Job, Keeper
 from ops.processes.admin_port import AdminApiPort
 from ops.processes.keeper import BUFFERS
-from ops.processes.output import print_status, set_role
+from ops.processes.output import print_status, set_log_role
 from ops.processes.sockets import open_port
 from ops.runtime.process_metrics import ProcessWatch
 from ops.store.clients import Clients, connect_cluster
 from ops.store.map_store import MapStore
 from placement.errors import MetastoreUnavailable
 from placement.membership.leadership import NO_TERM, Leadership, leader_key
-from placement.metastore.interface import Compare, unchanged
-from placement.runtime.cpu_pressure import CpuPressure, RunQueueDelay, no_cpu_pressure
+from placement.metastore.interface import Compare, key_unchanged_condition
+from placement.runtime.cpu_pressure import CpuPressure, CpuPressureMeter, no_cpu_pressure
 
 CHECK_SECONDS = 1.0
 PUBLISH_SECONDS = 2.0
@@ -110,7 +110,7 @@ class ClusterJobs:
         self._terms: dict[str, int] = {}
         """For each job, the leadership term in which this keeper last started it."""
         maps = MapStore(clients.metastore)
-        self.departures = OfflineDrives(
+        self.departures = OfflineDriveMonitor(
             clients.metastore, maps, clients.member.view, clients.clock, grace_seconds
         )
         self.duties = BackgroundJobs(
@@ -122,7 +122,7 @@ class ClusterJobs:
             cpu_pressure=cpu_pressure,
         )
         self.duties.departures_status = lambda: msgspec.convert(
-            self.departures.status(), DeparturesStatus
+            self.departures.status(), OfflineDrivesStatus
         )
         self.history = HistoryCompaction(clients.metastore, clients.clock)
 
@@ -133,8 +133,8 @@ class ClusterJobs:
         history = Job("history", self.history.work, every_seconds=30.0)
         # Every keeper tracks offline drives, so that a new leader does not restart the grace
         # period.
-        departures = Job("departures", self._departures, every_seconds=1.0)
-        publishing = Job("progress", self._publish, every_seconds=PUBLISH_SECONDS)
+        departures = Job("departures", self._run_offline_drives_job, every_seconds=1.0)
+        publishing = Job("progress", self._publish_job_statuses, every_seconds=PUBLISH_SECONDS)
         # Every keeper records when drives were last seen, in case the leader fails together with
         # them.
         watching = Job("drive watch", self.duties.last_seen.poll, every_seconds=SIGHTING_SECONDS)
@@ -150,15 +150,15 @@ class ClusterJobs:
         async def led() -> bool | None:
             if job.drop is not None and self._leadership.term(name) != self._terms.get(name):
                 await job.drop()  # another keeper may have taken the work over
-            if not await self._leadership.leads(name) or not await self._begin(name):
+            if not await self._leadership.leads(name) or not await self._prepare_job_for_term(name):
                 await asyncio.sleep(CHECK_SECONDS)
                 return False
-            return await self._while_leading(name, work)
+            return await self._run_while_leader(name, work)
 
         job.work = led
         return job
 
-    async def _begin(self, name: str) -> bool:
+    async def _prepare_job_for_term(self, name: str) -> bool:
         """Prepare a job for this keeper's leadership term, and return False if the term has ended.
 
         A new term reloads the cluster map, because the watch may lag, and discards the repair job's
@@ -182,9 +182,9 @@ class ClusterJobs:
         return term if term == self._terms.get(REPAIR) else NO_TERM
 
     def _repair_leader_preconditions(self) -> tuple[Compare, ...]:
-        return (unchanged(leader_key(REPAIR), self._terms[REPAIR]),)
+        return (key_unchanged_condition(leader_key(REPAIR), self._terms[REPAIR]),)
 
-    async def _while_leading(
+    async def _run_while_leader(
         self, name: str, work: Callable[[], Awaitable[bool | None]]
     ) -> bool | None:
         """Run `work`, and cancel it as soon as this keeper may have lost the leadership."""
@@ -214,11 +214,11 @@ class ClusterJobs:
             if leads:
                 await self.duties.snapshot.finish()
 
-    async def _departures(self) -> None:
+    async def _run_offline_drives_job(self) -> None:
         leads = await self._leadership.leads("departures")
         await self.departures.work(decides=leads)
 
-    async def _publish(self) -> None:
+    async def _publish_job_statuses(self) -> None:
         for name, status in self.duties.statuses().items():
             if PUBLISHED_WITH.get(name, name) in self._leadership.held:
                 await self._leadership.publish(name, msgspec.json.encode(status))
@@ -228,7 +228,7 @@ async def run_cluster_keeper(
     options: KeeperOptions, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
     """Run a cluster's keeper until `stop` is set. Raises OperationFailed."""
-    set_role("keeper", default_level=logging.INFO)
+    set_log_role("keeper", default_level=logging.INFO)
     watch = ProcessWatch("keeper").start()
     settings = options.settings
     assert settings.cluster is not None
@@ -247,7 +247,7 @@ async def run_cluster_keeper(
         leadership = Leadership(clients.metastore, name, clients.clock)
         leadership.start()
         duties = ClusterJobs(
-            clients, leadership, options.grace_seconds, settings.encryption, RunQueueDelay()
+            clients, leadership, options.grace_seconds, settings.encryption, CpuPressureMeter()
         )
         port.admit(
             AdminBackend(settings, clients, ClusterDeployment(clients), watch, canary.result)

@@ -1,7 +1,7 @@
 """Configures logging, and prints the messages that do not depend on the log level.
 
 A command calls `configure_logging` once. Its children inherit the configuration through fork(2),
-and only call `set_role`. With `--log-format json`, each line on standard error is a JSON object.
+and only call `set_log_role`. With `--log-format json`, each line on standard error is a JSON object.
 """
 
 import contextlib
@@ -45,20 +45,22 @@ def configure_logging(options: LogOptions, role: str) -> None:
     handler = logging.StreamHandler()
     handler.setFormatter(_formatter)
     # Libraries never log below WARNING: their debug output includes request headers and passwords.
-    logging.basicConfig(handlers=[handler], level=max(logging.WARNING, _level(logging.WARNING)))
-    set_role(role)
+    logging.basicConfig(
+        handlers=[handler], level=max(logging.WARNING, _effective_log_level(logging.WARNING))
+    )
+    set_log_role(role)
     if is_json_log():
         logging.captureWarnings(True)
         sys.excepthook = lambda _, error, __: print_crash(error)
 
 
-def set_role(role: str, default_level: int = logging.WARNING) -> None:
+def set_log_role(role: str, default_level: int = logging.WARNING) -> None:
     """Set the role in this process's JSON log, and its level if `--log-level` was not given."""
     _formatter.role = role
-    logging.getLogger("ostraka").setLevel(_level(default_level))
+    logging.getLogger("ostraka").setLevel(_effective_log_level(default_level))
 
 
-def _level(default: int) -> int:
+def _effective_log_level(default: int) -> int:
     level = _formatter.options.log_level
     return default if level is None else logging.getLevelNamesMapping()[level.name]
 

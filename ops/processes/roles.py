@@ -7,12 +7,12 @@ from functools import partial
 
 import msgspec
 
-from gateway.http.connection_balancing import mark_offline
+from gateway.http.connection_balancing import mark_worker_offline
 from ops.config.process_settings import ProcessSettings
 from ops.errors import OperationFailed
 from ops.processes.forks import STOP
 from ops.processes.startup import run_process
-from ops.processes.supervisor import FAILED, Child, SupervisorLink
+from ops.processes.supervisor import FAILED, ChildProcessSpec, SupervisorLink
 
 RoleMain = Callable[[ProcessSettings, asyncio.Event, Callable[[], None]], Awaitable[None]]
 """A role's main function: a `startup.Main` that takes the process's settings first."""
@@ -21,11 +21,13 @@ _STOP_ORDER = ("console", "worker", "keeper", "admin", "storage")
 _ROLES_WITH_REQUEST_LOGS = ("worker", "keeper", "admin")
 
 
-def role_child(name: str, settings: ProcessSettings, descriptors: tuple[int, ...]) -> Child:
-    """Return the supervisor's `Child` for the process role given in `settings`."""
+def build_child_for_role(
+    name: str, settings: ProcessSettings, descriptors: tuple[int, ...]
+) -> ChildProcessSpec:
+    """Return the supervisor's `ChildProcessSpec` for the process role given in `settings`."""
     role = settings.role
-    hand_off_connections = partial(mark_offline, settings.counts_fd, settings.number)
-    return Child(
+    hand_off_connections = partial(mark_worker_offline, settings.counts_fd, settings.number)
+    return ChildProcessSpec(
         name,
         partial(_run_role, settings),
         descriptors,

@@ -13,10 +13,10 @@ from ops.config.gateway import GatewayConfig
 from ops.config.process_settings import ProcessSettings, drive_entries, process_settings
 from ops.config.serve import ServeConfig, choose_scheme
 from ops.processes.output import print_error, print_status
-from ops.processes.roles import role_child
+from ops.processes.roles import build_child_for_role
 from ops.processes.sockets import ListeningPorts
 from ops.processes.supervisor import (
-    Child,
+    ChildProcessSpec,
     StartFailed,
     Supervisor,
 )
@@ -24,13 +24,13 @@ from ops.processes.systemd import READY, STOPPING, notify
 from ops.store.directory import (
     StoreDirectory,
     StoreDirectoryError,
-    keep_secrets_on_drives,
     load_directory,
     open_directory,
     write_marker,
+    write_or_delete_drive_secrets,
 )
 from ops.store.root_credentials import mark_credentials_printed, root_credentials
-from ops.store.running_store import RunningStore, write_ports
+from ops.store.running_store import RunningStoreUrls, write_ports
 from placement.runtime.clock import SystemRandomness
 
 
@@ -58,7 +58,7 @@ def run_store(config: ServeConfig, given_credentials: Credentials | None) -> int
         return 1
     port, admin_port = ports.s3[0].getsockname()[1], ports.admin.getsockname()[1]
     settings = _storage_settings(config, directory, credentials)
-    children = _store_children(directory, settings, ports)
+    children = _build_store_children(directory, settings, ports)
     if ports.console:
         children.append(
             _console_child(config, settings, ports.console[0].fileno(), port, admin_port)
@@ -81,16 +81,16 @@ def run_store(config: ServeConfig, given_credentials: Credentials | None) -> int
             write_marker(replace(recorded, drives=drives))
         supervisor.start()
         write_marker(directory)  # records added drives, now that they are in use
-        for drive in keep_secrets_on_drives(directory, wanted=config.key_on_drives):
+        for drive in write_or_delete_drive_secrets(directory, wanted=config.key_on_drives):
             print_error(
                 f"cannot {'store' if config.key_on_drives else 'delete'} the copy of the cluster "
                 f"key on drive {drive}. Check that the drive is writable"
             )
         write_ports(
             directory.run,
-            RunningStore(
-                s3_url=config.gateway.own_url(port),
-                admin_url=config.gateway.own_url(admin_port),
+            RunningStoreUrls(
+                s3_url=config.gateway.local_client_url(port),
+                admin_url=config.gateway.local_client_url(admin_port),
                 region=config.gateway.region,
                 tls_cert=settings.tls_cert,
             ),
@@ -118,7 +118,9 @@ def run_store(config: ServeConfig, given_credentials: Credentials | None) -> int
         )
     print_website_url(config.gateway, ports)
     if ports.console:
-        print_status(f"console {config.gateway.own_url(ports.console[0].getsockname()[1])}")
+        print_status(
+            f"console {config.gateway.local_client_url(ports.console[0].getsockname()[1])}"
+        )
     credentials_file = (
         None if given_credentials is not None else directory.path / "credentials.json"
     )
@@ -137,7 +139,7 @@ def run_store(config: ServeConfig, given_credentials: Credentials | None) -> int
 
 def print_website_url(config: GatewayConfig, ports: ListeningPorts) -> None:
     if ports.websites:
-        print_status(f"websites {config.own_url(ports.websites[0].getsockname()[1])}")
+        print_status(f"websites {config.local_client_url(ports.websites[0].getsockname()[1])}")
 
 
 def _storage_settings(
@@ -158,9 +160,9 @@ def _storage_settings(
     )
 
 
-def _store_children(
+def _build_store_children(
     directory: StoreDirectory, storage: ProcessSettings, ports: ListeningPorts
-) -> list[Child]:
+) -> list[ChildProcessSpec]:
     admin = ports.admin.fileno()
     keeper = msgspec.structs.replace(storage, role="keeper", admin_fd=admin)
     # The storage process applies --scheme to a new store, and the keeper to an existing one.
@@ -171,28 +173,28 @@ def _store_children(
     # Every process inherits the lock, so DIR stays locked until the last one has exited.
     lock = directory.lock
     return [
-        role_child("storage", storage, (lock,)),
+        build_child_for_role("storage", storage, (lock,)),
         *ports.worker_children(storage, lock),
-        role_child("keeper", keeper, (lock, admin)),
+        build_child_for_role("keeper", keeper, (lock, admin)),
     ]
 
 
 def _console_child(
     config: ServeConfig, storage: ProcessSettings, listener: int, port: int, admin_port: int
-) -> Child:
+) -> ChildProcessSpec:
     """Return the console process, which reaches the store only through its S3 and admin ports."""
     settings = msgspec.structs.replace(
         storage,
         role="console",
         console_fd=listener,
-        endpoint=config.gateway.own_url(port),
-        admin_url=config.gateway.own_url(admin_port),
+        endpoint=config.gateway.local_client_url(port),
+        admin_url=config.gateway.local_client_url(admin_port),
         public_endpoint=config.public_endpoint,
         sign_in=config.sign_in,
         root_access_key="",
         root_secret_key="",
     )
-    return role_child("console", settings, (listener,))
+    return build_child_for_role("console", settings, (listener,))
 
 
 def _short_run_path(directory: StoreDirectory) -> str:
@@ -213,13 +215,13 @@ def _print_welcome(
     *,
     fresh: bool,
 ) -> None:
-    url = config.gateway.own_url(port)
+    url = config.gateway.local_client_url(port)
     if fresh:
         print_status(f"root credentials, shown once (kept in {credentials_file}):")
         print_status(f"  access key  {credentials.access_key}")
         print_status(f"  secret key  {credentials.secret_key!s}")
     print_status(f"ready {url}")
-    print_status(f"admin {config.gateway.own_url(admin_port)} (health, metrics)")
+    print_status(f"admin {config.gateway.local_client_url(admin_port)} (health, metrics)")
     if config.console_port is None:
         print_status("no web console (--console-port 9002 opens one)")
     hint = "" if credentials_file is None else f" (the secret key is in {credentials_file})"

@@ -6,12 +6,12 @@ from typing import Final
 
 import msgspec
 
-from gateway.http.connection_balancing import create_shared_counts
-from ops.config.errors import ConfigError, cannot_listen
+from gateway.http.connection_balancing import create_shared_connection_counts
+from ops.config.errors import ConfigError, build_listen_error
 from ops.config.gateway import GatewayConfig
 from ops.config.process_settings import ProcessSettings
-from ops.processes.roles import role_child
-from ops.processes.supervisor import Child
+from ops.processes.roles import build_child_for_role
+from ops.processes.supervisor import ChildProcessSpec
 from ops.processes.systemd import take_systemd_sockets
 
 S3: Final = "s3"
@@ -70,15 +70,15 @@ class ListeningPorts:
         except OSError as error:
             for earlier in self._opened:
                 earlier.close()
-            raise cannot_listen(self._bind, port, OPTIONS[name], error) from error
+            raise build_listen_error(self._bind, port, OPTIONS[name], error) from error
         self._opened += opened
         if name in (S3, WEBSITES):
             self._for_clients += opened
         return opened
 
-    def worker_children(self, settings: ProcessSettings, *held: int) -> list[Child]:
+    def worker_children(self, settings: ProcessSettings, *held: int) -> list[ChildProcessSpec]:
         """Return one worker process per S3 socket. Each also inherits the `held` descriptors."""
-        counts = create_shared_counts(settings.workers)
+        counts = create_shared_connection_counts(settings.workers)
         listeners = [listener.fileno() for listener in self.s3]
         children = []
         for number, listener in enumerate(listeners):
@@ -93,7 +93,7 @@ class ListeningPorts:
                 counts_fd=counts,
             )
             descriptors = (*held, counts, *listeners, *websites)
-            children.append(role_child(f"worker {number}", worker, descriptors))
+            children.append(build_child_for_role(f"worker {number}", worker, descriptors))
         return children
 
     def stop_accepting(self) -> None:
@@ -113,7 +113,7 @@ def open_port(bind: str, port: int, option: str) -> socket.socket:
     try:
         return listening_socket(bind, port)
     except OSError as error:
-        raise cannot_listen(bind, port, option, error) from error
+        raise build_listen_error(bind, port, option, error) from error
 
 
 def listening_socket(host: str, port: int) -> socket.socket:

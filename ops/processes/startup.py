@@ -53,7 +53,7 @@ def run_process(
             is_ready = True
             if heartbeat is not None:
                 heartbeat.start()
-            _settle_memory()
+            _trim_heap_and_freeze_gc()
             on_ready(stop)
 
         for number in stop_signals:
@@ -79,7 +79,7 @@ def run_cluster_process(role: str, main: Main, heartbeat: Heartbeat | None = Non
     return 0
 
 
-def _settle_memory() -> None:
+def _trim_heap_and_freeze_gc() -> None:
     """Start trimming the heap, and exclude the objects created so far from garbage collection."""
     if (heap := HeapTrimmer.for_process()) is not None:
         heap.watch()

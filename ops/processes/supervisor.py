@@ -19,9 +19,9 @@ from typing import NamedTuple
 
 from ops.config.environment import HUNG_SECONDS
 from ops.config.process_settings import BUSY
-from ops.processes.forks import STOP, Fork, fork
+from ops.processes.forks import STOP, ForkedProcess, fork
 from ops.processes.heartbeats import Heartbeat
-from ops.processes.output import set_role
+from ops.processes.output import set_log_role
 
 FAILED = "failed: "
 START_TIMEOUT_SECONDS = 120.0
@@ -57,7 +57,7 @@ class SupervisorLink(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Child:
+class ChildProcessSpec:
     """Describes a process that a supervisor keeps running."""
 
     name: str
@@ -94,8 +94,8 @@ class Child:
 class _ChildState:
     """The process, status pipe and restart back-off of one child."""
 
-    child: Child
-    process: Fork | None = None
+    child: ChildProcessSpec
+    process: ForkedProcess | None = None
     heartbeat: Heartbeat | None = None
     status_fd: int = -1
     status_text: bytearray = field(default_factory=bytearray)
@@ -122,14 +122,14 @@ class _ChildState:
 class Supervisor:
     """Keeps a list of child processes running until it receives SIGTERM or SIGINT."""
 
-    def __init__(self, children: Sequence[Child], report: Callable[[str], None]) -> None:
+    def __init__(self, children: Sequence[ChildProcessSpec], report: Callable[[str], None]) -> None:
         self._states = {child.name: _ChildState(child) for child in children}
         self._report = report
         self._hung_seconds = _read_hung_seconds()
         self.is_stopping = False
         self._got_sighup = self._outlives_terminal = False
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        self._dying: list[Fork] = []
+        self._dying: list[ForkedProcess] = []
 
     def install_signal_handlers(self) -> None:
         """Install handlers for SIGTERM, SIGINT, SIGHUP and SIGCHLD, which also interrupt `wait`."""
@@ -162,7 +162,7 @@ class Supervisor:
             self.check_children()
             self.wait(CHECK_SECONDS)
 
-    def set_children(self, children: Sequence[Child]) -> None:
+    def set_children(self, children: Sequence[ChildProcessSpec]) -> None:
         """Change the list of children: stop the omitted ones now; the next check starts new ones."""
         names = {child.name for child in children}
         for name in [name for name in self._states if name not in names]:
@@ -323,7 +323,7 @@ class Supervisor:
         state.status_fd, write_end = os.pipe()
 
         def run() -> int:
-            set_role(child.name.replace(" ", "-"))
+            set_log_role(child.name.replace(" ", "-"))
             return child.program(SupervisorLink(write_end, heartbeat))
 
         try:
@@ -332,7 +332,7 @@ class Supervisor:
             os.close(write_end)
         state.started_at = time.monotonic()
 
-    def _descriptors_to_close(self, child: Child) -> set[int]:
+    def _descriptors_to_close(self, child: ChildProcessSpec) -> set[int]:
         """Return the descriptors that `child` must close, or it would keep other children's
         open.
         """

@@ -13,7 +13,7 @@ from gateway.http.access_log import AccessLog
 from gateway.http.audit_log import AuditLog
 from gateway.http.connection_balancing import ConnectionBalancer
 from gateway.http.message import Application, HttpRequest
-from gateway.http.request_watch import RequestWatch, TracePoll
+from gateway.http.request_watch import RequestTraceCollector, TracePoll
 from gateway.http.server import serve_http
 from gateway.http.settings import HttpSettings
 from gateway.http.trusted_proxies import TrustedProxies
@@ -46,14 +46,14 @@ async def run_worker(
     audit_log = open_audit_log(settings, clients)
     reopen_on_sighup(access_log, audit_log)
     bucket_logs = BucketLogs(context, OPERATIONS)
-    watched = RequestWatch(clients.clock)
+    watched = RequestTraceCollector(clients.clock)
     control = RpcServer(
         {
-            WorkerVerb.REQUEST_COUNTS: _counts_handler(
+            WorkerVerb.REQUEST_COUNTS: _build_request_counts_handler(
                 counts, clients, bucket_logs, *[log for log in (access_log, audit_log) if log]
             ),
             WorkerVerb.PROCESS_STATS: watch.handler(clients.commits),
-            WorkerVerb.TRACE: _watch_handler(watched),
+            WorkerVerb.TRACE: _build_trace_poll_handler(watched),
         },
         name="worker",
     )
@@ -131,7 +131,7 @@ async def _report_ready(started: asyncio.Event, ready: Callable[[], None]) -> No
     ready()
 
 
-def _counts_handler(
+def _build_request_counts_handler(
     counts: RequestCounts, clients: Clients, *logs: BucketLogs | AccessLog | AuditLog
 ) -> Callable[[Request], None]:
     encoder = msgspec.msgpack.Encoder()
@@ -151,7 +151,7 @@ def _counts_handler(
     return handle
 
 
-def _watch_handler(watched: RequestWatch) -> Callable[[Request], None]:
+def _build_trace_poll_handler(watched: RequestTraceCollector) -> Callable[[Request], None]:
     def handle(request: Request) -> None:
         query = msgspec.msgpack.decode(request.header, type=TracePoll)
         request.reply(msgspec.msgpack.encode(watched.collect(query)))

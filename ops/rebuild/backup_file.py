@@ -69,15 +69,15 @@ def write_backup(
     try:
         with os.fdopen(descriptor, "wb") as raw:
             with tarfile.open(fileobj=raw, mode="w") as archive:
-                _add(archive, MANIFEST_NAME, msgspec.json.encode(manifest))
+                _add_archive_member(archive, MANIFEST_NAME, msgspec.json.encode(manifest))
                 for name, data in key_files.items():
-                    _add(archive, name, data)
+                    _add_archive_member(archive, name, data)
                 for index, (part, data) in enumerate(zip(manifest.parts, parts, strict=True)):
                     if digest_of(data).hex() != part.digest:
                         raise OperationFailed(
                             f"part {index} of the metadata was damaged in transfer: try again"
                         )
-                    _add(archive, f"parts/{index}", data)
+                    _add_archive_member(archive, f"parts/{index}", data)
             raw.flush()
             os.fsync(raw.fileno())
         new.rename(file)
@@ -86,7 +86,7 @@ def write_backup(
         new.unlink(missing_ok=True)
 
 
-def _add(archive: tarfile.TarFile, name: str, data: bytes) -> None:
+def _add_archive_member(archive: tarfile.TarFile, name: str, data: bytes) -> None:
     member = tarfile.TarInfo(name)
     member.size, member.mode = len(data), 0o600
     archive.addfile(member, io.BytesIO(data))
@@ -94,7 +94,7 @@ def _add(archive: tarfile.TarFile, name: str, data: bytes) -> None:
 
 def _part_key(record: bytes) -> bytes:
     part = decode(SnapshotPart, record)
-    return keys.snapshot_part(part.number, part.part)
+    return keys.snapshot_part_key(part.number, part.part)
 
 
 class BackupFile:

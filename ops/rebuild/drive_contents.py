@@ -4,25 +4,25 @@ import logging
 from collections.abc import AsyncIterator, Callable, Mapping, Set
 from dataclasses import dataclass, field
 
-from gateway.domain.storage.ranges import StripeGeometry, split_into_steps
+from gateway.domain.storage.ranges import StripeGeometry, split_into_read_steps
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, digest_of
 from gateway.objects.reader import decode_step, has_valid_checksums
 from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
-from placement.fragment_binding import shard_seed
+from placement.fragment_binding import shard_checksum_seed
 from placement.ids import BlobId, DriveId
 from storage_node.formats.shard import ShardEnvelope, decode_envelope
 from storage_node.index.blob_lookup import LOOKUP_BLOBS_MAX
 from storage_node.interface import (
     LOST,
     SNAPSHOT_ID_SUFFIX,
-    GetShard,
+    GetShardRequest,
     NodeInterface,
-    Outcome,
     ShardId,
     ShardInfo,
+    ShardOutcome,
 )
 from storage_node.node import Node
 
@@ -90,7 +90,7 @@ async def scan_shards(
                 after = page[-1].shard
 
 
-async def find_parts(
+async def find_snapshot_parts(
     nodes: Mapping[str, NodeInterface], cluster_id: bytes, on_page: Callable[[int], None]
 ) -> FoundParts:
     """Find all snapshot parts of the cluster by scanning every shard."""
@@ -122,7 +122,7 @@ async def find_parts_by_blob_id(name: str, node: Node, cluster_id: bytes) -> Fou
             page = [BlobId(blob) for blob in before[start : start + LOOKUP_BLOBS_MAX]]
             places = [(i.drive, i.shard) for infos in await node.locate(page) for i in infos]
             for result in await node.stat(places):
-                if not isinstance(result, Outcome):
+                if not isinstance(result, ShardOutcome):
                     collector.add(name, result, _envelope_of(result))
         found = collector.result()
     return found
@@ -170,7 +170,7 @@ def _envelope_of(info: ShardInfo) -> ShardEnvelope | None:
         return None
 
 
-async def read_part(
+async def read_snapshot_part(
     part: SnapshotPart, holders: list[ShardAddress], nodes: Mapping[str, NodeInterface]
 ) -> bytes:
     """Read a snapshot part and verify its digest. Raises UnreadableBlob."""
@@ -189,7 +189,7 @@ async def read_blob(
     geometry = StripeGeometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
     parts: list[Buffer] = []
     bad: set[ShardAddress] = set()
-    for step in split_into_steps(geometry, 0, ref.size_bytes, ref.stripe_size_bytes):
+    for step in split_into_read_steps(geometry, 0, ref.size_bytes, ref.stripe_size_bytes):
         offset = geometry.shard_offset(step.first)
         length = geometry.shard_offset(step.last) - offset
         good: dict[int, memoryview] = {}
@@ -201,12 +201,12 @@ async def read_blob(
             shard = ShardId(BlobId(ref.blob), holder.index)
             try:
                 (body,) = await nodes[holder.node].get(
-                    [GetShard(holder.drive, shard, offset, length)]
+                    [GetShardRequest(holder.drive, shard, offset, length)]
                 )
             except PeerUnavailable:
-                body = Outcome.DRIVE_FAILED
-            place = shard_seed(ref.blob, holder.index, ref.k)
-            if isinstance(body, Outcome) or not has_valid_checksums(
+                body = ShardOutcome.DRIVE_FAILED
+            place = shard_checksum_seed(ref.blob, holder.index, ref.k)
+            if isinstance(body, ShardOutcome) or not has_valid_checksums(
                 geometry, step, memoryview(body), place
             ):
                 bad.add(holder)

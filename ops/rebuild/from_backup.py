@@ -2,11 +2,11 @@
 
 from gateway.metadata import keys
 from gateway.metadata.records import encode
-from gateway.metadata.snapshots import RebuiltRecord
+from gateway.metadata.snapshots import MetadataRebuiltRecord
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
 from ops.rebuild.backup_file import KEY_NAME, BackupFile
-from ops.rebuild.restore import RESERVED_KEYS, RebuildIdentity, claim_store, put_changes
+from ops.rebuild.restore import RESERVED_KEYS, RebuildIdentity, mark_rebuild_started, put_changes
 from ops.store.cluster_settings import open_cluster_store
 from placement.metastore.interface import Metastore, Put, Txn
 from placement.runtime.clock import SystemClock, SystemRandomness
@@ -23,19 +23,21 @@ async def restore_cluster(backup: BackupFile, settings: ClusterSettings) -> int:
         )
     metastore = await open_cluster_store(settings, SystemClock(), SystemRandomness())
     try:
-        return await put_backup(backup, metastore, settings.cluster_key)
+        return await restore_backup_to_metastore(backup, metastore, settings.cluster_key)
     finally:
         await metastore.close()
 
 
-async def put_backup(backup: BackupFile, metastore: Metastore, cluster_key: bytes) -> int:
+async def restore_backup_to_metastore(
+    backup: BackupFile, metastore: Metastore, cluster_key: bytes
+) -> int:
     """Restore a backup into an open metadata store, and return the number of keys written.
 
     Nothing is deleted from the drives until an operator confirms.
     """
     about = backup.manifest
     incarnation = about.incarnation + 1
-    await claim_store(
+    await mark_rebuild_started(
         metastore, RebuildIdentity(bytes.fromhex(about.cluster_id), incarnation, cluster_key)
     )
     written, current = 0, b""
@@ -48,7 +50,7 @@ async def put_backup(backup: BackupFile, metastore: Metastore, cluster_key: byte
         written += len(own)
     if not current:
         raise OperationFailed("the backup holds no cluster map")
-    held = RebuiltRecord(
+    held = MetadataRebuiltRecord(
         running=False,
         incarnation=incarnation,
         number=about.parts[0].number,

@@ -8,11 +8,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from gateway.metadata import keys
-from gateway.metadata.records import MapCurrent, RecordError, decode
+from gateway.metadata.records import CurrentMapEpochRecord, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, decode_changes, filter_included
 from ops.errors import OperationFailed
-from ops.rebuild.drive_contents import read_part
-from ops.rebuild.restore import NewestSnapshot, Reporter, part_records, require_cluster_key
+from ops.rebuild.drive_contents import read_snapshot_part
+from ops.rebuild.restore import (
+    NewestSnapshot,
+    Reporter,
+    build_snapshot_part_records,
+    require_cluster_key,
+)
 from placement.cluster_map import ClusterMap
 from placement.ids import Epoch
 from placement.membership.records import CLUSTER
@@ -30,7 +35,7 @@ class FilledDraft:
     map: ClusterMap
 
 
-async def fill_draft(
+async def apply_snapshot_to_draft(
     draft: MetadataDraft,
     newest: NewestSnapshot,
     nodes: Mapping[str, NodeInterface],
@@ -44,11 +49,11 @@ async def fill_draft(
     plan, found = newest.plan, newest.found
     revision = plan.end.last_revision
     for number, part in enumerate(plan.parts, 1):
-        data = await read_part(part, found.holders[part.data.blob], nodes)
+        data = await read_snapshot_part(part, found.holders[part.data.blob], nodes)
         draft.apply(filter_included(decode_changes(data)), revision)
         if number % REPORT_EVERY_PARTS == 0:
             report(f"read {number} of {len(plan.parts)} metadata parts from the drives")
-    draft.apply(part_records(plan, found), revision)
+    draft.apply(build_snapshot_part_records(plan, found), revision)
     cluster = draft.get(CLUSTER)
     require_cluster_key(None if cluster is None else cluster.value, cluster_key)
     return FilledDraft(plan.end, read_draft_map(draft))
@@ -59,7 +64,9 @@ def read_draft_map(draft: MetadataDraft) -> ClusterMap:
     current = draft.get(keys.MAP_CURRENT)
     if current is not None:
         try:
-            stored = draft.get(keys.map_epoch(Epoch(decode(MapCurrent, current.value).epoch)))
+            stored = draft.get(
+                keys.map_epoch_key(Epoch(decode(CurrentMapEpochRecord, current.value).epoch))
+            )
             if stored is not None:
                 return ClusterMap.decode(stored.value)
         except (RecordError, ValueError) as error:

@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import TypeVar
 
 from gateway.metadata import keys
-from gateway.metadata.records import MapCurrent, Record, decode, encode
-from gateway.metadata.snapshots import is_included
+from gateway.metadata.records import CurrentMapEpochRecord, Record, decode, encode
+from gateway.metadata.snapshots import is_included_in_snapshot
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
 from ops.rebuild.restore import BATCH_KEYS, BATCH_SIZE_BYTES, Reporter, clear_metadata
@@ -29,7 +29,7 @@ from ops.store.directory import (
     StoreDirectoryError,
     open_for_migration,
 )
-from ops.store.history_choice import rejection_reason
+from ops.store.history_choice import describe_outvoted_drive
 from ops.store.map_store import MapStore
 from ops.store.survey import survey_directory
 from placement.cluster_map import ClusterMap
@@ -54,13 +54,13 @@ from placement.metastore.interface import (
     Range,
     Txn,
     absent,
-    unchanged,
+    key_unchanged_condition,
 )
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.metastore.transactions import EVERYTHING_AFTER
 from placement.runtime.clock import Clock, SystemClock, SystemRandomness
 from storage_node.formats.identity import DriveRejected, read_identity
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from storage_node.metadata_log.log import derive_log_secret
 from storage_node.metadata_log.recovery import is_log_ahead, read_log
 
@@ -145,7 +145,7 @@ async def cancel_migration(path: Path, settings: ClusterSettings) -> None:
     try:
         target = await _connect_etcd(settings, SystemClock())
         try:
-            await _delete_copy(target, directory)
+            await _delete_copied_keys(target, directory)
         except MetastoreUnavailable as error:
             raise _interruption_error(error) from error
         finally:
@@ -173,7 +173,7 @@ def _interruption_error(error: MetastoreUnavailable) -> OperationFailed:
     return OperationFailed(f"{error}: run the command again to resume")
 
 
-async def _delete_copy(target: Metastore, directory: StoreDirectory) -> None:
+async def _delete_copied_keys(target: Metastore, directory: StoreDirectory) -> None:
     """Delete the copied keys from etcd, and last the cluster record that identifies them."""
     cluster, current = await target.get_many([CLUSTER, keys.MAP_CURRENT])
     if current is not None or directory.stage is MigrationStage.MOVED:
@@ -195,7 +195,7 @@ def _open_store(path: Path) -> StoreDirectory:
         raise OperationFailed(str(error)) from error
 
 
-def _is_behind(directory: StoreDirectory, file: Path) -> bool:
+def _may_lag_drives_log(directory: StoreDirectory, file: Path) -> bool:
     """Return whether the drives' log may be ahead of the metadata file, as after a crash."""
     own_log = file.with_name(file.name + "-wal")
     if own_log.exists() and own_log.stat().st_size:
@@ -204,7 +204,7 @@ def _is_behind(directory: StoreDirectory, file: Path) -> bool:
     secret = derive_log_secret(directory.cluster_key)
     try:
         return is_log_ahead(
-            str(file), lambda since: read_log(RealFiles(), paths, paths, secret, since)
+            str(file), lambda since: read_log(OsFileLayer(), paths, paths, secret, since)
         )
     except sqlite3.Error as error:
         raise OperationFailed(f"{file} cannot be read: {error}") from error
@@ -219,9 +219,9 @@ def _open_metadata(directory: StoreDirectory, clock: Clock) -> SqliteOwner:
         survey.files.release()
         for drive in survey.rejected:  # a node would treat it as one of the store's own drives
             raise OperationFailed(
-                f"drive {drive.path} cannot be used: {rejection_reason(directory.path)}"
+                f"drive {drive.path} cannot be used: {describe_outvoted_drive(directory.path)}"
             )
-        if _is_behind(directory, file):
+        if _may_lag_drives_log(directory, file):
             raise OperationFailed(
                 f"{directory.path} did not stop cleanly: start `ostraka serve` once, stop it, and "
                 "try again"
@@ -354,7 +354,7 @@ class _Migration:
         """Copy the remaining keys one batch at a time, recording the progress with each batch."""
         async for batch in self._batches(state.cursor):
             last = batch[-1].key
-            puts = tuple(Put(kv.key, kv.value) for kv in batch if _is_migrated(kv))
+            puts = tuple(Put(kv.key, kv.value) for kv in batch if _should_migrate_key(kv))
             before, state = (
                 state,
                 MigrationRecord(
@@ -364,7 +364,7 @@ class _Migration:
                     keys=state.keys + len(puts),
                 ),
             )
-            await self._put(before, state, puts)
+            await self._write_batch_once(before, state, puts)
             if before.keys // REPORT_EVERY_KEYS != state.keys // REPORT_EVERY_KEYS:
                 self._report(f"{state.keys} keys copied")
         return state
@@ -389,7 +389,7 @@ class _Migration:
                 return
             start = page.kvs[-1].key + b"\x00"
 
-    async def _put(
+    async def _write_batch_once(
         self, before: MigrationRecord, after: MigrationRecord, puts: Sequence[Put]
     ) -> None:
         """Write one batch exactly once. If a response is lost, check the progress record."""
@@ -405,7 +405,7 @@ class _Migration:
                 )
             done = await self._target.txn(
                 Txn(
-                    (unchanged(MIGRATION, found.mod_revision),),
+                    (key_unchanged_condition(MIGRATION, found.mod_revision),),
                     (*puts, Put(MIGRATION, encode(after))),
                 )
             )
@@ -429,11 +429,13 @@ class _Migration:
 
     async def _compare(self) -> None:
         """Raise OperationFailed if any copied key differs between the source and etcd."""
-        async for start, end, kvs in self._ranges():
-            wanted = [(kv.key, kv.value) for kv in kvs if _is_migrated(kv)]
+        async for start, end, kvs in self._iter_source_key_ranges():
+            wanted = [(kv.key, kv.value) for kv in kvs if _should_migrate_key(kv)]
             found = await self._with_retries(partial(self._target.range, Range(start, end)))
             actual = [
-                (kv.key, kv.value) for kv in found.kvs if _is_migrated(kv) and kv.key != MIGRATION
+                (kv.key, kv.value)
+                for kv in found.kvs
+                if _should_migrate_key(kv) and kv.key != MIGRATION
             ]
             if wanted != actual:
                 raise OperationFailed(
@@ -441,7 +443,9 @@ class _Migration:
                     "migration with --cancel, and start it again"
                 )
 
-    async def _ranges(self) -> AsyncIterator[tuple[bytes, bytes, Sequence[KeyValue]]]:
+    async def _iter_source_key_ranges(
+        self,
+    ) -> AsyncIterator[tuple[bytes, bytes, Sequence[KeyValue]]]:
         """Yield (start, end, source keys) for half-open ranges that cover the whole key space."""
         start = _FIRST_KEY
         while True:
@@ -472,8 +476,8 @@ class _Migration:
             Txn(
                 (absent(keys.MAP_CURRENT),),
                 (
-                    Put(keys.map_epoch(new.epoch), new.encode()),
-                    Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=new.epoch))),
+                    Put(keys.map_epoch_key(new.epoch), new.encode()),
+                    Put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=new.epoch))),
                     DeleteRange(MIGRATION),
                 ),
             )
@@ -487,7 +491,7 @@ class _Migration:
 
 def _mean_capacity_bytes(directory: StoreDirectory) -> float:
     """Return the mean capacity of the readable drives, or 0 if there are none."""
-    files, sizes = RealFiles(), []
+    files, sizes = OsFileLayer(), []
     for drive in directory.drives:
         try:
             if read_identity(files, drive.path) is not None:
@@ -497,11 +501,11 @@ def _mean_capacity_bytes(directory: StoreDirectory) -> float:
     return sum(sizes) / len(sizes) if sizes else 0.0
 
 
-def _is_migrated(kv: KeyValue) -> bool:
+def _should_migrate_key(kv: KeyValue) -> bool:
     """Return whether a key is copied to etcd.
 
     Process registrations are skipped, as are job cursors that refer to revisions of the old store.
     """
     if kv.lease or kv.key in _RESERVED_KEYS:
         return False
-    return is_included(kv.key) or kv.key.startswith(keys.SNAPSHOT_PARTS)
+    return is_included_in_snapshot(kv.key) or kv.key.startswith(keys.SNAPSHOT_PARTS)

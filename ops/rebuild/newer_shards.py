@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from gateway.domain.storage_classes import BlobLayout, RecordedScheme, has_reduced_width
+from gateway.domain.storage_classes import BlobLayout, RecordedScheme, has_too_few_data_shards
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import MetadataError
@@ -27,17 +27,17 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
-from gateway.metadata.snapshots import RebuiltRecord, digest_of
+from gateway.metadata.snapshots import MetadataRebuiltRecord, digest_of
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.s3.message import Principal
 from ops.errors import OperationFailed
-from ops.keeper.blob_usage import BlobUsage, usage_of
+from ops.keeper.blob_usage import BlobUsage, look_up_blob_usage
 from ops.rebuild.drive_contents import scan_shards
 from ops.store.clients import Clients
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, BucketId, UploadId
-from placement.metastore.interface import Put, Txn, absent, unchanged
-from placement.metastore.pages import all_under
+from placement.metastore.interface import Put, Txn, absent, key_unchanged_condition
+from placement.metastore.pages import iter_keys_with_prefix
 from placement.schemes import Scheme
 from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_envelope
 from storage_node.interface import NodeInterface, ShardInfo
@@ -101,23 +101,23 @@ async def find_unrecorded_writes(
         (found,) = await clients.metastore.get_many([keys.REBUILT])
         if found is None:
             raise OperationFailed("no rebuild is waiting for confirmation")
-        since_ms = decode(RebuiltRecord, found.value).as_of_ms - MARGIN_MS
+        since_ms = decode(MetadataRebuiltRecord, found.value).as_of_ms - MARGIN_MS
     names = await _bucket_names(clients)
     handled: set[bytes] = set()
     async for page in _distinct_envelopes(clients, on_page, since_ms):
-        unused = await asyncio.gather(*(_is_unused(clients, listed) for listed in page))
+        unused = await asyncio.gather(*(_is_orphan_blob(clients, listed) for listed in page))
         new = {one.blob: one for one in itertools.compress(page, unused) if one.blob not in handled}
         handled |= new.keys()
         envelopes = list(new.values())
         for start in range(0, len(envelopes), VERIFIED_AT_ONCE):
             batch = envelopes[start : start + VERIFIED_AT_ONCE]
-            checks = [_check_candidate(clients, one, since_ms, names) for one in batch]
+            checks = [_verify_and_describe_write(clients, one, since_ms, names) for one in batch]
             for item in await asyncio.gather(*checks):
                 if item is not None:
                     yield item
 
 
-async def _check_candidate(
+async def _verify_and_describe_write(
     clients: Clients, listed: ShardEnvelope, since_ms: int, names: dict[bytes, str]
 ) -> UnrecordedWrite | None:
     """Verify a blob's shards and describe the object or part that they hold.
@@ -126,9 +126,9 @@ async def _check_candidate(
     """
     verified, readable = await _verify_blob(clients, BlobId(listed.blob))
     if verified is not None and _envelope_digest(verified) != _envelope_digest(listed):
-        if not _is_later(verified, since_ms):
+        if not _is_data_written_since(verified, since_ms):
             return None
-        if not await _is_unused(clients, verified):
+        if not await _is_orphan_blob(clients, verified):
             return None
     try:
         return _describe_write(verified or listed, names, readable=readable)
@@ -147,7 +147,10 @@ async def _distinct_envelopes(
     digests: set[bytes] = set()
     page: list[ShardEnvelope] = []
     async for _, _, listed in scan_shards(clients.nodes, on_page):
-        if not _is_later(listed, since_ms) or (header := _envelope_digest(listed)) in digests:
+        if (
+            not _is_data_written_since(listed, since_ms)
+            or (header := _envelope_digest(listed)) in digests
+        ):
             continue
         digests.add(header)
         page.append(listed)
@@ -162,14 +165,14 @@ def _envelope_digest(envelope: ShardEnvelope) -> bytes:
     return digest_of(encode_envelope(msgspec.structs.replace(envelope, index=0)))
 
 
-def _is_later(envelope: ShardEnvelope, since_ms: int) -> bool:
+def _is_data_written_since(envelope: ShardEnvelope, since_ms: int) -> bool:
     is_part = envelope.owner_key.startswith(keys.SNAPSHOT_PARTS)
     return envelope.created_ms >= since_ms and not is_part
 
 
-async def _is_unused(clients: Clients, envelope: ShardEnvelope) -> bool:
+async def _is_orphan_blob(clients: Clients, envelope: ShardEnvelope) -> bool:
     now_ms = clients.clock.now_ms()
-    return await usage_of(clients.metastore, envelope, now_ms=now_ms) is BlobUsage.ORPHAN
+    return await look_up_blob_usage(clients.metastore, envelope, now_ms=now_ms) is BlobUsage.ORPHAN
 
 
 async def _verify_blob(clients: Clients, blob: BlobId) -> tuple[ShardEnvelope | None, bool]:
@@ -272,9 +275,9 @@ async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedW
     part = decode(PartRecord, item.envelope.record)
     upload_key = item.envelope.owner_key
     upload_id = UploadId(item.envelope.group)
-    finished_key = keys.finished_upload(upload_key)
+    finished_key = keys.finished_upload_key(upload_key)
     found, finished, object_ = await clients.metastore.get_many(
-        [upload_key, finished_key, keys.object_of_upload(upload_key)]
+        [upload_key, finished_key, keys.object_key_of_upload(upload_key)]
     )
     if finished is not None:
         return "its upload has ended"
@@ -297,7 +300,7 @@ async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedW
         return "its upload is being completed or has ended"
     compares = (
         bucket.unchanged,
-        unchanged(upload_key, found.mod_revision if found is not None else 0),
+        key_unchanged_condition(upload_key, found.mod_revision if found is not None else 0),
         absent(finished_key),
         absent(keys.part(upload_id, item.part)),
         absent(keys.garbage(item.envelope.blob)),
@@ -310,7 +313,7 @@ async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedW
 def _has_reduced_width(clients: Clients, named: RecordedScheme | None, data: BlobRef) -> bool:
     """Infer whether the blob was written with fewer data shards than its scheme specifies."""
     blob = BlobLayout(Scheme(data.k, data.m, data.stripe_size_bytes), data.size_bytes)
-    return has_reduced_width(named, blob, clients.objects.schemes)
+    return has_too_few_data_shards(named, blob, clients.objects.schemes)
 
 
 def _describe_write(
@@ -323,12 +326,12 @@ def _describe_write(
         record = decode(ObjectRecord, envelope.record)
         if record.data is None or record.data.blob != envelope.blob:
             return None
-        key = keys.key_of_object(keys.object_of(owner_key)).decode()
+        key = keys.s3_key_of_record_key(keys.current_key_of_version(owner_key)).decode()
         size = record.size_bytes
         return UnrecordedWrite("object", bucket, key, size, envelope.created_ms, readable, envelope)
     if owner_key.startswith(keys.UPLOADS):
         part = decode(PartRecord, envelope.record)
-        key = keys.key_of_object(keys.object_of_upload(owner_key)).decode()
+        key = keys.s3_key_of_record_key(keys.object_key_of_upload(owner_key)).decode()
         size = part.size_bytes
         return UnrecordedWrite(
             "part", bucket, key, size, envelope.created_ms, readable, envelope, part.number
@@ -339,7 +342,9 @@ def _describe_write(
 async def _bucket_names(clients: Clients) -> dict[bytes, str]:
     """Return bucket names by bucket id, skipping buckets whose record is damaged."""
     names: dict[bytes, str] = {}
-    async for kv in all_under(clients.metastore, keys.BUCKETS, page_keys=_BUCKETS_PER_PAGE):
+    async for kv in iter_keys_with_prefix(
+        clients.metastore, keys.BUCKETS, page_keys=_BUCKETS_PER_PAGE
+    ):
         name = kv.key[len(keys.BUCKETS) :].decode()
         try:
             names[BucketId(decode(BucketRecord, kv.value).bucket_id)] = name

@@ -20,7 +20,7 @@ class RestorePlan:
     parts: tuple[SnapshotPart, ...]
     required_parts: int
 
-    def up_to(self, unreadable: int) -> "RestorePlan | None":
+    def truncate_before(self, unreadable: int) -> "RestorePlan | None":
         """Drop the parts from index `unreadable` on. Return None if one of them is required."""
         return (
             RestorePlan(self.parts[:unreadable], self.required_parts)
@@ -44,7 +44,7 @@ def candidate_plans(found: Iterable[SnapshotPart]) -> Iterator[RestorePlan]:
     named = {part.before for part in by_blob.values()}
     tails = [part for blob, part in by_blob.items() if blob not in named]
     for tail in sorted(tails, key=_recency, reverse=True):
-        path = _path_to(tail, by_blob)
+        path = _part_chain_ending_at(tail, by_blob)
         for number in sorted({part.number for part in path}, reverse=True):
             plan = _plan_from_snapshot(number, path)
             if plan is not None:
@@ -55,7 +55,9 @@ def _recency(part: SnapshotPart) -> tuple[int, int, int, int]:
     return part.incarnation, part.number, part.part, part.last_revision
 
 
-def _path_to(tail: SnapshotPart, by_blob: Mapping[bytes, SnapshotPart]) -> list[SnapshotPart]:
+def _part_chain_ending_at(
+    tail: SnapshotPart, by_blob: Mapping[bytes, SnapshotPart]
+) -> list[SnapshotPart]:
     """Return the chain of snapshot parts that leads to `tail`, oldest first.
 
     If a part's predecessor is lost, the chain skips to the previous part that holds changes,

@@ -11,22 +11,22 @@ from dataclasses import dataclass
 from typing import Final
 
 from gateway.metadata import keys
-from gateway.metadata.records import MapCurrent, RecordError, decode, encode
+from gateway.metadata.records import CurrentMapEpochRecord, RecordError, decode, encode
 from gateway.metadata.snapshots import (
     KeyChange,
-    RebuiltRecord,
+    MetadataRebuiltRecord,
     SnapshotPart,
     decode_changes,
-    is_included,
+    is_included_in_snapshot,
 )
 from ops.errors import OperationFailed
 from ops.keeper.gc.orphan_ledger import accept_orphans
 from ops.rebuild.drive_contents import (
     FoundParts,
     UnreadableBlob,
-    find_parts,
     find_parts_by_blob_id,
-    read_part,
+    find_snapshot_parts,
+    read_snapshot_part,
 )
 from ops.rebuild.plan import RestorePlan, candidate_plans
 from placement.cluster_map import ClusterMap
@@ -109,14 +109,14 @@ class RebuildResult:
         }
 
 
-async def claim_store(metastore: Metastore, identity: RebuildIdentity) -> None:
+async def mark_rebuild_started(metastore: Metastore, identity: RebuildIdentity) -> None:
     """Write the cluster record, so that nodes accept the store, and mark the rebuild as running.
 
     Raises OperationFailed if the store already holds metadata.
     """
     await require_empty(metastore)
     record = cluster_record(identity.cluster_id, identity.incarnation, identity.cluster_key)
-    running = RebuiltRecord(running=True, incarnation=identity.incarnation)
+    running = MetadataRebuiltRecord(running=True, incarnation=identity.incarnation)
     await metastore.txn(
         Txn(
             (),
@@ -135,7 +135,7 @@ async def require_empty(metastore: Metastore) -> None:
     if current is None:
         return
     if rebuilt is not None:
-        held = decode(RebuiltRecord, rebuilt.value)
+        held = decode(MetadataRebuiltRecord, rebuilt.value)
         if held.running or held.behind:
             return
     raise OperationFailed("the store already has metadata: a rebuild needs an empty metadata store")
@@ -157,11 +157,11 @@ async def restore(
     report: Reporter,
 ) -> RebuildResult:
     """Copy the newest metadata on the drives into `metastore`. Raises OperationFailed."""
-    newest = await find_newest(nodes, identity, report)
-    return await write_snapshot(metastore, nodes, identity, newest, report)
+    newest = await find_newest_snapshot(nodes, identity, report)
+    return await restore_snapshot_to_metastore(metastore, nodes, identity, newest, report)
 
 
-async def find_newest_on_node(
+async def find_newest_snapshot_on_node(
     name: str,
     node: Node,
     nodes: Mapping[str, NodeInterface],
@@ -178,11 +178,11 @@ async def find_newest_on_node(
     if marked.parts:
         with contextlib.suppress(OperationFailed):
             return NewestSnapshot(marked, *await _readable_plan(marked, nodes, report))
-    found = (await find_parts(nodes, cluster_id, lambda _: None)).reachable_from(trusted)
+    found = (await find_snapshot_parts(nodes, cluster_id, lambda _: None)).reachable_from(trusted)
     return NewestSnapshot(found, *await _readable_plan(found, nodes, report))
 
 
-async def find_newest(
+async def find_newest_snapshot(
     nodes: Mapping[str, NodeInterface], identity: RebuildIdentity, report: Reporter
 ) -> NewestSnapshot:
     """Scan all shards for the newest snapshot that is readable. Raises OperationFailed."""
@@ -194,14 +194,14 @@ async def find_newest(
         if before // 100_000 != counted // 100_000:
             report(f"{counted} shards scanned")
 
-    found = await find_parts(nodes, identity.cluster_id, seen)
+    found = await find_snapshot_parts(nodes, identity.cluster_id, seen)
     report(f"{counted} shards scanned, {len(found.parts)} snapshot parts found")
     plan, unreadable = await _readable_plan(found, nodes, report)
     _require_newer_incarnation(found, identity)
     return NewestSnapshot(found, plan, unreadable)
 
 
-async def write_snapshot(
+async def restore_snapshot_to_metastore(
     metastore: Metastore,
     nodes: Mapping[str, NodeInterface],
     identity: RebuildIdentity,
@@ -216,10 +216,10 @@ async def write_snapshot(
     """
     found, plan, unreadable = newest.found, newest.plan, newest.unreadable
     await clear_metadata(metastore)
-    count, current = await _apply(metastore, plan, found, nodes, identity, report)
-    await put_changes(metastore, part_records(plan, found))
+    count, current = await _apply_restore_plan(metastore, plan, found, nodes, identity, report)
+    await put_changes(metastore, build_snapshot_part_records(plan, found))
     end = plan.end
-    finished = RebuiltRecord(
+    finished = MetadataRebuiltRecord(
         running=False,
         incarnation=identity.incarnation,
         number=plan.parts[0].number,
@@ -240,7 +240,7 @@ async def write_snapshot(
     )
 
 
-async def confirm_rebuild(metastore: Metastore) -> RebuiltRecord:
+async def confirm_rebuild(metastore: Metastore) -> MetadataRebuiltRecord:
     """Confirm rebuilt metadata, so that garbage collection and the sweep may delete shards again.
 
     Raises OperationFailed if no rebuild awaits confirmation or the rebuild is unfinished.
@@ -248,7 +248,7 @@ async def confirm_rebuild(metastore: Metastore) -> RebuiltRecord:
     (found,) = await metastore.get_many([keys.REBUILT])
     if found is None:
         raise OperationFailed("no rebuild is waiting for confirmation")
-    record = decode(RebuiltRecord, found.value)
+    record = decode(MetadataRebuiltRecord, found.value)
     if record.running:
         raise OperationFailed("the rebuild is not finished: run it again")
     await metastore.txn(Txn((), (DeleteRange(keys.REBUILT), accept_orphans())))
@@ -270,13 +270,13 @@ async def _readable_plan(
             try:
                 if blob in bad:
                     raise UnreadableBlob("an earlier read failed")
-                decode_changes(await read_part(part, found.holders[blob], nodes))
+                decode_changes(await read_snapshot_part(part, found.holders[blob], nodes))
                 good.add(blob)
             except (UnreadableBlob, RecordError) as error:
                 if blob not in bad:
                     report(f"part {part.part} of snapshot {part.number} cannot be read: {error}")
                 bad.add(blob)
-                usable = plan.up_to(position)
+                usable = plan.truncate_before(position)
                 break
         if usable is not None:
             return usable, len(bad)
@@ -310,7 +310,7 @@ async def clear_metadata(metastore: Metastore) -> None:
         start = after
 
 
-async def _apply(
+async def _apply_restore_plan(
     metastore: Metastore,
     plan: RestorePlan,
     found: FoundParts,
@@ -322,10 +322,10 @@ async def _apply(
     reserved: dict[bytes, bytes | None] = {}
     count = 0
     for position, part in enumerate(plan.parts, 1):
-        data = await read_part(part, found.holders[part.data.blob], nodes)
+        data = await read_snapshot_part(part, found.holders[part.data.blob], nodes)
         changes = decode_changes(data)
         reserved.update((key, value) for key, value in changes if key in RESERVED_KEYS)
-        own = [c for c in changes if c[0] not in RESERVED_KEYS and is_included(c[0])]
+        own = [c for c in changes if c[0] not in RESERVED_KEYS and is_included_in_snapshot(c[0])]
         await put_changes(metastore, own)
         count += len(own)
         if position % 100 == 0 or position == len(plan.parts):
@@ -334,8 +334,8 @@ async def _apply(
     current = reserved.get(keys.MAP_CURRENT)
     if current is None:
         raise OperationFailed("the snapshot holds no cluster map")
-    epoch = Epoch(decode(MapCurrent, current).epoch)
-    (stored,) = await metastore.get_many([keys.map_epoch(epoch)])
+    epoch = Epoch(decode(CurrentMapEpochRecord, current).epoch)
+    (stored,) = await metastore.get_many([keys.map_epoch_key(epoch)])
     if stored is None:
         raise OperationFailed(f"the snapshot lacks the cluster map of epoch {epoch}")
     ClusterMap.decode(stored.value)
@@ -357,14 +357,14 @@ def require_cluster_key(value: bytes | None, cluster_key: bytes) -> None:
         )
 
 
-def part_records(plan: RestorePlan, found: FoundParts) -> list[KeyChange]:
+def build_snapshot_part_records(plan: RestorePlan, found: FoundParts) -> list[KeyChange]:
     """Return metadata records for the snapshot parts found, so that repair maintains their shards.
 
     Abandoned duplicates of a part get no record, and are left to the sweep.
     """
     named: dict[bytes, SnapshotPart] = {}
     for part in [*plan.parts, *found.parts.values()]:
-        named.setdefault(keys.snapshot_part(part.number, part.part), part)
+        named.setdefault(keys.snapshot_part_key(part.number, part.part), part)
     return [(key, encode(part)) for key, part in named.items()]
 
 

@@ -14,19 +14,19 @@ from placement.rpc.server import RpcServer
 from storage_node.interface import LOST, DriveCondition, NodeInterface
 from storage_node.node import Node
 from storage_node.rpc.client import RemoteNodeClient
-from storage_node.rpc.server import serve_node
+from storage_node.rpc.server import build_node_rpc_handlers
 
 POLL_SECONDS = 0.2
 CONNECT_SECONDS = 10.0
 
 
 @asynccontextmanager
-async def serve_privately(node: Node, run: Path) -> AsyncIterator[NodeInterface]:
+async def serve_node_on_private_socket(node: Node, run: Path) -> AsyncIterator[NodeInterface]:
     """Serve the node on a socket that only this process uses, and yield a client for it."""
     descriptor = os.open(run, os.O_RDONLY | os.O_DIRECTORY)
     # A Unix socket path is limited to 107 bytes, so reach DIR through /proc.
     path = f"/proc/self/fd/{descriptor}/rebuild.sock"
-    server = RpcServer({**serve_node(node)}, name="rebuild")
+    server = RpcServer({**build_node_rpc_handlers(node)}, name="rebuild")
     try:
         await server.listen_unix(path)
         rpc = await RpcClient.connect(path, name="rebuild", timeout_seconds=CONNECT_SECONDS)

@@ -9,8 +9,14 @@ from pathlib import Path
 
 from ops.config.process_settings import NODE, ClusterSettings, ProcessSettings, drive_entries
 from ops.errors import OperationFailed
-from ops.rebuild.restore import RebuildIdentity, RebuildResult, Reporter, claim_store, restore
-from ops.rebuild.served_node import serve_privately, wait_for_recovery
+from ops.rebuild.restore import (
+    RebuildIdentity,
+    RebuildResult,
+    Reporter,
+    mark_rebuild_started,
+    restore,
+)
+from ops.rebuild.served_node import serve_node_on_private_socket, wait_for_recovery
 from ops.store.clients import Clients, connect, node_client_factory
 from ops.store.cluster_settings import node_tls_context, open_cluster_store
 from ops.store.directory import (
@@ -31,14 +37,14 @@ from storage_node.drive.supervisor import DriveConfig, NodeConfig
 from storage_node.formats.identity import DriveIdentity, DriveRejected, read_identity
 from storage_node.formats.metadata_mark import read_newest_mark
 from storage_node.interface import LOST, NodeInterface
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from storage_node.node import Node
 from storage_node.rpc.node_directory import NodeDirectory
 
 POLL_SECONDS = 0.2
 
 
-async def rebuild_directory(path: Path, missing: int, report: Reporter) -> RebuildResult:
+async def rebuild_directory_metadata(path: Path, missing: int, report: Reporter) -> RebuildResult:
     """Rebuild DIR/metadata from the drives of a stopped store. Raises OperationFailed.
 
     Up to `missing` drives may be unreadable.
@@ -52,14 +58,14 @@ async def rebuild_directory(path: Path, missing: int, report: Reporter) -> Rebui
     try:
         survey = await asyncio.to_thread(survey_directory, directory)
         try:
-            return await _rebuild_opened(directory, survey, missing, report)
+            return await _rebuild_in_open_directory(directory, survey, missing, report)
         finally:
             survey.files.release()
     finally:
         os.close(directory.lock)
 
 
-async def _rebuild_opened(
+async def _rebuild_in_open_directory(
     directory: StoreDirectory, survey: StoreSurvey, missing: int, report: Reporter
 ) -> RebuildResult:
     drives = _present_drives(directory, {drive.path for drive in survey.rejected})
@@ -75,7 +81,7 @@ async def _rebuild_opened(
     except MetastoreUnavailable as error:
         raise OperationFailed(f"{error}: move {directory.metadata} away first") from error
     try:
-        await claim_store(owner, identity)
+        await mark_rebuild_started(owner, identity)
         config = NodeConfig(
             directory.cluster_id,
             incarnation,  # raised by the next start, so the old metadata stays usable if this fails
@@ -97,7 +103,7 @@ async def _rebuild_opened(
         except DriveRejected as error:
             raise OperationFailed(str(error)) from error
         try:
-            async with serve_privately(node, directory.run) as client:
+            async with serve_node_on_private_socket(node, directory.run) as client:
                 nodes = {NODE: client}
                 await wait_for_recovery(nodes, report)
                 read = {r.path for r in await client.reports() if r.condition not in LOST}
@@ -126,7 +132,7 @@ def _present_drives(
         if drive.path in rejected:
             continue
         try:
-            identity = read_identity(RealFiles(), drive.path)
+            identity = read_identity(OsFileLayer(), drive.path)
         except DriveRejected as error:
             raise OperationFailed(str(error)) from error
         if identity is not None and identity.cluster_id == directory.cluster_id:
@@ -151,19 +157,19 @@ def _require_enough_drives(paths: Sequence[str], read: Set[str], missing: int) -
         )
 
 
-def next_identity(drive: Path, cluster_key: bytes) -> RebuildIdentity:
+def next_rebuild_identity(drive: Path, cluster_key: bytes) -> RebuildIdentity:
     """Return the cluster id and the next incarnation (metadata generation number) for a rebuild.
 
     The incarnation is higher than any recorded on `drive`. Its identity file lacks incarnations
     that began while the node was running, so its mark file is read too. Raises OperationFailed.
     """
     try:
-        found = read_identity(RealFiles(), str(drive))
+        found = read_identity(OsFileLayer(), str(drive))
     except DriveRejected as error:
         raise OperationFailed(str(error)) from error
     if found is None:
         raise OperationFailed(f"{drive} is not an Ostraka drive")
-    remembered = read_newest_mark(RealFiles(), [str(drive)], found.cluster_id)
+    remembered = read_newest_mark(OsFileLayer(), [str(drive)], found.cluster_id)
     seen = max(found.incarnation, 0 if remembered is None else remembered.incarnation)
     return RebuildIdentity(found.cluster_id, seen + 1, cluster_key)
 
@@ -176,7 +182,7 @@ async def rebuild_cluster(
     `drive` is any drive of the cluster, and supplies the cluster id. Raises OperationFailed and
     TimeoutError.
     """
-    identity = next_identity(drive, settings.cluster_key)
+    identity = next_rebuild_identity(drive, settings.cluster_key)
     clock, randomness = SystemClock(), SystemRandomness()
     try:
         metastore = await open_cluster_store(settings, clock, randomness)
@@ -194,7 +200,7 @@ async def rebuild_cluster(
         if state is not None and state.rebuilt is not None and state.rebuilt.behind:
             later = max(identity.incarnation, state.record.incarnation + 1)
             identity = replace(identity, incarnation=later)
-        await claim_store(metastore, identity)
+        await mark_rebuild_started(metastore, identity)
         await view.start()
         async with asyncio.timeout(wait_seconds):
             await wait_for_drives(nodes.live, drives, report)
@@ -231,14 +237,14 @@ async def connect_store(
         async with cluster_session(settings) as clients:
             yield clients
         return
-    clients = await connect_directory(path)
+    clients = await connect_to_running_store(path)
     try:
         yield clients
     finally:
         await clients.close()
 
 
-async def connect_directory(path: Path) -> Clients:
+async def connect_to_running_store(path: Path) -> Clients:
     """Connect to the `serve` that is running in the directory `path`. Raises OperationFailed."""
     try:
         directory = load_directory(path)

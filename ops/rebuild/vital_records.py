@@ -13,18 +13,18 @@ from gateway.metadata import keys
 from gateway.metadata.records import (
     AccessKeyRecord,
     AccountRecord,
-    MapCurrent,
+    CurrentMapEpochRecord,
     RecordError,
     decode,
     encode,
 )
 from gateway.metadata.snapshots import decode_changes
 from ops.errors import OperationFailed
-from ops.rebuild.drive_contents import read_part
-from ops.rebuild.restore import RebuildIdentity, Reporter, find_newest
+from ops.rebuild.drive_contents import read_snapshot_part
+from ops.rebuild.restore import RebuildIdentity, Reporter, find_newest_snapshot
 from ops.rebuild.served_node import wait_for_recovery
 from placement.cluster_map import ClusterMap
-from placement.errors import NewerFormat
+from placement.errors import MetadataFormatTooNew
 from placement.ids import Epoch
 from placement.membership.records import CLUSTER, ClusterRecord, MembershipError, cluster_record
 from placement.membership.records import decode as decode_membership
@@ -37,8 +37,8 @@ from placement.metastore.interface import (
     Put,
     Range,
     Txn,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
 from storage_node.interface import NodeInterface
 
@@ -66,7 +66,7 @@ async def repair_vital_records(
     account, key = keys.account(keys.ROOT_ACCOUNT_ID), keys.access_key(access_key)
     found = await metastore.get_many([CLUSTER, keys.MAP_CURRENT, account, key])
     cluster, current, root, root_key = found
-    if cluster is not None and not _is_cluster(cluster.value):
+    if cluster is not None and not _is_valid_cluster_record(cluster.value):
         record = cluster_record(identity.cluster_id, identity.incarnation, identity.cluster_key)
         await _repair_record(metastore, cluster, Put(CLUSTER, encode_membership(record)))
     if root_key is not None and not _is_readable(AccessKeyRecord, root_key):
@@ -75,17 +75,19 @@ async def repair_vital_records(
         )  # recreated from the credentials
     epoch: Epoch | None = None
     if current is not None:
-        if _is_readable(MapCurrent, current):
-            epoch = Epoch(decode(MapCurrent, current.value).epoch)
+        if _is_readable(CurrentMapEpochRecord, current):
+            epoch = Epoch(decode(CurrentMapEpochRecord, current.value).epoch)
         else:
             epoch = await _newest_epoch(metastore)
             await _repair_record(
-                metastore, current, Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=epoch)))
+                metastore,
+                current,
+                Put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=epoch))),
             )
     from_copy = [root] if root is not None and not _is_readable(AccountRecord, root) else []
     if epoch is not None:
-        (map_,) = await metastore.get_many([keys.map_epoch(epoch)])
-        if map_ is not None and not _is_map(map_.value):
+        (map_,) = await metastore.get_many([keys.map_epoch_key(epoch)])
+        if map_ is not None and not _is_intact_cluster_map(map_.value):
             from_copy.append(map_)
     if from_copy:
         report("reading damaged metadata records from the drives")
@@ -104,12 +106,14 @@ async def repair_vital_records(
 
 
 async def _repair_record(metastore: Metastore, damaged: KeyValue, write: Operation) -> None:
-    await metastore.txn(Txn((unchanged(damaged.key, damaged.mod_revision),), (write,)))
+    await metastore.txn(
+        Txn((key_unchanged_condition(damaged.key, damaged.mod_revision),), (write,))
+    )
     log.error("the metadata record %r was damaged and has been repaired", damaged.key)
 
 
 async def _newest_epoch(metastore: Metastore) -> Epoch:
-    first = keys.map_epoch(Epoch(0))[:-8]
+    first = keys.map_epoch_key(Epoch(0))[:-8]
     maps = (await metastore.range(Range(first, prefix_end(first), keys_only=True))).kvs
     if not maps:
         raise OperationFailed("the metadata holds no cluster map")
@@ -125,16 +129,18 @@ async def _read_from_snapshot(
     """Return the values of the `wanted` keys in the newest snapshot. Raises OperationFailed."""
     await wait_for_recovery(nodes, report)
     later = RebuildIdentity(identity.cluster_id, ANY_INCARNATION, identity.cluster_key)
-    newest = await find_newest(nodes, later, report)
+    newest = await find_newest_snapshot(nodes, later, report)
     values: dict[bytes, bytes] = {}
     for part in newest.plan.parts:
-        data = await read_part(part, newest.found.holders[part.data.blob], nodes)
+        data = await read_snapshot_part(part, newest.found.holders[part.data.blob], nodes)
         changes = decode_changes(data)
         values |= {key: value for key, value in changes if key in wanted and value is not None}
     return values
 
 
-def _is_readable(kind: type[AccountRecord | AccessKeyRecord | MapCurrent], kv: KeyValue) -> bool:
+def _is_readable(
+    kind: type[AccountRecord | AccessKeyRecord | CurrentMapEpochRecord], kv: KeyValue
+) -> bool:
     try:
         decode(kind, kv.value)
     except RecordError:
@@ -142,7 +148,7 @@ def _is_readable(kind: type[AccountRecord | AccessKeyRecord | MapCurrent], kv: K
     return True
 
 
-def _is_cluster(value: bytes) -> bool:
+def _is_valid_cluster_record(value: bytes) -> bool:
     try:
         decode_membership(ClusterRecord, value)
     except MembershipError:
@@ -150,11 +156,11 @@ def _is_cluster(value: bytes) -> bool:
     return True
 
 
-def _is_map(value: bytes) -> bool:
+def _is_intact_cluster_map(value: bytes) -> bool:
     """Return whether `value` is an undamaged cluster map, possibly in a newer format."""
     try:
         ClusterMap.decode(value)
-    except NewerFormat:
+    except MetadataFormatTooNew:
         return True
     except ValueError:
         return False

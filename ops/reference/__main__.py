@@ -1,6 +1,6 @@
 """Writes every reference page."""
 
-from ops.reference.pages import generated
+from ops.reference.pages import render_reference_pages
 
-for path, content in generated().items():
+for path, content in render_reference_pages().items():
     path.write_text(content)

@@ -20,8 +20,14 @@ from ops.keeper.job_status import (
     ReplicationStatus,
     SnapshotStatus,
 )
-from ops.monitoring.metrics import BucketGauges, CommitCounts, DriveCounts, StoreCounts, render
-from ops.runtime.process_metrics import MetadataStats, ProcessCounts
+from ops.monitoring.metrics import (
+    BucketGauges,
+    CommitCounts,
+    DriveCounts,
+    StoreCounts,
+    render_store_metrics,
+)
+from ops.runtime.process_metrics import MetadataStats, ProcessResourceUsage
 from placement.ids import DriveId
 from storage_node.interface import DriveCondition, DriveReport
 
@@ -66,7 +72,7 @@ LABELS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Family:
+class MetricFamily:
     """One Prometheus metric family. `samples` holds the names of its series."""
 
     name: str
@@ -76,11 +82,11 @@ class Family:
     samples: tuple[str, ...]
 
 
-def families() -> Iterator[Family]:
+def iter_metric_families() -> Iterator[MetricFamily]:
     """Yield every metric family, by parsing a sample exposition that contains all of them."""
-    for family in text_string_to_metric_families(render(_sample_counts()).decode()):
+    for family in text_string_to_metric_families(render_store_metrics(_sample_counts()).decode()):
         labels = {name: None for sample in family.samples for name in sample.labels}
-        yield Family(
+        yield MetricFamily(
             name=family.name + ("_total" if family.type == "counter" else ""),
             kind=family.type,
             meaning=family.documentation,
@@ -105,7 +111,7 @@ def page() -> str:
         "| Metric | Type | Labels | Description |",
         "|---|---|---|---|",
     ]
-    for family in families():
+    for family in iter_metric_families():
         labels = ", ".join(f"`{label}`" for label in family.labels if label != "le")
         lines.append(f"| `{family.name}` | {family.kind} | {labels} | {family.meaning} |")
     lines += ["", "## Labels", "", "| Label | Values |", "|---|---|"]
@@ -113,7 +119,7 @@ def page() -> str:
     return "\n".join(lines) + "\n"
 
 
-_PROCESS = ProcessCounts(
+_PROCESS = ProcessResourceUsage(
     name="storage",
     cpu_seconds=1.0,
     resident_bytes=1,

@@ -25,19 +25,19 @@ def commands() -> Iterator[tuple[str, Any]]:
     top: Any = typer.main.get_command(app)
     for name, command in top.commands.items():
         if name != "admin":
-            yield from _walk(f"ostraka {name}", command)
-    yield from _walk("ostraka admin", typer.main.get_command(admin))
+            yield from _walk_commands(f"ostraka {name}", command)
+    yield from _walk_commands("ostraka admin", typer.main.get_command(admin))
 
 
-def _walk(name: str, command: Any) -> Iterator[tuple[str, Any]]:
+def _walk_commands(name: str, command: Any) -> Iterator[tuple[str, Any]]:
     if hasattr(command, "commands"):
         for inner, subcommand in command.commands.items():
-            yield from _walk(f"{name} {inner}", subcommand)
+            yield from _walk_commands(f"{name} {inner}", subcommand)
     else:
         yield name, command
 
 
-def variables() -> dict[str, str]:
+def describe_environment_variables() -> dict[str, str]:
     """Return the description of every environment variable by name."""
     descriptions = {
         ROOT_ACCESS_KEY: "Root's access key: 3 to 128 letters and digits.",
@@ -82,7 +82,9 @@ def page() -> str:
         "| Variable | Description |",
         "|---|---|",
     ]
-    lines += [f"| `{name}` | {meaning} |" for name, meaning in variables().items()]
+    lines += [
+        f"| `{name}` | {meaning} |" for name, meaning in describe_environment_variables().items()
+    ]
     for name, command in commands():
         arguments = [p for p in command.params if p.param_type_name == "argument"]
         usage = [name, *(_format_argument(parameter) for parameter in arguments)]

@@ -7,6 +7,6 @@ from ops.reference import metrics, options
 DOCS = Path(__file__).parents[1] / "docs"
 
 
-def generated() -> dict[Path, str]:
+def render_reference_pages() -> dict[Path, str]:
     """Return the content of every generated reference page by path."""
     return {DOCS / "metrics.md": metrics.page(), DOCS / "configuration.md": options.page()}

@@ -20,7 +20,7 @@ class Mount(NamedTuple):
     """The filesystem's own options, such as the controllers of a cgroup hierarchy."""
 
 
-def unescape(field: str) -> str:
+def unescape_mount_path(field: str) -> str:
     """Decode a path in mountinfo or fstab, where white space is written in octal."""
     return _ESCAPED.sub(lambda found: chr(int(found[1], 8)), field)
 
@@ -38,7 +38,13 @@ def read_mounts(table: Path = MOUNT_TABLE) -> list[Mount]:
         filesystem, *_, options = after.split(" ")
         device = os.makedev(*map(int, numbers.split(":")))
         mounts.append(
-            Mount(unescape(point), unescape(root), device, filesystem, tuple(options.split(",")))
+            Mount(
+                unescape_mount_path(point),
+                unescape_mount_path(root),
+                device,
+                filesystem,
+                tuple(options.split(",")),
+            )
         )
     return mounts
 

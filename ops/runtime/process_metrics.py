@@ -35,7 +35,7 @@ class MetadataStats(msgspec.Struct, array_like=True, frozen=True):
     full: bool
 
 
-class ProcessCounts(msgspec.Struct, array_like=True, frozen=True):
+class ProcessResourceUsage(msgspec.Struct, array_like=True, frozen=True):
     """The resource usage of one process at one moment."""
 
     name: str
@@ -78,10 +78,10 @@ class ProcessWatch:
         self,
         commits: dict[str, CommitStats] | None = None,
         metadata: MetadataStats | None = None,
-    ) -> ProcessCounts:
+    ) -> ProcessResourceUsage:
         """Return the current resource usage. This takes about a millisecond."""
         resident, proportional = _read_memory_usage()
-        return ProcessCounts(
+        return ProcessResourceUsage(
             self._name,
             sum(os.times()[:2]),
             resident,
@@ -97,7 +97,7 @@ class ProcessWatch:
         commits: Callable[[], dict[str, CommitStats]] = dict,
         metadata: Callable[[], MetadataStats | None] = lambda: None,
     ) -> Callable[[Request], None]:
-        """Return the RPC handler that responds with this process's `ProcessCounts`."""
+        """Return the RPC handler that responds with this process's `ProcessResourceUsage`."""
 
         def handle(request: Request) -> None:
             counted = self.counts(commits(), metadata())

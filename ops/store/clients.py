@@ -16,13 +16,13 @@ from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
-from ops.build import client_name
+from ops.build import process_name_for_nodes
 from ops.config.errors import ConfigError
 from ops.config.process_settings import NODE, ClusterSettings, EncryptionSettings, ProcessSettings
 from ops.errors import OperationFailed
 from ops.runtime.process_metrics import CommitStats
 from placement.codec import codec_for
-from placement.errors import MetastoreUnavailable, NewerFormat
+from placement.errors import MetadataFormatTooNew, MetastoreUnavailable
 from placement.membership.records import ClusterRecord, MembershipError, NodeRecord
 from placement.membership.view import MembershipView
 from placement.metastore.interface import Metastore
@@ -255,7 +255,7 @@ def node_client_factory(
     background: bool = False,
 ) -> Callable[[NodeRecord], NodeInterface]:
     """Return a factory for node clients. Shards of nodes on this host are read directly."""
-    key, boot_id, name = ClusterKey(cluster_key), read_boot_id(), client_name(name)
+    key, boot_id, name = ClusterKey(cluster_key), read_boot_id(), process_name_for_nodes(name)
 
     def dial(node: NodeRecord) -> NodeInterface:
         endpoint = TcpEndpoint(*parse_address(node.address), key, tls if node.tls else None)
@@ -275,7 +275,7 @@ async def _start_with_retries(start: Callable[[], Awaitable[None]], *, patient: 
         try:
             return await start()
         except MetastoreUnavailable as error:
-            if not patient or isinstance(error, NewerFormat):
+            if not patient or isinstance(error, MetadataFormatTooNew):
                 raise OperationFailed(str(error)) from error
             attempts += 1
             if attempts == ATTEMPTS_BEFORE_WARNING:

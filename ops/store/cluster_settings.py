@@ -17,8 +17,8 @@ from placement.membership.records import (
     ClusterRecord,
     MembershipError,
     WrongCluster,
+    cluster_id_condition,
     join_cluster,
-    require_cluster,
 )
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
 from placement.rpc.handshake import KEY_SIZE_BYTES
@@ -64,12 +64,14 @@ def cluster_settings(
         raise ConfigError("no cluster key was given: pass --cluster-key-file FILE")
     settings = ClusterSettings(
         etcd=urls,
-        etcd_file=_readable_path(Path(listed[0])) if listed else "",
+        etcd_file=_require_readable_file(Path(listed[0])) if listed else "",
         cluster_key=_read_key(cluster_key_file),
-        etcd_ca=_readable_path(ca),
-        etcd_cert=_readable_path(cert),
-        etcd_key=_readable_path(key),
-        node_ca=_readable_path(Path(node_ca)) if (node_ca := os.environ.get(NODE_CA)) else "",
+        etcd_ca=_require_readable_file(ca),
+        etcd_cert=_require_readable_file(cert),
+        etcd_key=_require_readable_file(key),
+        node_ca=_require_readable_file(Path(node_ca))
+        if (node_ca := os.environ.get(NODE_CA))
+        else "",
     )
     try:
         options = etcd_options(settings)
@@ -83,7 +85,7 @@ def cluster_settings(
     return settings
 
 
-def _readable_path(path: Path | None) -> str:
+def _require_readable_file(path: Path | None) -> str:
     """Check that the file is readable and return its absolute path, or "" for None."""
     if path is None:
         return ""
@@ -133,7 +135,7 @@ async def open_cluster(
         metastore = await open_cluster_store(settings, clock, randomness)
         try:
             if cluster_id:
-                await require_cluster(metastore, cluster_id)
+                await cluster_id_condition(metastore, cluster_id)
             return metastore, await join_cluster(metastore, settings.cluster_key, randomness)
         except MetastoreDenied:
             await metastore.close()
@@ -160,7 +162,7 @@ async def open_cluster_store(
     last_error = ""
     while True:
         try:
-            return await _open_in_cluster_format(settings, clock, randomness)
+            return await _open_etcd_detecting_checksums(settings, clock, randomness)
         except MetastoreDenied:
             raise
         except MetastoreUnavailable as error:
@@ -170,7 +172,7 @@ async def open_cluster_store(
         await asyncio.sleep(RETRY_SECONDS)
 
 
-async def _open_in_cluster_format(
+async def _open_etcd_detecting_checksums(
     settings: ClusterSettings, clock: Clock, randomness: Randomness
 ) -> EtcdMetastore:
     """Open etcd. Records get checksums if the cluster is new or its cluster record has one."""

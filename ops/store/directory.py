@@ -27,21 +27,21 @@ from ops.store.drive_matching import (
     RecordedDrives,
     find_cluster_id,
     match_drives,
-    require_distinct,
+    require_distinct_directories,
 )
 from ops.store.drive_probe import DriveDirectoryProbe, probe_drives, run_on_drives
 from ops.store.drive_secrets import StoreSecrets, delete_secrets, read_secrets, write_secrets
-from placement.errors import CodedError
+from placement.errors import OperatorError
 from placement.runtime.clock import Randomness
-from storage_node.drive.lock import in_use_message, is_in_use
-from storage_node.formats.checked_fields import has_checksum, is_intact, with_checksum
+from storage_node.drive.lock import in_use_message, is_drive_locked
+from storage_node.formats.checked_fields import has_checksum, has_valid_checksum, with_checksum
 from storage_node.formats.identity import (
     ALLOWED_IN_EMPTY_DRIVE,
     IDENTITY_NAME,
     DriveRejected,
     read_identity,
 )
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 
 log = logging.getLogger("ostraka.store")
 
@@ -67,7 +67,7 @@ class MigrationStage(Enum):
     """A cluster has taken over the metadata and the drives."""
 
 
-class StoreDirectoryError(CodedError):
+class StoreDirectoryError(OperatorError):
     """The store directory cannot be used. The message is written for the operator."""
 
 
@@ -194,7 +194,7 @@ def open_directory(
             undo.callback((path / "run" / "lock").unlink)
         _reject_migrated(path)  # a migration may have run before the lock was free
         try:
-            directory = _open_locked(path, drives, randomness, last_check, lock)
+            directory = _open_locked_directory(path, drives, randomness, last_check, lock)
         except DriveMismatch as error:
             raise StoreDirectoryError(str(error)) from error
         undo.pop_all()
@@ -206,7 +206,7 @@ def _remove_if_empty(directory_path: Path) -> None:
         directory_path.rmdir()
 
 
-def _open_locked(
+def _open_locked_directory(
     path: Path,
     drives: tuple[DriveSetting, ...],
     randomness: Randomness,
@@ -238,7 +238,7 @@ def _open_locked(
             f"{path} holds metadata but its marker ostraka.json is missing: restore it from a "
             "copy, or name all drives of the store with --drive"
         )
-    require_distinct(list(probes), probes)
+    require_distinct_directories(list(probes), probes)
     drives = drives or default_drives(path, DRIVES_DEFAULT)
     _require_formattable(drives, probes)
     last_check(len(drives))
@@ -282,7 +282,7 @@ def _restore_marker(
     Raises StoreDirectoryError and DriveMismatch.
     """
     responsive = [drive for drive in given if probes[drive.path].is_responsive]
-    _require_unused([drive.path for drive in responsive])
+    _require_drives_unlocked([drive.path for drive in responsive])
     cluster_id = find_cluster_id(list(probes), probes)
     if cluster_id is None:
         return None
@@ -298,7 +298,7 @@ def _restore_marker(
         if not (path / "cluster.key").exists():
             raise StoreDirectoryError(
                 "the drives belong to a store whose directory is lost, including "
-                f"{path / 'cluster.key'}: {key_remedy(path)}. Secrets and encrypted objects "
+                f"{path / 'cluster.key'}: {cluster_key_recovery_advice(path)}. Secrets and encrypted objects "
                 "cannot be decrypted without that key"
             )
         _read_cluster_key(path)
@@ -325,14 +325,14 @@ def _unresponsive_paths(probes: Mapping[str, DriveDirectoryProbe]) -> frozenset[
     return frozenset(path for path, probe in probes.items() if not probe.is_responsive)
 
 
-def _require_unused(paths: Sequence[str]) -> None:
+def _require_drives_unlocked(paths: Sequence[str]) -> None:
     """Raise StoreDirectoryError if another process holds the lock of one of these drives."""
-    for path, is_used in run_on_drives(is_in_use, paths).items():
+    for path, is_used in run_on_drives(is_drive_locked, paths).items():
         if is_used:
             raise StoreDirectoryError(in_use_message(path))
 
 
-def keep_secrets_on_drives(directory: StoreDirectory, *, wanted: bool) -> list[str]:
+def write_or_delete_drive_secrets(directory: StoreDirectory, *, wanted: bool) -> list[str]:
     """Write the cluster key and root credentials to the drives, or delete them if not `wanted`.
 
     Return the paths of the drives on which that failed. Raises OSError.
@@ -419,7 +419,7 @@ def holds_drive(path: Path) -> bool:
 
 def _read_cluster_id(drive: DriveSetting) -> bytes:
     try:
-        identity = read_identity(RealFiles(), drive.path)
+        identity = read_identity(OsFileLayer(), drive.path)
     except DriveRejected as error:
         raise StoreDirectoryError(str(error)) from error
     return b"" if identity is None else identity.cluster_id
@@ -475,7 +475,7 @@ def lock_store(path: Path) -> tuple[int, bytes | None]:
     return lock_directory(path), cluster_id
 
 
-def key_remedy(path: Path | str) -> str:
+def cluster_key_recovery_advice(path: Path | str) -> str:
     """Return the advice on how to recover the cluster key of the store in `path`."""
     return f"restore it from a copy, or run `ostraka admin backup restore FILE {path}`"
 
@@ -547,7 +547,7 @@ def read_checked_json(file: Path) -> dict[str, Any]:
         raise StoreDirectoryError(f"{file} cannot be read: {error.strerror}") from error
     except (ValueError, RecursionError) as error:
         raise DamagedFileError(f"{file} is not readable: {error}") from error
-    if not isinstance(content, dict) or (has_checksum(content) and not is_intact(content)):
+    if not isinstance(content, dict) or (has_checksum(content) and not has_valid_checksum(content)):
         raise DamagedFileError(f"{file} is damaged")
     return content
 
@@ -606,7 +606,7 @@ def _open_existing(
     match = match_drives(store, given, probes)
     if stage is MigrationStage.SERVED:  # in later stages the cluster's nodes hold the drives
         found = {drive.path: probes[drive.path].identity for drive in match.drives}
-        _require_unused(
+        _require_drives_unlocked(
             [d for d, one in found.items() if one and one.cluster_id == store.cluster_id]
         )
     _require_formattable(match.new, probes)
@@ -665,9 +665,13 @@ def _read_cluster_key(path: Path) -> bytes:
     try:
         cluster_key = key.read_bytes()
     except FileNotFoundError as error:
-        raise StoreDirectoryError(f"{key} is missing: {key_remedy(path)}") from error
+        raise StoreDirectoryError(
+            f"{key} is missing: {cluster_key_recovery_advice(path)}"
+        ) from error
     except OSError as error:
         raise StoreDirectoryError(f"{key} cannot be read: {error.strerror}") from error
     if len(cluster_key) != 32:
-        raise StoreDirectoryError(f"{key} is damaged (it must hold 32 bytes): {key_remedy(path)}")
+        raise StoreDirectoryError(
+            f"{key} is damaged (it must hold 32 bytes): {cluster_key_recovery_advice(path)}"
+        )
     return cluster_key

@@ -33,20 +33,20 @@ independently.
 """
 
 
-class FlushedMark(Record, frozen=True, kw_only=True):
+class FlushedRevisionMark(Record, frozen=True, kw_only=True):
     """The newest metadata revision that a drive is known to have recorded on stable storage."""
 
     incarnation: int
     revision: int
 
 
-class RestoredDrive(Record, frozen=True, kw_only=True):
+class RolledBackDriveRecord(Record, frozen=True, kw_only=True):
     """The record of when a node noticed that a drive was restored from an older state."""
 
     noticed_ms: int
 
 
-def exceeds_tolerance(cluster: ClusterMap, restored: Set[DriveId]) -> bool:
+def restored_drives_exceed_parity(cluster: ClusterMap, restored: Set[DriveId]) -> bool:
     """Return whether some partition has more than m shards on restored drives."""
     if len(restored) <= cluster.scheme.m:
         return False
@@ -61,7 +61,9 @@ def exceeds_tolerance(cluster: ClusterMap, restored: Set[DriveId]) -> bool:
     )
 
 
-async def publish_marks(metastore: Metastore, marks: Mapping[DriveId, MetadataMark]) -> None:
+async def publish_drive_revisions(
+    metastore: Metastore, marks: Mapping[DriveId, MetadataMark]
+) -> None:
     """Store in etcd the metadata revision that each drive has recorded. Raises
     MetastoreUnavailable.
     """
@@ -69,14 +71,14 @@ async def publish_marks(metastore: Metastore, marks: Mapping[DriveId, MetadataMa
     puts = tuple(
         Put(
             keys.DRIVE_MARKS + drive,
-            encode(FlushedMark(incarnation=mark.incarnation, revision=mark.revision)),
+            encode(FlushedRevisionMark(incarnation=mark.incarnation, revision=mark.revision)),
         )
         for drive, mark in marks.items()
     )
     await metastore.txn(Txn((), puts))
 
 
-async def find_restored(
+async def find_restored_drives(
     metastore: Metastore, marks: Mapping[DriveId, MetadataMark]
 ) -> list[DriveId]:
     """Return the drives that are older than etcd remembers them. Raises MetastoreUnavailable."""
@@ -84,7 +86,7 @@ async def find_restored(
     restored = []
     for (drive, mark), found in zip(marks.items(), recorded, strict=True):
         try:
-            known = None if found is None else decode(FlushedMark, found.value)
+            known = None if found is None else decode(FlushedRevisionMark, found.value)
         except RecordError:  # a damaged record proves nothing, and is overwritten soon
             continue
         if known and (known.incarnation, known.revision) > (mark.incarnation, mark.revision):
@@ -92,13 +94,15 @@ async def find_restored(
     return restored
 
 
-async def report_restored(metastore: Metastore, drives: Set[DriveId], now_ms: int) -> set[DriveId]:
+async def report_restored_drives(
+    metastore: Metastore, drives: Set[DriveId], now_ms: int
+) -> set[DriveId]:
     """Record restored drives, and return all that any node reported recently.
 
     The write comes first, so of two nodes that start together at least one sees both reports.
     Raises MetastoreUnavailable.
     """
-    value = encode(RestoredDrive(noticed_ms=now_ms))
+    value = encode(RolledBackDriveRecord(noticed_ms=now_ms))
     await metastore.txn(Txn((), tuple(Put(keys.RESTORED_DRIVES + d, value) for d in drives)))
     found = await metastore.range(Range(keys.RESTORED_DRIVES, prefix_end(keys.RESTORED_DRIVES)))
     return {
@@ -108,7 +112,7 @@ async def report_restored(metastore: Metastore, drives: Set[DriveId], now_ms: in
     }
 
 
-async def clear_restored(metastore: Metastore) -> None:
+async def clear_restored_drive_reports(metastore: Metastore) -> None:
     """Delete all reports of restored drives. Raises MetastoreUnavailable."""
     everything = DeleteRange(keys.RESTORED_DRIVES, prefix_end(keys.RESTORED_DRIVES))
     await metastore.txn(Txn((), (everything,)))
@@ -116,6 +120,6 @@ async def clear_restored(metastore: Metastore) -> None:
 
 def _is_recent(value: bytes, now_ms: int) -> bool:
     try:
-        return now_ms - decode(RestoredDrive, value).noticed_ms < RESTORED_SECONDS * 1000
+        return now_ms - decode(RolledBackDriveRecord, value).noticed_ms < RESTORED_SECONDS * 1000
     except RecordError:  # the key alone shows that the drive was restored
         return True

@@ -9,7 +9,7 @@ from ops.config.serve import DRIVES_MAX, DriveSetting
 from ops.store.directory import StoreDirectory, StoreDirectoryError, require_usable_drive
 from placement.ids import Slot
 from storage_node.formats.identity import DriveRejected, read_identity
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 
 
 def with_drive(store: StoreDirectory, directory: str | Path) -> StoreDirectory:
@@ -47,7 +47,7 @@ def without_drives(store: StoreDirectory, slots: Collection[Slot]) -> StoreDirec
 
 def _read_slot(path: str) -> int | None:
     try:
-        identity = read_identity(RealFiles(), path)
+        identity = read_identity(OsFileLayer(), path)
     except DriveRejected as error:
         raise StoreDirectoryError(str(error)) from error
     return None if identity is None else identity.slot

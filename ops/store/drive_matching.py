@@ -43,7 +43,9 @@ class DriveMatch:
     skipped: tuple[str, ...]
 
 
-def require_distinct(paths: Sequence[str], probes: Mapping[str, DriveDirectoryProbe]) -> None:
+def require_distinct_directories(
+    paths: Sequence[str], probes: Mapping[str, DriveDirectoryProbe]
+) -> None:
     """Raise DriveMismatch if two paths lead to one directory, through a link or a second mount."""
     seen: dict[object, str] = {}
     for path in paths:
@@ -83,10 +85,10 @@ def match_drives(
 
     `probes` covers the given paths and all recorded ones. Raises DriveMismatch.
     """
-    return _Matcher(store, given, probes).match()
+    return _DriveSlotMatcher(store, given, probes).match()
 
 
-class _Matcher:
+class _DriveSlotMatcher:
     """Assigns unassigned directories (`_free`) to slots (`_placed`), strongest evidence first."""
 
     def __init__(
@@ -99,7 +101,7 @@ class _Matcher:
         self._probes = probes
         self._known = {drive.slot: drive for drive in store.drives}
         self._recorded = {self._real_path(drive): drive for drive in store.drives}
-        require_distinct([drive.path for drive in given], probes)
+        require_distinct_directories([drive.path for drive in given], probes)
         named = {self._real_path(d): self._recorded.get(self._real_path(d), d) for d in given}
         named_slots = {found.slot for d in named.values() if (found := self._identity(d))}
         # `--drive` need not list a drive from `drive add`. If it does, its path takes precedence.
@@ -115,14 +117,16 @@ class _Matcher:
         self._skipped: list[str] = []
 
     def match(self) -> DriveMatch:
-        self._place_identified()
-        for drive in self._missing():
+        self._assign_identified_drives()
+        for drive in self._unassigned_drives():
             if drive in self._free:
-                self._place(drive.slot, drive, is_identified=False)
+                self._assign_directory_to_slot(drive.slot, drive, is_identified=False)
         self._skip_removed()
-        for drive in self._missing():
-            self._place(drive.slot, self._new_path_for(drive), is_identified=False)
-        new = self._place_new()
+        for drive in self._unassigned_drives():
+            self._assign_directory_to_slot(
+                drive.slot, self._new_path_for(drive), is_identified=False
+            )
+        new = self._assign_new_drives()
         slots = {*self._placed, *(drive.slot for drive in self._store.removed)}
         gaps = (
             DriveSetting("", may_adopt=False, slot=slot)
@@ -146,10 +150,12 @@ class _Matcher:
             return None
         return found
 
-    def _missing(self) -> list[DriveSetting]:
+    def _unassigned_drives(self) -> list[DriveSetting]:
         return [drive for slot, drive in self._known.items() if slot not in self._placed]
 
-    def _place(self, slot: int, directory: DriveSetting, *, is_identified: bool) -> None:
+    def _assign_directory_to_slot(
+        self, slot: int, directory: DriveSetting, *, is_identified: bool
+    ) -> None:
         self._free.remove(directory)
         before = self._known.get(slot, directory)
         self._placed[slot] = replace(
@@ -161,7 +167,7 @@ class _Matcher:
             is_gone=before.is_gone and not is_identified,
         )
 
-    def _place_identified(self) -> None:
+    def _assign_identified_drives(self) -> None:
         claims: dict[int, list[tuple[DriveSetting, DriveIdentity]]] = {}
         for directory in self._free:
             if (identity := self._identity(directory)) is not None:
@@ -180,10 +186,12 @@ class _Matcher:
                     f"{paths} have each been drive {slot + 1} of this store: unmount the one that "
                     "was replaced"
                 )
-            self._place(slot, (at_recorded_path or current)[0], is_identified=True)
+            self._assign_directory_to_slot(
+                slot, (at_recorded_path or current)[0], is_identified=True
+            )
 
     def _require_no_copies(self, claimants: Sequence[tuple[DriveSetting, DriveIdentity]]) -> None:
-        require_distinct([directory.path for directory, _ in claimants], self._probes)
+        require_distinct_directories([directory.path for directory, _ in claimants], self._probes)
         for (one, first), (other, second) in itertools.combinations(claimants, 2):
             if first.drive == second.drive:
                 raise DriveMismatch(
@@ -223,7 +231,7 @@ class _Matcher:
             self._require_no_drive(chosen)
         return chosen
 
-    def _place_new(self) -> tuple[DriveSetting, ...]:
+    def _assign_new_drives(self) -> tuple[DriveSetting, ...]:
         taken = {*self._placed, *(drive.slot for drive in self._store.removed)}
         slots = (slot for slot in itertools.count() if slot not in taken)
         new = []
@@ -231,7 +239,7 @@ class _Matcher:
         for directory in [d for d in self._free if self._real_path(d) not in self._recorded]:
             self._require_no_drive(directory)
             slot = next(slots)
-            self._place(slot, directory, is_identified=False)
+            self._assign_directory_to_slot(slot, directory, is_identified=False)
             new.append(self._placed[slot])
         for directory in self._free:
             if self._real_path(directory) in self._named:

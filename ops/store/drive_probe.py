@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from storage_node.drive.identification import infer_identity
 from storage_node.formats.identity import DriveIdentity, DriveRejected, read_identity
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 
 T = TypeVar("T")
 
@@ -74,7 +74,7 @@ def _probe(path: str) -> DriveDirectoryProbe:
 
 def _read_trusted_identity(path: str) -> DriveIdentity | None:
     """Read the identity file, but ignore it if the segments show that it is another drive's."""
-    files = RealFiles()
+    files = OsFileLayer()
     identity = read_identity(files, path)
     if identity is None:
         return None

@@ -8,9 +8,9 @@ from typing import NamedTuple
 
 from ops.config.serve import DriveSetting
 from ops.store.drive_probe import run_on_drives
-from storage_node.formats.checked_fields import is_intact, with_checksum
+from storage_node.formats.checked_fields import has_valid_checksum, with_checksum
 from storage_node.formats.identity import DriveRejected, read_identity
-from storage_node.io.files import RealFiles, fsync_directory, read_small_file, write_atomically
+from storage_node.io.files import OsFileLayer, fsync_directory, read_small_file, write_atomically
 
 SECRETS_NAME = "ostraka.key"
 _SIZE_BYTES_MAX = 64 << 10
@@ -38,8 +38,8 @@ def write_secrets(
 
     def keep(root: str) -> None:
         if _read_cluster_id(root) == cluster_id and _read(root) != data:
-            write_atomically(RealFiles(), root, SECRETS_NAME, data)
-            fsync_directory(RealFiles(), root)
+            write_atomically(OsFileLayer(), root, SECRETS_NAME, data)
+            fsync_directory(OsFileLayer(), root)
 
     return _run_and_collect_failures(keep, drives)
 
@@ -83,7 +83,7 @@ def read_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> StoreSecr
     for data in run_on_drives(_read, [drive.path for drive in drives]).values():
         with contextlib.suppress(ValueError, KeyError, TypeError, AttributeError):
             fields = json.loads(data)
-            if is_intact(fields) and fields["cluster_id"] == cluster_id.hex():
+            if has_valid_checksum(fields) and fields["cluster_id"] == cluster_id.hex():
                 credentials = fields["credentials"]
                 return StoreSecrets(
                     bytes.fromhex(fields["cluster_key"]),
@@ -94,12 +94,12 @@ def read_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> StoreSecr
 
 def _read_cluster_id(root: str) -> bytes | None:
     with contextlib.suppress(DriveRejected, OSError):
-        identity = read_identity(RealFiles(), root)
+        identity = read_identity(OsFileLayer(), root)
         return None if identity is None else identity.cluster_id
     return None
 
 
 def _read(root: str) -> bytes:
     with contextlib.suppress(OSError):
-        return read_small_file(RealFiles(), f"{root}/{SECRETS_NAME}", _SIZE_BYTES_MAX)
+        return read_small_file(OsFileLayer(), f"{root}/{SECRETS_NAME}", _SIZE_BYTES_MAX)
     return b""

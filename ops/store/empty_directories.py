@@ -22,7 +22,7 @@ class EmptyPath(msgspec.Struct, frozen=True):
     capacity_bytes: int
 
 
-class EmptyDirectories:
+class EmptyDirectoryFinder:
     """Finds empty directories in threads, so that a hung filesystem does not block the caller."""
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class EmptyDirectories:
         lost = {report.drive.hex(): report.path for report in reports if report.condition in LOST}
         self._running = {path: one for path, one in self._running.items() if not one.done()}
         started = {
-            path: asyncio.ensure_future(asyncio.to_thread(_inspect, path))
+            path: asyncio.ensure_future(asyncio.to_thread(_probe_empty_directory, path))
             for path in lost.values()
             if path not in self._running
         }
@@ -48,7 +48,7 @@ class EmptyDirectories:
         }
 
 
-def _inspect(path: str) -> EmptyPath | None:
+def _probe_empty_directory(path: str) -> EmptyPath | None:
     try:
         with os.scandir(path) as entries:
             if any(entry.name not in ALLOWED_IN_EMPTY_DRIVE for entry in entries):

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 
-def act_as_owner(directory: Path) -> None:
+def switch_to_directory_owner(directory: Path) -> None:
     """If running as root, permanently switch to the user and group that own the directory.
 
     The service can then open the files that this process creates. Nothing changes if the directory

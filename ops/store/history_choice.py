@@ -12,9 +12,9 @@ from pathlib import Path
 
 from ops.errors import OperationFailed
 from ops.store.directory import StoreDirectoryError, flush_directory, lock_directory, write_durably
-from ops.store.file_owner import act_as_owner
+from ops.store.file_owner import switch_to_directory_owner
 from placement.metastore.lineage import DisputeReason, HistoryDispute, MetadataCopy, RecoveryOption
-from storage_node.formats.checked_fields import is_intact, with_checksum
+from storage_node.formats.checked_fields import has_valid_checksum, with_checksum
 from storage_node.formats.layout import SEGMENTS
 
 CHOICE_NAME = "keep.json"
@@ -33,7 +33,7 @@ def record_choice(directory: Path, drive: Path | None) -> None:
         raise OperationFailed(
             f"{drive} is not a drive: give --drive the path that `ostraka serve` printed"
         )
-    act_as_owner(directory)
+    switch_to_directory_owner(directory)
     try:
         lock = lock_directory(directory)
     except StoreDirectoryError as error:
@@ -50,7 +50,7 @@ def read_choice(directory: Path) -> str | None:
     file = directory / "run" / CHOICE_NAME
     try:
         fields = json.loads(file.read_bytes())
-        if isinstance(fields, dict) and is_intact(fields):
+        if isinstance(fields, dict) and has_valid_checksum(fields):
             return str(fields["path"])
         log.warning("%s is damaged and is ignored", file)
     except FileNotFoundError:
@@ -68,18 +68,18 @@ def remove_choice(directory: Path) -> None:
         flush_directory(file.parent)
 
 
-def keep_command(directory: Path, drive: str | None = None) -> str:
+def format_keep_history_command(directory: Path, drive: str | None = None) -> str:
     """Return the command line that keeps the state of `drive`, or of DIR if that is None."""
     argv = ["ostraka", "admin", "rebuild", "keep", "--dir", str(directory)]
     return shlex.join(argv if drive is None else [*argv, "--drive", drive])
 
 
-def rejection_reason(directory: Path) -> str:
+def describe_outvoted_drive(directory: Path) -> str:
     """Return the message that explains why an outvoted drive is not used, and the remedy."""
     return (
         "it holds changes that the rest of the store does not, so it comes from a clone or was "
         "left out of a restore. Put the store's own drive back. To use this drive and discard "
-        f"those changes, stop the store, run `{keep_command(directory)}`, and start it again"
+        f"those changes, stop the store, run `{format_keep_history_command(directory)}`, and start it again"
     )
 
 
@@ -92,7 +92,9 @@ def describe_dispute(
         return ", ".join(sorted(paths[copy] for copy in copies))
 
     def offer(option: RecoveryOption) -> str:
-        command = keep_command(directory, paths[option.keep] if option.keep.is_drive else None)
+        command = format_keep_history_command(
+            directory, paths[option.keep] if option.keep.is_drive else None
+        )
         if dispute.reason is DisputeReason.FORKED:
             goal = (
                 f"To continue from the state of {names(option.holders)} and discard the other "

@@ -3,12 +3,12 @@
 from collections.abc import Callable, Sequence
 
 from gateway.metadata import keys
-from gateway.metadata.records import MapCurrent, decode, encode
+from gateway.metadata.records import CurrentMapEpochRecord, decode, encode
 from ops.errors import OperationFailed
 from placement.cluster_map import ClusterMap
-from placement.errors import NewerFormat, OutcomeUnknown
+from placement.errors import MetadataFormatTooNew, OutcomeUnknown
 from placement.ids import Epoch
-from placement.metastore.interface import Compare, Metastore, Put, Txn, unchanged
+from placement.metastore.interface import Compare, Metastore, Put, Txn, key_unchanged_condition
 
 ATTEMPTS_MAX = 8
 
@@ -27,15 +27,15 @@ class MapStore:
         (current,) = await self._metastore.get_many([keys.MAP_CURRENT])
         if current is None:
             return None, 0
-        epoch = Epoch(decode(MapCurrent, current.value).epoch)
-        (found,) = await self._metastore.get_many([keys.map_epoch(epoch)])
+        epoch = Epoch(decode(CurrentMapEpochRecord, current.value).epoch)
+        (found,) = await self._metastore.get_many([keys.map_epoch_key(epoch)])
         if found is None:
             raise OperationFailed(
                 "the current cluster map is missing from the metadata", "map_missing"
             )
         try:
             return ClusterMap.decode(found.value), current.mod_revision
-        except NewerFormat as error:
+        except MetadataFormatTooNew as error:
             raise OperationFailed(str(error)) from error
 
     async def replace(
@@ -47,10 +47,10 @@ class MapStore:
         """
         value = new.encode()
         txn = Txn(
-            (unchanged(keys.MAP_CURRENT, revision), *compares),
+            (key_unchanged_condition(keys.MAP_CURRENT, revision), *compares),
             (
-                Put(keys.map_epoch(new.epoch), value),
-                Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=new.epoch))),
+                Put(keys.map_epoch_key(new.epoch), value),
+                Put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=new.epoch))),
             ),
         )
         try:
@@ -59,7 +59,7 @@ class MapStore:
             # Retry. If the retry fails its compares, the first attempt may have been applied.
             if (await self._metastore.txn(txn)).succeeded:
                 return True
-            (found,) = await self._metastore.get_many([keys.map_epoch(new.epoch)])
+            (found,) = await self._metastore.get_many([keys.map_epoch_key(new.epoch)])
             return found is not None and found.value == value
 
     async def change(

@@ -16,13 +16,13 @@ import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
-from gateway.metadata.snapshots import RebuiltRecord, SnapshotState
+from gateway.metadata.snapshots import MetadataRebuiltRecord, SnapshotState
 from ops.store.drive_age import (
-    clear_restored,
-    exceeds_tolerance,
-    find_restored,
-    publish_marks,
-    report_restored,
+    clear_restored_drive_reports,
+    find_restored_drives,
+    publish_drive_revisions,
+    report_restored_drives,
+    restored_drives_exceed_parity,
 )
 from ops.store.drive_probe import run_on_drives
 from ops.store.map_store import MapStore
@@ -31,9 +31,9 @@ from placement.ids import DriveId
 from placement.membership.records import CLUSTER, ClusterRecord
 from placement.membership.records import decode as decode_membership
 from placement.membership.records import encode as encode_membership
-from placement.metastore.interface import Metastore, Put, Range, Txn, unchanged
+from placement.metastore.interface import Metastore, Put, Range, Txn, key_unchanged_condition
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 from storage_node.formats.metadata_mark import (
     MetadataMark,
     MetadataMarkWriter,
@@ -41,7 +41,7 @@ from storage_node.formats.metadata_mark import (
     usable_drives_by_path,
 )
 from storage_node.interface import DriveReport
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 
 ATTEMPTS_MAX = 8
 CHECK_SECONDS = 5.0
@@ -59,7 +59,7 @@ class MetadataState(NamedTuple):
     mark: MetadataMark
     record: ClusterRecord
     cluster_revision: int
-    rebuilt: RebuiltRecord | None
+    rebuilt: MetadataRebuiltRecord | None
     rebuilt_revision: int
     as_of_ms: int
 
@@ -87,16 +87,16 @@ async def read_metadata_state(metastore: Metastore) -> MetadataState | None:
     if rebuilt.kvs:
         held_revision = rebuilt.kvs[0].mod_revision
         try:
-            held = decode(RebuiltRecord, rebuilt.kvs[0].value)
+            held = decode(MetadataRebuiltRecord, rebuilt.kvs[0].value)
         except RecordError as error:
             log.warning(
                 "the record that holds deletion cannot be read, so the hold stays: %s", error
             )
-            held = RebuiltRecord(running=False, incarnation=record.incarnation)
+            held = MetadataRebuiltRecord(running=False, incarnation=record.incarnation)
     return MetadataState(mark, record, cluster.kvs[0].mod_revision, held, held_revision, as_of_ms)
 
 
-async def hold_if_older(
+async def hold_deletion_if_rolled_back(
     metastore: Metastore, remembered: MetadataMark | None, *, is_cut: bool = False
 ) -> bool:
     """Put deletion on hold if the metadata is older than the `remembered` mark, or if `is_cut`.
@@ -148,14 +148,16 @@ async def supersede_incarnations(metastore: Metastore, seen: int) -> int:
     current = await read_metadata_state(metastore)
     assert current is not None
     incarnation = max(seen, current.record.incarnation) + 1
-    held = current.rebuilt or msgspec.structs.replace(_hold_record(current), behind=False)
+    held = current.rebuilt or msgspec.structs.replace(
+        _build_deletion_hold_record(current), behind=False
+    )
     is_done = await _begin_incarnation(metastore, current, incarnation, held)
     assert is_done, "no other process writes before the storage process is ready"
     return incarnation
 
 
-def _hold_record(current: MetadataState) -> RebuiltRecord:
-    return RebuiltRecord(
+def _build_deletion_hold_record(current: MetadataState) -> MetadataRebuiltRecord:
+    return MetadataRebuiltRecord(
         running=False,
         incarnation=current.record.incarnation,
         number=current.mark.snapshot,
@@ -169,16 +171,18 @@ async def _begin_incarnation(
     metastore: Metastore,
     current: MetadataState,
     incarnation: int,
-    held: RebuiltRecord | None = None,
+    held: MetadataRebuiltRecord | None = None,
 ) -> bool:
     """Begin an incarnation with deletion on hold. Return False after a concurrent change."""
-    held = msgspec.structs.replace(held or _hold_record(current), incarnation=incarnation)
+    held = msgspec.structs.replace(
+        held or _build_deletion_hold_record(current), incarnation=incarnation
+    )
     raised = msgspec.structs.replace(current.record, incarnation=incarnation)
     done = await metastore.txn(
         Txn(
             (
-                unchanged(CLUSTER, current.cluster_revision),
-                unchanged(keys.REBUILT, current.rebuilt_revision),
+                key_unchanged_condition(CLUSTER, current.cluster_revision),
+                key_unchanged_condition(keys.REBUILT, current.rebuilt_revision),
             ),
             (Put(CLUSTER, encode_membership(raised)), Put(keys.REBUILT, encode(held))),
         )
@@ -201,7 +205,7 @@ class RollbackDetector:
         self._cluster_id = cluster_id
         self._reports = reports
         self._clock = clock
-        self._memory = MetadataMarkWriter(RealFiles(), is_in_place)
+        self._memory = MetadataMarkWriter(OsFileLayer(), is_in_place)
         self._newest: MetadataMark | None = None
         self._checked: dict[str, DriveId] = {}
         """The drives in use whose marks were compared, and may therefore be overwritten."""
@@ -217,26 +221,30 @@ class RollbackDetector:
         self._newest = max(filter(None, [self._newest, *marks.values()]), default=None)
         await self._check_metadata()
         if marks:
-            await self._hold_if_restored({in_use[path]: mark for path, mark in marks.items()})
+            await self._hold_deletion_if_restored(
+                {in_use[path]: mark for path, mark in marks.items()}
+            )
         self._checked |= {path: in_use[path] for path in found}
 
     def _read_mark(self, path: str) -> MetadataMark | None:
-        return read_newest_mark(RealFiles(), [path], self._cluster_id)
+        return read_newest_mark(OsFileLayer(), [path], self._cluster_id)
 
-    async def _hold_if_restored(self, marks: Mapping[DriveId, MetadataMark]) -> None:
+    async def _hold_deletion_if_restored(self, marks: Mapping[DriveId, MetadataMark]) -> None:
         metastore = self._metastore
-        own = await find_restored(metastore, marks)
+        own = await find_restored_drives(metastore, marks)
         if not own:
             return
         names = ", ".join(report.path for report in self._reports() if report.drive in own)
         log.warning(
             "drives hold older data than they once did, as after restoring a snapshot: %s", names
         )
-        restored = await report_restored(metastore, set(own), self._clock.now_ms())
+        restored = await report_restored_drives(metastore, set(own), self._clock.now_ms())
         cluster, _ = await MapStore(metastore).current()
-        if cluster is not None and await asyncio.to_thread(exceeds_tolerance, cluster, restored):
+        if cluster is not None and await asyncio.to_thread(
+            restored_drives_exceed_parity, cluster, restored
+        ):
             await hold_deletion(metastore)
-            await clear_restored(metastore)
+            await clear_restored_drive_reports(metastore)
             log.error(
                 "%d drives are older than the metadata, more than scheme %s tolerates: nothing is "
                 "deleted. Go back to the drives' state with `ostraka admin rebuild cluster`, or "
@@ -246,7 +254,7 @@ class RollbackDetector:
             )
 
     async def _check_metadata(self) -> None:
-        await hold_if_older(self._metastore, self._newest)
+        await hold_deletion_if_rolled_back(self._metastore, self._newest)
         current = await read_metadata_state(self._metastore)
         if current is not None and current.mark.cluster_id == self._cluster_id:
             self._newest = current.mark
@@ -262,16 +270,16 @@ class RollbackDetector:
                     if self._newest is not None:
                         self._memory.write(self._newest, self._checked)
                     if self._clock.monotonic() >= publish_at:
-                        await self._publish()
+                        await self._publish_flushed_marks()
                         publish_at = self._clock.monotonic() + PUBLISH_SECONDS
                 await self._clock.sleep(CHECK_SECONDS)
 
-        self._task = start_supervised(go_on, self._clock, "checking the metadata's age")
+        self._task = start_restarting_task(go_on, self._clock, "checking the metadata's age")
 
-    async def _publish(self) -> None:
+    async def _publish_flushed_marks(self) -> None:
         flushed = self._memory.flushed.copy()
         if marks := {drive: flushed[drive] for drive in self._checked.values() if drive in flushed}:
-            await publish_marks(self._metastore, marks)
+            await publish_drive_revisions(self._metastore, marks)
 
     async def close(self) -> None:
         """Stop the task, then write and publish the last marks unless etcd does not respond."""
@@ -283,7 +291,7 @@ class RollbackDetector:
                 await self.check()
                 if self._newest is not None:
                     await asyncio.to_thread(self._memory.finish, self._newest, self._checked)
-                await self._publish()
+                await self._publish_flushed_marks()
 
 
 class DeletionGuard:
@@ -312,7 +320,7 @@ class DeletionGuard:
             self.is_held = self.is_behind = True
             return
         if current is not None and newest is not None and newest.is_newer_than(current.mark):
-            await hold_if_older(self._metastore, newest)
+            await hold_deletion_if_rolled_back(self._metastore, newest)
             current = await read_metadata_state(self._metastore)
         self._newest = None if current is None else current.mark
         held = None if current is None else current.rebuilt

@@ -16,7 +16,7 @@ from ops.store.directory import (
     write_durably,
 )
 from placement.runtime.clock import Randomness
-from storage_node.formats.checked_fields import has_checksum, is_intact, with_checksum
+from storage_node.formats.checked_fields import has_checksum, has_valid_checksum, with_checksum
 
 _PRINT_PENDING_NAME = "root-key-unshown"
 """A flag file in DIR/run that exists until a successful start has printed new root credentials."""
@@ -85,7 +85,7 @@ def load_credentials(path: Path) -> Credentials:
     file = path / "credentials.json"
     try:
         content = json.loads(file.read_bytes())
-        if has_checksum(content) and not is_intact(content):
+        if has_checksum(content) and not has_valid_checksum(content):
             raise ValueError("it is damaged")
         return Credentials(content["access_key"], Secret(content["secret_key"]))
     except PermissionError:

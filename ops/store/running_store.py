@@ -9,14 +9,14 @@ from pathlib import Path
 import msgspec
 
 from ops.store.directory import MigrationStage
-from storage_node.formats.checked_fields import has_checksum, is_intact, with_checksum
+from storage_node.formats.checked_fields import has_checksum, has_valid_checksum, with_checksum
 
 PORTS_NAME = "ports.json"
 _SOCKETS = Path("/proc/net/unix")
 _STORAGE_SOCKET = "/run/storage.sock"
 
 
-class RunningStore(msgspec.Struct, frozen=True, kw_only=True):
+class RunningStoreUrls(msgspec.Struct, frozen=True, kw_only=True):
     """The URLs of a running store, for clients on the same machine.
 
     `tls_cert` is the certificate that the store presents. Clients pin it, whatever host name it is
@@ -35,7 +35,7 @@ class RunningStore(msgspec.Struct, frozen=True, kw_only=True):
         return self.run_inode not in (0, (directory / "run").stat().st_ino)
 
 
-def write_ports(run: Path, store: RunningStore) -> None:
+def write_ports(run: Path, store: RunningStoreUrls) -> None:
     """Write ports.json for local commands.
 
     Errors, such as a full disk, do not stop the store. Commands then need explicit URLs.
@@ -50,13 +50,13 @@ def write_ports(run: Path, store: RunningStore) -> None:
             (run / PORTS_NAME).unlink(missing_ok=True)
 
 
-def read_ports(directory: Path) -> RunningStore | None:
+def read_ports(directory: Path) -> RunningStoreUrls | None:
     """Return the URLs that the store last used, or None if ports.json is missing or damaged."""
     with contextlib.suppress(OSError, ValueError, msgspec.DecodeError):
         data = (directory / "run" / PORTS_NAME).read_bytes()
         fields = json.loads(data)
-        if isinstance(fields, dict) and (is_intact(fields) or not has_checksum(fields)):
-            return msgspec.json.decode(data, type=RunningStore)
+        if isinstance(fields, dict) and (has_valid_checksum(fields) or not has_checksum(fields)):
+            return msgspec.json.decode(data, type=RunningStoreUrls)
     return None
 
 

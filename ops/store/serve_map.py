@@ -9,7 +9,7 @@ from ops.config.process_settings import NODE
 from placement.balance import balance_map, rebalance_with_drives
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.ids import DriveId, Epoch, Slot
-from placement.map_changes import LINEAGE_MAX, weight_of
+from placement.map_changes import LINEAGE_MAX, weight_for_capacity
 from placement.schemes import Scheme, default_scheme
 
 HOST = "local"
@@ -68,14 +68,16 @@ def _weigh_new_drives(
     """
     measured = [(d.weight, sizes.get(d.drive_id, DriveSize())) for d in known]
     measured = [(weight, size) for weight, size in measured if size.capacity_bytes]
-    by_size = sum(weight_of(size.capacity_bytes) for _, size in measured)
+    by_size = sum(weight_for_capacity(size.capacity_bytes) for _, size in measured)
     scale = sum(weight for weight, _ in measured) / by_size if measured else 1.0
     by_device = {size.device: weight for weight, size in measured if size.device}
     weights: dict[Slot, float] = {}
     for slot, drive in new.items():
         size = sizes.get(drive, DriveSize())
         if size.capacity_bytes:
-            weights[slot] = by_device.get(size.device, scale * weight_of(size.capacity_bytes))
+            weights[slot] = by_device.get(
+                size.device, scale * weight_for_capacity(size.capacity_bytes)
+            )
             if size.device:
                 by_device[size.device] = weights[slot]
     usual = statistics.median([*(drive.weight for drive in known), *weights.values()] or [1.0])

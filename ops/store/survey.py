@@ -35,11 +35,15 @@ from placement.metastore.lineage import (
     decode_lineage,
     reconcile_copies,
 )
-from placement.metastore.sqlite.log_state import FileState, LogPosition, read_file_state
+from placement.metastore.sqlite.log_state import LogPosition, MetadataFileState, read_file_state
 from storage_node.drive.lock import DriveLock, PrelockedFiles, in_use_message
 from storage_node.formats.identity import DriveIdentity, DriveRejected, read_identity
-from storage_node.io.files import RealFiles
-from storage_node.metadata_log.drive_lineage import LATEST, describe_drive, read_last_records
+from storage_node.io.files import OsFileLayer
+from storage_node.metadata_log.drive_lineage import (
+    LATEST,
+    read_last_records,
+    summarize_drive_history,
+)
 from storage_node.metadata_log.log import derive_log_secret
 from storage_node.metadata_log.recovery import LogTail
 
@@ -84,11 +88,11 @@ def survey_store(
     directory: Path, cluster_id: bytes, cluster_key: bytes, drives: Sequence[DriveEntry]
 ) -> StoreSurvey:
     """Lock and compare the drives of an already locked DIR. Blocks. Raises OperationFailed."""
-    state = _read_metadata(directory, cluster_id, verifies=False)
-    own = None if state is None else _copy_of(state, cluster_id)
+    state = _read_metadata_log_position(directory, cluster_id, verifies=False)
+    own = None if state is None else _build_metadata_copy(state, cluster_id)
     # Without a lineage, a fork shows only in the records around DIR's revision.
     since = own.committed.revision if own is not None and not own.runs else LATEST
-    inspector = _Inspector(cluster_id, derive_log_secret(cluster_key), since, drives)
+    inspector = _DriveInspector(cluster_id, derive_log_secret(cluster_key), since, drives)
     try:
         results = run_on_drives(inspector.inspect, [drive.path for drive in drives])
     except BaseException:
@@ -97,12 +101,14 @@ def survey_store(
     files = inspector.finish()
     found = {path: inspected for path, inspected in results.items() if inspected is not None}
     paths = {copy: path for path, one in found.items() if (copy := one.copy) is not None}
-    redundancy = _redundancy([record for one in found.values() for record in one.records], drives)
+    redundancy = _derive_log_redundancy(
+        [record for one in found.values() for record in one.records], drives
+    )
     # A file with pages of different ages can look like another history. It is rebuilt from the
     # drives as usual.
     if own is not None and (
         isinstance(reconcile_copies([*paths, own], redundancy), HistoryAgreement)
-        or _read_metadata(directory, cluster_id, verifies=True) is not None
+        or _read_metadata_log_position(directory, cluster_id, verifies=True) is not None
     ):
         paths[own] = str(directory)
     try:
@@ -166,7 +172,9 @@ def _resolve_history(
     raise OperationFailed(describe_dispute(decision, paths, directory))
 
 
-def _redundancy(records: Sequence[LogRecord], drives: Sequence[DriveEntry]) -> LogRedundancy:
+def _derive_log_redundancy(
+    records: Sequence[LogRecord], drives: Sequence[DriveEntry]
+) -> LogRedundancy:
     """Derive the store's redundancy from the log, since DIR's metadata may be unreadable."""
     slots = sorted(drive.slot for drive in drives)
     if not records:
@@ -177,7 +185,9 @@ def _redundancy(records: Sequence[LogRecord], drives: Sequence[DriveEntry]) -> L
     return LogRedundancy(frozenset(last.members or slots[: last.drives]), copies - 1)
 
 
-def _read_metadata(directory: Path, cluster_id: bytes, *, verifies: bool) -> FileState | None:
+def _read_metadata_log_position(
+    directory: Path, cluster_id: bytes, *, verifies: bool
+) -> MetadataFileState | None:
     """Read the log position of DIR's metadata file, or return None if it cannot be read.
 
     Opening the file later repairs or reports the damage.
@@ -194,7 +204,7 @@ def _read_metadata(directory: Path, cluster_id: bytes, *, verifies: bool) -> Fil
         return None
 
 
-def _copy_of(state: FileState, cluster_id: bytes) -> MetadataCopy:
+def _build_metadata_copy(state: MetadataFileState, cluster_id: bytes) -> MetadataCopy:
     return MetadataCopy(
         None,
         decode_lineage(state.value, cluster_id),
@@ -204,7 +214,7 @@ def _copy_of(state: FileState, cluster_id: bytes) -> MetadataCopy:
     )
 
 
-class _Inspector:
+class _DriveInspector:
     """Locks and reads drives in threads. A drive that responds too late is unlocked again."""
 
     def __init__(
@@ -214,7 +224,7 @@ class _Inspector:
         self._secret = secret
         self._since = since
         self._slots = {drive.path: drive.slot for drive in drives}
-        self._files = RealFiles()
+        self._files = OsFileLayer()
         self._guard = threading.Lock()
         self._locks: list[DriveLock] | None = []
 
@@ -231,7 +241,7 @@ class _Inspector:
                 return None
             lock.acquire()
             records = read_last_records(files, path, self._secret, self._since)
-            copy = describe_drive(files, path, slot, self._cluster_id, records)
+            copy = summarize_drive_history(files, path, slot, self._cluster_id, records)
             with self._guard:
                 if self._locks is not None:
                     self._locks.append(lock)

@@ -69,7 +69,7 @@ def current_language() -> str:
     return _current_language.get()
 
 
-def has_text(key: str) -> bool:
+def has_translation(key: str) -> bool:
     """Return whether the current language has a text for `key`."""
     return key in languages()[current_language()]
 

@@ -14,7 +14,7 @@ from placement.ids import DriveId, Slot
 from placement.membership.records import (
     SERVED,
     DriveRecord,
-    ServedRecord,
+    ServedDriveRecord,
     decode,
     drive_key,
     encode,
@@ -26,8 +26,8 @@ from placement.metastore.interface import (
     Put,
     Range,
     Txn,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
 
 
@@ -38,7 +38,7 @@ class ServedDrive(NamedTuple):
     slot: Slot
 
 
-def served_key(node: str, path: str) -> bytes:
+def drive_path_key(node: str, path: str) -> bytes:
     """Return the metadata key for a node's directory. Node names never contain NUL."""
     return SERVED + node.encode() + b"\x00" + path.encode(errors="surrogateescape")
 
@@ -47,8 +47,8 @@ async def record_drive_path(
     metastore: Metastore, node: str, path: str, served: ServedDrive
 ) -> None:
     """Record that the node serves a drive from `path`. Raise MetastoreUnavailable on failure."""
-    key = served_key(node, path)
-    value = encode(ServedRecord(drive=served.drive, slot=served.slot))
+    key = drive_path_key(node, path)
+    value = encode(ServedDriveRecord(drive=served.drive, slot=served.slot))
     (stored,) = await metastore.get_many([key])
     if stored is None or stored.value != value:
         await metastore.txn(Txn((), (Put(key, value),)))
@@ -57,7 +57,7 @@ async def record_drive_path(
 async def last_drive_at(metastore: Metastore, node: str, path: str) -> ServedDrive | None:
     """Return the drive that the node last served from `path`, or None if there was none or it was
     released. Raise MetastoreUnavailable on failure."""
-    (stored,) = await metastore.get_many([served_key(node, path)])
+    (stored,) = await metastore.get_many([drive_path_key(node, path)])
     return None if stored is None else _decode_served(stored)
 
 
@@ -70,7 +70,7 @@ async def expected_drives(
     somewhere else. Raise MetastoreUnavailable, or MembershipError for an unreadable record.
     """
     known = frozenset(drive.drive_id for drive in cluster.drives) if cluster else frozenset()
-    stored = await metastore.get_many([served_key(node, path) for path in paths])
+    stored = await metastore.get_many([drive_path_key(node, path) for path in paths])
     held = {
         path: _decode_served(kv) for path, kv in zip(paths, stored, strict=True) if kv is not None
     }
@@ -81,16 +81,16 @@ async def expected_drives(
         for (path, served), kv in zip(held.items(), records, strict=True)
         # A registration at the same location is from this node's previous run, whose lease has not
         # expired yet.
-        if kv is None or _is_at(decode(DriveRecord, kv.value), node, path)
+        if kv is None or _is_drive_at_path(decode(DriveRecord, kv.value), node, path)
     }
 
 
 def _decode_served(kv: KeyValue) -> ServedDrive:
-    record = decode(ServedRecord, kv.value)
+    record = decode(ServedDriveRecord, kv.value)
     return ServedDrive(DriveId(record.drive), Slot(record.slot))
 
 
-def _is_at(record: DriveRecord, node: str, path: str) -> bool:
+def _is_drive_at_path(record: DriveRecord, node: str, path: str) -> bool:
     return (record.node, record.path) == (node, path)
 
 
@@ -102,7 +102,7 @@ async def release_drive_paths(metastore: Metastore, drives: Collection[DriveId])
     for kv in page.kvs:
         if _decode_served(kv).drive in drives:
             done = await metastore.txn(
-                Txn((unchanged(kv.key, kv.mod_revision),), (DeleteRange(kv.key),))
+                Txn((key_unchanged_condition(kv.key, kv.mod_revision),), (DeleteRange(kv.key),))
             )
             count += done.succeeded
     return count

@@ -11,9 +11,9 @@ import logging
 
 from placement.errors import LeaseNotFound, MetastoreUnavailable
 from placement.membership.records import LEADERS, PROGRESS
-from placement.metastore.interface import Metastore, Put, Txn, absent, unchanged
+from placement.metastore.interface import Metastore, Put, Txn, absent, key_unchanged_condition
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 
 LEASE_SECONDS = 10
 NO_TERM = 0
@@ -42,7 +42,7 @@ class Leadership:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        self._task = start_supervised(self._keep_alive, self._clock, "renewing the leadership")
+        self._task = start_restarting_task(self._keep_alive, self._clock, "renewing the leadership")
 
     async def close(self) -> None:
         """Give up all leadership, so that another process can take over immediately."""
@@ -56,7 +56,7 @@ class Leadership:
     @property
     def held(self) -> frozenset[str]:
         """The names of the jobs that this process currently leads."""
-        return frozenset(self._held) if self._trusted else frozenset()
+        return frozenset(self._held) if self._is_lease_trusted else frozenset()
 
     def term(self, job: str) -> int:
         """Return an id for this process's current uninterrupted leadership of a job, or `NO_TERM`.
@@ -64,23 +64,23 @@ class Leadership:
         The id is the mod_revision of the job's `leader_key`. If it changes, another process may
         have led in between.
         """
-        return self._held.get(job, NO_TERM) if self._trusted else NO_TERM
+        return self._held.get(job, NO_TERM) if self._is_lease_trusted else NO_TERM
 
     @property
-    def _trusted(self) -> bool:
+    def _is_lease_trusted(self) -> bool:
         return self._clock.monotonic() < self._trusted_until
 
     async def leads(self, job: str) -> bool:
         """Try to become the leader of a job, and return whether this process leads it. Raise
         MetastoreUnavailable on failure."""
-        if not self._trusted:
+        if not self._is_lease_trusted:
             # Renew under a lock. Overwriting a lease that a concurrent call was just granted would
             # let the keys attached to it expire.
             async with self._renewing:
-                if not self._trusted:
+                if not self._is_lease_trusted:
                     self._held.clear()
                     self._published.clear()
-                    await self._renew()
+                    await self._renew_lease()
         if job in self._held:
             return True
         key, lease = leader_key(job), self._lease
@@ -93,7 +93,9 @@ class Leadership:
             if stored is not None and not stored.lease:
                 # Release 0.1.0 could leave a key without a lease, which would block the job
                 # forever.
-                await self._metastore.txn(Txn((unchanged(key, stored.mod_revision),), (claim,)))
+                await self._metastore.txn(
+                    Txn((key_unchanged_condition(key, stored.mod_revision),), (claim,))
+                )
                 (stored,) = await self._metastore.get_many([key])
         except LeaseNotFound:
             self._trusted_until = 0.0
@@ -108,7 +110,7 @@ class Leadership:
 
     async def publish(self, job: str, value: bytes) -> None:
         """Publish a job's progress under this process's lease, or raise MetastoreUnavailable."""
-        if not self._trusted or self._published.get(job) == (self._lease, value):
+        if not self._is_lease_trusted or self._published.get(job) == (self._lease, value):
             return
         with contextlib.suppress(LeaseNotFound):
             await self._metastore.txn(Txn((), (Put(PROGRESS + job.encode(), value, self._lease),)))
@@ -120,9 +122,9 @@ class Leadership:
             if self._lease:
                 with contextlib.suppress(MetastoreUnavailable):
                     async with self._renewing:
-                        await self._renew()
+                        await self._renew_lease()
 
-    async def _renew(self) -> None:
+    async def _renew_lease(self) -> None:
         sent_at = self._clock.monotonic()
         if self._lease:
             try:

@@ -20,7 +20,14 @@ import msgspec
 
 from placement.errors import MetastoreUnavailable, PlacementError
 from placement.ids import DriveId
-from placement.metastore.interface import Compare, Metastore, Put, Txn, absent, unchanged
+from placement.metastore.interface import (
+    Compare,
+    Metastore,
+    Put,
+    Txn,
+    absent,
+    key_unchanged_condition,
+)
 from placement.runtime.clock import Randomness
 
 CLUSTER = b"m/cluster"
@@ -81,7 +88,7 @@ class NodeRecord(_Record, frozen=True, kw_only=True):
     """The kernel's boot id. Processes with the same id may open the drives' files directly."""
 
 
-class ServedRecord(_Record, frozen=True, kw_only=True):
+class ServedDriveRecord(_Record, frozen=True, kw_only=True):
     """The drive that a node last served from a directory, with the slot in its identity file."""
 
     drive: bytes
@@ -154,7 +161,7 @@ async def join_cluster(
     raise MembershipError("the cluster's record keeps disappearing from the metadata store")
 
 
-async def require_cluster(metastore: Metastore, cluster_id: bytes) -> Compare:
+async def cluster_id_condition(metastore: Metastore, cluster_id: bytes) -> Compare:
     """Return a comparison that restricts a transaction to the given cluster.
 
     Raise MetastoreUnavailable if the store holds a different cluster or none, which happens when
@@ -170,7 +177,7 @@ async def require_cluster(metastore: Metastore, cluster_id: bytes) -> Compare:
             "the metadata store holds a different cluster from the one that this node's drives "
             "belong to"
         )
-    return unchanged(CLUSTER, stored.mod_revision)
+    return key_unchanged_condition(CLUSTER, stored.mod_revision)
 
 
 def cluster_record(cluster_id: bytes, incarnation: int, cluster_key: bytes) -> ClusterRecord:
@@ -178,13 +185,15 @@ def cluster_record(cluster_id: bytes, incarnation: int, cluster_key: bytes) -> C
     return ClusterRecord(
         cluster_id=cluster_id,
         incarnation=incarnation,
-        key_check=_key_check(cluster_key, cluster_id),
+        key_check=_compute_key_check_value(cluster_key, cluster_id),
     )
 
 
 def matches_cluster_key(record: ClusterRecord, cluster_key: bytes) -> bool:
-    return hmac.compare_digest(record.key_check, _key_check(cluster_key, record.cluster_id))
+    return hmac.compare_digest(
+        record.key_check, _compute_key_check_value(cluster_key, record.cluster_id)
+    )
 
 
-def _key_check(cluster_key: bytes, cluster_id: bytes) -> bytes:
+def _compute_key_check_value(cluster_key: bytes, cluster_id: bytes) -> bytes:
     return hmac.digest(cluster_key, _KEY_CHECK + cluster_id, hashlib.sha256)

@@ -11,11 +11,11 @@ from placement.membership.records import (
     DriveRecord,
     MembershipError,
     NodeRecord,
+    cluster_id_condition,
     decode,
     drive_key,
     encode,
     node_key,
-    require_cluster,
 )
 from placement.metastore.interface import (
     OPERATIONS_MAX,
@@ -25,7 +25,7 @@ from placement.metastore.interface import (
     Metastore,
     Put,
     Txn,
-    unchanged,
+    key_unchanged_condition,
 )
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import cancel_and_wait
@@ -34,7 +34,7 @@ LEASE_SECONDS = 10
 _log = logging.getLogger("ostraka.membership")
 
 
-class Registrar:
+class NodeRegistrar:
     """Keeps a node and its drives registered in the metadata store.
 
     The `failed` future gets an exception if registration stops, usually because another process
@@ -78,7 +78,7 @@ class Registrar:
         self.update(drives)
         while self._changed.is_set():  # set again if a round could not write everything
             self._changed.clear()
-            await self._renew()
+            await self._renew_lease_and_records()
         self._task = asyncio.create_task(self._run(), name="membership")
         self._task.add_done_callback(self._on_task_done)
 
@@ -111,7 +111,7 @@ class Registrar:
                     await self._changed.wait()
             self._changed.clear()
             try:
-                await self._renew()
+                await self._renew_lease_and_records()
                 if is_failing:
                     is_failing = False
                     _log.warning("the node's registration is being renewed again")
@@ -125,10 +125,10 @@ class Registrar:
                 self.failed.set_exception(error)
                 return
 
-    async def _renew(self) -> None:
+    async def _renew_lease_and_records(self) -> None:
         """Renew or replace the lease, then write any missing or outdated records."""
         if self._cluster_id:
-            self._cluster = (await require_cluster(self._metastore, self._cluster_id),)
+            self._cluster = (await cluster_id_condition(self._metastore, self._cluster_id),)
         if self._lease:
             try:
                 await self._metastore.lease_keep_alive(self._lease)
@@ -155,7 +155,7 @@ class Registrar:
                 raise MembershipError(f"another process has registered as node {self._node.name}")
         cluster = self._cluster
         if not await self._put(key, encode(self._node), stored) and self._cluster_id:
-            self._cluster = (await require_cluster(self._metastore, self._cluster_id),)
+            self._cluster = (await cluster_id_condition(self._metastore, self._cluster_id),)
             if self._cluster != cluster:  # The cluster's record changed, not the node's.
                 self._changed.set()
                 return
@@ -173,7 +173,7 @@ class Registrar:
             for drive, kv in zip(batch, stored, strict=True):
                 record = wanted.get(drive)
                 if record is None:
-                    await self._forget_drive(drive, kv)
+                    await self._delete_drive_record(drive, kv)
                 else:
                     await self._write_drive(drive, record, kv)
 
@@ -200,16 +200,16 @@ class Registrar:
             self._changed.set()
 
     async def _put(self, key: bytes, value: bytes, stored: KeyValue | None) -> bool:
-        before = unchanged(key, 0 if stored is None else stored.mod_revision)
+        before = key_unchanged_condition(key, 0 if stored is None else stored.mod_revision)
         done = await self._metastore.txn(
             Txn((before, *self._cluster), (Put(key, value, self._lease),))
         )
         return done.succeeded
 
-    async def _forget_drive(self, drive: DriveId, stored: KeyValue | None) -> None:
+    async def _delete_drive_record(self, drive: DriveId, stored: KeyValue | None) -> None:
         if stored is not None and stored.lease == self._lease:
             key = drive_key(drive)
             await self._metastore.txn(
-                Txn((unchanged(key, stored.mod_revision),), (DeleteRange(key),))
+                Txn((key_unchanged_condition(key, stored.mod_revision),), (DeleteRange(key),))
             )
         self._published.discard(drive)

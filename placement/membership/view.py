@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from placement.errors import Compacted, MetastoreUnavailable
+from placement.errors import MetastoreUnavailable, RevisionCompacted
 from placement.ids import DriveId
 from placement.membership.records import (
     DRIVES,
@@ -16,7 +16,7 @@ from placement.membership.records import (
 )
 from placement.metastore.interface import Event, KeyValue, Metastore, Range, prefix_end
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 
 RETRY_SECONDS = 0.5
 _log = logging.getLogger("ostraka.membership")
@@ -36,7 +36,9 @@ class MembershipView:
     async def start(self) -> None:
         """Load all records, then watch for changes. Raise MetastoreUnavailable if loading fails."""
         await self.load()
-        self._task = start_supervised(self._follow, self._clock, "watching the membership")
+        self._task = start_restarting_task(
+            self._watch_membership_changes, self._clock, "watching the membership"
+        )
 
     async def close(self) -> None:
         if self._task is not None:
@@ -80,7 +82,7 @@ class MembershipView:
         for callback in self.changed:
             callback()
 
-    async def _follow(self) -> None:
+    async def _watch_membership_changes(self) -> None:
         while True:
             try:
                 revision = await self.load()
@@ -92,6 +94,6 @@ class MembershipView:
                     applied = [self._apply(event) for event in batch.events]
                     if any(applied):
                         self._notify()
-            except (MetastoreUnavailable, Compacted) as error:
+            except (MetastoreUnavailable, RevisionCompacted) as error:
                 _log.info("the membership watch ended: %s", error)
             await self._clock.sleep(RETRY_SECONDS)

@@ -6,7 +6,7 @@ nested transaction as a write. etcd evaluates the comparisons of all children be
 rejects a key that is put twice, so no member of a batch may touch a key that another member writes.
 A conflicting transaction keeps its position in the queue and joins a later batch.
 
-`take_reads` and `take_writes` plan the batches. `Coalescer` sends them and is independent of etcd.
+`pop_read_batch` and `pop_write_batch` plan the batches. `RequestCoalescer` sends them and is independent of etcd.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import OPERATIONS_MAX, DeleteRange, Put, Range, Txn
 from placement.metastore.transactions import EVERYTHING_AFTER
-from placement.runtime.batch_delay import BatchDelay
+from placement.runtime.batch_delay import BatchSendTimer
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 
 BATCH_SIZE_BYTES_MAX = 1 << 20
@@ -37,7 +37,7 @@ Span = tuple[bytes, bytes]
 """A half-open key range [start, end). An empty end means that there is no upper bound."""
 
 
-class Footprint(NamedTuple):
+class TxnKeyFootprint(NamedTuple):
     """The keys and key ranges that a transaction touches, and the subset that it may write."""
 
     points: frozenset[bytes]
@@ -50,7 +50,7 @@ class Footprint(NamedTuple):
     """The length of the transaction's longest list of comparisons or operations."""
 
 
-def footprint_of(txn: Txn) -> Footprint:
+def footprint_of(txn: Txn) -> TxnKeyFootprint:
     """Return the keys that either branch of a transaction touches. Nested transactions are not
     inspected, because their parent is always sent alone."""
     points: set[bytes] = set()
@@ -78,7 +78,7 @@ def footprint_of(txn: Txn) -> Footprint:
                 points.add(operation.key)
             if isinstance(operation, Range) and operation.revision:
                 is_batchable = False
-    return Footprint(
+    return TxnKeyFootprint(
         frozenset(points | written),
         (*spans, *written_spans),
         frozenset(written),
@@ -110,7 +110,7 @@ class QueuedWrite:
         self.future: asyncio.Future[Any] | None = None
 
 
-def take_reads(waiting: deque[QueuedRead]) -> list[QueuedRead]:
+def pop_read_batch(waiting: deque[QueuedRead]) -> list[QueuedRead]:
     taken: list[QueuedRead] = []
     count = 0
     while waiting and (not taken or count + len(waiting[0].requests) <= OPERATIONS_MAX):
@@ -119,7 +119,7 @@ def take_reads(waiting: deque[QueuedRead]) -> list[QueuedRead]:
     return taken
 
 
-def take_writes(waiting: deque[QueuedWrite]) -> list[QueuedWrite]:
+def pop_write_batch(waiting: deque[QueuedWrite]) -> list[QueuedWrite]:
     """Remove and return the first queued transaction, plus later ones that fit into its batch
     without conflicts. The remaining transactions keep their order."""
     taken = [waiting.popleft()]
@@ -160,14 +160,14 @@ class _BatchFootprint:
         self.written_points: set[bytes] = set()
         self.written_spans: list[Span] = []
 
-    def add(self, footprint: Footprint) -> None:
+    def add(self, footprint: TxnKeyFootprint) -> None:
         self.points |= footprint.points
         self.written_points |= footprint.written_points
         if footprint.spans:
             self.spans += footprint.spans
             self.written_spans += footprint.written_spans
 
-    def conflicts_with(self, footprint: Footprint) -> bool:
+    def conflicts_with(self, footprint: TxnKeyFootprint) -> bool:
         """Return whether the transaction writes a key that the batch touches, or the reverse."""
         if not self.points.isdisjoint(footprint.written_points):
             return True
@@ -213,14 +213,14 @@ class QueuedRequest(Protocol):
 Item = TypeVar("Item", bound=QueuedRequest)
 
 
-class Coalescer(Generic[Item]):
+class RequestCoalescer(Generic[Item]):
     """Sends concurrent metadata requests in batches.
 
     A batch holds the requests of one event loop iteration, or those that arrived while other
     batches were in flight. `take` selects the next batch from the queue. `send` executes it and
     returns one result per request. An exception that `send` returns fails that request; one that it
     raises fails the whole batch. With `batch_delay`, a batch briefly waits for more requests (see
-    `BatchDelay`).
+    `BatchSendTimer`).
     """
 
     def __init__(
@@ -235,7 +235,7 @@ class Coalescer(Generic[Item]):
         self._take = take
         self._send = send
         self._in_flight_max = in_flight_max
-        self._delay = BatchDelay(self._schedule, cpu_pressure) if batch_delay else None
+        self._delay = BatchSendTimer(self._schedule_batch, cpu_pressure) if batch_delay else None
         self._waiting: deque[Item] = deque()
         self._tasks: set[asyncio.Task[None]] = set()
         self._scheduled = False
@@ -271,15 +271,15 @@ class Coalescer(Generic[Item]):
 
     def _schedule_after_delay(self) -> None:
         if self._delay is None:
-            self._schedule()
+            self._schedule_batch()
         else:
             self._delay.schedule(len(self._waiting))
 
-    def _schedule(self) -> None:
+    def _schedule_batch(self) -> None:
         """Launch a batch after this loop iteration, so that more requests can join it."""
         if not self._scheduled:
             self._scheduled = True
-            asyncio.get_running_loop().call_soon(self._launch)
+            asyncio.get_running_loop().call_soon(self._launch_batch)
 
     def _start_overdue_timer(self, loop: asyncio.AbstractEventLoop) -> None:
         """Set a timer that launches the queued requests if the batch in flight takes too long."""
@@ -288,7 +288,7 @@ class Coalescer(Generic[Item]):
 
     def _on_overdue(self) -> None:
         self._overdue_timer = None
-        self._launch()
+        self._launch_batch()
 
     def _may_launch(self, loop: asyncio.AbstractEventLoop) -> bool:
         if not self._tasks:
@@ -300,7 +300,7 @@ class Coalescer(Generic[Item]):
             or loop.time() - self._launched_at >= OVERDUE_SECONDS / 2
         )
 
-    def _launch(self) -> None:
+    def _launch_batch(self) -> None:
         self._scheduled = False
         loop = asyncio.get_running_loop()
         while self._waiting and self._may_launch(loop):

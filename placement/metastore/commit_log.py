@@ -180,7 +180,7 @@ def append_all(log: CommitLog, records: Iterator[LogRecord], done: Callable[[boo
     next_group()
 
 
-class LogEnd(NamedTuple):
+class LogRecordsSinceRevision(NamedTuple):
     """The log records that follow a given revision, and whether the log is complete.
 
     `records` must be applied in order. `covers_start` says whether the log reaches back to that
@@ -199,7 +199,7 @@ def follow_log(
     revision: int,
     place: TermId,
     is_whole: Callable[[LogRecord], bool] = lambda record: True,
-) -> LogEnd:
+) -> LogRecordsSinceRevision:
     """Select the committed log records after `revision`, ignoring terms older than `place`.
 
     `is_whole` checks that the shards of the last record exist. If they do not, that record was
@@ -211,7 +211,7 @@ def follow_log(
         for r in sorted(log_records, key=lambda r: (r.copies, not r.is_short), reverse=True)
         if r.incarnation == place.incarnation and (r.place >= place or r.after <= revision)
     }
-    void_terms = _void_terms(records.values())
+    void_terms = _find_abandoned_terms(records.values())
     left = sorted(
         (r for r in records.values() if r.term not in void_terms),
         key=lambda r: (r.before, r.after),
@@ -240,10 +240,10 @@ def follow_log(
     is_open = bool(chain) and not any(r.before >= chain[-1].after for r in left)
     if is_open and not is_whole(chain[-1]):
         chain.pop()
-    return LogEnd(chain, covers_start, has_gap, newest)
+    return LogRecordsSinceRevision(chain, covers_start, has_gap, newest)
 
 
-def _void_terms(records: Collection[LogRecord]) -> set[int]:
+def _find_abandoned_terms(records: Collection[LogRecord]) -> set[int]:
     """Return the abandoned terms: those that a later term skips by continuing from an earlier
     one.
     """
@@ -266,6 +266,8 @@ def records_to_resend(records: Sequence[LogRecord]) -> list[LogRecord]:
     return [r for r in records if r.is_short or r is last[r.term]]
 
 
-def has_voided_changes(log_records: Iterable[LogRecord], revision: int, place: TermId) -> bool:
+def has_changes_discarded_by_log(
+    log_records: Iterable[LogRecord], revision: int, place: TermId
+) -> bool:
     """Return whether metadata at `revision` in term `place` has changes that the log discarded."""
     return any(r.place > place and r.before < revision for r in log_records)

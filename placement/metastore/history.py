@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Iterable
 from typing import NamedTuple
 
-from placement.errors import Compacted, MetastoreUnavailable
+from placement.errors import MetastoreUnavailable, RevisionCompacted
 from placement.metastore.interface import Event, KeyValue, WatchBatch
 
 CHANGES_MAX = 100_000
@@ -20,7 +20,7 @@ _BATCH_SIZE_BYTES_MAX = 4 << 20
 _CHANGE_OVERHEAD_BYTES = 300
 
 
-class Change(NamedTuple):
+class KeyChangeStates(NamedTuple):
     """A key's state before and after one operation. None means that the key is absent."""
 
     key: bytes
@@ -30,11 +30,11 @@ class Change(NamedTuple):
 
 class _Entry(NamedTuple):
     revision: int
-    changes: tuple[Change, ...]
+    changes: tuple[KeyChangeStates, ...]
     size_bytes: int
 
 
-class History:
+class RevisionHistory:
     """Stores the changes of each recent revision. `floor` is the oldest readable revision."""
 
     def __init__(
@@ -47,7 +47,7 @@ class History:
         self._changes_max = changes_max
         self._size_bytes_max = size_bytes_max
 
-    def append(self, revision: int, changes: Iterable[Change]) -> None:
+    def append(self, revision: int, changes: Iterable[KeyChangeStates]) -> None:
         """Record a revision's changes, evicting the oldest revisions to stay within limits."""
         recorded = tuple(changes)
         size = 0
@@ -77,9 +77,9 @@ class History:
 
     def undo(self, revision: int, present: int) -> dict[bytes, KeyValue | None]:
         """Return the state at `revision` of every key that changed between then and `present`.
-        Raise Compacted if `revision` is too old."""
+        Raise RevisionCompacted if `revision` is too old."""
         if revision < self.floor:
-            raise Compacted(self.floor)
+            raise RevisionCompacted(self.floor)
         past: dict[bytes, KeyValue | None] = {}
         for entry in reversed(self._entries):
             if entry.revision <= revision:
@@ -89,12 +89,12 @@ class History:
                     past[change.key] = change.before
         return past
 
-    def since(self, revision: int, present: int) -> list[tuple[int, tuple[Change, ...]]]:
+    def since(self, revision: int, present: int) -> list[tuple[int, tuple[KeyChangeStates, ...]]]:
         """Return the changes of each revision from `revision` to `present`, oldest first. Raise
         Compacted if `revision` is too old."""
         if revision <= self.floor:
-            raise Compacted(self.floor)
-        revisions: list[tuple[int, tuple[Change, ...]]] = []
+            raise RevisionCompacted(self.floor)
+        revisions: list[tuple[int, tuple[KeyChangeStates, ...]]] = []
         for entry in reversed(self._entries):
             if entry.revision < revision:
                 break
@@ -134,13 +134,13 @@ class _Watch:
             self.waiter.set_result(None)
 
 
-class Watches:
-    """Delivers changes from a `History` to the active watches.
+class WatchDispatcher:
+    """Delivers changes from a `RevisionHistory` to the active watches.
 
     Watches have no buffer of their own, so a watch that falls too far behind gets Compacted.
     """
 
-    def __init__(self, history: History, revision: int) -> None:
+    def __init__(self, history: RevisionHistory, revision: int) -> None:
         self.revision = revision
         """The newest durable revision. Later revisions are not delivered yet."""
         self._history = history
@@ -191,7 +191,7 @@ class Watches:
             raise MetastoreUnavailable("too many watches")
         watch = _Watch(key, range_end, start_revision or self.revision + 1, previous=previous)
         if watch.position <= self._history.floor:
-            raise Compacted(self._history.floor)
+            raise RevisionCompacted(self._history.floor)
         watch.pending = True
         self._watches.add(watch)
         first = True
@@ -230,7 +230,7 @@ class Watches:
         return WatchBatch(watch.position - 1, tuple(events))
 
 
-def event_of(change: Change, revision: int, *, previous: bool = False) -> Event:
+def event_of(change: KeyChangeStates, revision: int, *, previous: bool = False) -> Event:
     before = change.before if previous else None
     if change.after is not None:
         return Event(change.after, deleted=False, previous=before)

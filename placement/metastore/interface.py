@@ -8,7 +8,7 @@ rely only on what etcd v3 guarantees:
 - A transaction that puts a key twice is rejected with `DuplicateKey`.
 - A request has at most 1.5 MiB and 128 operations or comparisons per level. A nested level has 128
   minus its parent's count. Larger requests fail with `RequestTooLarge`.
-- Reads are linearizable. A read at a revision that is no longer kept raises `Compacted`.
+- Reads are linearizable. A read at a revision that is no longer kept raises `RevisionCompacted`.
 
 The structs below are also RPC messages (see wire.py), encoded as arrays of their fields, so new
 fields must be appended and have defaults.
@@ -46,7 +46,7 @@ and the key is not read.
 UNGUARDED: GuardedValue = (0, None, None)
 
 
-class GuardedScan(NamedTuple):
+class PageWithGuardKey(NamedTuple):
     """The result of reading a page of keys together with a separate "guard" key, from one snapshot.
 
     `more` means that further keys follow. If the guard is absent, its revision is 0 and the range
@@ -59,7 +59,7 @@ class GuardedScan(NamedTuple):
     more: bool
 
 
-class Target(Enum):
+class ComparedKeyProperty(Enum):
     """The property of a key that a comparison tests. An absent key has version and revisions 0."""
 
     VERSION = 0
@@ -69,7 +69,7 @@ class Target(Enum):
     LEASE = 4
 
 
-class Relation(Enum):
+class CompareOperator(Enum):
     """The operator of a comparison."""
 
     EQUAL = 0
@@ -86,8 +86,8 @@ class Compare(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
 
     key: bytes
-    target: Target
-    relation: Relation
+    target: ComparedKeyProperty
+    relation: CompareOperator
     operand: int | bytes
     range_end: bytes | None = None
 
@@ -195,7 +195,7 @@ class Metastore(Protocol):
         ...
 
     async def range(self, request: Range) -> RangeResult:
-        """Read a range linearizably. Raise `Compacted` if the requested revision is too old."""
+        """Read a range linearizably. Raise `RevisionCompacted` if the requested revision is too old."""
         ...
 
     async def read(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
@@ -222,7 +222,7 @@ class Metastore(Protocol):
 
         The first batch may be empty; it confirms the watch and its starting revision. With
         `previous`, events include the key's earlier state unless it has been compacted. Raise
-        `Compacted` if the revision is gone, or `MetastoreUnavailable` if the connection is lost.
+        `RevisionCompacted` if the revision is gone, or `MetastoreUnavailable` if the connection is lost.
         The caller must then read the range again and start a new watch.
         """
         ...
@@ -275,22 +275,30 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 def absent(key: bytes) -> Compare:
-    return Compare(key, Target.MOD_REVISION, Relation.EQUAL, 0)
+    return Compare(key, ComparedKeyProperty.MOD_REVISION, CompareOperator.EQUAL, 0)
 
 
-def unchanged(key: bytes, mod_revision: int) -> Compare:
+def key_unchanged_condition(key: bytes, mod_revision: int) -> Compare:
     """Return a comparison that holds if the key still has this mod_revision (0 if absent)."""
-    return Compare(key, Target.MOD_REVISION, Relation.EQUAL, mod_revision)
+    return Compare(key, ComparedKeyProperty.MOD_REVISION, CompareOperator.EQUAL, mod_revision)
 
 
 def exists(key: bytes) -> Compare:
-    return Compare(key, Target.MOD_REVISION, Relation.GREATER, 0)
+    return Compare(key, ComparedKeyProperty.MOD_REVISION, CompareOperator.GREATER, 0)
 
 
-def none_under(prefix: bytes) -> Compare:
-    return Compare(prefix, Target.VERSION, Relation.EQUAL, 0, prefix_end(prefix))
+def prefix_empty_condition(prefix: bytes) -> Compare:
+    return Compare(
+        prefix, ComparedKeyProperty.VERSION, CompareOperator.EQUAL, 0, prefix_end(prefix)
+    )
 
 
-def none_put_since(prefix: bytes, revision: int) -> Compare:
+def no_puts_since_condition(prefix: bytes, revision: int) -> Compare:
     """Return a comparison that holds if no key under `prefix` is newer than `revision`."""
-    return Compare(prefix, Target.MOD_REVISION, Relation.LESS, revision + 1, prefix_end(prefix))
+    return Compare(
+        prefix,
+        ComparedKeyProperty.MOD_REVISION,
+        CompareOperator.LESS,
+        revision + 1,
+        prefix_end(prefix),
+    )

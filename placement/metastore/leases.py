@@ -65,13 +65,15 @@ class Leases:
         lease.
         """
         if self._deadlines and (self._expiry_task is None or self._expiry_task.done()):
-            self._expiry_task = asyncio.get_running_loop().create_task(self._run(expire))
+            self._expiry_task = asyncio.get_running_loop().create_task(
+                self._run_expiry_loop(expire)
+            )
 
     async def close(self) -> None:
         if self._expiry_task is not None:
             await cancel_and_wait(self._expiry_task)
 
-    async def _run(self, expire: Callable[[int], Awaitable[None]]) -> None:
+    async def _run_expiry_loop(self, expire: Callable[[int], Awaitable[None]]) -> None:
         while self._deadlines:
             for lease in self.expired_ids():
                 await expire(lease)

@@ -32,7 +32,7 @@ class HistoryPosition(NamedTuple):
 BEGINNING = HistoryPosition(0, 0)
 
 
-class Run(msgspec.Struct, array_like=True, frozen=True):
+class StorageProcessRun(msgspec.Struct, array_like=True, frozen=True):
     """One start of the storage process.
 
     `number` increases with each start. `start` is the metadata position at which the previous run
@@ -46,7 +46,7 @@ class Run(msgspec.Struct, array_like=True, frozen=True):
     merged: tuple[bytes, ...] = ()
 
 
-Lineage = tuple[Run, ...]
+Lineage = tuple[StorageProcessRun, ...]
 """The starts of the store that led to a metadata copy, oldest first. Empty if an earlier release
 wrote the copy.
 """
@@ -123,7 +123,7 @@ class HistoryAgreement:
         others = [copy.runs[-1] for copy in self.rejected if merges and copy.runs]
         number = 1 + max((run.number for run in (*parent[-1:], *others)), default=0)
         merged = tuple(sorted({run.id for run in others}))
-        return (*parent, Run(run_id, number, start, merged))[-RUNS_MAX:]
+        return (*parent, StorageProcessRun(run_id, number, start, merged))[-RUNS_MAX:]
 
 
 class DisputeReason(Enum):
@@ -169,10 +169,10 @@ def have_forked(one: MetadataCopy, other: MetadataCopy) -> bool:
     """Return whether two metadata copies have diverged: each has commits that the other lacks."""
     if not (one.runs and other.runs):
         return _term_contradicts(one, other) or _term_contradicts(other, one)
-    return not (_leads_to(one, other) or _leads_to(other, one))
+    return not (_is_ancestor_of(one, other) or _is_ancestor_of(other, one))
 
 
-def _leads_to(earlier: MetadataCopy, later: MetadataCopy) -> bool:
+def _is_ancestor_of(earlier: MetadataCopy, later: MetadataCopy) -> bool:
     last = earlier.runs[-1]
     if last.id == later.runs[-1].id or any(last.id in run.merged for run in later.runs):
         return True
@@ -211,7 +211,9 @@ def reconcile_copies(
         if not (has_directory and len(best) > len(others[0]) and _has_quorum(best, redundancy)):
             options = [
                 RecoveryOption(
-                    _representative(history, histories), history, _agreement(copies, history)
+                    _pick_representative_copy(history, histories),
+                    history,
+                    _build_agreement(copies, history),
                 )
                 for history in histories
             ]
@@ -219,7 +221,7 @@ def reconcile_copies(
     rolled_back = _rolled_back_drives(best, redundancy)
     current = tuple(copy for copy in best if copy not in rolled_back)
     if not rolled_back or _has_quorum(current, redundancy):
-        return _agreement(copies, best)
+        return _build_agreement(copies, best)
     # One drive that is ahead of DIR and all other drives does not overrule them.
     for outlier in (copy for copy in current if copy.is_drive):
         remaining = tuple(copy for copy in best if copy is not outlier)
@@ -228,8 +230,12 @@ def reconcile_copies(
             and _has_quorum(remaining, redundancy)
             and not _rolled_back_drives(remaining, redundancy)
         ):
-            return _agreement(copies, remaining)
-    options = [RecoveryOption(_representative(best, histories), current, _agreement(copies, best))]
+            return _build_agreement(copies, remaining)
+    options = [
+        RecoveryOption(
+            _pick_representative_copy(best, histories), current, _build_agreement(copies, best)
+        )
+    ]
     # Go back no further than to the newest state that the drives hold completely.
     for restored in sorted(rolled_back, key=lambda copy: copy.age, reverse=True):
         older = _copies_after_rollback(restored, best)
@@ -237,11 +243,11 @@ def reconcile_copies(
         if not lacking or _has_quorum([copy for copy in older if copy not in lacking], redundancy):
             break
     if len(best) / 2 <= len(older) < len(best):
-        options.insert(0, RecoveryOption(restored, older, _agreement(copies, older)))
+        options.insert(0, RecoveryOption(restored, older, _build_agreement(copies, older)))
     return HistoryDispute(DisputeReason.ROLLED_BACK, tuple(options), rolled_back)
 
 
-def _agreement(
+def _build_agreement(
     copies: Sequence[MetadataCopy], accepted: tuple[MetadataCopy, ...]
 ) -> HistoryAgreement:
     return HistoryAgreement(accepted, tuple(copy for copy in copies if copy not in accepted))
@@ -298,7 +304,7 @@ def _proves_rollback(witness: MetadataCopy, drive: MetadataCopy) -> bool:
     return drive.slot is not None and witness.witnessed.get(drive.slot, BEGINNING) > drive.logged
 
 
-def _representative(
+def _pick_representative_copy(
     history: tuple[MetadataCopy, ...], histories: Sequence[tuple[MetadataCopy, ...]]
 ) -> MetadataCopy:
     """Return the copy that stands for a history's newest state: the store directory if it holds

@@ -4,13 +4,13 @@ from bisect import bisect_left, insort
 from collections.abc import AsyncIterator, Sequence
 
 from placement.errors import LeaseNotFound, MetastoreUnavailable, RequestTooLarge
-from placement.metastore.history import Change, History, Watches
+from placement.metastore.history import KeyChangeStates, RevisionHistory, WatchDispatcher
 from placement.metastore.interface import (
     OPERATIONS_MAX,
     UNGUARDED,
-    GuardedScan,
     GuardedValue,
     KeyValue,
+    PageWithGuardKey,
     Range,
     RangeResult,
     Txn,
@@ -22,8 +22,8 @@ from placement.metastore.transactions import (
     EVERYTHING_AFTER,
     check_revision,
     check_txn,
-    end_lease,
-    execute,
+    delete_lease_keys,
+    execute_txn,
     read_range,
     without_value,
 )
@@ -45,14 +45,14 @@ class MemoryKeySpace:
     def scan(
         self, key: bytes, range_end: bytes | None, limit: int, *, keys_only: bool = False
     ) -> list[KeyValue]:
-        start, stop = self._bounds(key, range_end)
+        start, stop = self._range_indexes(key, range_end)
         if limit:
             stop = min(stop, start + limit)
         entry = [self._kvs[name] for name in self._keys[start:stop]]
         return [without_value(kv) for kv in entry] if keys_only else entry
 
     def count(self, key: bytes, range_end: bytes | None) -> int:
-        start, stop = self._bounds(key, range_end)
+        start, stop = self._range_indexes(key, range_end)
         return max(stop - start, 0)
 
     def put(self, kv: KeyValue) -> None:
@@ -77,7 +77,7 @@ class MemoryKeySpace:
     def lease_keys(self, lease: int) -> list[bytes]:
         return sorted(self._attached.get(lease, ()))
 
-    def _bounds(self, key: bytes, range_end: bytes | None) -> tuple[int, int]:
+    def _range_indexes(self, key: bytes, range_end: bytes | None) -> tuple[int, int]:
         start = bisect_left(self._keys, key)
         if range_end == EVERYTHING_AFTER:
             return start, len(self._keys)
@@ -93,13 +93,13 @@ class MemoryMetastore:
         clock: Clock,
         *,
         randomness: Randomness | None = None,
-        history: History | None = None,
+        history: RevisionHistory | None = None,
     ) -> None:
         self._leases = Leases(clock, randomness or SystemRandomness())
         self._space = MemoryKeySpace(self._leases)
-        self._history = history or History(1)
+        self._history = history or RevisionHistory(1)
         self._revision = 1
-        self._watches = Watches(self._history, self._revision)
+        self._watches = WatchDispatcher(self._history, self._revision)
         self._closed = False
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
@@ -117,14 +117,16 @@ class MemoryMetastore:
             return guard_entry.mod_revision, None, None
         return guard_entry.mod_revision, entry.value, entry.mod_revision
 
-    def scan_guarded_now(self, key: bytes, end: bytes, limit: int, guard: bytes) -> GuardedScan:
+    def scan_guarded_now(
+        self, key: bytes, end: bytes, limit: int, guard: bytes
+    ) -> PageWithGuardKey:
         self._check_open()
         guard_entry = self._space.get(guard)
         if guard_entry is None:
-            return GuardedScan(0, [], [], more=False)
+            return PageWithGuardKey(0, [], [], more=False)
         entry = self._space.scan(key, end, limit + 1)
         kvs = entry[:limit]
-        return GuardedScan(
+        return PageWithGuardKey(
             guard_entry.mod_revision,
             [kv.key for kv in kvs],
             [kv.value for kv in kvs],
@@ -143,8 +145,8 @@ class MemoryMetastore:
     async def txn(self, txn: Txn) -> TxnResult:
         self._check_open()
         check_txn(txn)
-        result, changes = execute(self._space, self._history, txn, self._revision)
-        self._record(changes)
+        result, changes = execute_txn(self._space, self._history, txn, self._revision)
+        self._publish_changes(changes)
         return result
 
     def watch(
@@ -193,9 +195,9 @@ class MemoryMetastore:
 
     async def _expire(self, lease: int) -> None:
         self._leases.remove(lease)
-        self._record(end_lease(self._space, lease, self._revision))
+        self._publish_changes(delete_lease_keys(self._space, lease, self._revision))
 
-    def _record(self, changes: Sequence[Change]) -> None:
+    def _publish_changes(self, changes: Sequence[KeyChangeStates]) -> None:
         if changes:
             self._revision += 1
             self._history.append(self._revision, changes)

@@ -5,16 +5,18 @@ from collections.abc import AsyncIterator, Callable
 from placement.metastore.interface import KeyValue, Metastore, Range, RangeResult, prefix_end
 
 
-async def all_under(
+async def iter_keys_with_prefix(
     metastore: Metastore, prefix: bytes, *, page_keys: int, keys_only: bool = False
 ) -> AsyncIterator[KeyValue]:
     """Yield all keys under a prefix in order. Each page is read from a separate snapshot."""
-    async for page in pages_under(metastore, prefix, page_keys=page_keys, keys_only=keys_only):
+    async for page in iter_pages_with_prefix(
+        metastore, prefix, page_keys=page_keys, keys_only=keys_only
+    ):
         for kv in page.kvs:
             yield kv
 
 
-async def pages_under(
+async def iter_pages_with_prefix(
     metastore: Metastore, prefix: bytes, *, page_keys: int, keys_only: bool = False
 ) -> AsyncIterator[RangeResult]:
     """Yield the keys under a prefix in pages, reading each page on demand."""
@@ -27,7 +29,7 @@ async def pages_under(
         start = page.kvs[-1].key + b"\x00"
 
 
-async def groups_under(
+async def list_key_groups_with_prefix(
     metastore: Metastore, prefix: bytes, group_of: Callable[[bytes], bytes], *, page_keys: int
 ) -> list[bytes]:
     """Return the distinct groups of the keys under a prefix, in order.

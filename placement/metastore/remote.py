@@ -10,7 +10,7 @@ from placement.metastore.interface import KeyValue, Range, RangeResult, Txn, Txn
 from placement.metastore.rpc_handlers import serve_metastore
 from placement.metastore.sqlite.reading import CommittedReader
 from placement.metastore.wire import (
-    Verb,
+    MetastoreVerb,
     decode_range_results,
     decode_txn_result,
     decode_values,
@@ -21,7 +21,13 @@ from placement.metastore.wire import (
     from_remote_error,
 )
 from placement.rpc.client import Reply, RpcClient
-from placement.rpc.frames import FRAME_SIZE_BYTES_MAX, ErrorCode, NotSent, RemoteError, ResponseLost
+from placement.rpc.frames import (
+    FRAME_SIZE_BYTES_MAX,
+    ErrorCode,
+    RemoteError,
+    RequestNotSent,
+    ResponseLost,
+)
 
 __all__ = ["EmbeddedMetastore", "serve_metastore", "txn_failure"]
 
@@ -47,11 +53,11 @@ class EmbeddedMetastore:
         self._reads = CommittedReader(path)
         self._client = client
         self._timeout_seconds = timeout_seconds
-        self.get_guarded_now = self._reads.get_guarded
-        self.scan_guarded_now = self._reads.scan_guarded
-        client.on_connect.append(self._follow)
+        self.get_guarded_now = self._reads.get_with_guard_revision
+        self.scan_guarded_now = self._reads.scan_with_guard_revision
+        client.on_connect.append(self._reopen_replaced_file)
 
-    def _follow(self) -> None:
+    def _reopen_replaced_file(self) -> None:
         try:
             self._reads.reopen_if_replaced()
         except MetastoreUnavailable as error:
@@ -66,7 +72,7 @@ class EmbeddedMetastore:
     async def read(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
         """Read ranges from one snapshot. Reads of older revisions go to the owning process."""
         if any(request.revision for request in requests):
-            reply = await self._call(Verb.READ, encode_ranges(requests))
+            reply = await self._call(MetastoreVerb.READ, encode_ranges(requests))
             return decode_range_results(reply.header)
         return self._reads.read(requests)
 
@@ -76,12 +82,12 @@ class EmbeddedMetastore:
             raise RequestTooLarge(f"a transaction of {len(message)} bytes is too large")
         try:
             reply = await self._client.call(
-                Verb.TXN,
+                MetastoreVerb.TXN,
                 message,
                 timeout_seconds=self._timeout_seconds,
                 is_job=self.is_for_jobs,
             )
-        except (ResponseLost, NotSent, RemoteError) as error:
+        except (ResponseLost, RequestNotSent, RemoteError) as error:
             raise txn_failure(error) from error
         return decode_txn_result(reply.header)
 
@@ -94,12 +100,12 @@ class EmbeddedMetastore:
         previous: bool = False,
     ) -> AsyncIterator[WatchBatch]:
         stream = self._client.stream(
-            Verb.WATCH, encode_values(key, range_end, start_revision, previous)
+            MetastoreVerb.WATCH, encode_values(key, range_end, start_revision, previous)
         )
         try:
             async for reply in stream:
                 yield decode_watch_batch(reply.header)
-        except (ResponseLost, NotSent) as error:
+        except (ResponseLost, RequestNotSent) as error:
             raise MetastoreUnavailable(str(error)) from error
         except RemoteError as error:
             raise from_remote_error(error) from error
@@ -108,51 +114,53 @@ class EmbeddedMetastore:
         raise MetastoreUnavailable("the storage process ended the watch")
 
     async def lease_grant(self, ttl_seconds: int) -> int:
-        return await self._call_for_int(Verb.LEASE_GRANT, ttl_seconds)
+        return await self._call_for_int(MetastoreVerb.LEASE_GRANT, ttl_seconds)
 
     async def lease_keep_alive(self, lease: int) -> int:
-        return await self._call_for_int(Verb.LEASE_KEEP_ALIVE, lease)
+        return await self._call_for_int(MetastoreVerb.LEASE_KEEP_ALIVE, lease)
 
     async def lease_revoke(self, lease: int) -> None:
-        await self._call(Verb.LEASE_REVOKE, encode_values(lease))
+        await self._call(MetastoreVerb.LEASE_REVOKE, encode_values(lease))
 
     async def compact(self, revision: int) -> None:
-        await self._call(Verb.COMPACT, encode_values(revision))
+        await self._call(MetastoreVerb.COMPACT, encode_values(revision))
 
     async def verify(self, *, afresh: bool = False) -> None:
         """Have the owning process verify all keys, which takes minutes for many millions of
         keys.
         """
-        await self._call(Verb.VERIFY, encode_values(afresh), timeout_seconds=_VERIFY_SECONDS)
+        await self._call(
+            MetastoreVerb.VERIFY, encode_values(afresh), timeout_seconds=_VERIFY_SECONDS
+        )
 
     async def close(self) -> None:
-        if self._follow in self._client.on_connect:
-            self._client.on_connect.remove(self._follow)
+        if self._reopen_replaced_file in self._client.on_connect:
+            self._client.on_connect.remove(self._reopen_replaced_file)
         self._reads.close()
 
     async def _call(
-        self, verb: Verb, header: bytes, *, timeout_seconds: float | None = None
+        self, verb: MetastoreVerb, header: bytes, *, timeout_seconds: float | None = None
     ) -> Reply:
         timeout_seconds = timeout_seconds or self._timeout_seconds
         try:
             return await self._client.call(verb, header, timeout_seconds=timeout_seconds)
-        except (ResponseLost, NotSent) as error:
+        except (ResponseLost, RequestNotSent) as error:
             raise MetastoreUnavailable(str(error)) from error
         except RemoteError as error:
             raise from_remote_error(error) from error
 
-    async def _call_for_int(self, verb: Verb, argument: int) -> int:
+    async def _call_for_int(self, verb: MetastoreVerb, argument: int) -> int:
         values: list[Any] = decode_values(
             (await self._call(verb, encode_values(argument))).header, 1
         )
         return int(values[0])
 
 
-def txn_failure(error: ResponseLost | NotSent | RemoteError) -> Exception:
+def txn_failure(error: ResponseLost | RequestNotSent | RemoteError) -> Exception:
     """Translate a transaction's RPC error, to OutcomeUnknown if it may have been applied."""
     if isinstance(error, ResponseLost):
         return OutcomeUnknown(str(error))
-    if isinstance(error, NotSent):
+    if isinstance(error, RequestNotSent):
         return MetastoreUnavailable(str(error))
     return (
         OutcomeUnknown(str(error)) if error.code in _OUTCOME_UNKNOWN else from_remote_error(error)

@@ -9,7 +9,7 @@ from placement.errors import PlacementError, ProtocolError
 from placement.metastore.interface import TxnResult
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.metastore.wire import (
-    Verb,
+    MetastoreVerb,
     decode_ranges,
     decode_txn,
     decode_values,
@@ -32,22 +32,22 @@ WATCH_BATCH_EVENTS = 256
 def serve_metastore(owner: SqliteOwner) -> Mapping[int, Handler]:
     """Return the metastore's handlers for an `RpcServer`. The caller must still close `owner`."""
     verbs: dict[int, Callable[[SqliteOwner, Request], Awaitable[None]]] = {
-        Verb.READ: _read,
-        Verb.WATCH: _watch,
-        Verb.LEASE_GRANT: _lease_grant,
-        Verb.LEASE_KEEP_ALIVE: _lease_keep_alive,
-        Verb.LEASE_REVOKE: _lease_revoke,
-        Verb.COMPACT: _compact,
-        Verb.VERIFY: _verify,
+        MetastoreVerb.READ: _read,
+        MetastoreVerb.WATCH: _handle_watch,
+        MetastoreVerb.LEASE_GRANT: _handle_lease_grant,
+        MetastoreVerb.LEASE_KEEP_ALIVE: _handle_lease_keep_alive,
+        MetastoreVerb.LEASE_REVOKE: _handle_lease_revoke,
+        MetastoreVerb.COMPACT: _handle_compact,
+        MetastoreVerb.VERIFY: _handle_verify,
     }
     handlers: dict[int, Handler] = {
         verb: partial(_run_handler, owner, work) for verb, work in verbs.items()
     }
-    handlers[Verb.TXN] = partial(_txn, owner)
+    handlers[MetastoreVerb.TXN] = partial(_handle_txn, owner)
     return handlers
 
 
-def _txn(owner: SqliteOwner, request: Request) -> None:
+def _handle_txn(owner: SqliteOwner, request: Request) -> None:
     """Handle a transaction request. This is the hot path, so it creates no task or future."""
     try:
         txn = decode_txn(request.header)
@@ -92,7 +92,7 @@ async def _read(owner: SqliteOwner, request: Request) -> None:
     request.reply(encode_range_results(await owner.read(decode_ranges(request.header))))
 
 
-async def _watch(owner: SqliteOwner, request: Request) -> None:
+async def _handle_watch(owner: SqliteOwner, request: Request) -> None:
     key, range_end, start_revision, previous = decode_values(request.header, 4)
     changes = owner.watch(key, range_end, start_revision=start_revision, previous=previous)
     async with aclosing(changes):  # type: ignore[type-var]
@@ -103,26 +103,26 @@ async def _watch(owner: SqliteOwner, request: Request) -> None:
     request.end()
 
 
-async def _lease_grant(owner: SqliteOwner, request: Request) -> None:
+async def _handle_lease_grant(owner: SqliteOwner, request: Request) -> None:
     request.reply(encode_values(await owner.lease_grant(decode_values(request.header, 1)[0])))
 
 
-async def _lease_keep_alive(owner: SqliteOwner, request: Request) -> None:
+async def _handle_lease_keep_alive(owner: SqliteOwner, request: Request) -> None:
     lease = decode_values(request.header, 1)[0]
     request.reply(encode_values(await owner.lease_keep_alive(lease)))
 
 
-async def _lease_revoke(owner: SqliteOwner, request: Request) -> None:
+async def _handle_lease_revoke(owner: SqliteOwner, request: Request) -> None:
     await owner.lease_revoke(decode_values(request.header, 1)[0])
     request.reply(encode_values())
 
 
-async def _compact(owner: SqliteOwner, request: Request) -> None:
+async def _handle_compact(owner: SqliteOwner, request: Request) -> None:
     await owner.compact(decode_values(request.header, 1)[0])
     request.reply(encode_values())
 
 
-async def _verify(owner: SqliteOwner, request: Request) -> None:
+async def _handle_verify(owner: SqliteOwner, request: Request) -> None:
     (afresh,) = decode_values(request.header, 1)
     await owner.verify(afresh=afresh)
     request.reply(encode_values())

@@ -8,12 +8,14 @@ transaction applies nothing.
 from collections.abc import Iterable, Sequence
 from typing import Protocol, assert_never
 
-from placement.errors import Compacted, DuplicateKey, LeaseNotFound, RequestTooLarge
-from placement.metastore.history import Change, History
+from placement.errors import DuplicateKey, LeaseNotFound, RequestTooLarge, RevisionCompacted
+from placement.metastore.history import KeyChangeStates, RevisionHistory
 from placement.metastore.interface import (
     OPERATIONS_MAX,
     REQUEST_SIZE_BYTES_MAX,
     Compare,
+    ComparedKeyProperty,
+    CompareOperator,
     DeleteRange,
     DeleteResult,
     KeyValue,
@@ -22,9 +24,7 @@ from placement.metastore.interface import (
     PutResult,
     Range,
     RangeResult,
-    Relation,
     Result,
-    Target,
     Txn,
     TxnResult,
 )
@@ -35,13 +35,13 @@ EVERYTHING_AFTER = b"\x00"
 _OPERATION_OVERHEAD_BYTES = 16
 _PUT_RESULT = PutResult()
 _ABSENT = KeyValue(b"", b"", 0, 0, 0)
-_VALUE = Target.VALUE  # Enum member lookups are slow.
-_MOD_REVISION = Target.MOD_REVISION
-_CREATE_REVISION = Target.CREATE_REVISION
-_VERSION = Target.VERSION
-_EQUAL = Relation.EQUAL
-_NOT_EQUAL = Relation.NOT_EQUAL
-_GREATER = Relation.GREATER
+_VALUE = ComparedKeyProperty.VALUE  # Enum member lookups are slow.
+_MOD_REVISION = ComparedKeyProperty.MOD_REVISION
+_CREATE_REVISION = ComparedKeyProperty.CREATE_REVISION
+_VERSION = ComparedKeyProperty.VERSION
+_EQUAL = CompareOperator.EQUAL
+_NOT_EQUAL = CompareOperator.NOT_EQUAL
+_GREATER = CompareOperator.GREATER
 
 
 class KeySpace(Protocol):
@@ -73,7 +73,7 @@ class KeySpace(Protocol):
 
 def check_txn(txn: Txn) -> None:
     """Validate a transaction, or raise RequestTooLarge, DuplicateKey or ValueError."""
-    size = _check_counts(txn, OPERATIONS_MAX)
+    size = _check_operation_counts(txn, OPERATIONS_MAX)
     if size > REQUEST_SIZE_BYTES_MAX:
         raise RequestTooLarge(
             f"a transaction of {size} bytes exceeds the limit of {REQUEST_SIZE_BYTES_MAX}"
@@ -83,7 +83,7 @@ def check_txn(txn: Txn) -> None:
             _check_puts(branch)
 
 
-def _check_counts(txn: Txn, operations_max: int) -> int:
+def _check_operation_counts(txn: Txn, operations_max: int) -> int:
     """Return a transaction's size in bytes. Raise RequestTooLarge for too many operations."""
     entries = max(len(txn.compares), len(txn.success), len(txn.failure))
     if entries > operations_max:
@@ -105,7 +105,7 @@ def _check_counts(txn: Txn, operations_max: int) -> int:
     for branch in (txn.success, txn.failure):
         for operation in branch:
             if isinstance(operation, Txn):
-                size += _check_counts(operation, operations_max - entries)
+                size += _check_operation_counts(operation, operations_max - entries)
                 continue
             if not operation.key:
                 raise ValueError("an operation has an empty key")
@@ -168,15 +168,15 @@ def _any_covers(ranges: Iterable[tuple[bytes, bytes | None]], key: bytes) -> boo
 # --- execution ---
 
 
-def execute(
-    space: KeySpace, history: History, txn: Txn, revision: int
-) -> tuple[TxnResult, list[Change]]:
+def execute_txn(
+    space: KeySpace, history: RevisionHistory, txn: Txn, revision: int
+) -> tuple[TxnResult, list[KeyChangeStates]]:
     """Apply a validated transaction to a store at `revision`, and return its result and changes.
 
     Any changes belong to revision + 1. LeaseNotFound and Compacted are raised before anything
     changes.
     """
-    succeeded = _all_hold(space, txn.compares)
+    succeeded = _all_comparisons_hold(space, txn.compares)
     branch = txn.success if succeeded else txn.failure
     path: list[bool] = []
     only_puts = True
@@ -184,40 +184,40 @@ def execute(
         if not isinstance(operation, Put) or operation.lease:
             only_puts = False
         if isinstance(operation, Txn):
-            _evaluate(space, operation, path)
+            _record_comparison_outcomes(space, operation, path)
     path.reverse()
     if not only_puts:
         _check_branch(space, history, branch, list(path), revision)
-    run = _Execution(space, history, revision, path)
+    run = _TxnExecution(space, history, revision, path)
     results = run.operations(branch)
     after = run.present
     if not only_puts and TxnResult in map(type, results):
-        results = _at_revision(results, after)
+        results = _results_with_revision(results, after)
     return TxnResult(succeeded, after, results), run.changes
 
 
-def _at_revision(results: tuple[Result, ...], revision: int) -> tuple[Result, ...]:
+def _results_with_revision(results: tuple[Result, ...], revision: int) -> tuple[Result, ...]:
     """Return the results with the outer transaction's revision set on all nested results."""
     return tuple(
-        TxnResult(one.succeeded, revision, _at_revision(one.results, revision))
+        TxnResult(one.succeeded, revision, _results_with_revision(one.results, revision))
         if isinstance(one, TxnResult)
         else one
         for one in results
     )
 
 
-def end_lease(space: KeySpace, lease: int, revision: int) -> list[Change]:
+def delete_lease_keys(space: KeySpace, lease: int, revision: int) -> list[KeyChangeStates]:
     """Delete the keys attached to a lease and return the changes, which belong to revision + 1."""
-    changes: list[Change] = []
+    changes: list[KeyChangeStates] = []
     for key in space.lease_keys(lease):
         before = space.get(key)
         if before is not None and before.lease == lease:
             space.delete(key)
-            changes.append(Change(key, before, None))
+            changes.append(KeyChangeStates(key, before, None))
     return changes
 
 
-def point_keys(txn: Txn) -> list[bytes]:
+def single_keys_read_by_txn(txn: Txn) -> list[bytes]:
     """Return the individual keys that executing a transaction may need to read."""
     keys = [compare.key for compare in txn.compares if compare.range_end is None]
     for branch in (txn.success, txn.failure):
@@ -225,22 +225,22 @@ def point_keys(txn: Txn) -> list[bytes]:
             if isinstance(operation, Put):
                 keys.append(operation.key)
             elif isinstance(operation, Txn):
-                keys += point_keys(operation)
+                keys += single_keys_read_by_txn(operation)
             elif operation.range_end is None:
                 keys.append(operation.key)
     return keys
 
 
-def _evaluate(space: KeySpace, txn: Txn, path: list[bool]) -> None:
+def _record_comparison_outcomes(space: KeySpace, txn: Txn, path: list[bool]) -> None:
     """Append the outcome of each nested transaction's comparisons to `path`, outermost first."""
-    succeeded = _all_hold(space, txn.compares)
+    succeeded = _all_comparisons_hold(space, txn.compares)
     path.append(succeeded)
     for operation in txn.success if succeeded else txn.failure:
         if isinstance(operation, Txn):
-            _evaluate(space, operation, path)
+            _record_comparison_outcomes(space, operation, path)
 
 
-def _all_hold(space: KeySpace, compares: Iterable[Compare]) -> bool:
+def _all_comparisons_hold(space: KeySpace, compares: Iterable[Compare]) -> bool:
     for compare in compares:
         # Fast path for the most common comparison.
         if (
@@ -251,12 +251,12 @@ def _all_hold(space: KeySpace, compares: Iterable[Compare]) -> bool:
             kv = space.get(compare.key)
             if (0 if kv is None else kv.mod_revision) != compare.operand:
                 return False
-        elif not _holds(space, compare):
+        elif not _comparison_holds(space, compare):
             return False
     return True
 
 
-def _holds(space: KeySpace, compare: Compare) -> bool:
+def _comparison_holds(space: KeySpace, compare: Compare) -> bool:
     """Evaluate a comparison like etcd's applyCompare. An empty range acts as an absent key."""
     if compare.range_end is None:
         return matches(compare, space.get(compare.key))
@@ -288,7 +288,7 @@ def matches(compare: Compare, kv: KeyValue | None) -> bool:
     return _compare_values(actual, compare.relation, operand)
 
 
-def _compare_values(actual: int | bytes, relation: Relation, operand: int | bytes) -> bool:
+def _compare_values(actual: int | bytes, relation: CompareOperator, operand: int | bytes) -> bool:
     if relation is _EQUAL:
         return actual == operand
     if relation is _NOT_EQUAL:
@@ -300,7 +300,7 @@ def _compare_values(actual: int | bytes, relation: Relation, operand: int | byte
 
 def _check_branch(
     space: KeySpace,
-    history: History,
+    history: RevisionHistory,
     branch: Iterable[Operation],
     path: list[bool],
     revision: int,
@@ -317,17 +317,19 @@ def _check_branch(
             _check_branch(space, history, inner, path, revision)
 
 
-class _Execution:
+class _TxnExecution:
     """Applies the operations of one transaction and collects its changes."""
 
     __slots__ = ("changes", "history", "path", "revision", "space")
 
-    def __init__(self, space: KeySpace, history: History, revision: int, path: list[bool]) -> None:
+    def __init__(
+        self, space: KeySpace, history: RevisionHistory, revision: int, path: list[bool]
+    ) -> None:
         self.space = space
         self.history = history
         self.revision = revision
         self.path = path
-        self.changes: list[Change] = []
+        self.changes: list[KeyChangeStates] = []
 
     def operations(self, operations: Sequence[Operation]) -> tuple[Result, ...]:
         results: list[Result] = []
@@ -367,7 +369,7 @@ class _Execution:
                 operation.lease,
             )
         self.space.put(after)
-        self.changes.append(Change(key, before, after))
+        self.changes.append(KeyChangeStates(key, before, after))
 
     def delete(self, operation: DeleteRange) -> int:
         if operation.range_end is None:
@@ -377,7 +379,7 @@ class _Execution:
             deleted = self.space.scan(operation.key, operation.range_end, 0)
         for kv in deleted:
             self.space.delete(kv.key)
-            self.changes.append(Change(kv.key, kv, None))
+            self.changes.append(KeyChangeStates(kv.key, kv, None))
         return len(deleted)
 
     def range(self, request: Range) -> RangeResult:
@@ -392,21 +394,21 @@ class _Execution:
 # --- reading ---
 
 
-def check_revision(history: History, requested: int, present: int) -> None:
-    """Raise Compacted if a revision is too old or in the future.
+def check_revision(history: RevisionHistory, requested: int, present: int) -> None:
+    """Raise RevisionCompacted if a revision is too old or in the future.
 
     A future revision comes from another incarnation of the store. In both cases the caller must
     read the current state.
     """
     if requested and requested < history.floor:
-        raise Compacted(history.floor)
+        raise RevisionCompacted(history.floor)
     if requested > present:
-        raise Compacted(present)
+        raise RevisionCompacted(present)
 
 
 def read_range(
     space: KeySpace,
-    history: History,
+    history: RevisionHistory,
     request: Range,
     revision: int,
     header_revision: int,
@@ -415,7 +417,7 @@ def read_range(
 ) -> RangeResult:
     """Read a range from a key space at `revision`, undoing later changes to read an older revision.
 
-    `newer` holds the old entries that a running transaction has replaced. Raise Compacted if the
+    `newer` holds the old entries that a running transaction has replaced. Raise RevisionCompacted if the
     requested revision is unavailable.
     """
     check_revision(history, request.revision, revision)
@@ -425,7 +427,7 @@ def read_range(
     bounds = ((request.key, request.range_end),)
     past = {key: kv for key, kv in past.items() if _any_covers(bounds, key)}
     if not past:
-        return read_present(space, request, header_revision)
+        return read_current_range(space, request, header_revision)
     wanted = request.limit + len(past) + 1 if request.limit else 0
     present = space.scan(request.key, request.range_end, wanted)
     kvs = [kv for kv in present if kv.key not in past]
@@ -445,7 +447,7 @@ def read_range(
     return RangeResult(header_revision, tuple(kvs), more, count)
 
 
-def read_present(space: KeySpace, request: Range, revision: int) -> RangeResult:
+def read_current_range(space: KeySpace, request: Range, revision: int) -> RangeResult:
     """Read a range at the current revision.
 
     If `limit` truncates the result, `count` is just limit + 1, because counting a large bucket

@@ -11,7 +11,6 @@ import msgspec
 
 from placement.buffer import Buffer
 from placement.errors import (
-    Compacted,
     DuplicateKey,
     LeaseNotFound,
     MetastoreFull,
@@ -20,6 +19,7 @@ from placement.errors import (
     PlacementError,
     ProtocolError,
     RequestTooLarge,
+    RevisionCompacted,
 )
 from placement.metastore.interface import (
     Compare,
@@ -40,7 +40,7 @@ from placement.rpc.frames import RemoteError
 FORMAT_VERSION = 1
 
 
-class Verb(IntEnum):
+class MetastoreVerb(IntEnum):
     """The RPC verbs of the embedded metastore."""
 
     TXN = 64
@@ -222,7 +222,7 @@ def _unpack_range_result(revision: int, kvs: list[Any], more: bool, count: int) 
 
 def to_remote_error(error: Exception) -> RemoteError:
     match error:
-        case Compacted():
+        case RevisionCompacted():
             return RemoteError(MetastoreErrorCode.COMPACTED, str(error.revision))
         case RequestTooLarge():
             return RemoteError(MetastoreErrorCode.TOO_LARGE, str(error))
@@ -249,7 +249,7 @@ def from_remote_error(failure: RemoteError) -> Exception:
         MetastoreErrorCode.FULL: MetastoreFull,
     }
     if failure.code == MetastoreErrorCode.COMPACTED:
-        return Compacted(int(failure.message))
+        return RevisionCompacted(int(failure.message))
     if failure.code == MetastoreErrorCode.INVALID:
         return ValueError(failure.message)
     return kinds.get(failure.code, MetastoreUnavailable)(failure.message)

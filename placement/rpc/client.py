@@ -16,7 +16,7 @@ from placement.rpc.frames import (
     JOB,
     FrameKind,
     Hello,
-    NotSent,
+    RequestNotSent,
     ResponseLost,
     ResponseTimeout,
     decode_error,
@@ -86,7 +86,7 @@ class _Stream:
 class RpcClient:
     """One multiplexed RPC connection to a peer, which reconnects with backoff.
 
-    While the connection is down, calls fail with `NotSent`. Calls that time out or are pending when
+    While the connection is down, calls fail with `RequestNotSent`. Calls that time out or are pending when
     it breaks fail with `ResponseLost`. Both are subclasses of `PeerUnavailable`.
     """
 
@@ -161,7 +161,7 @@ class RpcClient:
     ) -> "asyncio.Future[Reply]":
         """Send a request and return a future for its reply.
 
-        The future fails with RemoteError, NotSent or ResponseLost, and cancelling it notifies the
+        The future fails with RemoteError, RequestNotSent or ResponseLost, and cancelling it notifies the
         peer. The buffers must not change until it completes. A `background` request may be queued
         behind client requests. An `is_job` request starts at once but does not count as client
         traffic. Raise ValueError if the request exceeds the frame size limit.
@@ -188,7 +188,7 @@ class RpcClient:
     ) -> AsyncGenerator[Reply, None]:
         """Send a request and yield the peer's stream of replies. Closing the iterator cancels it.
 
-        Raise RemoteError, NotSent, or ResponseLost if the connection breaks or the consumer falls
+        Raise RemoteError, RequestNotSent, or ResponseLost if the connection breaks or the consumer falls
         too far behind.
         """
         protocol = self._protocol
@@ -349,9 +349,9 @@ class RpcClient:
         for stream in self._streams.values():
             stream.finish(self._response_lost_error(error))
 
-    def _not_sent_error(self) -> NotSent:
+    def _not_sent_error(self) -> RequestNotSent:
         state = "busy" if self._protocol is not None else "not connected"
-        return NotSent(f"{self._target}: {state}")
+        return RequestNotSent(f"{self._target}: {state}")
 
     def _response_lost_error(self, error: Exception | None) -> ResponseLost:
         return ResponseLost(f"{self._target}: connection lost ({error or 'closed by the peer'})")

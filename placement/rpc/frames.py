@@ -75,7 +75,7 @@ class RemoteError(PlacementError):
         self.message = message
 
 
-class NotSent(PeerUnavailable):
+class RequestNotSent(PeerUnavailable):
     """The request was never sent, so it is safe to retry."""
 
 

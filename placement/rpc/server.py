@@ -191,11 +191,11 @@ class Connection:
         return self._server
 
     @property
-    def open_requests(self) -> int:
+    def pending_request_count(self) -> int:
         return len(self._requests)
 
     @property
-    def client_requests(self) -> int:
+    def client_request_count(self) -> int:
         """The number of pending requests, excluding streams and background work."""
         return sum([not r.is_stream and not r.background for r in self._requests.values()])
 
@@ -266,7 +266,7 @@ class Connection:
             self._requests[request_id] = request
             self._requests_size_bytes += request.size_bytes
             if request.background:
-                self._server.dispatch_later(request)
+                self._server.queue_background_request(request)
             else:
                 self._server.calls += not request.is_job
                 self._server.dispatch(request)
@@ -389,7 +389,7 @@ class RpcServer:
                 os.unlink(path)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + drain_seconds
-        while loop.time() < deadline and any(c.open_requests for c in self._connections):  # noqa: ASYNC110 — polling is fine at shutdown
+        while loop.time() < deadline and any(c.pending_request_count for c in self._connections):  # noqa: ASYNC110 — polling is fine at shutdown
             await asyncio.sleep(0.01)
         tasks = [task for connection in self._connections for task in connection.tasks]
         for connection in tuple(self._connections):
@@ -419,7 +419,7 @@ class RpcServer:
         if work is not None:
             request.run(work)
 
-    def dispatch_later(self, request: Request) -> None:
+    def queue_background_request(self, request: Request) -> None:
         """Queue a background request until the client load leaves room for it."""
         loop = asyncio.get_running_loop()
         end = loop.time() + request.deadline_ms / 1000 if request.deadline_ms else math.inf
@@ -440,7 +440,7 @@ class RpcServer:
         self._starting = True
         now = asyncio.get_running_loop().time()
         while self._waiting:
-            busy = sum([c.client_requests for c in self._connections])
+            busy = sum([c.client_request_count for c in self._connections])
             limit = BACKGROUND_BUSY_MAX if busy > BUSY_REQUESTS else BACKGROUND_MAX
             if len(self._background) >= limit:
                 break

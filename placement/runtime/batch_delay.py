@@ -32,7 +32,7 @@ def batch_delay_seconds(cpu_pressure: float) -> float:
     return max(BATCH_DELAY_SECONDS, CPU_PRESSURE_DELAY_SECONDS * cpu_pressure)
 
 
-class BatchDelay:
+class BatchSendTimer:
     """Calls `start` when a batch should be sent. Use it only on the event loop that created it."""
 
     __slots__ = ("_cpu_pressure", "_expected", "_loop", "_start", "_timer")

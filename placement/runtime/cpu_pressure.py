@@ -17,7 +17,7 @@ def no_cpu_pressure() -> float:
     return 0.0
 
 
-class RunQueueDelay:
+class CpuPressureMeter:
     """Measures the CPU pressure on the creating thread over roughly the last half second.
 
     The result is 0 if the kernel provides no statistics. See "/proc/<pid>/schedstat" in Linux's

@@ -13,7 +13,7 @@ log = logging.getLogger("ostraka.tasks")
 T = TypeVar("T")
 
 
-def start_supervised(
+def start_restarting_task(
     work: Callable[[], Awaitable[None]], clock: Clock, name: str
 ) -> asyncio.Task[None]:
     """Run `work` in a task forever, logging unexpected errors and restarting it after a pause."""

@@ -31,7 +31,7 @@ class TlsFiles(NamedTuple):
 NO_FILES = TlsFiles()
 
 
-class FileReloader(Generic[_Value]):
+class FileBackedValueCache(Generic[_Value]):
     """Caches a value that is built from files, and rebuilds it when one of the files changes."""
 
     def __init__(self, paths: Sequence[str], make: Callable[[], _Value]) -> None:
@@ -69,7 +69,7 @@ class FileReloader(Generic[_Value]):
 class _ReloadingContext(ssl.SSLContext):
     """An SSL context that delegates each new connection to the most recently loaded context."""
 
-    reloader: FileReloader[ssl.SSLContext]
+    reloader: FileBackedValueCache[ssl.SSLContext]
 
     def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
         return self.reloader.get().wrap_bio(*arguments, **options)
@@ -88,7 +88,7 @@ def server_context(certificate: str, key: str) -> ssl.SSLContext:
         return context
 
     context = _ReloadingContext(ssl.PROTOCOL_TLS_SERVER)
-    context.reloader = FileReloader((certificate, key), build)
+    context.reloader = FileBackedValueCache((certificate, key), build)
     return context
 
 
@@ -118,7 +118,7 @@ def client_context(
         return context
 
     context = _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.reloader = FileReloader(watched_paths(files), build)
+    context.reloader = FileBackedValueCache(watched_paths(files), build)
     return context
 
 

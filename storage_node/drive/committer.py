@@ -21,14 +21,14 @@ from typing import Protocol
 import msgspec
 
 from placement.buffer import Buffer
-from placement.runtime.batch_delay import BatchDelay
+from placement.runtime.batch_delay import BatchSendTimer
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 from storage_node.drive.counters import DriveCounters
 from storage_node.drive.health import DriveHealth
 from storage_node.drive.probe import DriveProbe
 from storage_node.drive.segments import SegmentLog
-from storage_node.formats.segment_record import PADDING, RecordKind, encode_head
-from storage_node.interface import Outcome
+from storage_node.formats.segment_record import PADDING, RecordKind, encode_header_and_envelope
+from storage_node.interface import ShardOutcome
 from storage_node.io.flush import Flusher
 from storage_node.io.flush_deadlines import FlushWatchdog
 
@@ -48,28 +48,32 @@ class NodeBusy(Exception):
     """The node's write queue is full. The caller should retry or use another node."""
 
 
-class WriteTicket:
+class WriteOutcomeCollector:
     """Collects the outcome of each shard in one write request, and calls `done` once all are
     known.
     """
 
     __slots__ = ("_left", "done", "outcomes")
 
-    def __init__(self, count: int, done: Callable[[list[Outcome]], None]) -> None:
-        self.outcomes = [Outcome.DRIVE_FAILED] * count
+    def __init__(self, count: int, done: Callable[[list[ShardOutcome]], None]) -> None:
+        self.outcomes = [ShardOutcome.DRIVE_FAILED] * count
         self._left = count
         self.done = done
 
-    def settle(self, position: int, outcome: Outcome) -> None:
+    def settle(self, position: int, outcome: ShardOutcome) -> None:
         self.outcomes[position] = outcome
         self._left -= 1
         if self._left == 0:
             self.done(self.outcomes)
 
 
-def make_awaitable_ticket(count: int) -> tuple[WriteTicket, asyncio.Future[list[Outcome]]]:
-    settled: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
-    ticket = WriteTicket(count, lambda o: None if settled.done() else settled.set_result(o))
+def make_awaitable_ticket(
+    count: int,
+) -> tuple[WriteOutcomeCollector, asyncio.Future[list[ShardOutcome]]]:
+    settled: asyncio.Future[list[ShardOutcome]] = asyncio.get_running_loop().create_future()
+    ticket = WriteOutcomeCollector(
+        count, lambda o: None if settled.done() else settled.set_result(o)
+    )
     return ticket, settled
 
 
@@ -94,7 +98,7 @@ class PendingRecord(msgspec.Struct, gc=False, eq=False):
     drive: CommitTarget
     kind: RecordKind
     key: bytes
-    ticket: WriteTicket
+    ticket: WriteOutcomeCollector
     position: int
     size_bytes: int
     envelope: bytes = b""
@@ -123,7 +127,7 @@ class Committer:
         self._waiting: deque[PendingRecord] = deque()
         self._waiting_bytes = 0
         self._callers = 0
-        self._delay = BatchDelay(self._send_batch, cpu_pressure)
+        self._delay = BatchSendTimer(self._send_batch, cpu_pressure)
         self._wake: asyncio.Future[None] | None = None
         self._making_room: set[asyncio.Task[None]] = set()
         self._loop = asyncio.get_running_loop()
@@ -213,11 +217,17 @@ class Committer:
         written: list[tuple[CommitTarget, list[PendingRecord]]] = []
         to_flush: list[CommitTarget] = []
         for drive, records in group.items():
-            accepted = records if drive.health.is_writable else self._admit(drive, records)
+            accepted = (
+                records
+                if drive.health.is_writable
+                else self._filter_writable_records(drive, records)
+            )
             if not accepted:
                 continue
             size = sum([record.size_bytes for record in accepted])
-            if not drive.log.has_room(size) and not await self._make_room(drive, accepted, size):
+            if not drive.log.has_room(size) and not await self._wait_for_append_room(
+                drive, accepted, size
+            ):
                 continue
             if _append(drive, accepted, size):
                 written.append((drive, accepted))
@@ -230,28 +240,30 @@ class Committer:
         seconds = self._loop.time() - began
         for drive, records in written:
             if drive.health.has_failed or not drive.probe.verify():
-                _settle(records, Outcome.DRIVE_FAILED)
+                _report_record_outcomes(records, ShardOutcome.DRIVE_FAILED)
             else:
                 drive.apply(records, seconds)
 
     @staticmethod
-    def _admit(drive: CommitTarget, records: list[PendingRecord]) -> list[PendingRecord]:
+    def _filter_writable_records(
+        drive: CommitTarget, records: list[PendingRecord]
+    ) -> list[PendingRecord]:
         """Reject the records that a failed or full drive cannot take, and return the rest.
 
         A full drive rejects only new shards.
         """
         if drive.health.has_failed:
-            _settle(records, Outcome.DRIVE_FAILED)
+            _report_record_outcomes(records, ShardOutcome.DRIVE_FAILED)
             return []
         accepted = []
         for record in records:
             if record.kind == RecordKind.PUT and record.expected is None:
-                record.ticket.settle(record.position, Outcome.DRIVE_FULL)
+                record.ticket.settle(record.position, ShardOutcome.DRIVE_FULL)
             else:
                 accepted.append(record)
         return accepted
 
-    async def _make_room(
+    async def _wait_for_append_room(
         self, drive: CommitTarget, records: list[PendingRecord], size: int
     ) -> bool:
         """Wait until `size` bytes can be appended, or fail the records and return False."""
@@ -263,14 +275,14 @@ class Committer:
             done, _ = await asyncio.wait((room,), timeout=self._room_seconds)
             if not done:
                 drive.health.fail("preparing a segment stalled")
-                room.add_done_callback(_forget_result)
+                room.add_done_callback(_ignore_task_exception)
             else:
                 room.result()
         except OSError as error:
-            _settle(records, drive.health.handle_error(error))
+            _report_record_outcomes(records, drive.health.handle_error(error))
             return False
         if drive.health.has_failed:  # it failed during the wait
-            _settle(records, Outcome.DRIVE_FAILED)
+            _report_record_outcomes(records, ShardOutcome.DRIVE_FAILED)
             return False
         return True
 
@@ -298,7 +310,7 @@ def _append(drive: CommitTarget, records: list[PendingRecord], size: int) -> boo
     try:
         drive.log.append(_encode_records(drive, records), size)
     except OSError as error:
-        _settle(records, drive.health.handle_error(error))
+        _report_record_outcomes(records, drive.health.handle_error(error))
         return False
     drive.counters.groups += 1
     drive.counters.written_bytes += size
@@ -314,7 +326,7 @@ def _encode_records(drive: CommitTarget, records: list[PendingRecord]) -> list[B
         payload, length, size = record.payload, len(record.payload), record.size_bytes
         record.segment = segment
         record.offset = offset
-        head = encode_head(
+        head = encode_header_and_envelope(
             record.kind,
             segment,
             offset,
@@ -329,11 +341,11 @@ def _encode_records(drive: CommitTarget, records: list[PendingRecord]) -> list[B
     return buffers
 
 
-def _forget_result(task: "asyncio.Task[None]") -> None:
+def _ignore_task_exception(task: "asyncio.Task[None]") -> None:
     if not task.cancelled():
         task.exception()
 
 
-def _settle(records: list[PendingRecord], outcome: Outcome) -> None:
+def _report_record_outcomes(records: list[PendingRecord], outcome: ShardOutcome) -> None:
     for record in records:
         record.ticket.settle(record.position, outcome)

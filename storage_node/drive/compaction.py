@@ -24,8 +24,8 @@ from storage_node.formats.segment_record import (
     scan_segment,
 )
 from storage_node.index.index import IndexDamaged, ShardIndex, decode_entry
-from storage_node.interface import Outcome
-from storage_node.io.offload import Offload
+from storage_node.interface import ShardOutcome
+from storage_node.io.offload import BlockingExecutor
 
 log = logging.getLogger("ostraka.drive")
 
@@ -38,14 +38,14 @@ SCARCE_DEAD_SHARE = 0.25
 bytes to free one.
 """
 _CHUNK_SIZE_BYTES = 2 << 20
-_MISSING = Outcome.MISSING
-_COMPLETED = (Outcome.STORED, Outcome.DONE, _MISSING)
+_MISSING = ShardOutcome.MISSING
+_COMPLETED = (ShardOutcome.STORED, ShardOutcome.DONE, _MISSING)
 
 
 async def compact_one(
     drive: Drive,
     committer: Committer,
-    offload: Offload,
+    offload: BlockingExecutor,
     room_bytes: int,
     dead_share: float = DEAD_SHARE,
 ) -> bool:
@@ -104,12 +104,12 @@ def _choose_segment(drive: Drive, room_bytes: int, dead_share: float) -> int | N
 
 
 async def _compact(
-    drive: Drive, committer: Committer, offload: Offload, segment: int, end: int
+    drive: Drive, committer: Committer, offload: BlockingExecutor, segment: int, end: int
 ) -> bool:
     files = drive.files
     path = segment_path(drive.root, segment)
     fd = await drive.calls(
-        "opening a segment", lambda: files.open(path, os.O_RDONLY), drive.close_in_thread
+        "opening a segment", lambda: files.open(path, os.O_RDONLY), drive.close_fd_in_thread
     )
     try:
         scan = scan_segment(files, fd, segment, SEGMENT_HEADER_SIZE_BYTES, end)
@@ -136,7 +136,7 @@ async def _compact(
         if live_records and not await _copy(drive, committer, offload, fd, live_records):
             return False
     finally:
-        drive.close_in_thread(fd)
+        drive.close_fd_in_thread(fd)
     drive.usage.condemn(segment)
     # If the index is full, it still lists the segment. A crash in that state causes an index
     # rebuild.
@@ -171,13 +171,13 @@ def _must_copy(
     # A FILE record is the only trace of a shard file until its index entry is written back.
     data = index.find(record.key)
     is_file = data is not None and not decode_entry(data).segment
-    return is_file and not index.is_written(record.key), data
+    return is_file and not index.is_entry_written_back(record.key), data
 
 
 async def _copy(
     drive: Drive,
     committer: Committer,
-    offload: Offload,
+    offload: BlockingExecutor,
     fd: int,
     live_records: list[tuple[ScannedRecord, bytes | None]],
 ) -> bool:

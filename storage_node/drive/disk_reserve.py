@@ -25,7 +25,7 @@ def has_reserve(files: FileLayer, root: str, size_bytes: int) -> bool:
         return False
 
 
-def is_scarce(free_bytes: int, size_bytes: int) -> bool:
+def is_free_space_low(free_bytes: int, size_bytes: int) -> bool:
     """Return whether free space is so low that a reserve of `size_bytes` should be released."""
     return free_bytes < size_bytes // 4
 

@@ -33,7 +33,7 @@ from placement.runtime.clock import Clock
 from storage_node.drive.committer import PendingRecord
 from storage_node.drive.counters import DriveCounters
 from storage_node.drive.file_changes import PendingFileChanges
-from storage_node.drive.health import DriveHealth, IndexRisk, IndexState
+from storage_node.drive.health import DriveHealth, IndexCompleteness, IndexDamageRisk
 from storage_node.drive.probe import DriveProbe
 from storage_node.drive.reader import ShardReader
 from storage_node.drive.segment_usage import SegmentUsage
@@ -58,14 +58,14 @@ from storage_node.index.index import (
     encode_entry,
 )
 from storage_node.index.trust import IndexFlusher
-from storage_node.interface import Outcome
-from storage_node.io.blocking_calls import BlockingCalls
+from storage_node.interface import ShardOutcome
+from storage_node.io.blocking_calls import BlockingCallRunner
 from storage_node.io.files import FileLayer, FileStatus
-from storage_node.io.offload import Offload
+from storage_node.io.offload import BlockingExecutor
 
 
 @dataclass(frozen=True, slots=True)
-class NodeRun:
+class NodeProcessRun:
     """Identifies one run of the node process. Shard ages are measured from its start."""
 
     token: int
@@ -83,12 +83,12 @@ class Drive:
         identity: DriveIdentity,
         identity_status: FileStatus,
         index: ShardIndex,
-        index_state: IndexState,
+        index_state: IndexCompleteness,
         segment_log: SegmentLog,
         usage: SegmentUsage,
-        offload: Offload,
+        offload: BlockingExecutor,
         clock: Clock,
-        run: NodeRun,
+        run: NodeProcessRun,
         call_seconds: float,
     ) -> None:
         """Assemble a drive from its opened index and segments. Blocks. Raises OSError."""
@@ -106,11 +106,13 @@ class Drive:
         self.directories = ShardDirectories(files, root)
         self.counters = counters = DriveCounters()
         self.health = health = DriveHealth(root, counters, index_state)
-        self.calls = BlockingCalls(offload, health.fail, call_seconds)
+        self.calls = BlockingCallRunner(offload, health.fail, call_seconds)
         self.probe = DriveProbe(files, root, identity_status, segment_log, health, self.calls)
         self.lookup = BlobLookup(index, offload)
-        read_calls = BlockingCalls(offload, health.fail, call_seconds)
-        self.reader = ShardReader(files, root, health, counters, read_calls, self.close_in_thread)
+        read_calls = BlockingCallRunner(offload, health.fail, call_seconds)
+        self.reader = ShardReader(
+            files, root, health, counters, read_calls, self.close_fd_in_thread
+        )
         self.file_changes = PendingFileChanges(root, self.reader.fds)
         flusher = IndexFlusher(files, root, index, self.id, clock)
         self.index_writer = IndexWriter(
@@ -133,7 +135,7 @@ class Drive:
             return float("inf")
         return self._clock.monotonic() - self._run.began - entry.stored_seconds
 
-    def close_in_thread(self, fd: int) -> None:
+    def close_fd_in_thread(self, fd: int) -> None:
         """Close a descriptor in a thread, because the last close of a deleted file blocks."""
         self.calls.run_detached(lambda: self.files.close(fd))
 
@@ -143,14 +145,16 @@ class Drive:
         `seconds` is the duration of the group, for metrics.
         """
         now = int(self._clock.monotonic() - self._run.began)
-        put, stored, token = RecordKind.PUT, Outcome.STORED, self._run.token
+        put, stored, token = RecordKind.PUT, ShardOutcome.STORED, self._run.token
         enter = self.index.put
         puts = 0
         for record in records:
             if record.kind is not put:
                 record.ticket.settle(record.position, self._apply_non_put(record, now, seconds))
             elif record.expected is not None:
-                record.ticket.settle(record.position, self._apply_move(record, record.expected))
+                record.ticket.settle(
+                    record.position, self._apply_compaction_move(record, record.expected)
+                )
             else:
                 envelope_length, length = len(record.envelope), len(record.payload)
                 entry = encode_entry(
@@ -164,23 +168,23 @@ class Drive:
         last = records[-1]
         self.usage.update(last.segment, scanned=last.offset + last.size_bytes)
 
-    def _apply_non_put(self, record: PendingRecord, now: int, seconds: float) -> Outcome:
+    def _apply_non_put(self, record: PendingRecord, now: int, seconds: float) -> ShardOutcome:
         usage, segment = self.usage, record.segment
         usage.update(segment, dead=record.size_bytes)
         if record.kind == RecordKind.LOG:
             usage.add_log_record(segment, record.size_bytes, decode_log_key(record.key).after)
-            return Outcome.STORED
+            return ShardOutcome.STORED
         if record.expected is not None:  # compaction's copy of a record that was applied long ago
             usage.add_copied_tombstone(segment, record.size_bytes, record.target[0])
-            return Outcome.DONE
+            return ShardOutcome.DONE
         if record.kind == RecordKind.FILE:
             length, envelope_length = FILE_LENGTHS.unpack(record.payload)
             entry = encode_entry(0, 0, envelope_length, length, self._run.token, now)
             self.index.put(record.key, entry)
             self.file_changes.claim(parse_shard_key(record.key), record.key)
-            return Outcome.STORED
+            return ShardOutcome.STORED
         self._apply_removal(record, seconds)
-        return Outcome.DONE
+        return ShardOutcome.DONE
 
     def _apply_removal(self, record: PendingRecord, seconds: float) -> None:
         """Apply a record that deletes a shard or marks it as damaged."""
@@ -209,17 +213,17 @@ class Drive:
         """Return whether a shard was stored again after it was found damaged or missing."""
         if mark.kind == RecordKind.MARK or (entry.segment, entry.offset) > mark.target:
             return True
-        return not entry.segment and self.file_changes.is_claimed(parse_shard_key(mark.key))
+        return not entry.segment and self.file_changes.is_awaiting_rename(parse_shard_key(mark.key))
 
-    def _apply_move(self, copy: PendingRecord, expected: bytes) -> Outcome:
+    def _apply_compaction_move(self, copy: PendingRecord, expected: bytes) -> ShardOutcome:
         """Point the index at compaction's copy of a shard, unless the entry has changed."""
         current, old = self.find(copy.key), decode_entry(expected)
         if current != old:
             self.usage.update(copy.segment, dead=copy.size_bytes)
-            return Outcome.MISSING if current is None else Outcome.DONE
+            return ShardOutcome.MISSING if current is None else ShardOutcome.DONE
         moved = old._replace(segment=copy.segment, offset=copy.offset)
         self.index.move(copy.key, encode_entry(*moved))
-        return Outcome.STORED
+        return ShardOutcome.STORED
 
     async def close(self, boot: str) -> bool:
         """Close the drive, and return whether its index is complete and on stable storage.
@@ -249,7 +253,7 @@ class Drive:
         except IndexDamaged as error:
             health.handle_index_damage(error)
             return False
-        return health.index_state is IndexState.READY
+        return health.index_state is IndexCompleteness.READY
 
     def _abandon_index(self, boot: str) -> None:
         """Close the index without a checkpoint. Runs in a thread, because the disk may hang.
@@ -258,7 +262,7 @@ class Drive:
         """
         health = self.health
         if health.has_failed and not health.is_rebuilding:
-            is_suspect = health.index_risk is not IndexRisk.NONE
+            is_suspect = health.index_risk is not IndexDamageRisk.NONE
             if not self.index_writer.flusher.flush_after_failure(boot, is_suspect=is_suspect):
-                health.record_index_risk(IndexRisk.WRITES_LOST)
+                health.record_index_risk(IndexDamageRisk.WRITES_LOST)
         self.index.abandon()

@@ -10,7 +10,7 @@ follows its delete. Both can affect the same path, so two rules apply:
 import contextlib
 import os
 
-from storage_node.formats.layout import file_path, flush_shard_directory, quarantine_path
+from storage_node.formats.layout import flush_shard_directory, quarantine_path, shard_file_path
 from storage_node.interface import ShardId
 from storage_node.io.fd_cache import FdCache
 from storage_node.io.files import FileLayer
@@ -31,13 +31,13 @@ class PendingFileChanges:
 
     def claim(self, shard: ShardId, key: bytes) -> None:
         """Protect a shard's path from removal while a new file is being renamed to it."""
-        path = file_path(self._root, shard)
+        path = shard_file_path(self._root, shard)
         self.removals.pop(path, None)
         self.claims[path] = key
 
-    def is_claimed(self, shard: ShardId) -> bool:
+    def is_awaiting_rename(self, shard: ShardId) -> bool:
         """Return whether a shard is indexed but its file may not be in place yet."""
-        return file_path(self._root, shard) in self.claims
+        return shard_file_path(self._root, shard) in self.claims
 
     def release(self, path: str) -> None:
         """Allow removals of `path` again, once its rename is durable or has failed."""
@@ -45,7 +45,7 @@ class PendingFileChanges:
 
     def remove(self, shard: ShardId, *, quarantine: bool) -> None:
         """Queue a shard's file to be deleted or quarantined by the next write-back."""
-        path = file_path(self._root, shard)
+        path = shard_file_path(self._root, shard)
         self._fds.drop(path)
         self.removals[path] = quarantine_path(self._root, shard) if quarantine else None
 

@@ -3,10 +3,10 @@
 A drive has two independent states:
 
     HealthState:  WRITABLE <-> FULL, and either -> FAILED
-    IndexState:   REBUILDING -> READY, or VERIFYING -> READY
+    IndexCompleteness:   REBUILDING -> READY, or VERIFYING -> READY
 
 FAILED is final. The supervisor closes a failed drive and later opens the directory as a new
-`Drive`, using `IndexRisk` to decide whether to keep the index (decisions 0012 and 0031).
+`Drive`, using `IndexDamageRisk` to decide whether to keep the index (decisions 0012 and 0031).
 """
 
 import logging
@@ -16,7 +16,7 @@ from enum import Enum, IntEnum, auto
 from placement.errors import NO_SPACE_ERRNOS
 from storage_node.drive.counters import DriveCounters
 from storage_node.index.index import IndexDamaged
-from storage_node.interface import DriveCondition, Outcome
+from storage_node.interface import DriveCondition, ShardOutcome
 from storage_node.io.flush import FlushTimeout
 
 log = logging.getLogger("ostraka.drive")
@@ -32,7 +32,7 @@ class HealthState(Enum):
     """The drive accepts no reads or writes."""
 
 
-class IndexState(Enum):
+class IndexCompleteness(Enum):
     """How complete the index of an open drive is."""
 
     REBUILDING = auto()
@@ -42,7 +42,7 @@ class IndexState(Enum):
     READY = auto()
 
 
-class IndexRisk(IntEnum):
+class IndexDamageRisk(IntEnum):
     """The effect of a drive's failure on its index at the next opening. Higher is worse."""
 
     NONE = 0
@@ -60,12 +60,12 @@ _WRITABLE, _FULL, _FAILED = HealthState  # enum member lookups are slow
 class DriveHealth:
     """Tracks whether an open drive is writable, full or failed, and why."""
 
-    def __init__(self, root: str, counters: DriveCounters, index_state: IndexState) -> None:
+    def __init__(self, root: str, counters: DriveCounters, index_state: IndexCompleteness) -> None:
         self._root = root
         self._counters = counters
         self.state = _WRITABLE
         self.index_state = index_state
-        self.index_risk = IndexRisk.NONE
+        self.index_risk = IndexDamageRisk.NONE
         self.reason = ""
         self.on_failed: Callable[[], None] = lambda: None
 
@@ -83,13 +83,13 @@ class DriveHealth:
 
     @property
     def is_rebuilding(self) -> bool:
-        return self.index_state is IndexState.REBUILDING
+        return self.index_state is IndexCompleteness.REBUILDING
 
     @property
     def condition(self) -> DriveCondition:
         if self.has_failed:
             return DriveCondition.FAILED
-        if self.index_state is not IndexState.READY:
+        if self.index_state is not IndexCompleteness.READY:
             return DriveCondition.RECOVERING
         return DriveCondition.FULL if self.is_full else DriveCondition.UP
 
@@ -102,7 +102,7 @@ class DriveHealth:
         if self.is_full:
             self.state, self.reason = _WRITABLE, ""
 
-    def fail(self, reason: str, risk: IndexRisk = IndexRisk.NONE) -> None:
+    def fail(self, reason: str, risk: IndexDamageRisk = IndexDamageRisk.NONE) -> None:
         """Count an error and take the drive out of use. The first reason is kept."""
         self._counters.errors += 1
         self.record_index_risk(risk)
@@ -111,24 +111,26 @@ class DriveHealth:
             log.error("drive %s has failed: %s", self._root, reason)
             self.on_failed()
 
-    def record_index_risk(self, risk: IndexRisk) -> None:
+    def record_index_risk(self, risk: IndexDamageRisk) -> None:
         """Record how a failure affects the index, unless a higher risk is already recorded."""
         if risk > self.index_risk:
             self.index_risk = risk
 
-    def handle_error(self, error: OSError) -> Outcome:
+    def handle_error(self, error: OSError) -> ShardOutcome:
         """Mark the drive full or failed after an I/O error, and return the request's outcome."""
         if error.errno in NO_SPACE_ERRNOS:
             self.mark_full(str(error))
-            return Outcome.DRIVE_FULL
+            return ShardOutcome.DRIVE_FULL
         self.fail(str(error))
-        return Outcome.DRIVE_FAILED
+        return ShardOutcome.DRIVE_FAILED
 
     def handle_flush_error(self, error: OSError) -> None:
         """Fail the drive after a flush error. A flush that merely timed out has lost no data."""
-        risk = IndexRisk.NONE if isinstance(error, FlushTimeout) else IndexRisk.WRITES_LOST
+        risk = (
+            IndexDamageRisk.NONE if isinstance(error, FlushTimeout) else IndexDamageRisk.WRITES_LOST
+        )
         self.fail(f"a flush failed: {error}", risk)
 
     def handle_index_damage(self, error: IndexDamaged) -> None:
         """Fail the drive, so that reopening it rebuilds its index."""
-        self.fail(f"its index is damaged: {error}", IndexRisk.DAMAGED)
+        self.fail(f"its index is damaged: {error}", IndexDamageRisk.DAMAGED)

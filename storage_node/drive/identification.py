@@ -12,12 +12,12 @@ from storage_node.formats.identity import (
     ALLOWED_IN_EMPTY_DRIVE,
     IDENTITY_NAME,
     IDENTITY_SIZE_BYTES_MAX,
+    DriveFromNewerMetadata,
     DriveIdentity,
     DriveRejected,
-    ForeignContent,
+    ForeignDriveContent,
     IdentityDamaged,
     IdentityUnverified,
-    LaterIncarnation,
     check_identity,
     create_identity,
     decode_identity,
@@ -54,7 +54,7 @@ class DriveDirectory:
     may_adopt: bool
 
 
-def identify(
+def identify_drive(
     files: FileLayer, randomness: Randomness, directory: DriveDirectory
 ) -> DriveIdentity | None:
     """Return the identity of the drive in a directory, or None if the drive is missing.
@@ -63,8 +63,8 @@ def identify(
     OSError.
     """
     try:
-        identity = _read_and_check(files, directory)
-    except LaterIncarnation:
+        identity = _read_and_check_identity(files, directory)
+    except DriveFromNewerMetadata:
         raise
     except DriveRejected as error:
         restored = _restore_identity(files, directory)
@@ -77,7 +77,7 @@ def identify(
     return _create_or_adopt(files, randomness, directory)
 
 
-def _read_and_check(files: FileLayer, directory: DriveDirectory) -> DriveIdentity | None:
+def _read_and_check_identity(files: FileLayer, directory: DriveDirectory) -> DriveIdentity | None:
     path = directory.path
     identity = read_identity(files, path)
     if identity is None:
@@ -90,13 +90,15 @@ def _read_and_check(files: FileLayer, directory: DriveDirectory) -> DriveIdentit
             slot=directory.slot,
             incarnation=directory.incarnation,
         )
-    except LaterIncarnation as error:
+    except DriveFromNewerMetadata as error:
         if identity.has_checksum:
             raise
         raise IdentityUnverified(str(error)) from None
     unexpected = directory.expected not in (None, identity.drive, identity.replaces)
     if unexpected and not (directory.may_adopt and identity.adopted_by_drives_flag):
-        raise ForeignContent(f"{path} is not the drive that the cluster map expects at this path.")
+        raise ForeignDriveContent(
+            f"{path} is not the drive that the cluster map expects at this path."
+        )
     if unexpected and (restored := _restore_identity(files, directory)) is not None:
         return restored
     if identity.incarnation < directory.incarnation:
@@ -213,7 +215,7 @@ def _create_or_adopt(
     if not ALLOWED_IN_EMPTY_DRIVE.issuperset(names):
         restored = _restore_identity(files, directory)
         if restored is None:
-            raise ForeignContent(f"{path} is not empty and is not an Ostraka drive.")
+            raise ForeignDriveContent(f"{path} is not empty and is not an Ostraka drive.")
         log.warning("%s/%s was missing and has been restored", path, IDENTITY_NAME)
         return restored
     if directory.expected is not None and not directory.may_adopt:

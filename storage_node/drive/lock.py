@@ -10,7 +10,7 @@ import threading
 from collections.abc import Iterable
 
 from storage_node.formats.identity import IDENTITY_NAME
-from storage_node.io.files import FileLayer, RealFiles
+from storage_node.io.files import FileLayer, OsFileLayer
 
 
 class DriveLock:
@@ -42,7 +42,7 @@ class DriveLock:
             self._files.close(self.descriptors.popitem()[1])
 
 
-class PrelockedFiles(RealFiles):
+class PrelockedFiles(OsFileLayer):
     """A file layer for a process that locked its drives before opening them.
 
     A node opened with this file layer shares those locks, so that another process can never take a
@@ -75,9 +75,9 @@ class PrelockedFiles(RealFiles):
             lock.release()
 
 
-def is_in_use(root: str) -> bool:
+def is_drive_locked(root: str) -> bool:
     """Return whether another process, or an open node of this process, holds the drive's lock."""
-    lock = DriveLock(RealFiles(), root)
+    lock = DriveLock(OsFileLayer(), root)
     try:
         lock.acquire()
     except OSError as error:

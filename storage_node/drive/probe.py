@@ -5,12 +5,12 @@ write is therefore acknowledged until the drive's path is known to still lead to
 """
 
 from storage_node import interface
-from storage_node.drive.health import DriveHealth, IndexRisk
+from storage_node.drive.health import DriveHealth, IndexDamageRisk
 from storage_node.drive.segments import SegmentLog
 from storage_node.formats.bad_sectors import may_be_bad_sector, probe_drive
 from storage_node.formats.identity import IDENTITY_NAME
-from storage_node.interface import Outcome
-from storage_node.io.blocking_calls import BlockingCalls
+from storage_node.interface import ShardOutcome
+from storage_node.io.blocking_calls import BlockingCallRunner
 from storage_node.io.files import FileLayer, FileStatus
 
 
@@ -24,7 +24,7 @@ class DriveProbe:
         identity_status: FileStatus,
         segment_log: SegmentLog,
         health: DriveHealth,
-        calls: BlockingCalls,
+        calls: BlockingCallRunner,
     ) -> None:
         self._files = files
         self._root = root
@@ -64,7 +64,7 @@ class DriveProbe:
             self._fail(f"{interface.DIRECTORY_MISSING}: {error}")
         return False
 
-    async def handle_read_error(self, error: OSError) -> Outcome:
+    async def handle_read_error(self, error: OSError) -> ShardOutcome:
         """Return DAMAGED if a read error affects only one shard. Otherwise fail the drive."""
         health = self._health
         if not may_be_bad_sector(error):
@@ -73,7 +73,7 @@ class DriveProbe:
             await self._calls("a test write", lambda: probe_drive(self._files, self._root))
         except OSError as probe_error:
             health.handle_error(probe_error)
-        return Outcome.DRIVE_FAILED if health.has_failed else Outcome.DAMAGED
+        return ShardOutcome.DRIVE_FAILED if health.has_failed else ShardOutcome.DAMAGED
 
     def _check(self, status: FileStatus) -> bool:
         active = self._log.active
@@ -87,4 +87,4 @@ class DriveProbe:
         return not self._health.has_failed
 
     def _fail(self, reason: str) -> None:
-        self._health.fail(reason, IndexRisk.WRITES_LOST)
+        self._health.fail(reason, IndexDamageRisk.WRITES_LOST)

@@ -8,11 +8,11 @@ from placement.buffer import Buffer
 from storage_node.drive.counters import DriveCounters
 from storage_node.drive.health import DriveHealth
 from storage_node.drive.segments import segment_path
-from storage_node.formats.layout import file_path
+from storage_node.formats.layout import shard_file_path
 from storage_node.index.index import IndexEntry
 from storage_node.index.shard_location import Pread, locate_span, read_envelope
 from storage_node.interface import ShardId
-from storage_node.io.blocking_calls import BlockingCalls
+from storage_node.io.blocking_calls import BlockingCallRunner
 from storage_node.io.fd_cache import FdCache
 from storage_node.io.files import FileLayer
 
@@ -32,7 +32,7 @@ class ShardReader:
         root: str,
         health: DriveHealth,
         counters: DriveCounters,
-        calls: BlockingCalls,
+        calls: BlockingCallRunner,
         close_fd: Callable[[int], None],
     ) -> None:
         """Create a reader. `calls` needs its own threads, so that queued reads do not delay
@@ -51,7 +51,7 @@ class ShardReader:
     def path_of(self, shard: ShardId, entry: IndexEntry) -> str:
         if entry.segment:
             return segment_path(self._root, entry.segment)
-        return file_path(self._root, shard)
+        return shard_file_path(self._root, shard)
 
     async def read(self, shard: ShardId, entry: IndexEntry, offset: int, length: int) -> Buffer:
         """Read a byte range of a shard. Raises FileNotFoundError if its file was removed."""

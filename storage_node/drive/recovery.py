@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from placement.ids import DriveId
 from storage_node.drive.drive import Drive
-from storage_node.drive.health import IndexState
+from storage_node.drive.health import IndexCompleteness
 from storage_node.drive.segment_replay import (
     ReplayResult,
     apply_record,
@@ -30,8 +30,8 @@ from storage_node.formats.layout import (
     INDEX_NAME,
     QUARANTINE,
     SEGMENTS,
-    file_path,
     parse_file_name,
+    shard_file_path,
 )
 from storage_node.formats.segment_record import (
     SEGMENT_HEADER_SIZE_BYTES,
@@ -41,7 +41,7 @@ from storage_node.formats.segment_record import (
     shard_key,
 )
 from storage_node.index.index import CONDEMNED, IndexDamaged, SegmentStats, ShardIndex, decode_entry
-from storage_node.index.trust import IndexTrust, assess_trust, record_trust
+from storage_node.index.trust import IndexTrust, assess_trust, mark_index_valid_until_reboot
 from storage_node.interface import ShardId
 from storage_node.io.files import FileLayer, exists, fsync_directory
 
@@ -88,7 +88,7 @@ def open_index(
     was_damaged = not trusted
     if trusted:
         try:
-            opened = _open_trusted(
+            opened = _open_index_if_trusted(
                 files, root, path, drive, boot, clean, segments, continue_segment
             )
             if opened is not None:
@@ -102,12 +102,12 @@ def open_index(
         raise OSError(f"cannot create an index in {root}: {error}") from error
     next_segment = segments[-1] + 1 if segments else 1
     if not segments and not _has_shard_files(files, root):
-        record_trust(index, boot, drive)
+        mark_index_valid_until_reboot(index, boot, drive)
         return OpenedIndex(index, {}, None, next_segment, IndexTrust.WHOLE, ReplayResult())
     return OpenedIndex(index, {}, None, next_segment, IndexTrust.NONE, ReplayResult(), was_damaged)
 
 
-def _open_trusted(
+def _open_index_if_trusted(
     files: FileLayer,
     root: str,
     path: str,
@@ -126,13 +126,13 @@ def _open_trusted(
         if trust is IndexTrust.NONE:
             return None
         stats = index.segments()
-        _finish_removals(files, root, index, stats, segments)
+        _remove_compacted_segments(files, root, index, stats, segments)
         last = max(stats, default=0)
         if any(segment not in segments for segment in stats):
             raise IndexDamaged("the index lists segments that do not exist")
         unread = [s for s in segments if s >= last or s not in stats]
         if trust is IndexTrust.WHOLE:
-            record_trust(index, boot, drive)
+            mark_index_valid_until_reboot(index, boot, drive)
         elif unread and unread[0] < last:
             raise IndexDamaged("the index does not list an existing segment")
         elif not segments and not _has_shard_files(files, root):
@@ -149,7 +149,7 @@ def _open_trusted(
     return OpenedIndex(index, stats, active, next_segment, trust, replay)
 
 
-def _finish_removals(
+def _remove_compacted_segments(
     files: FileLayer,
     root: str,
     index: ShardIndex,
@@ -202,13 +202,13 @@ def rebuild_index(
             return None
         fd = files.open(segment_path(root, segment), os.O_RDONLY)
         try:
-            stats[segment] = SegmentStats(_rebuild_segment(files, fd, segment, index), 0)
+            stats[segment] = SegmentStats(_index_segment_records(files, fd, segment, index), 0)
         finally:
             files.close(fd)
-    skipped = _rebuild_files(drive, stopping)
+    skipped = _index_shard_files(drive, stopping)
     if skipped is None:
         return None
-    stats = _count_dead(index, stats)
+    stats = _count_dead_bytes(index, stats)
     index.write_back({}, {}, stats)
     return stats, skipped
 
@@ -224,7 +224,7 @@ def finish_rebuild(
     """
     for segment, (scanned, dead_bytes) in stats.items():
         drive.usage.update(segment, scanned, dead_bytes)  # adds to deletes during the rebuild
-    drive.health.index_state = IndexState.READY
+    drive.health.index_state = IndexCompleteness.READY
     drive.index_writer.boot_to_trust = boot
     drive.index.reload()
     for shard in skipped:
@@ -242,15 +242,15 @@ async def apply_shard_recount(drive: Drive, difference: int, boot: str) -> None:
     """
     await drive.index_writer.wait_idle()
     health = drive.health
-    if health.index_state is not IndexState.VERIFYING:
+    if health.index_state is not IndexCompleteness.VERIFYING:
         drive.index.adjust_count(difference)
     elif difference:
         health.handle_index_damage(IndexDamaged(f"its entry count is off by {difference:+}"))
     else:
-        health.index_state, drive.index_writer.boot_to_trust = IndexState.READY, boot
+        health.index_state, drive.index_writer.boot_to_trust = IndexCompleteness.READY, boot
 
 
-def _rebuild_segment(files: FileLayer, fd: int, segment: int, index: ShardIndex) -> int:
+def _index_segment_records(files: FileLayer, fd: int, segment: int, index: ShardIndex) -> int:
     changes: dict[bytes, bytes] = {}
     marks: dict[bytes, bool] = {}
     end = SEGMENT_HEADER_SIZE_BYTES
@@ -267,7 +267,7 @@ def _rebuild_segment(files: FileLayer, fd: int, segment: int, index: ShardIndex)
     return end
 
 
-def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] | None:
+def _index_shard_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] | None:
     """Index the shard files. Return the shards whose files were skipped, or None if stopped.
 
     A power cut can bring back files that were removed or quarantined. Such a file must not replace
@@ -296,10 +296,10 @@ def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] 
                 )
                 continue
             key = shard_key(shard.blob, shard.index)
-            if index.find_stored(key) is not None:
+            if index.find_entry_on_disk(key) is not None:
                 skipped.append(shard)
                 continue
-            entry = _read_file(drive, shard, is_suspected=key in suspected)
+            entry = _read_shard_file_entry(drive, shard, is_suspected=key in suspected)
             marks[key] = entry is None
             if entry is not None:
                 changes[key] = entry
@@ -309,7 +309,7 @@ def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] 
         index.write_back(changes, marks, {})
     lost = {}
     for key, name in quarantined.items():
-        if index.find_stored(key) is None:
+        if index.find_entry_on_disk(key) is None:
             lost[key] = True
         else:
             files.unlink(f"{root}/{QUARANTINE}/{name}")
@@ -317,12 +317,12 @@ def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] 
     return skipped
 
 
-def _read_file(drive: Drive, shard: ShardId, *, is_suspected: bool) -> bytes | None:
+def _read_shard_file_entry(drive: Drive, shard: ShardId, *, is_suspected: bool) -> bytes | None:
     """Return the index entry for a shard file, or None if the file is damaged or unreadable."""
     files, root = drive.files, drive.root
 
     def read() -> bytes | None:
-        entry = read_file_entry(files, file_path(root, shard), shard)
+        entry = read_file_entry(files, shard_file_path(root, shard), shard)
         if entry is None or not is_suspected or verify_shard(drive, shard, decode_entry(entry)):
             return entry
         return None
@@ -330,7 +330,7 @@ def _read_file(drive: Drive, shard: ShardId, *, is_suspected: bool) -> bytes | N
     return read_unless_bad_sector(files, root, read)
 
 
-def _count_dead(index: ShardIndex, stats: dict[int, SegmentStats]) -> dict[int, SegmentStats]:
+def _count_dead_bytes(index: ShardIndex, stats: dict[int, SegmentStats]) -> dict[int, SegmentStats]:
     live = dict.fromkeys(stats, 0)
     after = b""
     while rows := index.list_after(after, _BATCH_COUNT):

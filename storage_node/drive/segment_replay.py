@@ -7,10 +7,10 @@ from storage_node.drive.segments import ActiveSegment, segment_path
 from storage_node.formats.bad_sectors import read_unless_bad_sector
 from storage_node.formats.layout import (
     QUARANTINE,
-    file_directory,
-    file_path,
     flush_shard_directory,
     parse_file_name,
+    shard_file_directory,
+    shard_file_path,
 )
 from storage_node.formats.segment_record import (
     SEGMENT_HEADER_SIZE_BYTES,
@@ -20,7 +20,7 @@ from storage_node.formats.segment_record import (
     scan_segment,
     shard_key,
 )
-from storage_node.formats.shard import FOOTER_SIZE_BYTES, decode_footer, tail_length
+from storage_node.formats.shard import FOOTER_SIZE_BYTES, decode_footer, envelope_and_footer_length
 from storage_node.index.index import (
     DELETED,
     KEY_SIZE_BYTES,
@@ -109,7 +109,7 @@ def _load_pending_renames(index: ShardIndex, replay: ReplayResult) -> set[bytes]
     keys = index.meta(PENDING_RENAMES) or b""
     pending = {keys[at : at + KEY_SIZE_BYTES] for at in range(0, len(keys), KEY_SIZE_BYTES)}
     for key in pending - replay.changes.keys():
-        replay.changes[key] = index.find_stored(key) or DELETED
+        replay.changes[key] = index.find_entry_on_disk(key) or DELETED
     return pending
 
 
@@ -127,7 +127,7 @@ def apply_record(
     if not record.intact or record.kind == RecordKind.MARK:
         # The record is torn or corrupt. An earlier intact record of the shard remains valid.
         entry = changes.get(key)
-        if not (index.find_stored(key) if entry is None else entry):
+        if not (index.find_entry_on_disk(key) if entry is None else entry):
             marks[key] = True
         return
     if (
@@ -136,7 +136,7 @@ def apply_record(
     ):
         entry = changes.get(key)
         if entry is None:
-            entry = index.find_stored(key)
+            entry = index.find_entry_on_disk(key)
         if entry and _is_superseded(record, segment, decode_entry(entry)[:2]):
             return  # a compacted copy of an old delete; the shard was stored again since
     marks[key] = record.kind == RecordKind.DAMAGED
@@ -170,13 +170,13 @@ def _reconcile_file(files: FileLayer, root: str, key: bytes, replay: ReplayResul
     elif decode_entry(change).segment:  # stored in a segment after the file was removed
         replay.removals[shard] = False
     else:
-        path = file_path(root, shard)
+        path = shard_file_path(root, shard)
         entry = read_unless_bad_sector(files, root, lambda: read_file_entry(files, path, shard))
         replay.changes[key] = entry if entry is not None else DELETED
         if entry is None and exists(files, path):
             replay.marks[key] = replay.removals[shard] = True
         # The process may have died between renaming the file and flushing its directory.
-        flush_shard_directory(files, file_directory(root, shard))
+        flush_shard_directory(files, shard_file_directory(root, shard))
 
 
 def read_file_entry(files: FileLayer, path: str, shard: ShardId) -> bytes | None:
@@ -188,7 +188,7 @@ def read_file_entry(files: FileLayer, path: str, shard: ShardId) -> bytes | None
     try:
         size = files.fstat(fd).st_size
         fixed = files.pread(fd, FOOTER_SIZE_BYTES, max(0, size - FOOTER_SIZE_BYTES))
-        tail_size = min(size, tail_length(fixed))
+        tail_size = min(size, envelope_and_footer_length(fixed))
         footer = decode_footer(files.pread(fd, tail_size, size - tail_size), size)
     finally:
         files.close(fd)

@@ -9,7 +9,7 @@ _EMPTY = SegmentStats(0, 0)
 
 
 @dataclass(slots=True)
-class LogFloor:
+class SnapshotCoveredRevision:
     """The revision up to which a snapshot covers the metadata log on the drives.
 
     Older log records are dead. `covered` is None on a cluster's node, which has no log.
@@ -21,7 +21,7 @@ class LogFloor:
 class SegmentUsage:
     """Tracks the indexed and dead bytes of a drive's segments, and which changes are unsaved."""
 
-    def __init__(self, stats: dict[int, SegmentStats], log_floor: LogFloor) -> None:
+    def __init__(self, stats: dict[int, SegmentStats], log_floor: SnapshotCoveredRevision) -> None:
         self.stats = stats
         self.log_floor = log_floor
         self.changed: set[int] = set()

@@ -18,7 +18,7 @@ from placement.ids import DriveId
 from storage_node.formats.layout import SEGMENTS
 from storage_node.formats.segment_record import SEGMENT_HEADER_SIZE_BYTES, encode_segment_header
 from storage_node.io.files import FileLayer, fsync_directory
-from storage_node.io.offload import Offload
+from storage_node.io.offload import BlockingExecutor
 
 log = logging.getLogger("ostraka.drive")
 
@@ -82,7 +82,7 @@ class SegmentLog:
         files: FileLayer,
         directory: str,
         drive: DriveId,
-        offload: Offload,
+        offload: BlockingExecutor,
         on_error: Callable[[OSError], None],
         *,
         next_segment: int,

@@ -5,7 +5,12 @@ import os
 from storage_node.drive.drive import Drive
 from storage_node.formats.segment_record import HEADER_SIZE_BYTES, parse_record
 from storage_node.formats.segment_record import record_size_bytes as record_size
-from storage_node.formats.shard import FOOTER_SIZE_BYTES, decode_envelope, decode_footer, is_intact
+from storage_node.formats.shard import (
+    FOOTER_SIZE_BYTES,
+    decode_envelope,
+    decode_footer,
+    is_shard_intact,
+)
 from storage_node.index.index import IndexEntry
 from storage_node.interface import ShardId
 
@@ -41,7 +46,7 @@ def verify_shard(drive: Drive, shard: ShardId, entry: IndexEntry) -> bool:
             decoded = decode_envelope(envelope)
         except ValueError:
             return False
-        return is_intact(
+        return is_shard_intact(
             decoded, entry.length, lambda at, length: files.pread(fd, length, body_at + at)
         )
     finally:

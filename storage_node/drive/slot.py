@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from placement.ids import DriveId, Slot
 from storage_node.drive.drive import Drive
-from storage_node.drive.health import IndexRisk
+from storage_node.drive.health import IndexDamageRisk
 from storage_node.drive.lock import DriveLock
 from storage_node.index.shard_count import ShardCounter
 from storage_node.interface import INDEX_REBUILDING, INDEX_REBUILT, DriveCondition, DriveReport
@@ -37,7 +37,7 @@ class DriveSlot:
     opened_at: float = 0.0
     space_probe_at: float = 0.0
     identity_check_at: float = 0.0
-    index_risk: IndexRisk = IndexRisk.NONE
+    index_risk: IndexDamageRisk = IndexDamageRisk.NONE
     index_size_bytes: int = 0
     """The size that the index may reach while it is being rebuilt."""
     boot: str = ""

@@ -3,11 +3,16 @@
 import logging
 
 from placement.runtime.clock import Clock
-from storage_node.drive.disk_reserve import has_room, is_scarce, make_reserve, release_reserve
+from storage_node.drive.disk_reserve import (
+    has_room,
+    is_free_space_low,
+    make_reserve,
+    release_reserve,
+)
 from storage_node.drive.drive import Drive
 from storage_node.drive.slot import DriveSlot
 from storage_node.io.files import FileLayer
-from storage_node.io.offload import Offload
+from storage_node.io.offload import BlockingExecutor
 
 log = logging.getLogger("ostraka.drive")
 
@@ -22,7 +27,7 @@ class DriveSpaceMonitor:
         self,
         files: FileLayer,
         clock: Clock,
-        offload: Offload,
+        offload: BlockingExecutor,
         reserve_bytes: int,
         reserve_file_bytes: int,
     ) -> None:
@@ -78,7 +83,7 @@ class DriveSpaceMonitor:
         """Release the reserve file when the disk is full, and recreate it when space returns."""
         size, free_bytes = self._reserve_file_bytes, slot.free_bytes
         try:
-            if slot.holds_reserve and is_scarce(free_bytes, size):
+            if slot.holds_reserve and is_free_space_low(free_bytes, size):
                 await self._offload(lambda: self.release_reserve(slot))
             elif (
                 drive.health.is_writable
@@ -96,7 +101,7 @@ class DriveSpaceMonitor:
         release_reserve(self._files, slot.path)
         slot.holds_reserve = False
 
-    def reserve_before_close(self, slot: DriveSlot) -> None:
+    def create_reserve_before_close(self, slot: DriveSlot) -> None:
         """Create the reserve file, because the disk may fill up before the next start."""
         root, size = slot.path, self._reserve_file_bytes
         if not slot.holds_reserve and self._files.space(root).free_bytes >= size + size // 4:

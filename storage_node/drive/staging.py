@@ -18,9 +18,9 @@ import xxhash
 
 from placement.buffer import Buffer
 from storage_node.drive.committer import Committer, PendingRecord, make_awaitable_ticket
-from storage_node.drive.drive import Drive, NodeRun
+from storage_node.drive.drive import Drive, NodeProcessRun
 from storage_node.drive.segment_replay import read_file_entry
-from storage_node.formats.layout import TMP, file_directory, file_path
+from storage_node.formats.layout import TMP, shard_file_directory, shard_file_path
 from storage_node.formats.segment_record import (
     FILE_LENGTHS,
     RecordKind,
@@ -28,7 +28,7 @@ from storage_node.formats.segment_record import (
     shard_key,
 )
 from storage_node.formats.shard import encode_footer
-from storage_node.interface import Outcome, ShardId
+from storage_node.interface import ShardId, ShardOutcome
 from storage_node.io.direct_writes import DirectWriter
 from storage_node.io.files import FileLayer
 from storage_node.io.flush import Flusher
@@ -78,7 +78,7 @@ class ShardStager:
         flusher: Flusher,
         watchdog: FlushWatchdog,
         committer: Committer,
-        run: NodeRun,
+        run: NodeProcessRun,
     ) -> None:
         self._files = files
         self._flusher = flusher
@@ -98,12 +98,12 @@ class ShardStager:
     def count(self) -> int:
         return len(self._staged)
 
-    async def open(self, drive: Drive, shard: ShardId) -> tuple[int, str] | Outcome:
+    async def open(self, drive: Drive, shard: ShardId) -> tuple[int, str] | ShardOutcome:
         """Create a shard's temporary file. Return its token and path, or a failure outcome."""
         if drive.health.has_failed:
-            return Outcome.DRIVE_FAILED
+            return ShardOutcome.DRIVE_FAILED
         if drive.health.is_full or len(self._staged) + self._opening >= STAGED_COUNT_MAX:
-            return Outcome.DRIVE_FULL
+            return ShardOutcome.DRIVE_FULL
         self._last_token = token = self._last_token + 1
         path = f"{drive.root}/{TMP}/{token:x}"
         files = self._files
@@ -119,15 +119,15 @@ class ShardStager:
         finally:
             self._opening -= 1
         if _has_failed(drive):  # its temporary files are deleted when it is reopened
-            return Outcome.DRIVE_FAILED
+            return ShardOutcome.DRIVE_FAILED
         self._staged[token] = StagedFile(drive, shard, path)
         return token, path
 
-    async def append(self, token: int, payload: Buffer) -> Outcome:
+    async def append(self, token: int, payload: Buffer) -> ShardOutcome:
         """Append bytes to a staged shard, for gateways that cannot write to the file directly."""
         staged = self._staged.get(token)
         if staged is None:
-            return Outcome.MISSING
+            return ShardOutcome.MISSING
         path, drive = staged.path, staged.drive
         async with staged.appending:
             remainder, at = staged.remainder, staged.length
@@ -143,7 +143,7 @@ class ShardStager:
                     self._remove(drive, path)
                 return drive.health.handle_error(error)
             staged.length = at + len(remainder) + len(payload) - len(staged.remainder)
-        return Outcome.DONE
+        return ShardOutcome.DONE
 
     def abort(self, tokens: Sequence[int]) -> None:
         """Discard staged shards. Unknown tokens are ignored."""
@@ -155,9 +155,9 @@ class ShardStager:
         for token in [t for t, s in self._staged.items() if s.drive is drive]:
             del self._staged[token]
 
-    async def commit(self, requests: Sequence[tuple[int, bytes, int]]) -> tuple[Outcome, ...]:
+    async def commit(self, requests: Sequence[tuple[int, bytes, int]]) -> tuple[ShardOutcome, ...]:
         """Commit staged shards durably, given as (token, envelope, length). Raises NodeBusy."""
-        outcomes = [Outcome.MISSING] * len(requests)
+        outcomes = [ShardOutcome.MISSING] * len(requests)
         items = []
         for position, (token, envelope, length) in enumerate(requests):
             staged = self._staged.pop(token, None)
@@ -170,18 +170,20 @@ class ShardStager:
                 drive = item.staged.drive
                 for fd in (item.fd, item.directory_fd):
                     if fd >= 0:
-                        drive.close_in_thread(fd)
+                        drive.close_fd_in_thread(fd)
                 if item.claimed_path:
                     drive.file_changes.release(item.claimed_path)
-            failed = [i.staged for i in items if outcomes[i.position] is not Outcome.STORED]
+            failed = [i.staged for i in items if outcomes[i.position] is not ShardOutcome.STORED]
             await asyncio.gather(*[self._unlink(staged.drive, staged.path) for staged in failed])
         return tuple(outcomes)
 
-    async def _run_commit_steps(self, items: list[_PendingCommit], outcomes: list[Outcome]) -> None:
+    async def _run_commit_steps(
+        self, items: list[_PendingCommit], outcomes: list[ShardOutcome]
+    ) -> None:
         """Run the commit steps in order, each for the shards that passed the previous step."""
         loop = asyncio.get_running_loop()
         began = loop.time()
-        items = await self._run_step(self._finish_file, items, outcomes)
+        items = await self._run_step(self._append_envelope_and_footer, items, outcomes)
         flush = self._flusher.flush([item.fd for item in items])
         await self._watchdog.wait(flush, max([item.length for item in items], default=0))
         items = _without_failed(items, flush.errors, outcomes)
@@ -191,14 +193,14 @@ class ShardStager:
             drive = item.staged.drive
             # The drive has just completed a flush, so this blocking check is safe.
             if drive.health.has_failed or not drive.probe.verify():
-                outcomes[item.position] = Outcome.DRIVE_FAILED
+                outcomes[item.position] = ShardOutcome.DRIVE_FAILED
             else:
                 drive.counters.commits += 1
                 drive.counters.commit_seconds += loop.time() - began
                 drive.counters.commit_bytes += item.length
 
     async def _flush_directories(
-        self, items: list[_PendingCommit], outcomes: list[Outcome]
+        self, items: list[_PendingCommit], outcomes: list[ShardOutcome]
     ) -> list[_PendingCommit]:
         flush = self._flusher.flush([], [item.directory_fd for item in items])
         await self._watchdog.wait(flush)
@@ -206,9 +208,9 @@ class ShardStager:
 
     @staticmethod
     async def _run_step(
-        step: Callable[[_PendingCommit], Awaitable[Outcome | None]],
+        step: Callable[[_PendingCommit], Awaitable[ShardOutcome | None]],
         items: list[_PendingCommit],
-        outcomes: list[Outcome],
+        outcomes: list[ShardOutcome],
     ) -> list[_PendingCommit]:
         """Run one commit step for all shards concurrently, and return the shards that passed."""
         passed = []
@@ -220,11 +222,11 @@ class ShardStager:
                 outcomes[item.position] = failure
         return passed
 
-    async def _finish_file(self, item: _PendingCommit) -> Outcome | None:
+    async def _append_envelope_and_footer(self, item: _PendingCommit) -> ShardOutcome | None:
         """Append the envelope and footer to a staged file. Return None or a failure outcome."""
         staged, files = item.staged, self._files
         if staged.drive.health.has_failed:
-            return Outcome.DRIVE_FAILED
+            return ShardOutcome.DRIVE_FAILED
         footer = encode_footer(staged.shard, item.envelope, item.length)
         remainder = staged.remainder
 
@@ -241,7 +243,7 @@ class ShardStager:
                 raise
             return fd, is_complete
 
-        close = staged.drive.close_in_thread
+        close = staged.drive.close_fd_in_thread
         try:
             item.fd, is_complete = await staged.drive.calls(
                 "finishing a file", work, lambda late: close(late[0])
@@ -249,10 +251,10 @@ class ShardStager:
         except OSError as error:
             return staged.drive.health.handle_error(error)
         # A file whose size differs from the declared length cannot be trusted.
-        return None if is_complete else Outcome.DAMAGED
+        return None if is_complete else ShardOutcome.DAMAGED
 
     async def _append_file_records(
-        self, items: list[_PendingCommit], outcomes: list[Outcome]
+        self, items: list[_PendingCommit], outcomes: list[ShardOutcome]
     ) -> list[_PendingCommit]:
         if not items:
             return []
@@ -278,15 +280,15 @@ class ShardStager:
         results = await done
         for item, outcome in zip(items, results, strict=True):
             outcomes[item.position] = outcome
-        return [item for item in items if outcomes[item.position] is Outcome.STORED]
+        return [item for item in items if outcomes[item.position] is ShardOutcome.STORED]
 
-    async def _rename(self, item: _PendingCommit) -> Outcome | None:
+    async def _rename(self, item: _PendingCommit) -> ShardOutcome | None:
         """Rename a staged file into place and open its directory. Return None on success."""
         staged, files = item.staged, self._files
         drive = staged.drive
         path, directory = (
-            file_path(drive.root, staged.shard),
-            file_directory(drive.root, staged.shard),
+            shard_file_path(drive.root, staged.shard),
+            shard_file_directory(drive.root, staged.shard),
         )
         item.claimed_path = path
 
@@ -300,10 +302,10 @@ class ShardStager:
                 await drive.index_writer.wait_for_removal(path)
         except TimeoutError:
             drive.health.fail("removing an older file stalled")
-            return Outcome.DRIVE_FAILED
+            return ShardOutcome.DRIVE_FAILED
         drive.reader.fds.drop(path)
         try:
-            item.directory_fd = await drive.calls("renaming a file", work, drive.close_in_thread)
+            item.directory_fd = await drive.calls("renaming a file", work, drive.close_fd_in_thread)
         except OSError as error:
             failure = drive.health.handle_error(error)
             if not drive.health.has_failed:
@@ -357,7 +359,7 @@ def _has_failed(drive: Drive) -> bool:
 
 
 def _without_failed(
-    items: list[_PendingCommit], errors: Sequence[OSError | None], outcomes: list[Outcome]
+    items: list[_PendingCommit], errors: Sequence[OSError | None], outcomes: list[ShardOutcome]
 ) -> list[_PendingCommit]:
     passed = []
     for item, error in zip(items, errors, strict=True):
@@ -365,5 +367,5 @@ def _without_failed(
             passed.append(item)
         else:
             item.staged.drive.health.handle_flush_error(error)
-            outcomes[item.position] = Outcome.DRIVE_FAILED
+            outcomes[item.position] = ShardOutcome.DRIVE_FAILED
     return passed

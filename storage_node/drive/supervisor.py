@@ -18,12 +18,17 @@ from placement.runtime.clock import Clock, Randomness
 from storage_node import interface
 from storage_node.drive.committer import Committer
 from storage_node.drive.compaction import SCARCE_DEAD_SHARE, compact_one
-from storage_node.drive.disk_reserve import RESERVE_SIZE_BYTES, has_reserve, has_room, is_scarce
-from storage_node.drive.drive import Drive, NodeRun
-from storage_node.drive.health import IndexRisk, IndexState
+from storage_node.drive.disk_reserve import (
+    RESERVE_SIZE_BYTES,
+    has_reserve,
+    has_room,
+    is_free_space_low,
+)
+from storage_node.drive.drive import Drive, NodeProcessRun
+from storage_node.drive.health import IndexCompleteness, IndexDamageRisk
 from storage_node.drive.identification import (
     DriveDirectory,
-    identify,
+    identify_drive,
     repair_identity,
     repair_segment_header,
 )
@@ -37,7 +42,7 @@ from storage_node.drive.recovery import (
     open_index,
     rebuild_index,
 )
-from storage_node.drive.segment_usage import LogFloor, SegmentUsage
+from storage_node.drive.segment_usage import SegmentUsage, SnapshotCoveredRevision
 from storage_node.drive.segments import (
     PREWRITE_SIZE_BYTES,
     SEGMENT_SIZE_BYTES,
@@ -51,18 +56,18 @@ from storage_node.formats.identity import (
     IDENTITY_NAME,
     DriveIdentity,
     DriveRejected,
-    ForeignContent,
+    ForeignDriveContent,
     IdentityDamaged,
     IdentityUnverified,
     rewrite_identity,
 )
-from storage_node.formats.layout import SEGMENTS, empty_tmp, make_directories
+from storage_node.formats.layout import SEGMENTS, clear_tmp_directory, make_directories
 from storage_node.index.index import IndexDamaged
 from storage_node.index.shard_count import ShardCounter
 from storage_node.index.trust import IndexTrust, make_boot_name
 from storage_node.interface import DriveCondition, DriveReport
 from storage_node.io.files import FileLayer, fsync_directory
-from storage_node.io.offload import Offload
+from storage_node.io.offload import BlockingExecutor
 
 log = logging.getLogger("ostraka.drive")
 
@@ -88,9 +93,9 @@ ROUND_TIMEOUT_SECONDS = 10.0
 NOT_RESPONDING = "it has not responded since the start"
 
 _INDEX_STATES = {
-    IndexTrust.NONE: IndexState.REBUILDING,
-    IndexTrust.EARLIER: IndexState.VERIFYING,
-    IndexTrust.WHOLE: IndexState.READY,
+    IndexTrust.NONE: IndexCompleteness.REBUILDING,
+    IndexTrust.EARLIER: IndexCompleteness.VERIFYING,
+    IndexTrust.WHOLE: IndexCompleteness.READY,
 }
 
 OnAdopted = Callable[[Slot, DriveId, DriveId], Awaitable[None]]
@@ -150,14 +155,14 @@ class DriveSupervisor:
         clock: Clock,
         randomness: Randomness,
         *,
-        offload: Offload,
+        offload: BlockingExecutor,
         committer: Committer,
         boot_id: str,
-        run: NodeRun,
+        run: NodeProcessRun,
         call_seconds: float,
         on_adopted: OnAdopted | None,
         on_dropped: Callable[[Drive], None],
-        log_floor: LogFloor,
+        log_floor: SnapshotCoveredRevision,
     ) -> None:
         self._log_floor = log_floor
         self.drives: dict[DriveId, Drive] = {}
@@ -198,7 +203,7 @@ class DriveSupervisor:
         ]
         for slot, opening in zip(self._drive_slots, openings, strict=True):
             slot.maintenance = opening
-        await self._await_openings()
+        await self._wait_for_drives_to_open()
         rejections: list[DriveRejected] = []
         for slot, opening in zip(self._drive_slots, openings, strict=True):
             if not opening.done():
@@ -211,7 +216,7 @@ class DriveSupervisor:
                 continue
             slot.maintenance, error = None, opening.exception()
             if isinstance(error, IdentityDamaged) or (
-                isinstance(error, ForeignContent) and slot.expected is not None
+                isinstance(error, ForeignDriveContent) and slot.expected is not None
             ):
                 log.warning("drive %s stays offline: %s", slot.path, error)
                 self._mark_offline(slot, DriveCondition.FAILED, str(error))
@@ -227,7 +232,7 @@ class DriveSupervisor:
         ):
             raise rejections[0]
 
-    async def _await_openings(self) -> None:
+    async def _wait_for_drives_to_open(self) -> None:
         """Wait until all drives are open, or until the node can start without the slow ones."""
         timeout = OPEN_TIMEOUT_SECONDS if self._config.optional_drives else None
         while pending := {
@@ -288,7 +293,7 @@ class DriveSupervisor:
         }
 
     def start(self) -> None:
-        self._task = asyncio.get_running_loop().create_task(self._watch())
+        self._task = asyncio.get_running_loop().create_task(self._run_maintenance_loop())
         self._task.add_done_callback(_log_task_failure)
 
     async def stop(self) -> None:
@@ -308,19 +313,19 @@ class DriveSupervisor:
         for slot in self._drive_slots:
             await self._close_slot(slot)
 
-    async def _watch(self) -> None:
+    async def _run_maintenance_loop(self) -> None:
         tick = 0
         while True:
             await self._clock.sleep(WRITE_BACK_TICK_SECONDS)
             tick += 1
             for drive in list(self.drives.values()):
-                if drive.index_writer.check_due() and not drive.index_writer.is_running:
+                if drive.index_writer.is_write_back_due() and not drive.index_writer.is_running:
                     task = asyncio.get_running_loop().create_task(drive.index_writer.write_back())
                     self._write_backs.add(task)
                     task.add_done_callback(self._write_backs.discard)
                     task.add_done_callback(_log_task_failure)
             if tick % MAINTENANCE_TICKS == 0:
-                self._begin_round()
+                self._start_slot_maintenance()
 
     async def run_maintenance(self) -> None:
         """Run one maintenance round on all drives.
@@ -328,13 +333,13 @@ class DriveSupervisor:
         A round closes failed drives, reopens returned ones, measures free space and compacts one
         segment. Rounds of one drive never overlap, and a stalled drive delays only its own.
         """
-        self._begin_round()
+        self._start_slot_maintenance()
         tasks = [slot.maintenance for slot in self._drive_slots if slot.maintenance is not None]
         done, _ = await asyncio.wait(tasks, timeout=ROUND_TIMEOUT_SECONDS)
         for task in done:
             task.result()
 
-    def _begin_round(self) -> None:
+    def _start_slot_maintenance(self) -> None:
         for slot in self._drive_slots:
             if slot.maintenance is None:
                 slot.maintenance = asyncio.get_running_loop().create_task(self._maintain_slot(slot))
@@ -438,10 +443,10 @@ class DriveSupervisor:
                 log.warning("drive %s cannot be opened: %s", slot.path, error)
             # Index damage may surface only here. The next attempt rebuilds the index.
             if isinstance(error, IndexDamaged):
-                slot.index_risk = IndexRisk.DAMAGED
+                slot.index_risk = IndexDamageRisk.DAMAGED
             self._mark_offline(slot, DriveCondition.FAILED, str(error))
             return
-        slot.index_risk = IndexRisk.NONE
+        slot.index_risk = IndexDamageRisk.NONE
         slot.was_opened, slot.reason = True, ""
         slot.opened_at = self._clock.monotonic()
         slot.identity_check_at = slot.opened_at + IDENTITY_CHECK_SECONDS
@@ -462,7 +467,7 @@ class DriveSupervisor:
         if rebuild:
             slot.rebuild = asyncio.ensure_future(self._rebuild(slot, drive, segments))
         if slot.count is not None:
-            slot.counting = asyncio.ensure_future(self._count(slot, drive, slot.count))
+            slot.counting = asyncio.ensure_future(self._recount_shards(slot, drive, slot.count))
 
     def _mark_offline(self, slot: DriveSlot, condition: DriveCondition, reason: str) -> None:
         slot.condition, slot.reason = condition, reason
@@ -489,7 +494,7 @@ class DriveSupervisor:
             slot.lock.acquire()
             if config.admission is not None:
                 config.admission.check(slot.path, slot.slot)
-            identity = identify(self._files, self._randomness, directory)
+            identity = identify_drive(self._files, self._randomness, directory)
         finally:
             if identity is None:
                 slot.lock.release()
@@ -516,10 +521,10 @@ class DriveSupervisor:
         files, root, config = self._files, slot.path, self._config
         status = files.stat(f"{root}/{IDENTITY_NAME}")
         slot.holds_reserve = has_reserve(files, root, config.reserve_file_size_bytes)
-        if is_scarce(files.space(root).free_bytes, config.reserve_file_size_bytes):
+        if is_free_space_low(files.space(root).free_bytes, config.reserve_file_size_bytes):
             self._space.release_reserve(slot)
         make_directories(files, root)
-        empty_tmp(files, root)
+        clear_tmp_directory(files, root)
         if slot.holds_reserve and not has_room(files, root):
             self._space.release_reserve(slot)
         if config.admission is not None:
@@ -538,13 +543,13 @@ class DriveSupervisor:
         )
         # After lost writes, the page cache may show data that is not on disk, unless the device has
         # changed.
-        is_suspect = slot.index_risk is IndexRisk.WRITES_LOST and boot == slot.boot
+        is_suspect = slot.index_risk is IndexDamageRisk.WRITES_LOST and boot == slot.boot
         opened = open_index(
             files,
             root,
             identity.drive,
             boot,
-            trusted=not (slot.index_risk is IndexRisk.DAMAGED or is_suspect),
+            trusted=not (slot.index_risk is IndexDamageRisk.DAMAGED or is_suspect),
             # After a drive failure, the page cache may hold data that is not on disk.
             continue_segment=not slot.was_opened,
         )
@@ -583,7 +588,7 @@ class DriveSupervisor:
         slot.boot = boot
         return drive, segments, drive.health.is_rebuilding
 
-    async def _count(self, slot: DriveSlot, drive: Drive, count: ShardCounter) -> None:
+    async def _recount_shards(self, slot: DriveSlot, drive: Drive, count: ShardCounter) -> None:
         try:
             difference = await count.run(self._offload, self._clock)
             if difference is not None:
@@ -639,7 +644,7 @@ class DriveSupervisor:
         try:
             if await drive.close(slot.boot):
                 await self._offload(lambda: mark_clean(self._files, drive.root))
-                await self._offload(lambda: self._space.reserve_before_close(slot))
+                await self._offload(lambda: self._space.create_reserve_before_close(slot))
         except OSError as error:
             log.warning("drive %s could not be closed cleanly: %s", drive.root, error)
         finally:

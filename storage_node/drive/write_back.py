@@ -23,7 +23,7 @@ from storage_node.formats.segment_record import parse_shard_key
 from storage_node.index.index import IndexDamaged, IndexFull, ShardIndex
 from storage_node.index.trust import IndexFlusher
 from storage_node.io.files import FileLayer
-from storage_node.io.offload import Offload
+from storage_node.io.offload import BlockingExecutor
 
 WRITE_BACK_COUNT = 4096
 WRITE_BACK_SECONDS = 0.5
@@ -43,7 +43,7 @@ class IndexWriter:
         file_changes: PendingFileChanges,
         health: DriveHealth,
         counters: DriveCounters,
-        offload: Offload,
+        offload: BlockingExecutor,
         clock: Clock,
     ) -> None:
         self._files = files
@@ -70,7 +70,7 @@ class IndexWriter:
     def is_over_limit(self) -> bool:
         return self._index.unwritten_count > UNWRITTEN_COUNT_MAX
 
-    def check_due(self) -> bool:
+    def is_write_back_due(self) -> bool:
         """Return whether enough changes or time have accumulated for a write-back.
 
         During an index rebuild, returns False, and marks the drive as full if too many changes are

@@ -19,7 +19,7 @@ def has_checksum(fields: Mapping[str, Any]) -> bool:
     return _NAME in fields
 
 
-def is_intact(fields: Mapping[str, Any]) -> bool:
+def has_valid_checksum(fields: Mapping[str, Any]) -> bool:
     """Return whether the checksum in `fields` is present and correct."""
     covered = {name: value for name, value in fields.items() if name != _NAME}
     return fields.get(_NAME) == _checksum_of(covered)

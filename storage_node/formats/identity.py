@@ -6,7 +6,7 @@ from typing import Any
 
 from placement.ids import DriveId, Slot
 from placement.runtime.clock import Randomness
-from storage_node.formats.checked_fields import has_checksum, is_intact, with_checksum
+from storage_node.formats.checked_fields import has_checksum, has_valid_checksum, with_checksum
 from storage_node.io.files import FileLayer, read_small_file, write_atomically
 
 IDENTITY_NAME = "ostraka.drive"
@@ -31,14 +31,14 @@ class IdentityUnverified(IdentityDamaged):
     """
 
 
-class ForeignContent(DriveRejected):
+class ForeignDriveContent(DriveRejected):
     """A drive's directory contains another drive or unrelated files.
 
     If the cluster map expects a drive there, only that drive stays offline.
     """
 
 
-class LaterIncarnation(DriveRejected):
+class DriveFromNewerMetadata(DriveRejected):
     """The drive belongs to a store whose metadata has since been rebuilt, restored or moved."""
 
 
@@ -86,7 +86,7 @@ def decode_identity(data: bytes, path: str) -> DriveIdentity:
         is_checked = has_checksum(fields)
     except (ValueError, KeyError, TypeError, RecursionError):
         raise damaged from None
-    if is_checked and not is_intact(fields):
+    if is_checked and not has_valid_checksum(fields):
         raise damaged
     if min_reader_version > FORMAT_VERSION:
         raise DriveRejected(f"The drive {path} was written by a newer version of Ostraka.")
@@ -154,14 +154,14 @@ def check_identity(
 ) -> None:
     """Raise DriveRejected if the drive belongs to another cluster or slot, or to newer metadata."""
     if identity.cluster_id != cluster_id:
-        raise ForeignContent(f"The drive {path} belongs to another cluster.")
+        raise ForeignDriveContent(f"The drive {path} belongs to another cluster.")
     if identity.slot != slot:
-        raise ForeignContent(
+        raise ForeignDriveContent(
             f"The drive {path} is drive {identity.slot + 1} of this store, not drive {slot + 1}. "
             "Check whether the drives were swapped."
         )
     if identity.incarnation > incarnation:
-        raise LaterIncarnation(
+        raise DriveFromNewerMetadata(
             f"The drive {path} belongs to newer metadata: the store has since been rebuilt, restored "
             "or moved to a cluster. Use the drive with that newer store."
         )

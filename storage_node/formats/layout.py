@@ -18,12 +18,12 @@ INDEX_NAME = "index.sqlite"
 CLEAN_MARKER_NAME = "index.clean"
 
 
-def file_path(root: str, shard: ShardId) -> str:
+def shard_file_path(root: str, shard: ShardId) -> str:
     name = shard.blob.hex()
     return f"{root}/{FILES}/{name[:2]}/{name}.{shard.index}"
 
 
-def file_directory(root: str, shard: ShardId) -> str:
+def shard_file_directory(root: str, shard: ShardId) -> str:
     return f"{root}/{FILES}/{shard.blob.hex()[:2]}"
 
 
@@ -77,6 +77,6 @@ def flush_shard_directory(files: FileLayer, directory: str) -> None:
         files.stat(os.path.dirname(directory))  # raises if the whole drive is missing
 
 
-def empty_tmp(files: FileLayer, root: str) -> None:
+def clear_tmp_directory(files: FileLayer, root: str) -> None:
     for name in files.listdir(f"{root}/{TMP}"):
         files.unlink(f"{root}/{TMP}/{name}")

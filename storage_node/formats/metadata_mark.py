@@ -135,11 +135,11 @@ class MetadataMarkWriter:
 
     def finish(self, mark: MetadataMark, drives: Mapping[str, DriveId]) -> None:
         end = time.monotonic() + STOP_TIMEOUT_SECONDS
-        self._join(end)
+        self._join_writer_threads(end)
         self.write(mark, drives, last=True)
-        self._join(end)
+        self._join_writer_threads(end)
 
-    def _join(self, end: float) -> None:
+    def _join_writer_threads(self, end: float) -> None:
         for thread in self._writing.values():
             thread.join(max(0.0, end - time.monotonic()))
 

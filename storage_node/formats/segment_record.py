@@ -132,7 +132,7 @@ def record_size_bytes(envelope_length: int, payload_length: int) -> int:
     return size + -size % ALIGNMENT
 
 
-def encode_head(
+def encode_header_and_envelope(
     kind: int,
     segment: int,
     offset: int,

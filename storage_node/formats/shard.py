@@ -13,7 +13,7 @@ import msgspec
 import xxhash
 
 from placement.buffer import Buffer
-from placement.fragment_binding import matches_checksum, shard_seed
+from placement.fragment_binding import matches_checksum, shard_checksum_seed
 from storage_node.interface import CHECKSUM_SIZE_BYTES, ShardId
 
 ENVELOPE_VERSION = 1
@@ -91,7 +91,9 @@ def shard_size_bytes(size_bytes: int, k: int, stripe_size_bytes: int) -> int:
     return size
 
 
-def is_intact(envelope: ShardEnvelope, length: int, read: Callable[[int, int], bytes]) -> bool:
+def is_shard_intact(
+    envelope: ShardEnvelope, length: int, read: Callable[[int, int], bytes]
+) -> bool:
     """Return whether a shard of `length` bytes is complete and all its fragment checksums match.
 
     `read(offset, length)` supplies the shard's bytes. Only one fragment is in memory at a time.
@@ -101,7 +103,7 @@ def is_intact(envelope: ShardEnvelope, length: int, read: Callable[[int, int], b
         return False
     if length != shard_size_bytes(envelope.size_bytes, k, stripe_size):
         return False
-    place = shard_seed(envelope.blob, envelope.index, k)
+    place = shard_checksum_seed(envelope.blob, envelope.index, k)
     of_many = envelope.size_bytes > stripe_size
     left, position, stripe = envelope.size_bytes, 0, 0
     while left > 0:
@@ -155,7 +157,7 @@ def decode_footer(tail: bytes, file_size_bytes: int) -> ShardFooter | None:
     """Decode the footer from a shard file's last bytes, or return None if the file is incomplete or
     damaged.
 
-    `tail` must include the envelope. `tail_length` gives the required size.
+    `tail` must include the envelope. `envelope_and_footer_length` gives the required size.
     """
     if len(tail) < FOOTER_SIZE_BYTES:
         return None
@@ -173,6 +175,6 @@ def decode_footer(tail: bytes, file_size_bytes: int) -> ShardFooter | None:
     return ShardFooter(ShardId(blob, index), body_length, envelope_length, envelope)
 
 
-def tail_length(fixed: bytes) -> int:
+def envelope_and_footer_length(fixed: bytes) -> int:
     length: int = _FOOTER.unpack(fixed[-FOOTER_SIZE_BYTES:])[2] if len(fixed) >= _FOOTER.size else 0
     return min(length, ENVELOPE_SIZE_BYTES_MAX) + FOOTER_SIZE_BYTES

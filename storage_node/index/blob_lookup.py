@@ -17,7 +17,7 @@ from storage_node.index.index import (
     ShardIndex,
     open_reader,
 )
-from storage_node.io.offload import Offload
+from storage_node.io.offload import BlockingExecutor
 
 LOOKUP_BLOBS_MAX = 128
 """The most blobs in one lookup. A hard disk may need a seek for each."""
@@ -50,7 +50,7 @@ def encode_shard_key_bounds(blobs: Collection[bytes]) -> bytes:
 class BlobLookup:
     """Runs bulk queries on one drive's index in a thread. Call it only from the event loop."""
 
-    def __init__(self, index: ShardIndex, offload: Offload) -> None:
+    def __init__(self, index: ShardIndex, offload: BlockingExecutor) -> None:
         self._index = index
         self._offload = offload
         self._connection: sqlite3.Connection | None = None
@@ -83,7 +83,7 @@ class BlobLookup:
         async with self._lock:
             recent = self._index.unwritten_changes(blobs)  # must come first, as in `find`
             keys = await self._offload(
-                lambda: self._query_joined(_KEYS, KEY_SIZE_BYTES, bounds, len(bounds))
+                lambda: self._query_concatenated_rows(_KEYS, KEY_SIZE_BYTES, bounds, len(bounds))
             )
         if not recent:
             return keys
@@ -105,13 +105,15 @@ class BlobLookup:
             return await self._offload(lambda: self._read(_BY_SUFFIX, suffix, len(suffix)))
 
     def _read(self, statement: str, *parameters: object) -> IndexRows:
-        data = self._query_joined(statement, _ROW_SIZE_BYTES, *parameters)
+        data = self._query_concatenated_rows(statement, _ROW_SIZE_BYTES, *parameters)
         return [
             (data[at : at + KEY_SIZE_BYTES], data[at + KEY_SIZE_BYTES : at + _ROW_SIZE_BYTES])
             for at in range(0, len(data), _ROW_SIZE_BYTES)
         ]
 
-    def _query_joined(self, statement: str, size_bytes: int, *parameters: object) -> bytes:
+    def _query_concatenated_rows(
+        self, statement: str, size_bytes: int, *parameters: object
+    ) -> bytes:
         """Run a query and return its rows concatenated. Each row must have `size_bytes` bytes."""
         try:
             if self._connection is None:

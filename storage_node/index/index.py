@@ -172,7 +172,7 @@ class ShardIndex:
                 self.set_meta("schema", bytes([SCHEMA_VERSION]))
             elif version != bytes([SCHEMA_VERSION]):
                 raise IndexDamaged("unknown index schema version")
-            self._read_count()
+            self._load_shard_count()
         except (*CORRUPTION_ERRORS, IndexDamaged, IndexFull) as error:
             for connection in opened:
                 with contextlib.suppress(sqlite3.Error):
@@ -192,7 +192,7 @@ class ShardIndex:
         self._marks: dict[bytes, bool] = {}
         self.reload()
 
-    def _read_count(self) -> None:
+    def _load_shard_count(self) -> None:
         """Load the stored shard count, which avoids a full table scan.
 
         An index from an earlier version stores no count. Until `adjust_count` is called, the count
@@ -204,7 +204,7 @@ class ShardIndex:
         """The number of shards in the database file, as far as it is known."""
         self.is_counted = stored_count is not None
         if stored_count is None:
-            self.written_count = len(self._run("SELECT 1 FROM shards LIMIT 1"))
+            self.written_count = len(self._execute_sql("SELECT 1 FROM shards LIMIT 1"))
             self.is_counted = not self.written_count
 
     def adjust_count(self, difference: int) -> None:
@@ -235,10 +235,10 @@ class ShardIndex:
         if entry is None:
             entry = self._flushing.get(key)
             if entry is None:
-                return self.find_stored(key)
+                return self.find_entry_on_disk(key)
         return entry or None
 
-    def find_stored(self, key: bytes) -> bytes | None:
+    def find_entry_on_disk(self, key: bytes) -> bytes | None:
         """Return a shard's encoded entry, ignoring in-memory changes. Thread-safe."""
         try:
             row = self._reader.execute("SELECT entry FROM shards WHERE key = ?", (key,)).fetchone()
@@ -250,7 +250,7 @@ class ShardIndex:
             raise IndexDamaged("an index entry is malformed")
         return row[0]
 
-    def is_written(self, key: bytes) -> bool:
+    def is_entry_written_back(self, key: bytes) -> bool:
         """Return whether all changes to a shard's entry have been written back to the file."""
         return key not in self._recent and key not in self._flushing
 
@@ -424,24 +424,24 @@ class ShardIndex:
 
     def segments(self) -> dict[int, SegmentStats]:
         """Return the stored statistics by segment id. Raises IndexDamaged."""
-        rows = self._run("SELECT segment, scanned, dead_bytes FROM segments")
+        rows = self._execute_sql("SELECT segment, scanned, dead_bytes FROM segments")
         return {segment: SegmentStats(scanned, dead) for segment, scanned, dead in rows}
 
     def meta(self, name: str) -> bytes | None:
         """Return a value from the `meta` table, or None. Raises IndexDamaged."""
-        rows = self._run("SELECT value FROM meta WHERE name = ?", (name,))
+        rows = self._execute_sql("SELECT value FROM meta WHERE name = ?", (name,))
         return rows[0][0] if rows else None
 
     def set_meta(self, name: str, value: bytes) -> None:
         """Write a value to the `meta` table immediately. Raises IndexDamaged and IndexFull."""
-        self._run(_SET_META, (name, value))
+        self._execute_sql(_SET_META, (name, value))
 
     def enable_ordered_writes(self) -> None:
         """Make SQLite flush as needed to survive a power cut. Raises IndexDamaged."""
-        self._run("PRAGMA synchronous=NORMAL")
+        self._execute_sql("PRAGMA synchronous=NORMAL")
         self.has_ordered_writes = True
 
-    def _run(self, statement: str, parameters: tuple[object, ...] = ()) -> list[Any]:
+    def _execute_sql(self, statement: str, parameters: tuple[object, ...] = ()) -> list[Any]:
         try:
             return self._writer.execute(statement, parameters).fetchall()
         except CORRUPTION_ERRORS as error:

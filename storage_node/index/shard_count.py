@@ -11,7 +11,7 @@ from functools import partial
 
 from placement.runtime.clock import Clock
 from storage_node.index.index import IndexDamaged, ShardIndex, open_reader
-from storage_node.io.offload import Offload
+from storage_node.io.offload import BlockingExecutor
 
 PAGE_SHARDS = 2000
 READ_SIZE_BYTES = 4 << 20
@@ -37,7 +37,7 @@ class ShardCounter:
             self._connection.close()
             raise IndexDamaged(str(error)) from error
 
-    async def run(self, offload: Offload, clock: Clock) -> int | None:
+    async def run(self, offload: BlockingExecutor, clock: Clock) -> int | None:
         """Return the actual minus the expected count, or None if stopped. Raises IndexDamaged."""
         try:
             for step in (self._prefetch_next, self._count_page):

@@ -75,7 +75,7 @@ def _is_same_boot(written: str, boot: str) -> bool:
     return bool(written) and written in (boot, boot.partition(" ")[0])
 
 
-def record_trust(index: ShardIndex, boot: str, drive: DriveId) -> None:
+def mark_index_valid_until_reboot(index: ShardIndex, boot: str, drive: DriveId) -> None:
     """Record in the index that it is valid until the next reboot.
 
     After `enable_ordered_writes`, it also remains valid across reboots. Raises IndexDamaged and
@@ -108,7 +108,7 @@ class IndexFlusher:
         """
         index = self._index
         if boot is not None:
-            record_trust(index, boot, self._drive)
+            mark_index_valid_until_reboot(index, boot, self._drive)
         if not index.has_ordered_writes:
             if index.is_counted:
                 self._enable_ordered_writes()
@@ -123,7 +123,7 @@ class IndexFlusher:
             return
         index.enable_ordered_writes()
         self.flush()
-        record_trust(index, boot.decode("ascii", "replace"), self._drive)
+        mark_index_valid_until_reboot(index, boot.decode("ascii", "replace"), self._drive)
 
     def flush(self) -> None:
         """Flush the index and its write-ahead log to stable storage. Raises IndexDamaged."""
@@ -143,7 +143,7 @@ class IndexFlusher:
         except IndexDamaged as error:
             log.warning("%s: %s", self._path, error)
         with suppress(IndexDamaged, IndexFull):
-            record_trust(self._index, SUSPECT_PREFIX + boot, self._drive)
+            mark_index_valid_until_reboot(self._index, SUSPECT_PREFIX + boot, self._drive)
         return False
 
     def _flush(self, path: str) -> None:

@@ -11,21 +11,21 @@ import errno
 from collections.abc import Callable
 from typing import TypeVar
 
-from storage_node.io.offload import Offload
+from storage_node.io.offload import BlockingExecutor
 
 T = TypeVar("T")
 
 CALLS_MAX = 4
-"""The number of threads that one `BlockingCalls` may occupy. A drive has one instance for reads and
+"""The number of threads that one `BlockingCallRunner` may occupy. A drive has one instance for reads and
 one for other calls.
 """
 
 
-class BlockingCalls:
+class BlockingCallRunner:
     """Runs one drive's blocking calls in threads, with timeouts. Use it only on the event loop."""
 
     def __init__(
-        self, offload: Offload, on_stalled: Callable[[str], None], call_seconds: float
+        self, offload: BlockingExecutor, on_stalled: Callable[[str], None], call_seconds: float
     ) -> None:
         self._offload = offload
         self._on_stalled = on_stalled
@@ -56,9 +56,9 @@ class BlockingCalls:
             ended = bool(done)
         finally:
             if not ended:
-                running.add_done_callback(lambda late: _dispose(late, discard))
+                running.add_done_callback(lambda late: _discard_late_result(late, discard))
         if not ended:
-            raise self._stall(operation)
+            raise self._report_stall(operation)
         return running.result()
 
     def run_detached(self, work: Callable[[], object]) -> None:
@@ -67,7 +67,7 @@ class BlockingCalls:
             running = self._offload(work)
         except RuntimeError:  # the node is closed and its thread pool is shut down
             return
-        running.add_done_callback(lambda ended: _dispose(ended, None))
+        running.add_done_callback(lambda ended: _discard_late_result(ended, None))
 
     async def _acquire_slot(self, operation: str) -> None:
         if not self._slots.locked():
@@ -79,7 +79,7 @@ class BlockingCalls:
             while not entering.done():
                 left_seconds = self._last_progress_at + self._call_seconds - loop.time()
                 if left_seconds <= 0:
-                    raise self._stall(operation)
+                    raise self._report_stall(operation)
                 await asyncio.wait({entering}, timeout=left_seconds)
         except BaseException:
             if not entering.cancel():
@@ -92,12 +92,12 @@ class BlockingCalls:
         self._last_progress_at = running.get_loop().time()
         self._slots.release()
 
-    def _stall(self, operation: str) -> OSError:
+    def _report_stall(self, operation: str) -> OSError:
         self._is_stalled = True
         self._on_stalled(f"{operation} stalled")
         return OSError(errno.ETIMEDOUT, f"{operation} stalled")
 
 
-def _dispose(late: "asyncio.Future[T]", discard: Callable[[T], None] | None) -> None:
+def _discard_late_result(late: "asyncio.Future[T]", discard: Callable[[T], None] | None) -> None:
     if not late.cancelled() and late.exception() is None and discard is not None:
         discard(late.result())

@@ -101,7 +101,7 @@ class FileLayer(Protocol):
         ...
 
 
-class RealFiles:
+class OsFileLayer:
     """The `FileLayer` implementation that calls the operating system."""
 
     def open(self, path: str, flags: int) -> int:

@@ -155,10 +155,10 @@ class AioFlusher:
     def _on_events(self) -> None:
         with suppress(BlockingIOError):  # several completions may share one wake-up
             self._context.poll()
-        while self._reap():
+        while self._process_completed_flushes():
             pass
 
-    def _reap(self) -> bool:
+    def _process_completed_flushes(self) -> bool:
         """Process completed flushes, and return whether more may be waiting, as after EINTR."""
         try:
             return bool(self._context.process_events())

@@ -70,13 +70,13 @@ class FlushWatchdog:
         self._watched[flush] = _WatchedFlush(self._loop.time(), size_bytes)
         if not self._sweeping:
             self._sweeping = True
-            self._loop.call_later(SWEEP_SECONDS, self._sweep)
+            self._loop.call_later(SWEEP_SECONDS, self._expire_overdue_flushes)
         try:
             await flush.done
         finally:
             del self._watched[flush]
 
-    def _sweep(self) -> None:
+    def _expire_overdue_flushes(self) -> None:
         now = self._loop.time()
         for flush, watched in list(self._watched.items()):
             elapsed = now - watched.began
@@ -90,4 +90,4 @@ class FlushWatchdog:
                 flush.expire()
         self._sweeping = bool(self._watched)
         if self._sweeping:
-            self._loop.call_later(SWEEP_SECONDS, self._sweep)
+            self._loop.call_later(SWEEP_SECONDS, self._expire_overdue_flushes)

@@ -8,7 +8,7 @@ from typing import Protocol, TypeVar
 T = TypeVar("T")
 
 
-class Offload(Protocol):
+class BlockingExecutor(Protocol):
     """An executor for calls that may block."""
 
     def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]": ...
@@ -18,7 +18,7 @@ class Offload(Protocol):
         ...
 
 
-class ThreadOffload:
+class ThreadBlockingExecutor:
     """Runs blocking calls in a pool of threads that are created on demand.
 
     With `waits=False`, `close` does not wait for running calls. That is safe only for reads.
@@ -35,7 +35,7 @@ class ThreadOffload:
         self._threads.shutdown(wait=self._waits, cancel_futures=True)
 
 
-class InlineOffload:
+class InlineBlockingExecutor:
     """Runs blocking calls synchronously in the caller's thread, for tests."""
 
     def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":

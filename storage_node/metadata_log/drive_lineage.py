@@ -21,10 +21,10 @@ from placement.metastore.lineage import (
     encode_lineage,
     have_forked,
 )
-from storage_node.formats.identity import ForeignContent
+from storage_node.formats.identity import ForeignDriveContent
 from storage_node.formats.metadata_mark import read_newest_mark
 from storage_node.io.files import FileLayer, fsync_directory, read_small_file, write_atomically
-from storage_node.metadata_log.log import TAIL_WINDOWS_MAX, read_tail
+from storage_node.metadata_log.log import TAIL_WINDOWS_MAX, read_last_log_records
 
 LINEAGE_NAME = "ostraka.lineage"
 LATEST = sys.maxsize
@@ -47,12 +47,12 @@ def read_last_records(
 ) -> list[LogRecord]:
     """Return a drive's newest log records, back to `revision` at most. Raises OSError."""
     try:
-        return read_tail(files, root, secret, 0, revision, windows_max=TAIL_WINDOWS_MAX)
+        return read_last_log_records(files, root, secret, 0, revision, windows_max=TAIL_WINDOWS_MAX)
     except (FileNotFoundError, NotADirectoryError):  # the drive was never opened
         return []
 
 
-def describe_drive(
+def summarize_drive_history(
     files: FileLayer, root: str, slot: int, cluster_id: bytes, records: Sequence[LogRecord]
 ) -> MetadataCopy | None:
     """Summarize a drive's metadata history from its last log `records`, or return None if empty."""
@@ -79,7 +79,7 @@ def describe_drive(
     )
 
 
-class LineageAdmission:
+class DivergedDriveGuard:
     """Rejects drives whose metadata history has diverged from the store's, such as a clone's
     drives.
 
@@ -112,7 +112,7 @@ class LineageAdmission:
         """The last log revision that each drive has flushed during this run, by slot."""
 
     def check(self, root: str, slot: int) -> None:
-        """Raise ForeignContent if the drive diverged or lost records in this run. Raises
+        """Raise ForeignDriveContent if the drive diverged or lost records in this run. Raises
         OSError.
         """
         runs = read_lineage(self._files, root, self._cluster_id)
@@ -120,18 +120,18 @@ class LineageAdmission:
         if flushed is None and not (runs or self._rejected):
             return
         records = read_last_records(self._files, root, self._secret)
-        drive = describe_drive(self._files, root, slot, self._cluster_id, records)
+        drive = summarize_drive_history(self._files, root, slot, self._cluster_id, records)
         if drive is None:
             return
         now = HistoryPosition(LATEST, LATEST)
         is_rejected = (drive.runs, drive.logged) in self._rejected
         if is_rejected or have_forked(drive, MetadataCopy(None, self._runs, now, now)):
-            raise ForeignContent(self._reason)
+            raise ForeignDriveContent(self._reason)
         # New records would hide the gap from the next start, which must decide if it matters.
         if flushed is not None and drive.logged < HistoryPosition(
             self._runs[-1].start.incarnation, flushed
         ):
-            raise ForeignContent(
+            raise ForeignDriveContent(
                 "it holds less than it did earlier, as after restoring a snapshot. Put the"
                 " up-to-date drive back, or restart the store to use this one"
             )

@@ -27,7 +27,7 @@ from placement.metastore.commit_log import (
     decode_record,
     encode_record,
 )
-from storage_node.drive.committer import NodeBusy, PendingRecord, WriteTicket
+from storage_node.drive.committer import NodeBusy, PendingRecord, WriteOutcomeCollector
 from storage_node.drive.drive import Drive
 from storage_node.drive.segments import list_segments, segment_path
 from storage_node.formats.bad_sectors import pread_skipping_bad_blocks
@@ -48,7 +48,7 @@ from storage_node.formats.segment_record import (
     record_size_bytes,
 )
 from storage_node.formats.shard import decode_envelope
-from storage_node.interface import Outcome, PutShard
+from storage_node.interface import PutShardRequest, ShardOutcome
 from storage_node.io.files import FileLayer
 from storage_node.node import Node
 
@@ -61,7 +61,7 @@ Every drive that receives log records has some within this range.
 """
 _MAC_SIZE_BYTES = 16
 _PUT_RECORD_PREFIX = MAGIC + bytes([RECORD_VERSION, RecordKind.PUT])
-_STORED = Outcome.STORED
+_STORED = ShardOutcome.STORED
 _NUMBERS = struct.Struct(">II")
 _SECRET_LABEL, _checksum = b"ostraka metadata log", xxhash.xxh3_64_intdigest
 
@@ -91,7 +91,7 @@ def derive_log_secret(cluster_key: bytes) -> bytes:
     return hmac.digest(cluster_key, _SECRET_LABEL, hashlib.sha256)
 
 
-class ShardCargo:
+class LogAttachedShards:
     """Shards that are flushed together with a metadata log record, and their outcomes."""
 
     __slots__ = (
@@ -104,9 +104,9 @@ class ShardCargo:
         "size_bytes",
     )
 
-    def __init__(self, node: Node, shards: Sequence[PutShard], payload: memoryview) -> None:
+    def __init__(self, node: Node, shards: Sequence[PutShardRequest], payload: memoryview) -> None:
         """Prepare one or more shards of a single blob. Raises ValueError for an invalid shard."""
-        self._ticket = WriteTicket(len(shards), _ignore_outcomes)
+        self._ticket = WriteOutcomeCollector(len(shards), _ignore_outcomes)
         self._records, self._offline_positions = node.prepare_records(shards, payload, self._ticket)
         self.blob: bytes = shards[0].blob
         self.size_bytes = len(payload)
@@ -119,7 +119,7 @@ class ShardCargo:
         `ended` is called once they are settled and `fail_offline_shards` has been called.
         """
 
-        def done(outcomes: list[Outcome]) -> None:
+        def done(outcomes: list[ShardOutcome]) -> None:
             self.is_stored = outcomes.count(_STORED) == len(outcomes)
             del self._ticket  # break the reference cycle
             ended()
@@ -131,11 +131,11 @@ class ShardCargo:
     def fail_offline_shards(self) -> None:
         """Settle the shards whose drives are offline as failed."""
         for position in self._offline_positions:
-            self._ticket.settle(position, Outcome.DRIVE_FAILED)
+            self._ticket.settle(position, ShardOutcome.DRIVE_FAILED)
 
 
-def _ignore_outcomes(outcomes: list[Outcome]) -> None:
-    """Do nothing. This is the ticket's callback until `ShardCargo.take` replaces it."""
+def _ignore_outcomes(outcomes: list[ShardOutcome]) -> None:
+    """Do nothing. This is the ticket's callback until `LogAttachedShards.take` replaces it."""
 
 
 class MetadataLog:
@@ -159,7 +159,7 @@ class MetadataLog:
 
     @property
     def drives(self) -> int:
-        return len(self._node.log_drives())
+        return len(self._node.drives_for_metadata_log())
 
     def append(
         self,
@@ -206,7 +206,9 @@ class _LogAppend:
         self._node = node
         self._target = target
         self._record = record
-        self._cargo = [cargo_item for cargo_item in cargo if isinstance(cargo_item, ShardCargo)]
+        self._cargo = [
+            cargo_item for cargo_item in cargo if isinstance(cargo_item, LogAttachedShards)
+        ]
         self._done = done
         self._pieces = [] if record is None else split_into_pieces(record, secret)
         self._tried: set[bytes] = set()
@@ -224,7 +226,7 @@ class _LogAppend:
         for cargo_item in self._cargo:
             segment_records += cargo_item.take(self._count_completion)
         if self._record is not None:
-            drives = self._node.log_drives()
+            drives = self._node.drives_for_metadata_log()
             flushed = {segment_record.drive for segment_record in segment_records}
             if turn is not None:
                 # Prefer drives that are flushed anyway, and rotate so that every drive has recent
@@ -244,17 +246,17 @@ class _LogAppend:
         if not segment_records:
             return
         try:
-            self._node.submit_log(segment_records)
+            self._node.submit_log_records(segment_records)
         except NodeBusy:  # the node was closed
             for segment_record in segment_records:
-                segment_record.ticket.settle(segment_record.position, Outcome.DRIVE_FAILED)
+                segment_record.ticket.settle(segment_record.position, ShardOutcome.DRIVE_FAILED)
 
     def _make_log_records(self, drives: Collection[Drive]) -> list[PendingRecord]:
         segment_records = []
         for drive in drives:
             self._tried.add(drive.id)
             self._left += 1
-            ticket = WriteTicket(
+            ticket = WriteOutcomeCollector(
                 len(self._pieces), partial(self._on_copy_done, drive.identity.slot)
             )
             for position, (key, payload, checksum) in enumerate(self._pieces):
@@ -274,8 +276,8 @@ class _LogAppend:
                 )
         return segment_records
 
-    def _on_copy_done(self, slot: int, outcomes: list[Outcome]) -> None:
-        if outcomes.count(Outcome.STORED) == len(outcomes):
+    def _on_copy_done(self, slot: int, outcomes: list[ShardOutcome]) -> None:
+        if outcomes.count(ShardOutcome.STORED) == len(outcomes):
             assert self._record is not None
             self._stored_copies += 1
             self._flushed[slot] = self._record.after
@@ -291,7 +293,7 @@ class _LogAppend:
         if record is None or self._stored_copies >= record.copies:
             self._done(True)
             return
-        others = [d for d in self._node.log_drives() if d.id not in self._tried]
+        others = [d for d in self._node.drives_for_metadata_log() if d.id not in self._tried]
         if self._stored_copies + len(others) < record.copies:
             self._done(False)
             return
@@ -321,7 +323,7 @@ def _compute_mac(secret: bytes, key: bytes, body: bytes) -> bytes:
     return hashlib.blake2b(key + body, key=secret, digest_size=_MAC_SIZE_BYTES).digest()
 
 
-def read_tail(
+def read_last_log_records(
     files: FileLayer,
     root: str,
     secret: bytes,

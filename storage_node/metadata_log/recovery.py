@@ -12,12 +12,22 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 
-from placement.metastore.commit_log import LogEnd, LogRecord, TermId, follow_log, has_voided_changes
+from placement.metastore.commit_log import (
+    LogRecord,
+    LogRecordsSinceRevision,
+    TermId,
+    follow_log,
+    has_changes_discarded_by_log,
+)
 from placement.metastore.interface import KeyValue
 from placement.metastore.sqlite.draft import MetadataDraft
-from placement.metastore.sqlite.log_state import LogPosition, apply_records, read_position
+from placement.metastore.sqlite.log_state import LogPosition, apply_records, read_log_position
 from storage_node.io.files import FileLayer
-from storage_node.metadata_log.log import find_shards_in_tail, read_newest_incarnation, read_tail
+from storage_node.metadata_log.log import (
+    find_shards_in_tail,
+    read_last_log_records,
+    read_newest_incarnation,
+)
 
 log = logging.getLogger("ostraka.metadata")
 
@@ -69,7 +79,7 @@ class LogTail:
         place = self.since.place or _NO_TERM
         return follow_log(self.records, self.since.revision, place, lambda _: True).has_gap
 
-    def follow(self, revision: int, place: TermId) -> LogEnd:
+    def follow(self, revision: int, place: TermId) -> LogRecordsSinceRevision:
         """Return the records to apply to metadata that is at the given revision and term."""
         return follow_log(self.records, revision, place, self._is_whole)
 
@@ -105,7 +115,9 @@ def read_log(
     def tail(root: str) -> list[LogRecord] | None:
         try:
             on_bad_block = partial(partly_readable.add, root)
-            return read_tail(files, root, secret, place.incarnation, since.revision, on_bad_block)
+            return read_last_log_records(
+                files, root, secret, place.incarnation, since.revision, on_bad_block
+            )
         except OSError as error:
             log.warning("cannot read the metadata log on drive %s: %s", root, error)
             return None
@@ -145,14 +157,14 @@ def apply_log_to_metadata_file(
     the drives hold a log of this or a later incarnation. `report_progress` receives messages during
     a long format upgrade.
     """
-    since = read_position(path)
+    since = read_log_position(path)
     if since is None or since.place is None:
         # The file predates the log: it was restored from a backup, or the store is about to start a
         # log.
         return LogPosition(0, None) if has_log() else None
     log_tail = read(since)
     require_drives(log_tail)
-    if has_voided_changes(log_tail.records, since.revision, since.place):
+    if has_changes_discarded_by_log(log_tail.records, since.revision, since.place):
         return LogPosition(0, since.place)
     end = log_tail.follow(since.revision, since.place)
     if end.has_gap:
@@ -165,16 +177,16 @@ def apply_log_to_metadata_file(
 
 def is_log_ahead(path: str, read: Callable[[LogPosition], LogTail]) -> bool:
     """Return whether the log is ahead of a stopped store's metadata file. Raises sqlite3.Error."""
-    since = read_position(path)
+    since = read_log_position(path)
     if since is None or since.place is None:
         return False
     log_tail = read(since)
     end = log_tail.follow(since.revision, since.place)
-    is_void = has_voided_changes(log_tail.records, since.revision, since.place)
+    is_void = has_changes_discarded_by_log(log_tail.records, since.revision, since.place)
     return bool(end.records) or end.has_gap or is_void
 
 
-def fill_from_log(
+def apply_log_to_draft(
     draft: MetadataDraft,
     log_tail: LogTail,
     since: LogPosition,
@@ -196,5 +208,5 @@ def fill_from_log(
             changes.update(dict.fromkeys(record.deletes))
             changes |= {kv.key: kv.value for kv in record.puts if not kv.lease and is_wanted(kv)}
         draft.apply(changes.items(), revision)
-    draft.keep_log(end.newest, end.records)
+    draft.store_log_term_and_backlog(end.newest, end.records)
     return end.records[-1].after if end.records else since.revision

@@ -3,20 +3,20 @@
 from collections.abc import Sequence
 
 from placement.buffer import Buffer
-from placement.errors import CodedError, PeerUnavailable, ProtocolError
+from placement.errors import OperatorError, PeerUnavailable, ProtocolError
 from placement.ids import BlobId, DriveId
 from placement.rpc.client import Reply, RpcClient
 from placement.rpc.frames import ErrorCode, RemoteError
 from storage_node.interface import (
-    CommitShard,
+    CommitShardRequest,
     DriveReport,
-    GetShard,
+    GetShardRequest,
     NodeStats,
-    Outcome,
-    PutShard,
+    PutShardRequest,
     ShardHolder,
     ShardId,
     ShardInfo,
+    ShardOutcome,
     StagedShard,
 )
 from storage_node.rpc import wire
@@ -33,7 +33,9 @@ _read_located: MessageDecoder[list[list[wire.InfoTuple]]] = MessageDecoder(
 _read_holders: MessageDecoder[wire.HoldersResponse] = MessageDecoder(wire.HoldersResponse)
 _read_stats: MessageDecoder[list[wire.InfoTuple | int]] = MessageDecoder(list[wire.InfoTuple | int])
 _read_shards: MessageDecoder[list[wire.ShardTuple]] = MessageDecoder(list[wire.ShardTuple])
-_read_reports: MessageDecoder[list[wire.ReportMessage]] = MessageDecoder(list[wire.ReportMessage])
+_read_reports: MessageDecoder[list[wire.DriveReportMessage]] = MessageDecoder(
+    list[wire.DriveReportMessage]
+)
 _read_reason: MessageDecoder[str] = MessageDecoder(str)
 _read_error_code = MessageDecoder[tuple[str, dict[str, int | str]]](
     tuple[str, dict[str, int | str]]
@@ -87,19 +89,23 @@ class NodeClient:
             raise kind(f"the node rejected {verb.name}: {error.message}") from error
 
     async def put(
-        self, shards: Sequence[PutShard], payload: Sequence[Buffer], *, background: bool = False
-    ) -> tuple[Outcome, ...]:
+        self,
+        shards: Sequence[PutShardRequest],
+        payload: Sequence[Buffer],
+        *,
+        background: bool = False,
+    ) -> tuple[ShardOutcome, ...]:
         message = wire.encode(shards)
         reply = await self._call(NodeVerb.PUT, message, payload, background=background)
         return wire.decode_outcomes(reply.header, len(shards))
 
     async def open(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, background: bool = False
-    ) -> tuple[StagedShard | Outcome, ...]:
+    ) -> tuple[StagedShard | ShardOutcome, ...]:
         reply = await self._call(
             NodeVerb.OPEN, wire.encode(_shard_tuples(shards)), background=background
         )
-        results: list[StagedShard | Outcome] = []
+        results: list[StagedShard | ShardOutcome] = []
         for (drive, shard), value in zip(shards, _read_staged(reply.header), strict=True):
             if isinstance(value, int):
                 results.append(wire.outcome_from_wire(value))
@@ -108,9 +114,9 @@ class NodeClient:
                 results.append(StagedShard(drive, shard, token, path if self.shares_files else ""))
         return tuple(results)
 
-    async def append(self, drive: DriveId, token: int, payload: Sequence[Buffer]) -> Outcome:
+    async def append(self, drive: DriveId, token: int, payload: Sequence[Buffer]) -> ShardOutcome:
         header = wire.encode((drive, token))
-        outcome = Outcome.DONE
+        outcome = ShardOutcome.DONE
         if sum(map(len, payload)) <= wire.READ_SIZE_BYTES_MAX:
             reply = await self._call(NodeVerb.APPEND, header, payload)
             return wire.decode_outcomes(reply.header, 1)[0]
@@ -119,11 +125,11 @@ class NodeClient:
             piece = data[start : start + wire.READ_SIZE_BYTES_MAX]
             reply = await self._call(NodeVerb.APPEND, header, [piece])
             (outcome,) = wire.decode_outcomes(reply.header, 1)
-            if outcome is not Outcome.DONE:
+            if outcome is not ShardOutcome.DONE:
                 break
         return outcome
 
-    async def commit(self, shards: Sequence[CommitShard]) -> tuple[Outcome, ...]:
+    async def commit(self, shards: Sequence[CommitShardRequest]) -> tuple[ShardOutcome, ...]:
         message = [(s.drive, s.token, s.envelope, s.length) for s in shards]
         reply = await self._call(
             NodeVerb.COMMIT, wire.encode(message), timeout_seconds=SLOW_TIMEOUT_SECONDS
@@ -133,17 +139,17 @@ class NodeClient:
     async def abort(self, shards: Sequence[tuple[DriveId, int]]) -> None:
         await self._call(NodeVerb.ABORT, wire.encode(list(shards)))
 
-    async def get(self, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
+    async def get(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | ShardOutcome, ...]:
         """Read byte ranges of shards, in several requests if they do not fit into one response."""
-        results: list[Buffer | Outcome] = []
-        batch: list[GetShard] = []
+        results: list[Buffer | ShardOutcome] = []
+        batch: list[GetShardRequest] = []
         size = 0
         for read in reads:
             if batch and size + read.length > wire.READ_SIZE_BYTES_MAX:
                 results += await self._get_batch(batch)
                 batch, size = [], 0
             if read.length > wire.READ_SIZE_BYTES_MAX:
-                results.append(await self._get_long(read))
+                results.append(await self._get_large_range(read))
             else:
                 batch.append(read)
                 size += read.length
@@ -151,13 +157,15 @@ class NodeClient:
             results += await self._get_batch(batch)
         return tuple(results)
 
-    async def _get_long(self, read: GetShard) -> Buffer | Outcome:
+    async def _get_large_range(self, read: GetShardRequest) -> Buffer | ShardOutcome:
         pieces: list[Buffer] = []
         position, end = read.offset, read.offset + read.length
         while position < end:
             length = min(wire.READ_SIZE_BYTES_MAX, end - position)
-            (piece,) = await self._get_batch([GetShard(read.drive, read.shard, position, length)])
-            if isinstance(piece, Outcome):
+            (piece,) = await self._get_batch(
+                [GetShardRequest(read.drive, read.shard, position, length)]
+            )
+            if isinstance(piece, ShardOutcome):
                 return piece
             pieces.append(piece)
             if len(piece) < length:
@@ -165,13 +173,13 @@ class NodeClient:
             position += length
         return b"".join(pieces)
 
-    async def _get_batch(self, reads: Sequence[GetShard]) -> list[Buffer | Outcome]:
+    async def _get_batch(self, reads: Sequence[GetShardRequest]) -> list[Buffer | ShardOutcome]:
         message = [(r.drive, r.shard.blob, r.shard.index, r.offset, r.length) for r in reads]
         reply = await self._call(NodeVerb.GET, wire.encode(message))
         sizes = _read_sizes(reply.header)
         if len(sizes) != len(reads):
             raise ProtocolError("the node returned the wrong number of read results")
-        results: list[Buffer | Outcome] = []
+        results: list[Buffer | ShardOutcome] = []
         position = 0
         for size in sizes:
             if size < 0:
@@ -201,7 +209,7 @@ class NodeClient:
 
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
-    ) -> tuple[ShardInfo | Outcome, ...]:
+    ) -> tuple[ShardInfo | ShardOutcome, ...]:
         reply = await self._call(
             NodeVerb.STAT,
             wire.encode((_shard_tuples(shards), verify)),
@@ -209,8 +217,8 @@ class NodeClient:
         )
         return tuple([wire.info_or_outcome_from_wire(v) for v in _read_stats(reply.header)])
 
-    async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
-        outcomes: list[Outcome] = []
+    async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[ShardOutcome, ...]:
+        outcomes: list[ShardOutcome] = []
         for start in range(0, len(shards), wire.BATCH_COUNT_MAX):
             batch = shards[start : start + wire.BATCH_COUNT_MAX]
             reply = await self._call(NodeVerb.DELETE, wire.encode(_shard_tuples(batch)))
@@ -233,13 +241,13 @@ class NodeClient:
 
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]
-    ) -> tuple[Outcome, ...]:
+    ) -> tuple[ShardOutcome, ...]:
         """Delete up to `BATCH_COUNT_MAX` surplus shards for the repair leader of `term`."""
         message = wire.encode((term, _shard_tuples(shards)))
         reply = await self._call(NodeVerb.DELETE_SURPLUS, message)
         return wire.decode_outcomes(reply.header, len(shards))
 
-    async def adopt(self, dead: DriveId, *, no_mount: bool) -> CodedError | None:
+    async def adopt(self, dead: DriveId, *, no_mount: bool) -> OperatorError | None:
         """Ask the node to use the new drive at a dead drive's path. Return the error, if any.
 
         `no_mount` states that the path never was a mount point. Raises PeerUnavailable.
@@ -250,7 +258,7 @@ class NodeClient:
             return None
         # Nodes of earlier releases send no code.
         code, values = _read_error_code(reply.payload) if reply.payload else ("", {})
-        return CodedError(reason, code, **values)
+        return OperatorError(reason, code, **values)
 
     async def list(
         self, drive: DriveId, after: ShardId | None, limit: int

@@ -23,7 +23,7 @@ from placement.ids import DriveId
 from placement.rpc.client import RpcClient
 from storage_node.drive.segments import segment_path
 from storage_node.formats.identity import DriveRejected, read_identity
-from storage_node.formats.layout import INDEX_NAME, TMP, file_path
+from storage_node.formats.layout import INDEX_NAME, TMP, shard_file_path
 from storage_node.formats.segment_record import HEADER_SIZE_BYTES, shard_key
 from storage_node.index.index import (
     CORRUPTION_ERRORS,
@@ -33,11 +33,18 @@ from storage_node.index.index import (
     open_reader,
 )
 from storage_node.index.shard_location import ShardMismatch, ShardSpan, locate_span
-from storage_node.interface import READABLE, DriveReport, GetShard, Outcome, ShardId, StagedShard
-from storage_node.io.blocking_calls import BlockingCalls
+from storage_node.interface import (
+    READABLE,
+    DriveReport,
+    GetShardRequest,
+    ShardId,
+    ShardOutcome,
+    StagedShard,
+)
+from storage_node.io.blocking_calls import BlockingCallRunner
 from storage_node.io.fd_cache import FdCache
-from storage_node.io.files import RealFiles
-from storage_node.io.offload import ThreadOffload
+from storage_node.io.files import OsFileLayer
+from storage_node.io.offload import ThreadBlockingExecutor
 from storage_node.io.open_cached import open_if_cached
 from storage_node.io.uninitialized_memory import allocate_buffer
 from storage_node.rpc.client import NodeClient
@@ -91,7 +98,7 @@ class _LocalDrive:
     """Read-only access to the index and files of one drive on this host."""
 
     def __init__(
-        self, root: str, files: RealFiles, counts: DirectReadStats, calls: BlockingCalls
+        self, root: str, files: OsFileLayer, counts: DirectReadStats, calls: BlockingCallRunner
     ) -> None:
         self.root = root
         self.counts = counts
@@ -125,12 +132,12 @@ class _LocalDrive:
             return None
         entry = decode_entry(row[0])
         if not entry.segment:
-            return locate_span(file_path(self.root, shard), shard, entry, offset, length)
+            return locate_span(shard_file_path(self.root, shard), shard, entry, offset, length)
         span = locate_span(self._segment_path(entry.segment), shard, entry, offset, length)
-        self._remember(key, span, entry)
+        self._cache_shard_location(key, span, entry)
         return span
 
-    def find_plausible(self, read: GetShard) -> ShardSpan | None:
+    def find_plausible_span(self, read: GetShardRequest) -> ShardSpan | None:
         """Return a read's file span, or None if its index entry is missing or implausible."""
         try:
             return self.find(read.shard, read.offset, read.length)
@@ -197,7 +204,7 @@ class _LocalDrive:
     def forget(self, shard: ShardId) -> None:
         self._locations.pop(shard_key(shard.blob, shard.index), None)
 
-    def _remember(self, key: bytes, span: ShardSpan, entry: IndexEntry) -> None:
+    def _cache_shard_location(self, key: bytes, span: ShardSpan, entry: IndexEntry) -> None:
         if entry.envelope_length > _ENVELOPE_SIZE_BYTES_MAX:
             return
         locations = self._locations
@@ -215,7 +222,7 @@ class _LocalDrive:
             self._paths[segment] = path
         return path
 
-    def release_deleted(self) -> None:
+    def close_deleted_files(self) -> None:
         """Close the cached descriptors of deleted files. Raises OSError.
 
         They are closed in a thread, because the last close of a file blocks until its space is
@@ -236,23 +243,23 @@ class LocalNodeClient(NodeClient):
 
     def __init__(self, rpc: RpcClient) -> None:
         super().__init__(rpc)
-        self._files = RealFiles()
-        self._threads = ThreadOffload(READ_THREADS, waits=False)
+        self._files = OsFileLayer()
+        self._threads = ThreadBlockingExecutor(READ_THREADS, waits=False)
         self._drives: dict[DriveId, _LocalDrive] = {}
         self._needs_refresh = True
         self.direct_reads: dict[DriveId, DirectReadStats] = {}
         """Statistics of the reads that bypassed the node, by drive."""
 
-    def get_now(self, reads: Sequence[GetShard]) -> tuple[Buffer | None, ...]:
+    def get_now(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | None, ...]:
         """Read shards from the page cache. Never blocks or raises. For None results, call `get`."""
-        return tuple([self._read_now(read) for read in reads])
+        return tuple([self._try_direct_read(read) for read in reads])
 
     def forget(self, drive: DriveId, shard: ShardId) -> None:
         """Drop the cached location of a shard whose data failed its checksum."""
         if (local_drive := self._drives.get(drive)) is not None:
             local_drive.forget(shard)
 
-    async def get(self, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
+    async def get(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | ShardOutcome, ...]:
         if self._needs_refresh:
             await self.reports()
         by_drive: dict[DriveId, list[int]] = {}
@@ -281,7 +288,7 @@ class LocalNodeClient(NodeClient):
                 results[position] = response
         return tuple(results)
 
-    def _read_now(self, read: GetShard) -> Buffer | None:
+    def _try_direct_read(self, read: GetShardRequest) -> Buffer | None:
         drive = self._drives.get(read.drive)
         if drive is None:
             self._needs_refresh = True
@@ -303,7 +310,7 @@ class LocalNodeClient(NodeClient):
         return data
 
     async def _read_in_thread(
-        self, drive_id: DriveId, reads: Sequence[GetShard]
+        self, drive_id: DriveId, reads: Sequence[GetShardRequest]
     ) -> Sequence[Buffer | None]:
         """Perform one drive's reads in a thread. A result of None means that the node must be
         asked.
@@ -313,7 +320,7 @@ class LocalNodeClient(NodeClient):
             return [None] * len(reads)
         began = monotonic()
         try:
-            spans = [drive.find_plausible(read) for read in reads]
+            spans = [drive.find_plausible_span(read) for read in reads]
 
             # Allocate on the loop's thread: each worker thread has its own malloc arena, which
             # would retain the freed memory.
@@ -336,7 +343,7 @@ class LocalNodeClient(NodeClient):
     def _disable_direct_reads(self, drive_id: DriveId, drive: _LocalDrive) -> None:
         """Send this drive's reads through the node until the next drive report."""
         if self._drives.get(drive_id) is drive:
-            self._drop(drive_id)
+            self._drop_local_drive(drive_id)
         self._needs_refresh = True
 
     async def reports(self) -> tuple[DriveReport, ...]:
@@ -346,27 +353,27 @@ class LocalNodeClient(NodeClient):
         readable = {r.drive: r.path for r in reports if r.condition in READABLE}
         for drive_id, drive in list(self._drives.items()):
             if readable.get(drive_id) != drive.root:
-                self._drop(drive_id)
+                self._drop_local_drive(drive_id)
         for drive_id, path in readable.items():
             if drive_id not in self._drives and self._is_local(drive_id, path):
                 try:
                     counts = self.direct_reads.setdefault(drive_id, DirectReadStats())
                     # A timeout raises in the reader, which handles it.
-                    calls = BlockingCalls(self._threads, lambda _: None, READ_TIMEOUT_SECONDS)
+                    calls = BlockingCallRunner(self._threads, lambda _: None, READ_TIMEOUT_SECONDS)
                     self._drives[drive_id] = _LocalDrive(path, self._files, counts, calls)
                 except sqlite3.Error:  # the drive is not on this host, or is going offline
                     continue
-        self._release_deleted()
+        self._close_deleted_files()
         return reports
 
-    def _release_deleted(self) -> None:
+    def _close_deleted_files(self) -> None:
         """Close the deleted files of one drive. Successive calls rotate through the drives."""
         if not self._drives:
             return
         drive_id = next(iter(self._drives))
         drive = self._drives[drive_id] = self._drives.pop(drive_id)
         try:
-            drive.release_deleted()
+            drive.close_deleted_files()
         except OSError:
             self._disable_direct_reads(drive_id, drive)
 
@@ -374,12 +381,12 @@ class LocalNodeClient(NodeClient):
         """Return whether this process can access the drive directly at `path`."""
         return True
 
-    def _drop(self, drive_id: DriveId) -> None:
+    def _drop_local_drive(self, drive_id: DriveId) -> None:
         self._drives.pop(drive_id).close()
 
     async def close(self) -> None:
         for drive_id in list(self._drives):
-            self._drop(drive_id)
+            self._drop_local_drive(drive_id)
         self._threads.close()
         await super().close()
 
@@ -394,7 +401,7 @@ class SameHostNodeClient(LocalNodeClient):
 
     async def open(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, background: bool = False
-    ) -> tuple[StagedShard | Outcome, ...]:
+    ) -> tuple[StagedShard | ShardOutcome, ...]:
         return tuple(
             [
                 msgspec.structs.replace(opened, path="")

@@ -87,13 +87,13 @@ class NodeDirectory(Mapping[str, NodeInterface]):
         for name, record in self._view.nodes.items():
             entry, key = self._clients.get(name), (record.address, record.tls, record.boot_id)
             if entry is None or entry[0] != key:
-                self._drop(name)
+                self._drop_node_client(name)
                 self._clients[name] = (key, self._connect(record))
         unregistered = [name for name in self._clients if name not in self._view.nodes]
         for name in unregistered[: max(len(unregistered) - UNREGISTERED_CLIENTS_MAX, 0)]:
-            self._drop(name)
+            self._drop_node_client(name)
 
-    def _drop(self, name: str) -> None:
+    def _drop_node_client(self, name: str) -> None:
         entry = self._clients.pop(name, None)
         if entry is not None:
             task = asyncio.get_running_loop().create_task(entry[1].close())

@@ -19,8 +19,8 @@ from placement.metastore.interface import Compare, Operation, Txn, TxnResult
 from placement.metastore.remote import txn_failure
 from placement.metastore.wire import unpack_txn_result
 from placement.rpc.client import Reply, RpcClient
-from placement.rpc.frames import NotSent, RemoteError, ResponseLost
-from storage_node.interface import Outcome, PutShard
+from placement.rpc.frames import RemoteError, RequestNotSent, ResponseLost
+from storage_node.interface import PutShardRequest, ShardOutcome
 from storage_node.rpc import wire
 from storage_node.rpc.wire import MessageDecoder, NodeVerb
 
@@ -55,7 +55,7 @@ class PutAndCommitResponse(msgspec.Struct, array_like=True, gc=False):
     error: tuple[int, str] | None = None
 
 
-PutAndCommitResult = tuple[tuple[Outcome, ...], TxnResult | None]
+PutAndCommitResult = tuple[tuple[ShardOutcome, ...], TxnResult | None]
 
 _read_responses: MessageDecoder[list[PutAndCommitResponse]] = MessageDecoder(
     list[PutAndCommitResponse]
@@ -84,7 +84,7 @@ class PutAndCommitClient:
         self._is_send_scheduled = False
 
     async def put_and_commit(
-        self, shards: list[PutShard], payload: Sequence[Buffer], txn: Txn
+        self, shards: list[PutShardRequest], payload: Sequence[Buffer], txn: Txn
     ) -> PutAndCommitResult:
         """Store the shards and, if all are stored, apply the transaction. Return the outcomes and
         the result.
@@ -130,7 +130,7 @@ def _deliver_responses(waiting: list[_PendingWrite], call: "asyncio.Future[Reply
                 outcomes = wire.decode_outcomes(response.outcomes, len(write.message.shards))
                 result = None if response.result is None else unpack_txn_result(*response.result)
                 write.future.set_result((outcomes, result))
-    except (ResponseLost, NotSent, RemoteError) as error:
+    except (ResponseLost, RequestNotSent, RemoteError) as error:
         for write in waiting:
             _fail(write, error)
     except (ProtocolError, ValueError) as error:
@@ -138,7 +138,7 @@ def _deliver_responses(waiting: list[_PendingWrite], call: "asyncio.Future[Reply
             _fail(write, ResponseLost(f"invalid response from the node: {error}"))
 
 
-def _fail(write: _PendingWrite, error: ResponseLost | NotSent | RemoteError) -> None:
+def _fail(write: _PendingWrite, error: ResponseLost | RequestNotSent | RemoteError) -> None:
     if not write.future.done():
         failure = txn_failure(error)
         failure.__cause__ = error

@@ -11,8 +11,8 @@ from placement.metastore.wire import pack_txn_result, to_remote_error
 from placement.rpc.frames import ErrorCode
 from placement.rpc.server import Handler, Request
 from storage_node.drive.committer import NodeBusy
-from storage_node.interface import Outcome
-from storage_node.metadata_log.log import ShardCargo
+from storage_node.interface import ShardOutcome
+from storage_node.metadata_log.log import LogAttachedShards
 from storage_node.node import Node
 from storage_node.rpc import wire
 from storage_node.rpc.put_and_commit import PutAndCommitMessage, PutAndCommitResponse
@@ -21,7 +21,7 @@ from storage_node.rpc.wire import MessageDecoder, NodeVerb
 _read_messages: MessageDecoder[list[PutAndCommitMessage]] = MessageDecoder(
     list[PutAndCommitMessage]
 )
-_STORED = Outcome.STORED
+_STORED = ShardOutcome.STORED
 
 
 class MetadataOwner(Protocol):
@@ -62,7 +62,7 @@ class _WritePromise:
     def __init__(self, batch: _BatchResponse, number: int, shards: int) -> None:
         self._batch = batch
         self._number = number
-        self.outcomes = [Outcome.DRIVE_FAILED] * shards
+        self.outcomes = [ShardOutcome.DRIVE_FAILED] * shards
 
     def done(self) -> bool:
         return not self._batch.request.open
@@ -89,7 +89,7 @@ class _WritePromise:
         self._batch.add(self._number, PutAndCommitResponse(outcomes, result))
 
 
-def serve_put_and_commit(node: Node, owner: MetadataOwner) -> Mapping[int, Handler]:
+def build_put_and_commit_handlers(node: Node, owner: MetadataOwner) -> Mapping[int, Handler]:
     """Return the PUT_AND_COMMIT handler, for the RpcServer of the node and the metastore."""
 
     def put_and_commit(request: Request) -> None:
@@ -118,12 +118,12 @@ def serve_put_and_commit(node: Node, owner: MetadataOwner) -> Mapping[int, Handl
         shards = wire.require_batch_size(message.shards)
         txn = Txn(message.compares, message.success, message.failure)
         if shards and owner.takes_cargo:
-            cargo = ShardCargo(node, shards, payload)
+            cargo = LogAttachedShards(node, shards, payload)
             promise.outcomes = cargo.outcomes
             owner.submit_to(txn, promise, cargo)
             return
 
-        def done(outcomes: list[Outcome]) -> None:
+        def done(outcomes: list[ShardOutcome]) -> None:
             promise.outcomes = outcomes
             if outcomes.count(_STORED) == len(outcomes):
                 owner.submit_to(txn, promise)

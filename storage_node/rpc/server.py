@@ -8,7 +8,13 @@ from placement.ids import BlobId, DriveId
 from placement.rpc.server import Connection, Handler, Request
 from storage_node.drive.committer import NodeBusy
 from storage_node.fencing import TermEnded
-from storage_node.interface import CommitShard, GetShard, Outcome, ShardId, StagedShard
+from storage_node.interface import (
+    CommitShardRequest,
+    GetShardRequest,
+    ShardId,
+    ShardOutcome,
+    StagedShard,
+)
 from storage_node.node import Node
 from storage_node.rpc import wire
 from storage_node.rpc.wire import MessageDecoder, NodeErrorCode, NodeVerb
@@ -34,7 +40,7 @@ _read_reports: MessageDecoder[wire.ReportsMessage] = MessageDecoder(wire.Reports
 _STAGED = "storage_node.staged"
 
 
-def serve_node(node: Node) -> Mapping[int, Handler]:
+def build_node_rpc_handlers(node: Node) -> Mapping[int, Handler]:
     handlers = _NodeHandlers(node)
     return {
         NodeVerb.PUT: handlers.put,
@@ -83,7 +89,7 @@ class _NodeHandlers:
     def put(self, request: Request) -> None:
         """Handle PUT. On this hot path the committer replies from a callback, without a task."""
 
-        def done(outcomes: list[Outcome]) -> None:
+        def done(outcomes: list[ShardOutcome]) -> None:
             request.reply(wire.encode_outcomes(outcomes))
 
         try:
@@ -109,7 +115,7 @@ class _NodeHandlers:
     async def commit(self, request: Request) -> None:
         message = wire.require_batch_size(_read_commit(request.header))
         commits = [
-            CommitShard(DriveId(drive), token, envelope, length)
+            CommitShardRequest(DriveId(drive), token, envelope, length)
             for drive, token, envelope, length in message
         ]
         self._staged_tokens(request.connection).difference_update(c.token for c in commits)
@@ -123,7 +129,7 @@ class _NodeHandlers:
 
     async def get(self, request: Request) -> None:
         reads = [
-            GetShard(DriveId(drive), ShardId(BlobId(blob), index), offset, length)
+            GetShardRequest(DriveId(drive), ShardId(BlobId(blob), index), offset, length)
             for drive, blob, index, offset, length in wire.require_batch_size(
                 _read_get(request.header)
             )
@@ -133,7 +139,7 @@ class _NodeHandlers:
         sizes: list[int] = []
         payload = []
         for part in await self._node.get(reads):
-            if isinstance(part, Outcome):
+            if isinstance(part, ShardOutcome):
                 sizes.append(-1 - part.value)
             else:
                 sizes.append(len(part))

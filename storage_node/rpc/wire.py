@@ -17,11 +17,11 @@ from placement.ids import BlobId, DriveId
 from storage_node.interface import (
     DriveCondition,
     DriveReport,
-    Outcome,
-    PutShard,
+    PutShardRequest,
     ShardHolder,
     ShardId,
     ShardInfo,
+    ShardOutcome,
     StagedShard,
 )
 
@@ -71,7 +71,7 @@ class NodeErrorCode(IntEnum):
 
 ShardTuple = tuple[bytes, bytes, int]
 """A shard on the wire: (drive, blob, index)."""
-PutMessage = list[PutShard]
+PutMessage = list[PutShardRequest]
 OpenMessage = list[ShardTuple]
 AppendMessage = tuple[bytes, int]
 CommitMessage = list[tuple[bytes, int, bytes, int]]
@@ -100,7 +100,7 @@ A REPORTS request states how many of them the client knows. The default is zero.
 _REPORT_FIELDS_FIRST = 9
 
 
-class ReportMessage(msgspec.Struct, array_like=True, gc=False):
+class DriveReportMessage(msgspec.Struct, array_like=True, gc=False):
     """A `DriveReport` on the wire. Add new fields at the end; clients say how many they know."""
 
     drive: bytes
@@ -121,10 +121,12 @@ T = TypeVar("T")
 
 _KEY = struct.Struct("16sB")
 _encoder = msgspec.msgpack.Encoder()
-OUTCOMES = tuple(sorted(Outcome, key=lambda outcome: outcome.value))
-_OUTCOME_BYTES = {outcome: outcome.value for outcome in Outcome}
-_STORED = Outcome.STORED
-_ALL_STORED = tuple(_VERSION_BYTE + bytes([Outcome.STORED.value]) * count for count in range(49))
+OUTCOMES = tuple(sorted(ShardOutcome, key=lambda outcome: outcome.value))
+_OUTCOME_BYTES = {outcome: outcome.value for outcome in ShardOutcome}
+_STORED = ShardOutcome.STORED
+_ALL_STORED = tuple(
+    _VERSION_BYTE + bytes([ShardOutcome.STORED.value]) * count for count in range(49)
+)
 """The precomputed responses to fully successful puts, indexed by shard count."""
 
 
@@ -156,7 +158,7 @@ def require_batch_size(messages: list[T]) -> list[T]:
     return messages
 
 
-def encode_outcomes(outcomes: "list[Outcome] | tuple[Outcome, ...]") -> bytes:
+def encode_outcomes(outcomes: "list[ShardOutcome] | tuple[ShardOutcome, ...]") -> bytes:
     count = len(outcomes)
     if count < len(_ALL_STORED) and outcomes.count(_STORED) == count:
         return _ALL_STORED[count]
@@ -164,7 +166,7 @@ def encode_outcomes(outcomes: "list[Outcome] | tuple[Outcome, ...]") -> bytes:
     return bytes([MESSAGE_VERSION, *[values[outcome] for outcome in outcomes]])
 
 
-def decode_outcomes(data: Buffer, count: int) -> tuple[Outcome, ...]:
+def decode_outcomes(data: Buffer, count: int) -> tuple[ShardOutcome, ...]:
     """Decode exactly `count` outcomes. Raises ProtocolError for anything else."""
     if count < len(_ALL_STORED) and data == _ALL_STORED[count]:
         return (_STORED,) * count
@@ -207,23 +209,23 @@ def holders_from_wire(
     return tuple([holders[blob] for blob in blobs])
 
 
-def info_or_outcome_to_wire(value: ShardInfo | Outcome) -> InfoTuple | int:
-    return value.value if isinstance(value, Outcome) else info_to_wire(value)
+def info_or_outcome_to_wire(value: ShardInfo | ShardOutcome) -> InfoTuple | int:
+    return value.value if isinstance(value, ShardOutcome) else info_to_wire(value)
 
 
-def info_or_outcome_from_wire(value: InfoTuple | int) -> ShardInfo | Outcome:
+def info_or_outcome_from_wire(value: InfoTuple | int) -> ShardInfo | ShardOutcome:
     return outcome_from_wire(value) if isinstance(value, int) else info_from_wire(value)
 
 
-def outcome_from_wire(value: int) -> Outcome:
+def outcome_from_wire(value: int) -> ShardOutcome:
     """Return the outcome with the given number. Raises ProtocolError for an unknown number."""
     if not 0 <= value < len(OUTCOMES):
         raise ProtocolError("the response contains an unknown outcome")
     return OUTCOMES[value]
 
 
-def staged_to_wire(value: StagedShard | Outcome) -> tuple[int, str] | int:
-    return value.value if isinstance(value, Outcome) else (value.token, value.path)
+def staged_to_wire(value: StagedShard | ShardOutcome) -> tuple[int, str] | int:
+    return value.value if isinstance(value, ShardOutcome) else (value.token, value.path)
 
 
 def report_to_wire(report: DriveReport, *, added: int) -> tuple[object, ...]:
@@ -245,7 +247,7 @@ def report_to_wire(report: DriveReport, *, added: int) -> tuple[object, ...]:
     return fields[: _REPORT_FIELDS_FIRST + max(added, 0)]
 
 
-def report_from_wire(message: ReportMessage) -> DriveReport:
+def report_from_wire(message: DriveReportMessage) -> DriveReport:
     """Decode a drive report. Raises ProtocolError for an unknown drive condition."""
     try:
         condition = DriveCondition(message.condition)

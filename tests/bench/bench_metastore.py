@@ -11,7 +11,7 @@ import time
 
 import uvloop
 
-from placement.metastore.interface import Put, Range, Txn, absent, exists, unchanged
+from placement.metastore.interface import Put, Range, Txn, absent, exists, key_unchanged_condition
 from placement.metastore.remote import EmbeddedMetastore
 from placement.metastore.rpc_handlers import serve_metastore
 from placement.metastore.sqlite.store import SqliteOwner
@@ -31,7 +31,12 @@ def _cpu_seconds() -> float:
 def _txn(number: int) -> Txn:
     key = b"object/%016x/%d" % (number * 0x9E3779B97F4A7C15 % (1 << 64), number)
     return Txn(
-        (exists(b"bucket"), unchanged(b"map/current", 0), absent(key), absent(b"garbage/" + key)),
+        (
+            exists(b"bucket"),
+            key_unchanged_condition(b"map/current", 0),
+            absent(key),
+            absent(b"garbage/" + key),
+        ),
         (Put(key, bytes(260)), Put(b"stats/" + key, bytes(20))),
         (Range(key),),
     )

@@ -64,7 +64,7 @@ async def fill(store: StoreProcess, buckets: int, objects: int) -> None:
         (found,) = await metastore.get_many([keys.bucket(FULL)])
         assert found is not None
         model = decode(BucketRecord, found.value)
-        first = keys.object_(model.bucket_id, FIRST.encode())  # type: ignore[arg-type]
+        first = keys.current_object_key(model.bucket_id, FIRST.encode())  # type: ignore[arg-type]
         (stored,) = await metastore.get_many([first])
         assert stored is not None
         puts: list[Operation] = []
@@ -77,14 +77,14 @@ async def fill(store: StoreProcess, buckets: int, objects: int) -> None:
                 created_ms=model.created_ms,
             )
             puts.append(Put(keys.bucket(name), encode(record)))
-            puts.append(Put(keys.owned_bucket(model.owner, name), encode(record)))
+            puts.append(Put(keys.owned_bucket_key(model.owner, name), encode(record)))
         await write(metastore, puts)
         for begin in range(1, objects, PUTS_AT_ONCE):
             names = (
                 f"folder-{n % 1000:04}/file-{n:07}" if n % 2 else f"image-{n:07}.jpg"
                 for n in range(begin, min(begin + PUTS_AT_ONCE, objects))
             )
-            found_keys = [keys.object_(model.bucket_id, name.encode()) for name in names]  # type: ignore[arg-type]
+            found_keys = [keys.current_object_key(model.bucket_id, name.encode()) for name in names]  # type: ignore[arg-type]
             await write(metastore, [Put(key, stored.value) for key in found_keys])
 
 

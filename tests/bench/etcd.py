@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 import uvloop
 
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
-from placement.metastore.interface import Put, Range, Txn, absent, exists, unchanged
+from placement.metastore.interface import Put, Range, Txn, absent, exists, key_unchanged_condition
 from tests.support.etcd_process import EtcdCluster
 
 CALLS = {1: 1500, 16: 12_000, 64: 20_000}
@@ -32,7 +32,12 @@ def _record_key(number: int) -> bytes:
 def _commit(number: int) -> Txn:
     key = _record_key(number)
     return Txn(
-        (exists(b"bucket"), unchanged(b"map/current", 0), absent(key), absent(b"garbage/" + key)),
+        (
+            exists(b"bucket"),
+            key_unchanged_condition(b"map/current", 0),
+            absent(key),
+            absent(b"garbage/" + key),
+        ),
         (Put(key, bytes(260)),),
         (Range(key), Range(b"bucket")),
     )

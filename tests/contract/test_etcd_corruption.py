@@ -86,7 +86,9 @@ def test_every_flipped_bit_of_a_key_or_stored_value_is_noticed_or_harmless():
 
 
 def test_a_damaged_record_is_read_from_another_member(three_members):
-    key, renamed = (keys.object_(BucketId(bytes(8)), name) for name in (b"pots", b"jars-0"))
+    key, renamed = (
+        keys.current_object_key(BucketId(bytes(8)), name) for name in (b"pots", b"jars-0")
+    )
     other = encode(RECORD).replace(b"pots", b"jars")
 
     async def scenario():
@@ -118,7 +120,7 @@ def test_garbage_is_not_deleted_because_one_member_has_lost_a_reference(three_me
         await drives.store(0, 4, 9000)
         (source,) = (await drives.metastore.range(OBJECTS)).kvs
         record, before = decode(ObjectRecord, source.value), drives.bodies()
-        copy = keys.object_(BucketId(bytes(8)), b"copy")
+        copy = keys.current_object_key(BucketId(bytes(8)), b"copy")
         await write(
             three_members,
             Put(copy, source.value),

@@ -14,13 +14,13 @@ import uvloop
 
 from gateway.metadata.transactions.retry import Transactions
 from placement.errors import (
-    Compacted,
     DuplicateKey,
     LeaseNotFound,
     MetastoreDenied,
     MetastoreFull,
     MetastoreUnavailable,
     OutcomeUnknown,
+    RevisionCompacted,
 )
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
 from placement.metastore.interface import (
@@ -29,8 +29,8 @@ from placement.metastore.interface import (
     Txn,
     TxnResult,
     absent,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.tls import TlsFiles
@@ -278,7 +278,7 @@ def test_a_compaction_under_a_watch_is_reported(one: EtcdCluster) -> None:
             await eventually(lambda: put(other, b"k", b"2"))
             last = await eventually(lambda: put(other, b"k", b"3"))
             await other.compact(last)
-            with pytest.raises(Compacted) as caught:
+            with pytest.raises(RevisionCompacted) as caught:
                 await anext(stream)
             assert caught.value.revision == last
             again = store.watch(b"k", start_revision=last + 1)
@@ -466,7 +466,7 @@ def test_rejected_transaction_does_not_fail_its_batch(one: EtcdCluster) -> None:
             results = await asyncio.gather(
                 put(store, b"a"),
                 store.txn(Txn(success=(Put(b"b", b"", dead),))),
-                store.txn(Txn((unchanged(b"first", revision),), (Put(b"c", b""),))),
+                store.txn(Txn((key_unchanged_condition(b"first", revision),), (Put(b"c", b""),))),
                 put(store, b"d"),
                 return_exceptions=True,
             )

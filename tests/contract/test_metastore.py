@@ -12,15 +12,17 @@ import uvloop
 
 from gateway.metadata.store import SyncMetastore
 from placement.errors import (
-    Compacted,
     DuplicateKey,
     LeaseNotFound,
     MetastoreUnavailable,
     RequestTooLarge,
+    RevisionCompacted,
 )
 from placement.metastore.etcd import EtcdOptions, open_etcd
 from placement.metastore.interface import (
     Compare,
+    ComparedKeyProperty,
+    CompareOperator,
     DeleteRange,
     DeleteResult,
     Event,
@@ -30,15 +32,13 @@ from placement.metastore.interface import (
     Put,
     Range,
     RangeResult,
-    Relation,
-    Target,
     Txn,
     TxnResult,
     WatchBatch,
     absent,
     exists,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
 from placement.metastore.memory import MemoryMetastore
 from placement.metastore.remote import EmbeddedMetastore
@@ -274,23 +274,23 @@ def test_several_ranges_are_read_at_one_revision(play: Play) -> None:
         (absent(b"a"), False),
         (exists(b"a"), True),
         (exists(b"none"), False),
-        (Compare(b"a", Target.VERSION, Relation.EQUAL, 2), True),
-        (Compare(b"a", Target.VERSION, Relation.LESS, 2), False),
-        (Compare(b"a", Target.VERSION, Relation.GREATER, 1), True),
-        (Compare(b"a", Target.VERSION, Relation.NOT_EQUAL, 1), True),
-        (Compare(b"none", Target.VERSION, Relation.EQUAL, 0), True),
-        (Compare(b"none", Target.CREATE_REVISION, Relation.LESS, 1), True),
-        (Compare(b"a", Target.VALUE, Relation.EQUAL, b"two"), True),
-        (Compare(b"a", Target.VALUE, Relation.GREATER, b"tw"), True),
-        (Compare(b"a", Target.VALUE, Relation.NOT_EQUAL, b"two"), False),
-        (Compare(b"none", Target.VALUE, Relation.NOT_EQUAL, b"two"), False),
-        (Compare(b"none", Target.VALUE, Relation.EQUAL, b""), False),
-        (Compare(b"a", Target.LEASE, Relation.EQUAL, 0), True),
-        (Compare(b"a", Target.CREATE_REVISION, Relation.EQUAL, 0, b"b"), False),
-        (Compare(b"c", Target.CREATE_REVISION, Relation.EQUAL, 0, b"d"), True),
-        (Compare(b"a", Target.VERSION, Relation.GREATER, 0, b"c"), True),
-        (Compare(b"a", Target.VERSION, Relation.EQUAL, 2, b"c"), False),
-        (Compare(b"c", Target.VALUE, Relation.NOT_EQUAL, b"x", b"d"), False),
+        (Compare(b"a", ComparedKeyProperty.VERSION, CompareOperator.EQUAL, 2), True),
+        (Compare(b"a", ComparedKeyProperty.VERSION, CompareOperator.LESS, 2), False),
+        (Compare(b"a", ComparedKeyProperty.VERSION, CompareOperator.GREATER, 1), True),
+        (Compare(b"a", ComparedKeyProperty.VERSION, CompareOperator.NOT_EQUAL, 1), True),
+        (Compare(b"none", ComparedKeyProperty.VERSION, CompareOperator.EQUAL, 0), True),
+        (Compare(b"none", ComparedKeyProperty.CREATE_REVISION, CompareOperator.LESS, 1), True),
+        (Compare(b"a", ComparedKeyProperty.VALUE, CompareOperator.EQUAL, b"two"), True),
+        (Compare(b"a", ComparedKeyProperty.VALUE, CompareOperator.GREATER, b"tw"), True),
+        (Compare(b"a", ComparedKeyProperty.VALUE, CompareOperator.NOT_EQUAL, b"two"), False),
+        (Compare(b"none", ComparedKeyProperty.VALUE, CompareOperator.NOT_EQUAL, b"two"), False),
+        (Compare(b"none", ComparedKeyProperty.VALUE, CompareOperator.EQUAL, b""), False),
+        (Compare(b"a", ComparedKeyProperty.LEASE, CompareOperator.EQUAL, 0), True),
+        (Compare(b"a", ComparedKeyProperty.CREATE_REVISION, CompareOperator.EQUAL, 0, b"b"), False),
+        (Compare(b"c", ComparedKeyProperty.CREATE_REVISION, CompareOperator.EQUAL, 0, b"d"), True),
+        (Compare(b"a", ComparedKeyProperty.VERSION, CompareOperator.GREATER, 0, b"c"), True),
+        (Compare(b"a", ComparedKeyProperty.VERSION, CompareOperator.EQUAL, 2, b"c"), False),
+        (Compare(b"c", ComparedKeyProperty.VALUE, CompareOperator.NOT_EQUAL, b"x", b"d"), False),
     ],
 )
 def test_compares_follow_etcd_semantics(play: Play, compare: Compare, holds: bool) -> None:
@@ -414,8 +414,8 @@ def test_an_empty_key_is_a_bug_of_the_caller(play: Play) -> None:
         for txn in (
             Txn(success=(Put(b"", b""),)),
             Txn((absent(b""),)),
-            Txn((Compare(b"a", Target.VALUE, Relation.EQUAL, 1),)),
-            Txn((Compare(b"a", Target.VERSION, Relation.EQUAL, b"1"),)),
+            Txn((Compare(b"a", ComparedKeyProperty.VALUE, CompareOperator.EQUAL, 1),)),
+            Txn((Compare(b"a", ComparedKeyProperty.VERSION, CompareOperator.EQUAL, b"1"),)),
         ):
             with pytest.raises(ValueError, match=r"comparison|operation"):
                 await store.txn(txn)
@@ -448,14 +448,14 @@ def test_the_past_can_be_read_until_it_is_compacted(play: Play) -> None:
         assert counted.count == 2
         await store.compact(three)
         assert await at(three) == [(b"a", b"2"), (b"b", b"1")]
-        with pytest.raises(Compacted) as caught:
+        with pytest.raises(RevisionCompacted) as caught:
             await at(two)
         assert caught.value.revision == three
-        with pytest.raises(Compacted):
+        with pytest.raises(RevisionCompacted):
             await store.compact(two)
-        with pytest.raises(Compacted):
+        with pytest.raises(RevisionCompacted):
             await at(four + 1)
-        with pytest.raises(Compacted):
+        with pytest.raises(RevisionCompacted):
             await store.txn(Txn(success=(Put(b"e", b""), Range(b"a", revision=two))))
         assert await get(store, b"e") is None
 
@@ -550,7 +550,7 @@ def test_watch_from_a_compacted_revision_is_rejected(play: Play) -> None:
         one = await put(store, b"k")
         two = await put(store, b"k")
         await store.compact(two)
-        with pytest.raises(Compacted) as caught:
+        with pytest.raises(RevisionCompacted) as caught:
             await anext(store.watch(b"k", start_revision=one))
         assert caught.value.revision == two
         stream = store.watch(b"k", start_revision=two + 1)
@@ -575,7 +575,9 @@ def test_revoking_a_lease_deletes_its_keys(play: Play) -> None:
         assert kv is not None
         assert kv.lease == lease
         assert (
-            await store.txn(Txn((Compare(b"a", Target.LEASE, Relation.EQUAL, lease),)))
+            await store.txn(
+                Txn((Compare(b"a", ComparedKeyProperty.LEASE, CompareOperator.EQUAL, lease),))
+            )
         ).succeeded
         assert await store.lease_keep_alive(lease) == 60
         before = await put(store, b"e")
@@ -618,7 +620,7 @@ def test_exactly_one_racing_transaction_wins(play: Play) -> None:
     async def scenario(store: Metastore) -> None:
         for round_ in range(20):
             kv = await get(store, b"k")
-            seen = unchanged(b"k", kv.mod_revision if kv else 0)
+            seen = key_unchanged_condition(b"k", kv.mod_revision if kv else 0)
             results = await asyncio.gather(
                 *(
                     store.txn(Txn((seen,), (Put(b"k", b"%d" % i),), (Range(b"k"),)))

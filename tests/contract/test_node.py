@@ -14,20 +14,20 @@ from placement.rpc.client import Reply, RpcClient
 from placement.rpc.server import RpcServer
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.interface import (
-    CommitShard,
+    CommitShardRequest,
     DriveCondition,
-    GetShard,
-    Outcome,
-    PutShard,
+    GetShardRequest,
+    PutShardRequest,
     ShardId,
     ShardInfo,
+    ShardOutcome,
     StagedShard,
 )
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from storage_node.node import Node
 from storage_node.rpc.client import NodeClient
 from storage_node.rpc.local_node import LocalNodeClient
-from storage_node.rpc.server import serve_node
+from storage_node.rpc.server import build_node_rpc_handlers
 from storage_node.rpc.wire import NodeVerb
 from tests.support.storage.nodes import (
     body_of,
@@ -48,9 +48,9 @@ def play(
 
     async def run() -> list[DriveId]:
         node = await Node.open(
-            node_config(folder, expected=ids), RealFiles(), SystemClock(), SystemRandomness()
+            node_config(folder, expected=ids), OsFileLayer(), SystemClock(), SystemRandomness()
         )
-        server = RpcServer(serve_node(node), name="node")
+        server = RpcServer(build_node_rpc_handlers(node), name="node")
         path = str(folder / "s")
         await server.listen_unix(path)
         client = kind(await RpcClient.connect(path, name="test"))
@@ -73,11 +73,11 @@ def kind(request: pytest.FixtureRequest) -> type[NodeClient]:
 
 async def store_file(
     client: NodeClient, drive: DriveId, shard: ShardId, body: bytes, envelope: bytes
-) -> Outcome:
+) -> ShardOutcome:
     (staged,) = await client.open([(drive, shard)])
     assert isinstance(staged, StagedShard)
     write(staged.path, body)
-    (outcome,) = await client.commit([CommitShard(drive, staged.token, envelope, len(body))])
+    (outcome,) = await client.commit([CommitShardRequest(drive, staged.token, envelope, len(body))])
     return outcome
 
 
@@ -86,13 +86,16 @@ def test_a_small_shard_reads_back_from_every_drive(tmp_path: Path, kind: type[No
         blob, data = os.urandom(16), os.urandom(1000)
         body = body_of(data)
         outcomes = await client.put(copies(drives, blob, body, 1000), [body[:100], body[100:]])
-        assert outcomes == (Outcome.STORED,) * 3
+        assert outcomes == (ShardOutcome.STORED,) * 3
         for _ in range(2):
             reads = [
-                GetShard(d, ShardId(BlobId(blob), i), 0, len(body)) for i, d in enumerate(drives)
+                GetShardRequest(d, ShardId(BlobId(blob), i), 0, len(body))
+                for i, d in enumerate(drives)
             ]
             assert [bytes(b) for b in await client.get(reads)] == [body] * 3  # type: ignore[arg-type]
-            (part,) = await client.get([GetShard(drives[1], ShardId(BlobId(blob), 1), 8, 10)])
+            (part,) = await client.get(
+                [GetShardRequest(drives[1], ShardId(BlobId(blob), 1), 8, 10)]
+            )
             assert bytes(part) == data[:10]  # type: ignore[arg-type]
             for drive in list(node._drives.values()):
                 await drive.index_writer.write_back()
@@ -103,15 +106,19 @@ def test_a_small_shard_reads_back_from_every_drive(tmp_path: Path, kind: type[No
 def test_unknown_shard_is_reported_missing(tmp_path: Path, kind: type[NodeClient]) -> None:
     async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         shard = ShardId(BlobId(bytes(16)), 0)
-        assert await client.get([GetShard(drives[0], shard, 0, 5)]) == (Outcome.MISSING,)
-        assert await client.stat([(drives[0], shard)]) == (Outcome.MISSING,)
-        assert await client.delete([(drives[0], shard)]) == (Outcome.MISSING,)
+        assert await client.get([GetShardRequest(drives[0], shard, 0, 5)]) == (
+            ShardOutcome.MISSING,
+        )
+        assert await client.stat([(drives[0], shard)]) == (ShardOutcome.MISSING,)
+        assert await client.delete([(drives[0], shard)]) == (ShardOutcome.MISSING,)
         unknown = DriveId(b"x" * 16)
-        assert await client.get([GetShard(unknown, shard, 0, 5)]) == (Outcome.DRIVE_FAILED,)
+        assert await client.get([GetShardRequest(unknown, shard, 0, 5)]) == (
+            ShardOutcome.DRIVE_FAILED,
+        )
         assert await client.put(
-            [PutShard(unknown, shard.blob, shard.index, b"e", 0, 1)], [b"x"]
-        ) == (Outcome.DRIVE_FAILED,)
-        assert await client.open([(unknown, shard)]) == (Outcome.DRIVE_FAILED,)
+            [PutShardRequest(unknown, shard.blob, shard.index, b"e", 0, 1)], [b"x"]
+        ) == (ShardOutcome.DRIVE_FAILED,)
+        assert await client.open([(unknown, shard)]) == (ShardOutcome.DRIVE_FAILED,)
         assert await client.locate([BlobId(bytes(16))]) == ((),)
 
     play(tmp_path, kind, scenario)
@@ -122,8 +129,8 @@ def test_a_large_shard_is_a_file_with_its_envelope(tmp_path: Path, kind: type[No
         blob = os.urandom(16)
         shard, body = ShardId(BlobId(blob), 1), body_of(os.urandom(1 << 20))
         envelope = envelope_of(blob, 1, 1 << 20)
-        assert await store_file(client, drives[0], shard, body, envelope) is Outcome.STORED
-        (got,) = await client.get([GetShard(drives[0], shard, 0, len(body))])
+        assert await store_file(client, drives[0], shard, body, envelope) is ShardOutcome.STORED
+        (got,) = await client.get([GetShardRequest(drives[0], shard, 0, len(body))])
         assert bytes(got) == body  # type: ignore[arg-type]
         (info,) = await client.stat([(drives[0], shard)], verify=True)
         assert isinstance(info, ShardInfo)
@@ -147,9 +154,13 @@ def test_shards_are_there_after_a_restart(tmp_path: Path, kind: type[NodeClient]
         )
 
     async def second(client: NodeClient, drives: list[DriveId], node: Node) -> None:
-        reads = [GetShard(d, ShardId(BlobId(blob), i), 0, len(body)) for i, d in enumerate(drives)]
+        reads = [
+            GetShardRequest(d, ShardId(BlobId(blob), i), 0, len(body)) for i, d in enumerate(drives)
+        ]
         assert [bytes(b) for b in await client.get(reads)] == [body] * 3  # type: ignore[arg-type]
-        (got,) = await client.get([GetShard(drives[2], ShardId(BlobId(large), 0), 0, 1 << 20)])
+        (got,) = await client.get(
+            [GetShardRequest(drives[2], ShardId(BlobId(large), 0), 0, 1 << 20)]
+        )
         assert bytes(got) == large_body  # type: ignore[arg-type]
         (info,) = await client.stat([(drives[2], ShardId(BlobId(large), 0))])
         assert isinstance(info, ShardInfo)
@@ -183,12 +194,12 @@ def test_deleted_shards_are_gone_also_after_a_restart(
         shard = ShardId(BlobId(large), 0)
         await store_file(client, drives[0], shard, body, envelope_of(large, 0, 200_000))
         wanted = [(drives[0], ShardId(BlobId(small), 0)), (drives[0], shard)]
-        assert await client.delete(wanted) == (Outcome.DONE, Outcome.DONE)
-        assert await client.delete(wanted) == (Outcome.MISSING, Outcome.MISSING)
+        assert await client.delete(wanted) == (ShardOutcome.DONE, ShardOutcome.DONE)
+        assert await client.delete(wanted) == (ShardOutcome.MISSING, ShardOutcome.MISSING)
 
     async def second(client: NodeClient, drives: list[DriveId], node: Node) -> None:
         wanted = [(drives[0], ShardId(BlobId(small), 0)), (drives[0], ShardId(BlobId(large), 0))]
-        assert await client.stat(wanted) == (Outcome.MISSING, Outcome.MISSING)
+        assert await client.stat(wanted) == (ShardOutcome.MISSING, ShardOutcome.MISSING)
         (info,) = await client.stat([(drives[1], ShardId(BlobId(small), 1))])
         assert isinstance(info, ShardInfo)
 
@@ -214,13 +225,13 @@ def test_damage_is_verified_quarantined_and_ends_with_a_new_put(
         raw = segment.read_bytes()
         write(str(segment), bytes([data[0] ^ 1]), raw.index(data))
         (info,) = await client.stat([(drives[0], shard)], verify=True)
-        assert info is Outcome.DAMAGED
+        assert info is ShardOutcome.DAMAGED
         await client.report_damage(drives[0], shard)
         assert await client.damaged(10) == ((drives[0], shard),)
-        assert await client.stat([(drives[0], shard)]) == (Outcome.DAMAGED,)
+        assert await client.stat([(drives[0], shard)]) == (ShardOutcome.DAMAGED,)
         await client.put(copies(drives, blob, body, 1000)[:1], [body])
         assert await client.damaged(10) == ()
-        (got,) = await client.get([GetShard(drives[0], shard, 0, len(body))])
+        (got,) = await client.get([GetShardRequest(drives[0], shard, 0, len(body))])
         assert bytes(got) == body  # type: ignore[arg-type]
 
     play(tmp_path, kind, scenario)
@@ -250,7 +261,7 @@ def test_a_vanished_drive_costs_only_itself_and_comes_back_empty_under_a_new_ide
         (tmp_path / "drive1").rename(tmp_path / "away")
         blob, body = os.urandom(16), body_of(b"z" * 10)
         outcomes = await client.put(copies(drives, blob, body, 10), [body])
-        assert outcomes == (Outcome.DRIVE_FAILED, Outcome.STORED, Outcome.STORED)
+        assert outcomes == (ShardOutcome.DRIVE_FAILED, ShardOutcome.STORED, ShardOutcome.STORED)
         await node.run_maintenance()
         await node.run_maintenance()
         assert (await client.reports())[0].condition in (
@@ -266,8 +277,8 @@ def test_a_vanished_drive_costs_only_itself_and_comes_back_empty_under_a_new_ide
         fresh = (await client.reports())[0].drive
         assert fresh != drives[0]
         outcomes = await client.put(copies([fresh, *drives[1:]], blob, body, 10), [body])
-        assert outcomes == (Outcome.STORED,) * 3
-        (got,) = await client.get([GetShard(fresh, ShardId(BlobId(blob), 0), 0, 100)])
+        assert outcomes == (ShardOutcome.STORED,) * 3
+        (got,) = await client.get([GetShardRequest(fresh, ShardId(BlobId(blob), 0), 0, 100)])
         assert bytes(got) == body  # type: ignore[arg-type]
 
     play(tmp_path, kind, scenario)
@@ -285,17 +296,17 @@ def test_appending_over_the_wire_and_aborting(
         assert isinstance(second, StagedShard)
         for at in range(0, len(body), piece):
             part = body[at : at + piece]
-            assert await client.append(drives[0], first.token, [part]) is Outcome.DONE
+            assert await client.append(drives[0], first.token, [part]) is ShardOutcome.DONE
         await client.abort([(drives[0], second.token)])
         commit = [
-            CommitShard(drives[0], s.token, envelope_of(blob, 0, plain_size), len(body))
+            CommitShardRequest(drives[0], s.token, envelope_of(blob, 0, plain_size), len(body))
             for s in (first, second)
         ]
-        assert await client.commit(commit) == (Outcome.STORED, Outcome.MISSING)
+        assert await client.commit(commit) == (ShardOutcome.STORED, ShardOutcome.MISSING)
         (info,) = await client.stat([(drives[0], shard)], verify=True)
         assert isinstance(info, ShardInfo)
-        (got,) = await client.get([GetShard(drives[0], shard, 0, len(body))])
-        assert not isinstance(got, Outcome)
+        (got,) = await client.get([GetShardRequest(drives[0], shard, 0, len(body))])
+        assert not isinstance(got, ShardOutcome)
         assert bytes(got) == body
 
     play(tmp_path, kind, scenario)
@@ -309,8 +320,8 @@ def test_a_staged_shard_of_another_length_is_not_committed(
         (staged,) = await client.open([(drives[0], shard)])
         assert isinstance(staged, StagedShard)
         write(staged.path, b"short")
-        assert await client.commit([CommitShard(drives[0], staged.token, b"", 6)]) == (
-            Outcome.DAMAGED,
+        assert await client.commit([CommitShardRequest(drives[0], staged.token, b"", 6)]) == (
+            ShardOutcome.DAMAGED,
         )
         assert os.listdir(tmp_path / "drive1/tmp") == []
 
@@ -344,10 +355,13 @@ def test_a_delete_of_an_earlier_term_is_refused(tmp_path: Path, kind: type[NodeC
         with pytest.raises(PeerUnavailable, match="term 4 has ended"):
             await client.delete_surplus(4, shards)
         assert all(isinstance(found, ShardInfo) for found in await client.stat(shards))
-        assert await client.delete_surplus(5, shards[:1]) == (Outcome.DONE,)
-        assert await client.delete_surplus(6, shards[:2]) == (Outcome.MISSING, Outcome.DONE)
+        assert await client.delete_surplus(5, shards[:1]) == (ShardOutcome.DONE,)
+        assert await client.delete_surplus(6, shards[:2]) == (
+            ShardOutcome.MISSING,
+            ShardOutcome.DONE,
+        )
         found = await client.stat(shards)
-        assert found[:2] == (Outcome.MISSING, Outcome.MISSING)
+        assert found[:2] == (ShardOutcome.MISSING, ShardOutcome.MISSING)
         assert isinstance(found[2], ShardInfo)
 
     play(tmp_path, kind, scenario)
@@ -365,8 +379,8 @@ def test_a_term_begins_when_deletes_of_earlier_ones_are_over(
         deleting = asyncio.ensure_future(client.delete_surplus(4, shards))
         await asyncio.sleep(0)  # it is sent
         await client.begin_term(5)
-        assert await client.stat(shards) == (Outcome.MISSING,) * 3
-        assert await deleting == (Outcome.DONE,) * 3
+        assert await client.stat(shards) == (ShardOutcome.MISSING,) * 3
+        assert await deleting == (ShardOutcome.DONE,) * 3
 
     play(tmp_path, kind, scenario)
 
@@ -438,12 +452,12 @@ def test_a_background_client_marks_its_work_and_nothing_that_status_needs(
             client.background = background
             seen.clear()
             await client.put(copies(drives, blob, body, 1), [body])
-            await NodeClient.get(client, [GetShard(drives[0], shard, 0, 9)])
+            await NodeClient.get(client, [GetShardRequest(drives[0], shard, 0, 9)])
             await client.locate([shard.blob])
             await client.stat([(drives[0], shard)])
             (staged,) = await client.open([(drives[0], shard)])
             assert isinstance(staged, StagedShard)
-            await client.commit([CommitShard(drives[0], staged.token, b"", 5)])
+            await client.commit([CommitShardRequest(drives[0], staged.token, b"", 5)])
             await client.delete([(drives[0], shard)])
             work = {
                 NodeVerb.PUT,

@@ -15,7 +15,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from typer.testing import CliRunner
 
 from ops.cli.admin.main import admin
-from storage_node.formats.checked_fields import is_intact
+from storage_node.formats.checked_fields import has_valid_checksum
 from tests.functional.sample_objects import MIB, bytes_of
 from tests.functional.store_contents import contents, differences, fill
 from tests.functional.stored_files import Kind, damages, fields_of, files_of, kind_of
@@ -104,7 +104,7 @@ class KnownStore(StoreProcess):
     def credentials(self) -> tuple[str, str]:
         with contextlib.suppress(OSError, ValueError):
             fields = json.loads((self.directory / "credentials.json").read_bytes())
-            if is_intact(fields):
+            if has_valid_checksum(fields):
                 self.known = fields["access_key"], fields["secret_key"]
         return self.known
 

@@ -21,7 +21,7 @@ from storage_node.formats.segment_record import HEADER_SIZE_BYTES, RecordKind, s
 from storage_node.formats.shard import decode_envelope, decode_footer, shard_size_bytes
 from storage_node.index.index import IndexDamaged, decode_entry
 from storage_node.interface import SNAPSHOT_ID_SUFFIX
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 
 Regions = Callable[[Path], Iterator[tuple[str, int, int]]]
 """A function that yields the name, start and end of each region of a file."""
@@ -76,7 +76,7 @@ def records_of(path: Path) -> Iterator[tuple[str, int, int]]:
     used = _places_used(path.parent.parent / INDEX_NAME)
     with path.open("rb") as file:
         found = scan_segment(
-            RealFiles(), file.fileno(), int(path.stem, 16), 64, path.stat().st_size
+            OsFileLayer(), file.fileno(), int(path.stem, 16), 64, path.stat().st_size
         )
         puts = [
             record

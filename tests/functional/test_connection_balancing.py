@@ -15,8 +15,8 @@ from gateway.http.connection_acceptor import WORKER_CHECK_SECONDS
 from gateway.http.connection_balancing import (
     ConnectionBalancer,
     choose_worker,
-    create_shared_counts,
-    mark_offline,
+    create_shared_connection_counts,
+    mark_worker_offline,
 )
 from gateway.http.message import HttpRequest
 from gateway.s3.message import S3Response
@@ -49,7 +49,7 @@ async def workers(
     folder: Path, tls: tuple[Path, Path] | None = None
 ) -> AsyncIterator[tuple[Server, Server]]:
     """Run two workers that share a connection balancer. Each responds with its own number."""
-    counts = create_shared_counts(2)
+    counts = create_shared_connection_counts(2)
 
     def neighbours(number: int) -> ConnectionBalancer:
         return ConnectionBalancer(os.dup(counts), number, lambda n: f"{folder}/{n}.door")
@@ -117,7 +117,7 @@ def test_stopped_worker_receives_no_connections(tmp_path: Path) -> None:
 
 def test_connections_queued_for_an_offline_worker_are_accepted_by_another(tmp_path: Path) -> None:
     async def scenario() -> None:
-        counts = create_shared_counts(2)
+        counts = create_shared_connection_counts(2)
         waits = socket.create_server(("127.0.0.1", 0))
         waits.setblocking(False)
         others = {1: waits.dup()}
@@ -139,7 +139,7 @@ def test_connections_queued_for_an_offline_worker_are_accepted_by_another(tmp_pa
 
         async with serving(application, balancer=door):
             assert not await status_line()
-            mark_offline(counts, 1)
+            mark_worker_offline(counts, 1)
             assert b"200" in await status_line()
             os.pwrite(counts, bytes(4), 4)  # mark the worker as online again
             await asyncio.sleep(2 * WORKER_CHECK_SECONDS)

@@ -10,7 +10,7 @@ import pytest
 
 from ops.config.sign_in_file import read_sign_in_file
 from ops.config.sign_in_settings import SignInSettings
-from ops.console.trust import Trust, trust_policy
+from ops.console.trust import TrustedPrincipal, trust_policy
 from tests.functional.chromium import Browser
 from tests.functional.console_server import console_of
 from tests.functional.openid_provider import SECRET, OpenIdProvider, openid_provider
@@ -41,7 +41,7 @@ def sso_console(
     arn = created["OpenIDConnectProviderArn"]
     roles = []
     for name, group in (("nobody", "nobody"), ("readers", "storage")):
-        trust = trust_policy(Trust("provider", arn, "console", "groups", group))
+        trust = trust_policy(TrustedPrincipal("provider", arn, "console", "groups", group))
         role = root_iam.create_role(
             RoleName=name, AssumeRolePolicyDocument=trust, MaxSessionDuration=7200
         )

@@ -11,8 +11,8 @@ import httpx
 from ops.console.access_grants import (
     Grant,
     folder_policy,
-    grant_name,
-    legacy_grant_name,
+    grant_policy_name,
+    legacy_grant_policy_name,
     parse_grant,
 )
 from tests.support.iam_clients import client_of, let_changes_arrive
@@ -89,7 +89,7 @@ def test_granting_one_folder_keeps_the_grants_for_other_folders(
     root.create_bucket(Bucket="many-folders")
     given = Grant("many-folders", "a b/", "read")
     iam.create_user(UserName="carl")
-    former = legacy_grant_name(*given[:3])
+    former = legacy_grant_policy_name(*given[:3])
     iam.put_user_policy(UserName="carl", PolicyName=former, PolicyDocument=folder_policy(*given))
     with signed_in(console, account["access_key"], account["secret_key"]) as browser:
         form = {"kind": "user", "name": "carl", "bucket": "many-folders", "may": "read"}
@@ -116,7 +116,7 @@ def test_granting_one_folder_keeps_the_grants_for_other_folders(
         changed = {
             "kind": "user",
             "name": "carl",
-            "policy": grant_name("many-folders", "a-b/", "read"),
+            "policy": grant_policy_name("many-folders", "a-b/", "read"),
         }
         text = folder_policy("many-folders", "a-b/", "read").replace("Version", "Id", 1)
         browser.post("/identity/document", data={**changed, "text": text})

@@ -39,8 +39,8 @@ def test_package_contains_a_working_server(tmp_path: Path) -> None:
     program = unpacked / "opt/ostraka/bin/ostraka"
     assert program.read_text().startswith("#!/opt/ostraka/bin/python")
     load_clients = (
-        "from ops.keeper.notifications.brokers.clients import client_of\n"
-        "for system in ('kafka', 'nats', 'amqp', 'redis', 'mqtt'): client_of(system)"
+        "from ops.keeper.notifications.brokers.clients import import_broker_client\n"
+        "for system in ('kafka', 'nats', 'amqp', 'redis', 'mqtt'): import_broker_client(system)"
     )
     subprocess.run([program.with_name("python"), "-I", "-c", load_clients], check=True)
     command = [f"{program.parent}/python", str(program), "serve", f"{tmp_path}/store"]

@@ -95,7 +95,7 @@ def test_missing_object_gives_a_one_line_error(own_store: StoreProcess) -> None:
         (("pots", "k"), "NoSuchKey: There is no object k in pots."),
         (("pots", "gone"), "NoSuchKey: There is no object gone in pots."),
         (("pots", "gone", "--version-id", marker), f"NoSuchVersion: Version {marker} of gone in pots is a delete marker."),
-        (("pots", "gone", "--version-id", "null"), "NoSuchVersion: Version null of gone in pots is not there."),
+        (("pots", "gone", "--version-id", "null"), "NoSuchVersion: Version null of gone in pots is missing."),
         (("pots", "gone", "--version-id", "x"), "InvalidArgument: x is not a version id."),
     ):  # fmt: skip
         assert message in store.refused("object", "locate", *arguments)

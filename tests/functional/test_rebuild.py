@@ -180,8 +180,8 @@ def test_files_created_by_root_belong_to_the_directory_owner() -> None:
         folder.mkdir(mode=0o700)
         os.chown(folder, 12345, 12346)
         program = (
-            "import os, pathlib, sys; from ops.store.file_owner import act_as_owner;"
-            "folder = pathlib.Path(sys.argv[1]); act_as_owner(folder);"
+            "import os, pathlib, sys; from ops.store.file_owner import switch_to_directory_owner;"
+            "folder = pathlib.Path(sys.argv[1]); switch_to_directory_owner(folder);"
             "(folder / 'made').touch(); print(os.getuid(), os.getgid(), os.getgroups())"
         )
         result = subprocess.run(

@@ -227,7 +227,7 @@ def test_cluster_map_of_a_newer_version_gives_a_one_line_error(
 ) -> None:
     async def change() -> None:
         metadata = SqliteOwner(str(stopped.directory / "metadata/metadata.sqlite"), SystemClock())
-        name = keys.map_epoch(Epoch(1))
+        name = keys.map_epoch_key(Epoch(1))
         (found,) = await metadata.get_many([name])
         assert found is not None
         await metadata.txn(Txn(success=(Put(name, b"\x7f" + found.value[1:]),)))

@@ -9,7 +9,7 @@ from contextlib import closing
 from placement.runtime.clock import SystemClock
 from storage_node.index.index import ShardIndex
 from storage_node.index.shard_count import ShardCounter
-from storage_node.io.offload import InlineOffload
+from storage_node.io.offload import InlineBlockingExecutor
 from tests.support.store_process import served
 from tests.support.waiting import eventually
 
@@ -51,7 +51,7 @@ def test_counting_the_shards_of_an_index_keeps_it_locked(tmp_path):
     path = tmp_path / "index.sqlite"
     index = ShardIndex(str(path))
     try:
-        assert asyncio.run(ShardCounter(index).run(InlineOffload(), SystemClock())) == 0
+        assert asyncio.run(ShardCounter(index).run(InlineBlockingExecutor(), SystemClock())) == 0
         assert log_survives_a_query(path)
     finally:
         index.close()

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 
 from ops.machine.etcd.program import read_etcd_version
-from placement.metastore.etcd.versions import minor_of
+from placement.metastore.etcd.versions import parse_major_minor
 from tests.functional.etcd_faults import ETCD_PORT, await_success, etcdctl, status_of, voter_ids
 from tests.support.doubles.machine_commands import fake_etcd
 from tests.support.health_oracle import HealthOracle
@@ -187,7 +187,7 @@ def test_etcd_is_upgraded_one_machine_at_a_time(machines):
         with closing(HTTPSConnection(machine.address, ETCD_PORT, context=context)) as connection:
             connection.request("GET", "/version")
             versions = json.load(connection.getresponse())
-        return minor_of(versions["etcdcluster"]) == minor_of(
+        return parse_major_minor(versions["etcdcluster"]) == parse_major_minor(
             read_etcd_version(os.environ["NEWER_ETCD"])
         )
 

@@ -23,13 +23,13 @@ from gateway.http.chunked import ChunkedDecoder as HttpChunkedDecoder
 from gateway.http.error_responses import InvalidHttpError
 from gateway.http.proxy_protocol import read_proxy_header
 from gateway.http.request_head import HeadParser
-from gateway.http.trusted_proxies import UNKNOWN, ClientInfo, TrustedProxies, address_of
+from gateway.http.trusted_proxies import UNKNOWN, ClientInfo, TrustedProxies, parse_ip_address
 from gateway.iam.request_form import parse_form as read_iam_form
-from gateway.operations.buckets.lifecycle import lifecycle_fields, lifecycle_rule
-from gateway.operations.buckets.website import build_website, website_fields
-from gateway.operations.objects.post_object import form_fields, header_fields
-from gateway.s3.addressing import parse_address, parse_query, split_target
-from gateway.s3.authentication import parse_claim
+from gateway.operations.buckets.lifecycle import build_lifecycle_rule, lifecycle_rule_to_fields
+from gateway.operations.buckets.website import build_website, website_to_fields
+from gateway.operations.objects.post_object import decode_form_fields, form_fields_to_headers
+from gateway.s3.addressing import parse_address, parse_query, split_path_and_query
+from gateway.s3.authentication import parse_unverified_signature
 from gateway.s3.chunked import AwsChunkedDecoder
 from gateway.s3.documents import access as access_documents
 from gateway.s3.documents import cors as cors_documents
@@ -43,7 +43,7 @@ from gateway.s3.form import parse_boundary, read_form
 from gateway.s3.message import S3Request
 from gateway.s3.payload import BytesBody, make_payload
 from gateway.s3.post_policy import BUCKET_FIELD, parse_policy
-from gateway.s3.post_signature import parse_post_claim
+from gateway.s3.post_signature import parse_form_signature
 from gateway.s3.signature import (
     STREAMING_SIGNED,
     STREAMING_SIGNED_TRAILER,
@@ -130,8 +130,8 @@ def _policy(data: bytes) -> None:
 
 
 _DOCUMENTS: Final[tuple[Callable[[bytes], object], ...]] = (
-    documents.parse_delete,
-    documents.parse_complete,
+    documents.parse_delete_objects_body,
+    documents.parse_completed_parts,
     documents.parse_create_bucket,
     documents.parse_versioning,
     documents.parse_tagging,
@@ -139,7 +139,7 @@ _DOCUMENTS: Final[tuple[Callable[[bytes], object], ...]] = (
     access_documents.parse_ownership,
     access_documents.parse_public_access_block,
     encryption_documents.parse_encryption,
-    lock_documents.parse_lock,
+    lock_documents.parse_lock_configuration,
     lock_documents.parse_retention,
     lock_documents.parse_legal_hold,
 )
@@ -149,18 +149,20 @@ def _xml(data: bytes) -> None:
     for parse in _DOCUMENTS:
         _tolerant(parse)(data)
     website = build_website(website_documents.parse_website(data))
-    rendered = "".join(website_documents.website_elements(website_fields(website)))
+    rendered = "".join(website_documents.website_elements(website_to_fields(website)))
     again = f"<WebsiteConfiguration>{rendered}</WebsiteConfiguration>".encode()
     assert build_website(website_documents.parse_website(again)) == website
 
 
 def _lifecycle(data: bytes) -> None:
-    rules = [lifecycle_rule(fields) for fields in lifecycle_documents.parse_lifecycle(data)]
-    rendered = "".join(lifecycle_documents.rule_element(lifecycle_fields(rule)) for rule in rules)
+    rules = [build_lifecycle_rule(fields) for fields in lifecycle_documents.parse_lifecycle(data)]
+    rendered = "".join(
+        lifecycle_documents.rule_element(lifecycle_rule_to_fields(rule)) for rule in rules
+    )
     again = lifecycle_documents.parse_lifecycle(
         f"<LifecycleConfiguration>{rendered}</LifecycleConfiguration>".encode()
     )
-    assert [lifecycle_rule(fields) for fields in again] == rules
+    assert [build_lifecycle_rule(fields) for fields in again] == rules
     for rule in rules:
         find_transition_error(rule)
 
@@ -223,10 +225,10 @@ async def _post(data: bytes) -> None:
     while count := await file.read_into(buffer):
         read_bytes += count
         assert read_bytes <= file.size_bytes
-    fields = form_fields(parser.fields, parser.file_name)
-    header_fields(fields)
+    fields = decode_form_fields(parser.fields, parser.file_name)
+    form_fields_to_headers(fields)
     _post_policy(fields.get("policy", ""), fields)
-    claim = parse_post_claim(fields, REGION)
+    claim = parse_form_signature(fields, REGION)
     if claim is not None:
         claim.verify("secret", NOW_SECONDS)
 
@@ -244,7 +246,7 @@ def _post_document(data: bytes) -> None:
 def _request(data: bytes) -> None:
     """Parse a request head: framing, address, query, every signature form and payload headers."""
     head = HeadParser(_HEADERS_MAX).parse(data + b"\r\n\r\n")
-    raw_path, raw_query = split_target(head.target)
+    raw_path, raw_query = split_path_and_query(head.target)
     host = head.headers.get("host", "")
     address = parse_address(raw_path, host, ("s3.test",))
     request = S3Request(
@@ -259,7 +261,7 @@ def _request(data: bytes) -> None:
         request_id="R",
         virtual_host=address.virtual_host,
     )
-    claim = parse_claim(request, region=REGION)
+    claim = parse_unverified_signature(request, region=REGION)
     if claim is None:
         return
     try:
@@ -283,7 +285,7 @@ def _proxy_header(data: bytes) -> None:
     if header is not None:
         assert header.size_bytes <= len(data)
         client = header.client(ClientInfo("10.0.0.1", False))
-        assert address_of(client.remote) is not None
+        assert parse_ip_address(client.remote) is not None
 
 
 def _forwarded(data: bytes) -> None:
@@ -296,7 +298,7 @@ def _forwarded(data: bytes) -> None:
             client = proxies.origin({"host": "h", **headers}, connection)
         except InvalidHttpError:
             continue
-        assert client.remote == UNKNOWN or address_of(client.remote) is not None
+        assert client.remote == UNKNOWN or parse_ip_address(client.remote) is not None
 
 
 TARGETS: Final = {

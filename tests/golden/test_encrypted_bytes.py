@@ -9,16 +9,16 @@ DATA_KEY, SALT = bytes(range(32)), bytes(range(16))
 
 
 def test_short_blob_bytes_are_stable() -> None:
-    stored = BlobCipher(DATA_KEY, SALT).seal_all(b"ostraka")
+    stored = BlobCipher(DATA_KEY, SALT).encrypt_blob(b"ostraka")
     assert stored.hex() == "721bca5901b1198c17f091138a4f2719718d0fc8e12a3b"
     assert (
-        BlobCipher(DATA_KEY, b"").seal_all(b"ostraka").hex()
+        BlobCipher(DATA_KEY, b"").encrypt_blob(b"ostraka").hex()
         == "a2368a31acdc636192d1ba9cdbfa64616a3b00edae22cb"
     )
 
 
 def test_multi_block_blob_bytes_are_stable() -> None:
-    stored = BlobCipher(DATA_KEY, SALT).seal_all(bytes(200_000))
+    stored = BlobCipher(DATA_KEY, SALT).encrypt_blob(bytes(200_000))
     assert len(stored) == 200_000 + 4 * 16
     assert (
         hashlib.sha256(stored).hexdigest()

@@ -3,7 +3,7 @@
 import pytest
 
 from placement.codec import Codec, checksum_bytes, codec_for
-from placement.fragment_binding import matches_checksum, shard_seed, stripe_seed
+from placement.fragment_binding import matches_checksum, shard_checksum_seed, stripe_checksum_seed
 
 GOLDEN = [
     (1, 2, 5, "0102030405 0102030405 0102030405"),
@@ -42,15 +42,17 @@ def test_fragment_checksum_is_stable() -> None:
 
 def test_multi_stripe_fragment_checksum_depends_on_its_position() -> None:
     blob, fragment = bytes(range(16)), bytes.fromhex("010203")
-    seed = shard_seed(blob, 3, 4)
-    stored = checksum_bytes(fragment, stripe_seed(seed, 7))
+    seed = shard_checksum_seed(blob, 3, 4)
+    stored = checksum_bytes(fragment, stripe_checksum_seed(seed, 7))
     assert stored.hex() == "a4c7129d12da20b4"
     number = int.from_bytes(stored, "little")
     assert matches_checksum(fragment, number, seed, 7, is_multi_stripe=True)
     assert not matches_checksum(fragment, number, seed, 6, is_multi_stripe=True)
-    assert not matches_checksum(fragment, number, shard_seed(blob, 2, 4), 7, is_multi_stripe=True)
     assert not matches_checksum(
-        fragment, number, shard_seed(blob[::-1], 3, 4), 7, is_multi_stripe=True
+        fragment, number, shard_checksum_seed(blob, 2, 4), 7, is_multi_stripe=True
+    )
+    assert not matches_checksum(
+        fragment, number, shard_checksum_seed(blob[::-1], 3, 4), 7, is_multi_stripe=True
     )
     assert matches_checksum(
         fragment, int.from_bytes(checksum_bytes(fragment), "little"), seed, 7, is_multi_stripe=True

@@ -9,10 +9,10 @@ from placement.metastore.interface import Put, absent
 from storage_node.interface import (
     DriveCondition,
     DriveReport,
-    Outcome,
-    PutShard,
+    PutShardRequest,
     ShardId,
     ShardInfo,
+    ShardOutcome,
     StagedShard,
 )
 from storage_node.rpc import wire
@@ -21,7 +21,7 @@ from storage_node.rpc.wire import MessageDecoder, NodeVerb
 
 DRIVE, BLOB = DriveId(b"d" * 16), BlobId(b"b" * 16)
 SHARD = ShardId(BLOB, 3)
-PUT = PutShard(DRIVE, BLOB, 3, b"env", 0, 13)
+PUT = PutShardRequest(DRIVE, BLOB, 3, b"env", 0, 13)
 INFO = ShardInfo(DRIVE, SHARD, 70_000, b"env", 1.5)
 REPORT = DriveReport(
     DRIVE, "/d1", DriveCondition.FULL, 1 << 40, 1 << 39, 7, 1, 2, "full", 1.5, "a", 5
@@ -73,7 +73,7 @@ def test_verbs_and_outcomes_keep_their_numbers() -> None:
         "STATS": 14, "PUT_AND_COMMIT": 15, "BEGIN_TERM": 16, "DELETE_SURPLUS": 17,
         "ADOPT": 18, "HOLDERS": 19,
     }  # fmt: skip
-    assert {outcome.name: outcome.value for outcome in Outcome} == {
+    assert {outcome.name: outcome.value for outcome in ShardOutcome} == {
         "STORED": 0, "DRIVE_FAILED": 1, "DRIVE_FULL": 2, "MISSING": 3, "DAMAGED": 4, "DONE": 5,
     }  # fmt: skip
     assert [(error.name, error.value) for error in wire.NodeErrorCode] == [
@@ -85,11 +85,11 @@ def test_verbs_and_outcomes_keep_their_numbers() -> None:
 
 
 def test_response_bytes_are_stable() -> None:
-    assert wire.encode_outcomes(list(Outcome)) == bytes.fromhex("01 00 01 02 03 04 05")
-    assert wire.encode_outcomes([Outcome.STORED] * 3) == bytes.fromhex("01 00 00 00")
+    assert wire.encode_outcomes(list(ShardOutcome)) == bytes.fromhex("01 00 01 02 03 04 05")
+    assert wire.encode_outcomes([ShardOutcome.STORED] * 3) == bytes.fromhex("01 00 00 00")
     info = f"96 {D} {B} 03 ce00011170 c403656e76 cb3ff8000000000000"
     assert wire.encode(wire.info_to_wire(INFO)) == bytes.fromhex(f"01 {info}")
-    assert wire.encode(wire.info_or_outcome_to_wire(Outcome.MISSING)) == bytes.fromhex("01 03")
+    assert wire.encode(wire.info_or_outcome_to_wire(ShardOutcome.MISSING)) == bytes.fromhex("01 03")
     keys = b"b" * 16 + b"\3" + b"b" * 16 + b"\4"
     holders = bytes.fromhex(f"01 91 92 {D} c422 {keys.hex()}")
     assert wire.encode([(DRIVE, keys)]) == holders
@@ -112,16 +112,16 @@ def test_response_bytes_are_stable() -> None:
 
 
 def test_responses_round_trip() -> None:
-    assert wire.decode_outcomes(bytes.fromhex("01 00 01 02 03 04 05"), 6) == tuple(Outcome)
+    assert wire.decode_outcomes(bytes.fromhex("01 00 01 02 03 04 05"), 6) == tuple(ShardOutcome)
     infos: MessageDecoder[wire.InfoTuple] = MessageDecoder(wire.InfoTuple)
     assert wire.info_from_wire(infos(wire.encode(wire.info_to_wire(INFO)))) == INFO
-    reports: MessageDecoder[wire.ReportMessage] = MessageDecoder(wire.ReportMessage)
+    reports: MessageDecoder[wire.DriveReportMessage] = MessageDecoder(wire.DriveReportMessage)
     late = wire.encode(wire.report_to_wire(REPORT, added=wire.REPORT_FIELDS_ADDED))
     assert wire.report_from_wire(reports(late)) == REPORT
     early = wire.encode(wire.report_to_wire(REPORT, added=0))
     report = wire.report_from_wire(reports(early))
     assert report == msgspec.structs.replace(REPORT, busy=0.0, repairs="", device=0)
-    assert wire.info_or_outcome_from_wire(3) is Outcome.MISSING
+    assert wire.info_or_outcome_from_wire(3) is ShardOutcome.MISSING
 
 
 @pytest.mark.parametrize(
@@ -152,7 +152,7 @@ def test_unknown_outcomes_are_rejected(data: str) -> None:
 def test_conditions_and_outcomes_of_a_newer_node_are_rejected() -> None:
     with pytest.raises(ProtocolError):
         wire.outcome_from_wire(6)
-    reports: MessageDecoder[wire.ReportMessage] = MessageDecoder(wire.ReportMessage)
+    reports: MessageDecoder[wire.DriveReportMessage] = MessageDecoder(wire.DriveReportMessage)
     message = reports(wire.encode(wire.report_to_wire(REPORT, added=0)))
     with pytest.raises(ProtocolError):
         wire.report_from_wire(msgspec.structs.replace(message, condition="melting"))

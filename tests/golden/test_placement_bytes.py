@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
-from placement.hashing import order_of
+from placement.hashing import rank_writable_slots
 from placement.ids import DriveId, Epoch, Partition, Slot
 from placement.schemes import Scheme
 
@@ -38,8 +38,8 @@ UNEVEN = ClusterMap(
 def test_drive_orders_of_known_maps_are_stable(
     partition: int, flat: tuple[int, ...], uneven: tuple[int, ...]
 ) -> None:
-    assert order_of(FLAT, Partition(partition)) == flat
-    assert order_of(UNEVEN, Partition(partition)) == uneven
+    assert rank_writable_slots(FLAT, Partition(partition)) == flat
+    assert rank_writable_slots(UNEVEN, Partition(partition)) == uneven
 
 
 def test_map_with_classes_has_stable_bytes() -> None:
@@ -104,5 +104,5 @@ def test_drive_orders_of_a_balanced_map_follow_effective_weights() -> None:
         replace(d, tuned_weight=weight) for d, weight in zip(FLAT.drives, weights, strict=True)
     ]
     tuned = replace(FLAT, drives=tuple(drives), balanced=True)
-    assert order_of(tuned, Partition(0)) == (2, 1, 3, 4, 0, 7, 5, 6)
-    assert order_of(tuned, Partition(1)) == (7, 4, 6, 0, 5, 1, 3, 2)
+    assert rank_writable_slots(tuned, Partition(0)) == (2, 1, 3, 4, 0, 7, 5, 6)
+    assert rank_writable_slots(tuned, Partition(1)) == (7, 4, 6, 0, 5, 1, 3, 2)

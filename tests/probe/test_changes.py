@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from ops.admin.drives.views import cluster_reports
+from ops.admin.drives.views import cluster_drive_reports
 from ops.admin.object_locate import ShardLocator
 from ops.keeper.job_status import RepairStatus, read_job_statuses
 from ops.store.clients import Clients as ClusterClients
@@ -77,7 +77,7 @@ def whole(cluster: LocalCluster, keys: Sequence[str]) -> bool:
     """Return whether every shard of these objects is healthy and on its preferred drive."""
 
     async def work(clients: ClusterClients) -> bool:
-        shards = ShardLocator(clients, lambda: cluster_reports(clients))
+        shards = ShardLocator(clients, lambda: cluster_drive_reports(clients))
         pages = [await shards.page(BUCKET, key) for key in keys]
         assert not any(page.after for page in pages)
         places = [place for page in pages for place in page.blobs]

@@ -4,12 +4,12 @@ import dataclasses
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from gateway.domain.storage.write_plan import scheme_for
+from gateway.domain.storage.write_plan import scheme_for_blob_size
 from gateway.domain.storage_classes import scheme_from_record
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, UploadRecord
 from gateway.metadata.records import decode as decode_record
-from gateway.metadata.snapshots import is_included
+from gateway.metadata.snapshots import is_included_in_snapshot
 from ops.errors import OperationFailed
 from ops.keeper.repair.shard_scan import scan_blobs
 from ops.rebuild.restore import RebuildIdentity, restore
@@ -142,7 +142,7 @@ async def _find_reduced_width_object(world: "World") -> str | None:
             record = decode_record(ObjectRecord, kv.value)
             wanted = scheme_from_record(record.scheme) or default
             for ref in refs_in(kv.key, kv.value):
-                if ref.k < scheme_for(wanted, ref.size_bytes).k:
+                if ref.k < scheme_for_blob_size(wanted, ref.size_bytes).k:
                     return (
                         f"blob {ref.blob.hex()} of {kv.key!r} is {ref.k}+{ref.m} and is not queued"
                     )
@@ -190,7 +190,11 @@ async def rebuild_mismatch(world: "World") -> str | None:
 async def _snapshot_contents(metastore: MemoryMetastore) -> dict[bytes, bytes]:
     own = (CLUSTER, keys.REBUILT)
     found = await metastore.range(Range(b"\x00", EVERYTHING_AFTER))
-    return {kv.key: kv.value for kv in found.kvs if is_included(kv.key) and kv.key not in own}
+    return {
+        kv.key: kv.value
+        for kv in found.kvs
+        if is_included_in_snapshot(kv.key) and kv.key not in own
+    }
 
 
 def check_history(world: "World") -> None:

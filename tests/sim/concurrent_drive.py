@@ -26,16 +26,16 @@ from placement.ids import BlobId, DriveId
 from placement.runtime.cpu_pressure import no_cpu_pressure
 from storage_node.drive.committer import NodeBusy
 from storage_node.drive.drive import Drive
-from storage_node.formats.layout import file_path, parse_file_name
+from storage_node.formats.layout import parse_file_name, shard_file_path
 from storage_node.formats.segment_record import parse_shard_key, shard_key
 from storage_node.index.index import decode_entry
 from storage_node.interface import (
-    CommitShard,
+    CommitShardRequest,
     DriveCondition,
-    GetShard,
-    Outcome,
-    PutShard,
+    GetShardRequest,
+    PutShardRequest,
     ShardId,
+    ShardOutcome,
     StagedShard,
 )
 from storage_node.node import Node
@@ -237,22 +237,22 @@ class ConcurrentDriveSimulation:
         outcome = await (self._put_file(tracked) if as_file else self._put(tracked))
         tracked.storing -= 1
         self.note(f"stored {shard_name(tracked)}: {outcome}")
-        if outcome is Outcome.STORED and tracked.changes == changes and not tracked.deleting:
+        if outcome is ShardOutcome.STORED and tracked.changes == changes and not tracked.deleting:
             tracked.must_exist = True
             self.counts["stored"] += 1
 
-    async def _put(self, tracked: TrackedShard) -> Outcome:
+    async def _put(self, tracked: TrackedShard) -> ShardOutcome:
         assert self.drive_id is not None
         shard, body = tracked.shard, tracked.body
         envelope = envelope_of(shard, body)
-        put = PutShard(self.drive_id, shard.blob, shard.index, envelope, 0, len(body))
+        put = PutShardRequest(self.drive_id, shard.blob, shard.index, envelope, 0, len(body))
         try:
             (outcome,) = await put_shards(self.node, [put], [body])
         except NodeBusy:
-            return Outcome.DRIVE_FAILED
+            return ShardOutcome.DRIVE_FAILED
         return outcome
 
-    async def _put_file(self, tracked: TrackedShard) -> Outcome:
+    async def _put_file(self, tracked: TrackedShard) -> ShardOutcome:
         assert self.drive_id is not None
         shard, body = tracked.shard, tracked.body
         (staged,) = await self.node.open_shards([(self.drive_id, shard)])
@@ -264,8 +264,10 @@ class ConcurrentDriveSimulation:
             self.files.close(fd)
         except OSError:
             self.node.abort([staged.token])
-            return Outcome.DRIVE_FAILED
-        commit = CommitShard(self.drive_id, staged.token, envelope_of(shard, body), len(body))
+            return ShardOutcome.DRIVE_FAILED
+        commit = CommitShardRequest(
+            self.drive_id, staged.token, envelope_of(shard, body), len(body)
+        )
         (outcome,) = await self.node.commit([commit])
         return outcome
 
@@ -297,7 +299,11 @@ class ConcurrentDriveSimulation:
         (outcome,) = await self.node.delete([(self.drive_id, tracked.shard)])
         tracked.deleting -= 1
         self.note(f"deleted {shard_name(tracked)}: {outcome}")
-        if outcome in (Outcome.DONE, Outcome.MISSING) and alone and tracked.stores == stores:
+        if (
+            outcome in (ShardOutcome.DONE, ShardOutcome.MISSING)
+            and alone
+            and tracked.stores == stores
+        ):
             tracked.must_be_absent = True
             self.counts["deleted"] += 1
 
@@ -307,13 +313,13 @@ class ConcurrentDriveSimulation:
             return
         assert self.drive_id is not None
         changes = tracked.changes
-        (got,) = await self.node.get([GetShard(self.drive_id, tracked.shard, 0, 1 << 20)])
+        (got,) = await self.node.get([GetShardRequest(self.drive_id, tracked.shard, 0, 1 << 20)])
         drive = self.drive
-        if tracked.changes != changes or got is Outcome.DRIVE_FAILED:
+        if tracked.changes != changes or got is ShardOutcome.DRIVE_FAILED:
             return
         if drive is None or drive.health.is_rebuilding:
             return
-        if isinstance(got, Outcome):
+        if isinstance(got, ShardOutcome):
             self.report_problem(f"a read of {shard_name(tracked)} returned {got}")
         elif bytes(got) != tracked.body:
             self.report_problem(f"a read of {shard_name(tracked)} returned the wrong bytes")
@@ -421,14 +427,22 @@ class ConcurrentDriveSimulation:
             )
         for tracked in self.shards:
             (info,) = await self.node.stat([(self.drive_id, tracked.shard)], verify=True)
-            (got,) = await self.node.get([GetShard(self.drive_id, tracked.shard, 0, 1 << 20)])
-            if tracked.must_exist and (isinstance(info, Outcome) or isinstance(got, Outcome)):
+            (got,) = await self.node.get(
+                [GetShardRequest(self.drive_id, tracked.shard, 0, 1 << 20)]
+            )
+            if tracked.must_exist and (
+                isinstance(info, ShardOutcome) or isinstance(got, ShardOutcome)
+            ):
                 self.report_problem(
-                    f"lost: {shard_name(tracked)} is {info}, {got if isinstance(got, Outcome) else ''}"
+                    f"lost: {shard_name(tracked)} is {info}, {got if isinstance(got, ShardOutcome) else ''}"
                 )
-            elif tracked.must_exist and not isinstance(got, Outcome) and bytes(got) != tracked.body:
+            elif (
+                tracked.must_exist
+                and not isinstance(got, ShardOutcome)
+                and bytes(got) != tracked.body
+            ):
                 self.report_problem(f"lost: {shard_name(tracked)} has the wrong bytes")
-            if tracked.must_be_absent and not isinstance(got, Outcome):
+            if tracked.must_be_absent and not isinstance(got, ShardOutcome):
                 self.report_problem(f"reappeared: {shard_name(tracked)} was deleted")
         # The process may die between indexing a file and renaming it. Report these as the sweep
         # does.
@@ -443,7 +457,7 @@ class ConcurrentDriveSimulation:
         await drive.index_writer.write_back()
         rows = drive.index.list_after(b"", 1 << 20)
         return {
-            file_path(ROOT, parse_shard_key(k))
+            shard_file_path(ROOT, parse_shard_key(k))
             for k, data in rows
             if not decode_entry(data).segment
         }

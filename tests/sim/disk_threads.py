@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from storage_node.io.flush import FlushGroup
-from storage_node.io.offload import InlineOffload
+from storage_node.io.offload import InlineBlockingExecutor
 from tests.sim.disk import SimFiles
 from tests.sim.loop import Process
 
@@ -87,7 +87,7 @@ class SuspendableFiles(SimFiles):
                     inode.stored_names = dict(inode.names)
 
 
-class ThreadOffload(InlineOffload):
+class ThreadOffload(InlineBlockingExecutor):
     """Runs about half of all work inline, and the rest step by step in suspendable threads."""
 
     def __init__(self, process: Process) -> None:

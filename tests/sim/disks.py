@@ -11,7 +11,7 @@ from typing import TypeVar
 from placement.buffer import Buffer
 from storage_node.io.files import DiskSpace
 from storage_node.io.flush import FlushGroup
-from storage_node.io.offload import InlineOffload
+from storage_node.io.offload import InlineBlockingExecutor
 from tests.sim.disk import SimFiles, Status
 from tests.sim.loop import Process
 
@@ -219,7 +219,7 @@ class DelayedFlusher:
         """Do nothing: the flusher holds no resources."""
 
 
-class DelayedOffload(InlineOffload):
+class DelayedOffload(InlineBlockingExecutor):
     """Runs work inline most of the time, and otherwise imitates a busy thread pool.
 
     Delayed work either starts late or delivers its result late, so that other events can happen in

@@ -15,16 +15,16 @@ from storage_node.drive.supervisor import DriveConfig, NodeConfig
 from storage_node.formats.segment_record import shard_key
 from storage_node.formats.shard import ShardEnvelope, encode_envelope
 from storage_node.interface import (
-    CommitShard,
+    CommitShardRequest,
     DriveCondition,
-    GetShard,
-    Outcome,
-    PutShard,
+    GetShardRequest,
+    PutShardRequest,
     ShardId,
+    ShardOutcome,
     StagedShard,
 )
 from storage_node.io.flush import InlineFlusher
-from storage_node.io.offload import InlineOffload
+from storage_node.io.offload import InlineBlockingExecutor
 from storage_node.node import Node
 from tests.sim.disk import SimFiles
 from tests.support.node_calls import put_shards
@@ -79,7 +79,7 @@ def envelope_of(shard: ShardId, body: bytes) -> bytes:
     )
 
 
-class HoldingOffload(InlineOffload):
+class HoldingOffload(InlineBlockingExecutor):
     """Runs work inline, except that work whose qualified name contains `held` waits for
     `release`.
     """
@@ -196,14 +196,16 @@ class DriveSimulation:
         assert self.drive_id is not None
         puts, payload, at = [], [], 0
         for shard, body, envelope_bytes in made:
-            put = PutShard(self.drive_id, shard.blob, shard.index, envelope_bytes, at, len(body))
+            put = PutShardRequest(
+                self.drive_id, shard.blob, shard.index, envelope_bytes, at, len(body)
+            )
             puts.append(put)
             payload.append(body)
             at += len(body)
         self.attempted.update({shard: body for shard, body, _ in made})
         outcomes = await put_shards(self.node, puts, payload)
         for (shard, body, _), outcome in zip(made, outcomes, strict=True):
-            if outcome is Outcome.STORED:
+            if outcome is ShardOutcome.STORED:
                 self.acknowledged[shard] = body
 
     async def put_file(self) -> None:
@@ -222,8 +224,8 @@ class DriveSimulation:
             self.files.close(fd)
         except OSError:
             return
-        commit = CommitShard(self.drive_id, staged.token, envelope, len(body))
-        if await self.node.commit([commit]) == (Outcome.STORED,):
+        commit = CommitShardRequest(self.drive_id, staged.token, envelope, len(body))
+        if await self.node.commit([commit]) == (ShardOutcome.STORED,):
             self.acknowledged[shard] = body
 
     async def delete(self) -> None:
@@ -231,7 +233,7 @@ class DriveSimulation:
             shard = self.random.choice(sorted(self.acknowledged, key=lambda s: (s.blob, s.index)))
             del self.acknowledged[shard]
             assert self.drive_id is not None
-            if await self.node.delete([(self.drive_id, shard)]) == (Outcome.DONE,):
+            if await self.node.delete([(self.drive_id, shard)]) == (ShardOutcome.DONE,):
                 self.deleted.add(shard)
 
     async def corrupt(self) -> None:
@@ -294,13 +296,17 @@ class DriveSimulation:
             raise DataLoss(f"the drive did not come back: {report.reason}")
         for shard, body in self.acknowledged.items():
             (info,) = await self.node.stat([(self.drive_id, shard)], verify=True)
-            read = GetShard(self.drive_id, shard, 0, 1 << 20)
+            read = GetShardRequest(self.drive_id, shard, 0, 1 << 20)
             (got,) = await self.node.get([read])
-            if isinstance(info, Outcome) or isinstance(got, Outcome) or bytes(got) != body:
+            if (
+                isinstance(info, ShardOutcome)
+                or isinstance(got, ShardOutcome)
+                or bytes(got) != body
+            ):
                 raise DataLoss(f"shard {shard.blob.hex()}.{shard.index}: {info}")
         if deletes_hold:
             for shard in self.deleted:
-                assert await self.node.stat([(self.drive_id, shard)]) == (Outcome.MISSING,)
+                assert await self.node.stat([(self.drive_id, shard)]) == (ShardOutcome.MISSING,)
         else:
             self.deleted.clear()  # deletes are not flushed; the sweep removes shards that reappear
 
@@ -308,8 +314,8 @@ class DriveSimulation:
         """Require unacknowledged shards to be durable once a restarted node has served them."""
         assert self.drive_id is not None
         for shard, body in self.attempted.items():
-            (got,) = await self.node.get([GetShard(self.drive_id, shard, 0, 1 << 20)])
-            if not isinstance(got, Outcome) and bytes(got) == body:
+            (got,) = await self.node.get([GetShardRequest(self.drive_id, shard, 0, 1 << 20)])
+            if not isinstance(got, ShardOutcome) and bytes(got) == body:
                 self.acknowledged[shard] = body
 
     async def restart(self) -> None:

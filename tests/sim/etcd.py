@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from gateway.metadata import keys as names
 from placement.errors import LeaseNotFound, MetastoreUnavailable, OutcomeUnknown
-from placement.metastore.history import History
+from placement.metastore.history import RevisionHistory
 from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
@@ -167,7 +167,7 @@ class Etcd:
 
 
 def _make_store(process: Process, revision: int) -> MemoryMetastore:
-    store = MemoryMetastore(process, randomness=process, history=History(revision))
+    store = MemoryMetastore(process, randomness=process, history=RevisionHistory(revision))
     store._revision = store._watches.revision = revision
     store._watches._watches = OrderedSet()  # type: ignore[assignment]
     return store

@@ -9,10 +9,10 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from gateway.metadata.records import BlobRef
-from ops.admin.drives.views import cluster_reports
+from ops.admin.drives.views import cluster_drive_reports
 from ops.canary.canary import Canary
 from ops.health import assess
-from ops.health.inputs import Etcd, HealthInputs
+from ops.health.inputs import HealthInputs, ObservedEtcdState
 from ops.health.keeper_findings import keeper_findings_of
 from ops.health.result import Health, State
 from ops.keeper.job_status import read_job_statuses
@@ -129,10 +129,10 @@ async def _observe(clients: Clients, canary: Canary) -> HealthInputs:
     try:
         jobs = await read_job_statuses(clients.metastore)
     except MetastoreUnavailable:
-        return HealthInputs(metadata=Etcd(responds=False), canary=canary.result())
-    reports = await cluster_reports(clients)
+        return HealthInputs(metadata=ObservedEtcdState(responds=False), canary=canary.result())
+    reports = await cluster_drive_reports(clients)
     return HealthInputs(
-        metadata=Etcd(),
+        metadata=ObservedEtcdState(),
         map=clients.topology.map,
         earlier_maps=clients.topology.earlier_maps,
         reports=reports,

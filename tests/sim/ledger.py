@@ -15,7 +15,13 @@ from placement.hashing import partition_of
 from placement.ids import BlobId, DriveId, Partition, UploadId
 from placement.metastore.interface import Put, Txn, prefix_end
 from storage_node.formats.segment_record import shard_key
-from storage_node.interface import CommitShard, Outcome, PutShard, ShardId, StagedShard
+from storage_node.interface import (
+    CommitShardRequest,
+    PutShardRequest,
+    ShardId,
+    ShardOutcome,
+    StagedShard,
+)
 from storage_node.node import Node
 from tests.sim.etcd import writes_of
 
@@ -140,7 +146,7 @@ class Ledger:
             for kv in space.scan(prefix, prefix_end(prefix), 0):
                 found.update({ref.blob: ref for ref in refs_in(kv.key, kv.value)})
         for upload in space.scan(keys.UPLOADS, prefix_end(keys.UPLOADS), 0):
-            parts = keys.parts_of(UploadId(upload.key[-16:]))
+            parts = keys.upload_parts_prefix(UploadId(upload.key[-16:]))
             for kv in space.scan(parts, prefix_end(parts), 0):
                 found.update({ref.blob: ref for ref in refs_in(kv.key, kv.value)})
         return found
@@ -186,13 +192,13 @@ class WatchedNode(Node):
 
     def put(
         self,
-        shards: Sequence[PutShard],
+        shards: Sequence[PutShardRequest],
         payload: memoryview,
-        done: "Callable[[list[Outcome]], None]",
+        done: "Callable[[list[ShardOutcome]], None]",
     ) -> None:
-        def record_outcomes(outcomes: list[Outcome]) -> None:
+        def record_outcomes(outcomes: list[ShardOutcome]) -> None:
             for shard, outcome in zip(shards, outcomes, strict=True):
-                if outcome is Outcome.STORED:
+                if outcome is ShardOutcome.STORED:
                     self.ledger.record_stored(shard.drive, shard.blob, shard.index)
             done(outcomes)
 
@@ -200,22 +206,22 @@ class WatchedNode(Node):
 
     async def open_shards(
         self, shards: Sequence[tuple[DriveId, ShardId]]
-    ) -> tuple[StagedShard | Outcome, ...]:
+    ) -> tuple[StagedShard | ShardOutcome, ...]:
         opened = await super().open_shards(shards)
         for staged in opened:
             if isinstance(staged, StagedShard):
                 self._opened()[staged.token] = staged
         return opened
 
-    async def commit(self, shards: Sequence[CommitShard]) -> tuple[Outcome, ...]:
+    async def commit(self, shards: Sequence[CommitShardRequest]) -> tuple[ShardOutcome, ...]:
         claimed = [self._opened().pop(shard.token, None) for shard in shards]
         outcomes = await super().commit(shards)
         for staged, outcome in zip(claimed, outcomes, strict=True):
-            if staged is not None and outcome is Outcome.STORED:
+            if staged is not None and outcome is ShardOutcome.STORED:
                 self.ledger.record_stored(staged.drive, staged.shard.blob, staged.shard.index)
         return outcomes
 
-    async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
+    async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[ShardOutcome, ...]:
         drives = self._drives
         good = [
             (drive, shard)

@@ -24,17 +24,17 @@ from placement.metastore.commit_log import AttachedShardsLost, TermId
 from placement.metastore.interface import DeleteRange, Operation, Put, Txn, TxnResult
 from placement.metastore.sqlite.draft import MetadataDraft
 from placement.metastore.sqlite.log_state import LogPosition
-from placement.metastore.sqlite.log_writer import LogMode
+from placement.metastore.sqlite.log_writer import CommitDurabilityMode
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock
 from placement.runtime.cpu_pressure import no_cpu_pressure
 from storage_node.drive.supervisor import DriveConfig, NodeConfig
 from storage_node.formats.shard import ShardEnvelope, encode_envelope
-from storage_node.interface import GetShard, Outcome, PutShard, ShardId
+from storage_node.interface import GetShardRequest, PutShardRequest, ShardId, ShardOutcome
 from storage_node.io.flush import InlineFlusher
-from storage_node.io.offload import InlineOffload
+from storage_node.io.offload import InlineBlockingExecutor
 from storage_node.metadata_log import recovery as log_recovery
-from storage_node.metadata_log.log import MetadataLog, ShardCargo
+from storage_node.metadata_log.log import LogAttachedShards, MetadataLog
 from storage_node.node import Node
 from tests.sim.disk import SimFiles
 from tests.sim.drive_simulation import SimClock, SimRandomness
@@ -170,7 +170,7 @@ class LogSimulation:
         draft = MetadataDraft(str(self.path), CLUSTER)
         found = self._read(since)
         require_drives(found)
-        if log_recovery.fill_from_log(draft, found, since, lambda kv: True) is None:
+        if log_recovery.apply_log_to_draft(draft, found, since, lambda kv: True) is None:
             raise MetadataViolation("the log is incomplete")
         draft.finish(f"{self.path}.older")
 
@@ -207,7 +207,7 @@ class LogSimulation:
             self.clock,
             self.randomness,
             flusher=InlineFlusher(self.files),
-            offload=InlineOffload(),
+            offload=InlineBlockingExecutor(),
             boot_id=f"boot{self.boot}",
             runs_maintenance=False,
             cpu_pressure=no_cpu_pressure,
@@ -261,7 +261,7 @@ class LogSimulation:
         self.boot = 1
         await self.open(operations)
         await self.work()
-        was_flushed = self.owner._log_writer.mode is LogMode.BEHIND
+        was_flushed = self.owner._log_writer.mode is CommitDurabilityMode.BEHIND
         await self.kill()
         self.files.crash()
         if not was_flushed:
@@ -317,7 +317,7 @@ class LogSimulation:
         cargo = self._cargo(number) if self.random.random() < 0.6 else None
         self.key_exists[number] = await self._run(Txn((), writes), cargo)
 
-    def _cargo(self, number: int) -> ShardCargo:
+    def _cargo(self, number: int) -> LogAttachedShards:
         blob = BlobId(self.random.randbytes(16))
         data = self.random.randbytes(self.random.choice((10, 900)))
         body = xxhash.xxh3_64_intdigest(data).to_bytes(8, "little") + data
@@ -325,11 +325,13 @@ class LogSimulation:
         shards = []
         for index, drive in enumerate(drives):
             envelope = ShardEnvelope(blob, blob, index, 1, 2, 1 << 20, len(data), b"k", b"r")
-            shards.append(PutShard(drive, blob, index, encode_envelope(envelope), 0, len(body)))
+            shards.append(
+                PutShardRequest(drive, blob, index, encode_envelope(envelope), 0, len(body))
+            )
         self.blobs[number] = blob
-        return ShardCargo(self.node, shards, memoryview(body))
+        return LogAttachedShards(self.node, shards, memoryview(body))
 
-    async def _run(self, txn: Txn, cargo: ShardCargo | None) -> bool | None:
+    async def _run(self, txn: Txn, cargo: LogAttachedShards | None) -> bool | None:
         """Run a transaction. Return True if it was applied, False if it failed, and None if
         unknown.
         """
@@ -373,9 +375,9 @@ class LogSimulation:
     async def _check_blob(self, blob: BlobId) -> None:
         (infos,) = await self.node.locate([blob])
         for info in infos:
-            read = GetShard(info.drive, ShardId(blob, info.shard.index), 0, 1 << 20)
+            read = GetShardRequest(info.drive, ShardId(blob, info.shard.index), 0, 1 << 20)
             (got,) = await self.node.get([read])
-            if not isinstance(got, Outcome):
+            if not isinstance(got, ShardOutcome):
                 return
         raise MetadataViolation("the blob of a transaction cannot be read")
 
@@ -393,7 +395,7 @@ class LogSimulation:
         else:
             if kind == "power" and not self.files.is_powered_off:
                 self._save_files_at_power_cut()
-            is_behind = self.owner._log_writer.mode is LogMode.BEHIND
+            is_behind = self.owner._log_writer.mode is CommitDurabilityMode.BEHIND
             await self.kill()
             if kind == "power" or self.files.is_powered_off:
                 self.files.crash()
@@ -434,7 +436,7 @@ class LogSimulation:
                 for _ in range(3):
                     await self.node.run_maintenance()
                 await self.work()
-                if self.owner._log_writer.mode is not LogMode.BEHIND:
+                if self.owner._log_writer.mode is not CommitDurabilityMode.BEHIND:
                     self.stale_drives = set()
         self.files.operations_left = None
         await self.end_and_start()

@@ -16,7 +16,7 @@ from gateway.s3.message import Principal, S3Request
 from gateway.s3.signature import UNSIGNED_PAYLOAD, VerifiedSignature
 from ops.processes.keeper_command import ClusterJobs
 from ops.processes.node.drives import UNASSIGNED_SLOT
-from ops.processes.node.process import _publish_drives_until, _register
+from ops.processes.node.process import _publish_drives_until, _register_node
 from ops.store.clients import (
     Clients,
     ClusterMembership,
@@ -33,7 +33,7 @@ from storage_node.drive.supervisor import DriveConfig, NodeConfig
 from storage_node.formats.identity import read_identity
 from storage_node.rpc.client import RemoteNodeClient
 from storage_node.rpc.node_directory import NodeDirectory
-from storage_node.rpc.server import serve_node
+from storage_node.rpc.server import build_node_rpc_handlers
 from tests.sim.disks import DelayedFlusher, DelayedOffload, Disk, MountedFiles
 from tests.sim.etcd import Etcd, EtcdClient
 from tests.sim.ledger import Ledger, WatchedNode
@@ -97,7 +97,7 @@ class SimNode:
         )
         node = await self._open_with_retries(cluster.cluster_id, cluster.incarnation)
         self.node = node
-        server = Server(self._network, process, self.host, serve_node(node))
+        server = Server(self._network, process, self.host, build_node_rpc_handlers(node))
         record = NodeRecord(
             name=self.host,
             address=self.host,
@@ -106,7 +106,7 @@ class SimNode:
             run=self._run,
             started_ms=process.now_ms(),
         )
-        registrar = await _register(metastore, record, node, process)  # type: ignore[arg-type]
+        registrar = await _register_node(metastore, record, node, process)  # type: ignore[arg-type]
         if not self.ready.done():
             self.ready.set_result(None)
         await _publish_drives_until(self._stop, registrar, record, node)

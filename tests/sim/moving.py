@@ -21,9 +21,9 @@ from gateway.domain.lifecycle import LifecycleRule, Transition
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.metadata.records import BucketRecord
 from ops.keeper.buckets.lifecycle import Lifecycle
-from ops.keeper.repair.scheme_change import SchemeChange
+from ops.keeper.repair.scheme_change import ObjectReencoder
 from ops.store.map_store import MapStore
-from placement.map_changes import with_class
+from placement.map_changes import with_storage_class_scheme
 from placement.membership.records import CLUSTER
 from placement.metastore.interface import exists
 from placement.schemes import Scheme
@@ -53,7 +53,7 @@ def objects_move(world: World) -> None:
     are moved.
     """
     start, send = World.start, Client.send
-    begin, swap = Lifecycle.__init__, SchemeChange.swap
+    begin, swap = Lifecycle.__init__, ObjectReencoder.swap
 
     async def start_with_classes(self: World) -> None:
         await start(self)
@@ -61,7 +61,7 @@ def objects_move(world: World) -> None:
         k, m = self.shape.scheme.k, self.shape.scheme.m
         for name, scheme in (("COLD", Scheme(max(k - 1, 1), m)), ("COLDER", Scheme(k, m))):
             await MapStore(client).change(
-                lambda now, name=name, scheme=scheme: with_class(now, name, scheme)
+                lambda now, name=name, scheme=scheme: with_storage_class_scheme(now, name, scheme)
             )
         rules = pack_lifecycle((LifecycleRule(id="r", enabled=True, transitions=MOVES),))
 
@@ -91,7 +91,7 @@ def objects_move(world: World) -> None:
         begin(self, *arguments)
         self._day_ms, self.every_seconds = DAY_MS, 1.0
 
-    async def swap_and_count(self: SchemeChange, *arguments: Any) -> bool:
+    async def swap_and_count(self: ObjectReencoder, *arguments: Any) -> bool:
         done = await swap(self, *arguments)
         move_count[0] += done
         return done
@@ -101,19 +101,19 @@ def objects_move(world: World) -> None:
         Client.upload = Client.put
     else:
         Client.copy = Client.put
-    Lifecycle.__init__, SchemeChange.swap = init_with_short_days, swap_and_count
+    Lifecycle.__init__, ObjectReencoder.swap = init_with_short_days, swap_and_count
 
 
 def moves_ignore_what_they_replace(world: World) -> None:
     """Swap in the moved object without checking that its record is unchanged."""
     objects_move(world)
-    ops.keeper.repair.scheme_change.unchanged = lambda key, revision: ALWAYS
+    ops.keeper.repair.scheme_change.key_unchanged_condition = lambda key, revision: ALWAYS
 
 
 def moves_keep_the_old_bytes_out_of_the_garbage(world: World) -> None:
     """Do not queue the old blobs of a moved object as garbage."""
     objects_move(world)
-    ops.keeper.repair.scheme_change.release_writes = lambda *_: ()
+    ops.keeper.repair.scheme_change.release_blob_group_writes = lambda *_: ()
 
 
 MUTATIONS: dict[str, Callable[[World], None]] = {

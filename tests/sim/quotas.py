@@ -38,7 +38,7 @@ async def make_limited(client: "Client") -> None:
     store = client.world.etcd.store
     bucket_id = await _bucket_id(client.world)
     quota = QuotaRecord(name=LIMITED, size_bytes_max=SIZE_BYTES_MAX, objects_max=OBJECTS_MAX)
-    await store.txn(Txn((), (Put(keys.bucket_quota(bucket_id), encode(quota)),)))
+    await store.txn(Txn((), (Put(keys.bucket_quota_key(bucket_id), encode(quota)),)))
 
 
 async def put_limited(client: "Client") -> None:
@@ -107,7 +107,7 @@ async def check_quota(world: "World", processes: int | None = None) -> None:
 
 async def held_by_limited(world: "World") -> UsageAmount:
     """Return the bucket's real usage, computed from its object records."""
-    objects = keys.objects_of(await _bucket_id(world))
+    objects = keys.current_objects_prefix(await _bucket_id(world))
     found = await world.etcd.store.range(Range(objects, prefix_end(objects)))
     held = ZERO_USAGE
     for kv in found.kvs:
@@ -156,7 +156,7 @@ async def _wait_until_counted(world: "World") -> None:
 
 
 async def _existing_keys(world: "World") -> list[str]:
-    objects = keys.objects_of(await _bucket_id(world))
+    objects = keys.current_objects_prefix(await _bucket_id(world))
     found = await world.etcd.store.range(Range(objects, prefix_end(objects), keys_only=True))
     return [kv.key[len(objects) : -len(keys.END)].decode() for kv in found.kvs]
 

@@ -15,9 +15,15 @@ import pytest
 
 from storage_node.drive.committer import PendingRecord
 from storage_node.formats.identity import DriveRejected
-from storage_node.formats.layout import file_directory, file_path
+from storage_node.formats.layout import shard_file_directory, shard_file_path
 from storage_node.formats.segment_record import RecordKind, shard_key
-from storage_node.interface import DriveCondition, GetShard, Outcome, PutShard, ShardInfo
+from storage_node.interface import (
+    DriveCondition,
+    GetShardRequest,
+    PutShardRequest,
+    ShardInfo,
+    ShardOutcome,
+)
 from tests.sim.drive_simulation import (
     DataLoss,
     DriveSimulation,
@@ -182,20 +188,20 @@ def test_full_drive_rejects_puts_until_space_is_free(tmp_path: Path) -> None:
 
         assert world.drive_id is not None
         shard, body, envelope = world.make_shard(900)
-        put = PutShard(world.drive_id, shard.blob, shard.index, envelope, 0, len(body))
+        put = PutShardRequest(world.drive_id, shard.blob, shard.index, envelope, 0, len(body))
         world.files.fault = fault
-        assert await put_shards(world.node, [put], [body]) == (Outcome.DRIVE_FULL,)
+        assert await put_shards(world.node, [put], [body]) == (ShardOutcome.DRIVE_FULL,)
         world.files.free_bytes = 0
         await world.node.run_maintenance()
         assert world.node.reports()[0].condition is DriveCondition.FULL
         world.files.fault = lambda call, path: None
-        assert await put_shards(world.node, [put], [body]) == (Outcome.DRIVE_FULL,)
+        assert await put_shards(world.node, [put], [body]) == (ShardOutcome.DRIVE_FULL,)
         victim = sorted(world.acknowledged, key=lambda s: (s.blob, s.index))[0]
         del world.acknowledged[victim]
-        assert await world.node.delete([(world.drive_id, victim)]) == (Outcome.DONE,)
+        assert await world.node.delete([(world.drive_id, victim)]) == (ShardOutcome.DONE,)
         world.files.free_bytes = 1 << 40
         await world.node.run_maintenance()
-        assert await put_shards(world.node, [put], [body]) == (Outcome.STORED,)
+        assert await put_shards(world.node, [put], [body]) == (ShardOutcome.STORED,)
         await world.check(deletes_hold=True)
         await world.node.close()
 
@@ -243,7 +249,7 @@ def test_corrupt_file_that_reappears_after_a_power_cut_is_not_served(
         assert world.drive_id is not None
         await world.put_file()
         ((shard, body),) = world.acknowledged.items()
-        world.files.flip_stored_bit(file_path("/drive1", shard), 100)
+        world.files.flip_stored_bit(shard_file_path("/drive1", shard), 100)
         await world.node.report_damage(world.drive_id, shard)
         await world.run_maintenance()
         if repaired:
@@ -259,7 +265,7 @@ def test_corrupt_file_that_reappears_after_a_power_cut_is_not_served(
         damaged = () if repaired else ((world.drive_id, shard),)
         assert await world.node.damaged(9) == damaged
         await world.run_maintenance()
-        assert not world.files.listdir(file_directory("/drive1", shard))
+        assert not world.files.listdir(shard_file_directory("/drive1", shard))
         assert repaired <= (not world.files.listdir("/drive1/quarantine"))
         await world.node.close()
 
@@ -319,7 +325,7 @@ def test_file_superseded_by_a_segment_record_is_removed_after_a_crash(
         await world.put_file()
         ((shard, body),) = world.acknowledged.items()
         if decayed:
-            world.files.flip_stored_bit(file_path("/drive1", shard), 100)
+            world.files.flip_stored_bit(shard_file_path("/drive1", shard), 100)
             await world.node.report_damage(world.drive_id, shard)
             await world.run_maintenance()
             assert world.files.listdir("/drive1/quarantine")
@@ -333,7 +339,7 @@ def test_file_superseded_by_a_segment_record_is_removed_after_a_crash(
         await world.open()
         await world.check(deletes_hold=True)
         await world.run_maintenance()
-        assert not world.files.listdir(file_directory("/drive1", shard))
+        assert not world.files.listdir(shard_file_directory("/drive1", shard))
         assert not world.files.listdir("/drive1/quarantine")
         await world.node.close()
 
@@ -419,11 +425,11 @@ def test_delete_during_a_shard_file_rename_leaves_no_file(tmp_path: Path) -> Non
         delete = world.node.delete([(world.drive_id, shard)])
         world.node._committer.submit = with_a_delete  # type: ignore[method-assign]
         await world.store_file(*large)
-        assert await deleting[0] == (Outcome.DONE,)
+        assert await deleting[0] == (ShardOutcome.DONE,)
         await world.run_maintenance()
         await world.run_maintenance()
-        assert await world.node.stat([(world.drive_id, shard)]) == (Outcome.MISSING,)
-        assert not world.files.listdir(file_directory("/drive1", shard))
+        assert await world.node.stat([(world.drive_id, shard)]) == (ShardOutcome.MISSING,)
+        assert not world.files.listdir(shard_file_directory("/drive1", shard))
         await world.node.close()
 
     asyncio.run(run())
@@ -470,7 +476,7 @@ def test_a_shard_that_is_deleted_while_it_is_compacted_does_not_come_back(
         deleting = asyncio.create_task(world.node.delete([(world.drive_id, shard)]))
         await asyncio.sleep(0.01)
         world.offload.release()
-        assert await deleting == (Outcome.DONE,)
+        assert await deleting == (ShardOutcome.DONE,)
         await maintenance
         assert "00000001.seg" not in world.files.listdir("/drive1/segments")
         world.acknowledged.clear()
@@ -499,7 +505,7 @@ def test_shard_stored_again_while_its_tombstone_is_compacted_is_kept(tmp_path: P
         world.offload.held = "_rebuild.<locals>"
         await world.open()
         del world.acknowledged[shard]
-        assert await world.node.delete([(world.drive_id, shard)]) == (Outcome.DONE,)
+        assert await world.node.delete([(world.drive_id, shard)]) == (ShardOutcome.DONE,)
         world.offload.release()
         await asyncio.sleep(0.01)
         await fill_and_empty(world, 10)
@@ -534,7 +540,7 @@ def test_a_shard_that_is_moved_by_compaction_while_it_is_read_is_found(
         world.offload.held = "_stat.<locals>" if verify else "_read_file.<locals>"
         place = (world.drive_id, shard)
         stat_task = asyncio.create_task(world.node.stat([place], verify=verify))
-        reading = asyncio.create_task(world.node.get([GetShard(*place, 0, 1 << 20)]))
+        reading = asyncio.create_task(world.node.get([GetShardRequest(*place, 0, 1 << 20)]))
         await world.offload.reached.wait()
         await asyncio.sleep(0.01)
         await world.run_maintenance()
@@ -586,7 +592,7 @@ def test_deleted_file_is_removed_after_a_crash_if_a_segment_has_its_shard(
         await world.kill()
         await world.open()
         await world.check(deletes_hold=False)
-        assert not world.files.listdir(file_directory("/drive1", shard))
+        assert not world.files.listdir(shard_file_directory("/drive1", shard))
         await world.node.close()
 
     asyncio.run(run())
@@ -607,7 +613,7 @@ def test_deleted_file_does_not_reappear_after_a_stop_and_power_cut(
         await world.put_file()
         (shard,) = world.acknowledged
         if decayed:
-            world.files.flip_stored_bit(file_path("/drive1", shard), 100)
+            world.files.flip_stored_bit(shard_file_path("/drive1", shard), 100)
             await world.node.report_damage(world.drive_id, shard)
             await world.run_maintenance()
         await world.delete()
@@ -615,7 +621,7 @@ def test_deleted_file_does_not_reappear_after_a_stop_and_power_cut(
         world.files.crash()
         world.boot += 1
         await world.open()
-        assert not world.files.listdir(file_directory("/drive1", shard))
+        assert not world.files.listdir(shard_file_directory("/drive1", shard))
         assert not world.files.listdir("/drive1/quarantine")
         await world.node.close()
 

@@ -73,7 +73,7 @@ def test_log_skips_a_draining_drive(tmp_path: Path) -> None:
         await world.work()
 
         def newest() -> int:
-            records = metadata_log.read_tail(world.files, ROOTS[0], SECRET, 1, 0)
+            records = metadata_log.read_last_log_records(world.files, ROOTS[0], SECRET, 1, 0)
             return max(record.after for record in records)
 
         world.node.leaving = frozenset({world.ids[0]})

@@ -5,11 +5,11 @@ from contextlib import contextmanager
 
 import pytest
 
-from placement.errors import CodedError
+from placement.errors import OperatorError
 
 
 @contextmanager
-def raises_code(kind: type[CodedError], code: str, /, **values: int | str) -> Iterator[None]:
+def raises_code(kind: type[OperatorError], code: str, /, **values: int | str) -> Iterator[None]:
     """Expect an error with this code and at least these values."""
     with pytest.raises(kind) as raised:
         yield

@@ -171,7 +171,7 @@ def _load() -> None:
     import ops.processes.node.process
     import ops.processes.serve  # noqa: F401
     from gateway.metadata.sealing import CLUSTER_KEY_SIZE_BYTES, SealingKey
-    from ops.cli.main import parser
+    from ops.cli.main import build_cli_parser
     from ops.processes.roles import load_role
     from placement.codec import codec_for
 
@@ -180,7 +180,7 @@ def _load() -> None:
     for late in LOADED_LATE:
         importlib.import_module(late)
     for with_admin in (False, True):
-        parser(with_admin=with_admin)
+        build_cli_parser(with_admin=with_admin)
     codec_for(4, 2)  # opens ISA-L
     SealingKey(bytes(CLUSTER_KEY_SIZE_BYTES))  # makes OpenSSL load its algorithms
 

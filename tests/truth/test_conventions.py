@@ -11,7 +11,7 @@ from ops.reference import metrics, pages
 from tests.truth.expressions import panel_expressions, rules
 
 RUNBOOKS = Path(__file__).parents[2] / "ops" / "runbooks"
-FAMILIES = {family.name: family for family in metrics.families()}
+FAMILIES = {family.name: family for family in metrics.iter_metric_families()}
 UNITS = ("seconds", "bytes")
 
 
@@ -40,8 +40,14 @@ def test_labels_are_a_closed_set() -> None:
 @pytest.mark.parametrize(
     ("path", "content", "how"),
     [
-        *((path, content, "ops.reference") for path, content in pages.generated().items()),
-        *((path, content, "ops.dashboards") for path, content in dashboards.generated().items()),
+        *(
+            (path, content, "ops.reference")
+            for path, content in pages.render_reference_pages().items()
+        ),
+        *(
+            (path, content, "ops.dashboards")
+            for path, content in dashboards.render_generated_files().items()
+        ),
     ],
     ids=lambda value: value.name if isinstance(value, Path) else "",
 )
@@ -50,7 +56,7 @@ def test_generated_files_are_up_to_date(path: Path, content: str, how: str) -> N
 
 
 def test_no_dashboard_is_left_over() -> None:
-    wanted = set(dashboards.generated())
+    wanted = set(dashboards.render_generated_files())
     for folder in (dashboards.OPS / "dashboards" / "json", dashboards.CHART_FILES / "dashboards"):
         assert set(folder.glob("*")) <= wanted
 

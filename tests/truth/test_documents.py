@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from ops.config.environment import KNOWN_VARIABLES
-from ops.reference.options import commands, variables
+from ops.reference.options import commands, describe_environment_variables
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "ops" / "docs"
@@ -29,7 +29,7 @@ COMMANDS = dict(commands())
 
 def test_the_reference_lists_every_variable_that_is_known() -> None:
     """The reference says that unlisted variables are rejected."""
-    assert set(variables()) == KNOWN_VARIABLES
+    assert set(describe_environment_variables()) == KNOWN_VARIABLES
 
 
 def command_of(words: list[str]) -> tuple[Any, list[str]]:

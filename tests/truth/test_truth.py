@@ -274,12 +274,12 @@ def test_panels_agree_with_the_store(scene: Scene) -> None:
 
 
 def test_the_store_shows_no_metric_that_the_reference_lacks(scene: Scene) -> None:
-    from ops.reference.metrics import LABELS, families
+    from ops.reference.metrics import LABELS, iter_metric_families
 
-    known = {name for family in families() for name in family.samples}
+    known = {name for family in iter_metric_families() for name in family.samples}
     seen = {name.partition("{")[0] for name in scene.store.metrics()}
     assert seen <= known
-    assert {family.name for family in families() if family.kind == "gauge"} <= seen
+    assert {family.name for family in iter_metric_families() if family.kind == "gauge"} <= seen
     labels = {
         label
         for name in scene.store.metrics()

@@ -118,19 +118,19 @@ def provider_name(url: str) -> str:
 _ROLE_ARN: Final = re.compile(r"arn:aws:iam::([0-9]{12}):role/(?:[\x21-\x7e]*/)?([\w+=,.@-]{1,64})")
 
 
-def role_in_arn(text: str) -> tuple[str, str] | None:
+def parse_role_arn(text: str) -> tuple[str, str] | None:
     """Return the account id and role name in a role's ARN, or None if `text` is not one."""
     found = _ROLE_ARN.fullmatch(text)
     return None if found is None else (found[1], found[2])
 
 
-def provider_in_arn(text: str, account_id: str) -> str | None:
+def provider_name_from_arn(text: str, account_id: str) -> str | None:
     """Return the provider name in an ARN, or None if it is not a provider ARN of this account."""
     head = f"arn:aws:iam::{account_id}:{PROVIDER.word}/"
     return text.removeprefix(head) if text.startswith(head) else None
 
 
-def name_in_arn(text: str, account_id: str, kind: EntityKind) -> str | None:
+def entity_name_from_arn(text: str, account_id: str, kind: EntityKind) -> str | None:
     """Return the entity name in an ARN, or None if the ARN is not of this account and kind."""
     head = f"arn:aws:iam::{account_id}:{kind.word}/"
     return text.rpartition("/")[2] if text.startswith(head) else None
@@ -198,7 +198,7 @@ def policy_size(document: str) -> int:
     return len("".join(document.split()))
 
 
-def check_inline(kind: EntityKind, sizes: int) -> None:
+def check_inline_policy_sizes(kind: EntityKind, sizes: int) -> None:
     """Raise LimitExceeded if the total size of an entity's inline policies is over the limit."""
     if sizes > kind.inline_size_max:
         raise IamError(

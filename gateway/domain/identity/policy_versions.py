@@ -50,7 +50,9 @@ class PolicyVersions:
     def find(self, number: int) -> PolicyVersion | None:
         return next((each for each in self.newest_first if each.number == number), None)
 
-    def with_new(self, document: bytes, now_ms: int, *, as_default: bool) -> "PolicyVersions":
+    def with_new_version(
+        self, document: bytes, now_ms: int, *, as_default: bool
+    ) -> "PolicyVersions":
         """Return a copy with a new, next-numbered version. Raises IamError (LimitExceeded)."""
         if 1 + len(self.others) >= VERSIONS_MAX:
             raise IamError(

@@ -58,17 +58,17 @@ class WebToken:
 
     @property
     def issuer(self) -> str:
-        return self._required_string("iss")
+        return self._required_string_claim("iss")
 
     @property
     def subject(self) -> str:
         """The provider's id for the user whom the token identifies."""
-        return self._required_string("sub")
+        return self._required_string_claim("sub")
 
     @property
     def audiences(self) -> tuple[str, ...]:
         """The token's intended recipients, from the `aud` claim."""
-        return self._strings("aud")
+        return self._claim_strings("aud")
 
     @property
     def clients(self) -> tuple[str, ...]:
@@ -78,28 +78,30 @@ class WebToken:
         identity provider"). Google lets a service account request a token for any audience, so in
         such a token, audiences that are Google client ids are ignored.
         """
-        authorized, audiences = self._strings("azp"), self.audiences
+        authorized, audiences = self._claim_strings("azp"), self.audiences
         if self.claims.get("iss") in _GOOGLE_ISSUERS and any(map(str.isdecimal, authorized)):
             audiences = tuple(a for a in audiences if not _GOOGLE_CLIENT_ID.fullmatch(a))
         return (*authorized, *audiences)
 
     def authorizes(self, role_arn: str) -> bool | None:
         """Return whether the roles claim lists this role, or None without such a claim."""
-        return role_arn in self._strings(_ROLES_CLAIM) if _ROLES_CLAIM in self.claims else None
+        return (
+            role_arn in self._claim_strings(_ROLES_CLAIM) if _ROLES_CLAIM in self.claims else None
+        )
 
-    def _strings(self, name: str) -> tuple[str, ...]:
+    def _claim_strings(self, name: str) -> tuple[str, ...]:
         claim = self.claims.get(name)
         values = claim if isinstance(claim, list) else [claim]
         return tuple(value for value in values if isinstance(value, str))
 
-    def _required_string(self, name: str) -> str:
+    def _required_string_claim(self, name: str) -> str:
         value = self.claims.get(name)
         if not isinstance(value, str) or not value:
             raise TokenInvalid(f"The token has no {name} claim.")
         return value
 
 
-def read_token(text: str) -> WebToken:
+def parse_unverified_token(text: str) -> WebToken:
     """Parse a token without verifying it. Raise TokenInvalid if it is malformed."""
     import jwt
 
@@ -117,7 +119,7 @@ def read_token(text: str) -> WebToken:
     return WebToken(header["alg"], header.get("kid", ""), decoded["payload"], text)
 
 
-def read_keys(document: bytes) -> tuple[ProviderKey, ...]:
+def parse_jwk_set(document: bytes) -> tuple[ProviderKey, ...]:
     """Parse a JWK set, skipping unsupported keys. Raise TokenInvalid if the set is malformed."""
     try:
         entries = json.loads(document)["keys"]
@@ -147,7 +149,7 @@ def _parse_key(jwk: dict[str, Any]) -> ProviderKey | None:
     return None
 
 
-def has_key(token: WebToken, keys: Sequence[ProviderKey]) -> bool:
+def has_signing_key_for_token(token: WebToken, keys: Sequence[ProviderKey]) -> bool:
     """Return whether `keys` has the token's key id. A token without a key id matches any key."""
     return any(token.key_id in ("", key.key_id) for key in keys)
 
@@ -194,12 +196,12 @@ def _time_claim(token: WebToken, name: str, default: float | None = None) -> flo
     return value
 
 
-def session_claim(token: WebToken) -> str | None:
+def find_aws_session_claim(token: WebToken) -> str | None:
     """Return the name of the token's AWS claim for session tags or source identity, if any."""
     return next((name for name in token.claims if name.startswith(_SESSION_CLAIMS)), None)
 
 
-def claim_values(token: WebToken) -> dict[str, tuple[str, ...]]:
+def claims_as_condition_values(token: WebToken) -> dict[str, tuple[str, ...]]:
     """Return the claims that policy conditions can test: strings and lists of strings.
 
     In AWS, `aud` is the `azp` claim if there is one, and `oaud` is the original audience (IAM User

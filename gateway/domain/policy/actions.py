@@ -79,9 +79,9 @@ def reject_unknown_actions(policy: Policy) -> None:
         for pattern in statement.actions:
             if pattern.text in S3_ACTIONS:
                 continue
-            if not any(pattern.matches(action, _no_variables) for action in S3_ACTIONS):
+            if not any(pattern.matches(action, _resolve_no_variables) for action in S3_ACTIONS):
                 raise MalformedPolicy("Policy has invalid action")
 
 
-def _no_variables(name: str) -> None:
+def _resolve_no_variables(name: str) -> None:
     """Resolve no policy variables, since actions cannot contain any."""

@@ -120,15 +120,18 @@ def reject_inapplicable_statements(policy: Policy) -> None:
 def _check_resources(statement: Statement) -> None:
     if statement.negates_resources:
         return
-    reached = tuple(map(_resource_types, statement.resources))
+    reached = tuple(map(_matchable_resource_types, statement.resources))
     bucket = any(of_bucket for of_bucket, _ in reached)
     objects = any(of_objects for _, of_objects in reached)
     for pattern in statement.actions:
-        if not any(_applies(action, bucket, objects) for action in _matching_actions(pattern)):
+        if not any(
+            _action_applies_to_resources(action, bucket, objects)
+            for action in _matching_actions(pattern)
+        ):
             raise MalformedPolicy(ACTION_WITHOUT_RESOURCE)
 
 
-def _resource_types(resource: Pattern) -> tuple[bool, bool]:
+def _matchable_resource_types(resource: Pattern) -> tuple[bool, bool]:
     """Return whether a resource pattern can match the bucket, and whether it can match an object.
 
     A wildcard or variable in the bucket name can match either.
@@ -139,7 +142,7 @@ def _resource_types(resource: Pattern) -> tuple[bool, bool]:
     return True, any(mark in name for mark in "*$")
 
 
-def _applies(action: str, bucket: bool, objects: bool) -> bool:
+def _action_applies_to_resources(action: str, bucket: bool, objects: bool) -> bool:
     if _OBJECT_ACTION.fullmatch(action):
         return objects
     return bucket and not _NON_BUCKET_ACTION.fullmatch(action)

@@ -99,7 +99,7 @@ def read_conditions(
             raise MalformedPolicy("Invalid policy syntax.")
         for key, values in keys.items():
             of_s3 = key.lower().startswith("s3:")
-            name = condition_key(key) if foreign and not of_s3 else _validate_known_key(key)
+            name = parse_condition_key(key) if foreign and not of_s3 else _validate_known_key(key)
             conditions.append(
                 _parse_condition(
                     operator, name, parse_condition_values(values), variables=variables
@@ -169,7 +169,7 @@ _OPERATORS: Final[Mapping[str, ConditionOperator]] = {
 }
 
 
-def condition_key(key: str) -> str:
+def parse_condition_key(key: str) -> str:
     """Validate and normalize a condition key of any service. Raises MalformedPolicy."""
     name, slash, _ = key.partition("/")
     service, colon, plain = key.rpartition(":") if slash else name.partition(":")

@@ -125,7 +125,7 @@ def bind_principal_ids(policy: Policy, ids: Mapping[str, str]) -> Policy:
         tuple(
             each
             if each.principals is None
-            else replace(each, principals=each.principals.bound_to(ids))
+            else replace(each, principals=each.principals.with_unique_ids(ids))
             for each in policy.statements
         )
     )
@@ -140,14 +140,14 @@ def _parse(text: bytes) -> dict[str, object]:
         raise MalformedPolicy("Policies must be valid JSON and the first byte must be '{'")
     try:
         document = json.loads(
-            decoded, object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_constant
+            decoded, object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_json_constant
         )
     except MalformedPolicy:
         raise
     except (ValueError, RecursionError):
         raise MalformedPolicy("This policy contains invalid Json") from None
     assert isinstance(document, dict)
-    _check_depth(document)
+    _check_nesting_depth(document)
     return document
 
 
@@ -158,11 +158,11 @@ def _reject_duplicate_keys(pairs: list[tuple[str, object]]) -> dict[str, object]
     return found
 
 
-def _reject_constant(name: str) -> object:
+def _reject_json_constant(name: str) -> object:
     raise MalformedPolicy("This policy contains invalid Json")
 
 
-def _check_depth(document: object) -> None:
+def _check_nesting_depth(document: object) -> None:
     level: list[object] = [document]
     for _ in range(DEPTH_MAX):
         below: list[object] = []
@@ -194,7 +194,7 @@ def _parse_statement(
     if effect not in ("Allow", "Deny"):
         misspelt = isinstance(effect, str) and effect.lower() in ("allow", "deny")
         raise MalformedPolicy(f"Invalid effect : {effect}", LEGACY if misspelt else SYNTAX)
-    other_actions = _is_negated(given, "Action", "NotAction", _NO_ACTIONS)
+    other_actions = _uses_negated_element(given, "Action", "NotAction", _NO_ACTIONS)
     resources, other_resources = _parse_resource_element(given, with_resources, variables=variables)
     return Statement(
         sid=sid,
@@ -217,7 +217,7 @@ def _parse_statement(
     )
 
 
-def _is_negated(
+def _uses_negated_element(
     given: dict[str, object], name: str, negation: str, identity_message: str, *, more: str = ""
 ) -> bool:
     """Require exactly one of `name` and `negation`, and return whether it is the negation.
@@ -239,7 +239,7 @@ def _parse_principals(
             raise MalformedPolicy(_WITH_PRINCIPAL, _WITH_PRINCIPAL)
         return None
     more = " cannot be empty!" if with_resources else ""
-    negated = _is_negated(given, "Principal", "NotPrincipal", SYNTAX, more=more)
+    negated = _uses_negated_element(given, "Principal", "NotPrincipal", SYNTAX, more=more)
     if negated and allows:
         raise MalformedPolicy("Allow with NotPrincipal is not allowed.")
     return read_principals(given["NotPrincipal" if negated else "Principal"], negated=negated)
@@ -283,7 +283,7 @@ def _parse_resource_element(
         if "Resource" in given or "NotResource" in given:
             raise MalformedPolicy("Has prohibited field Resource")
         return (), True
-    negated = _is_negated(given, "Resource", "NotResource", _NO_RESOURCES)
+    negated = _uses_negated_element(given, "Resource", "NotResource", _NO_RESOURCES)
     return _parse_resources(
         given["NotResource" if negated else "Resource"], variables=variables
     ), negated

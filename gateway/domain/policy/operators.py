@@ -200,7 +200,7 @@ def _comparison_operators(
     }
 
 
-def _read_arn(text: str, variables: bool) -> ValueMatcher:
+def _parse_arn_matcher(text: str, variables: bool) -> ValueMatcher:
     return _ArnPattern(text, variables=variables)
 
 
@@ -219,9 +219,9 @@ OPERATORS: Final[dict[str, ConditionOperator]] = {
     ),
     "IpAddress": ConditionOperator(_value_parser(parse_network, _is_subnet)),
     "NotIpAddress": ConditionOperator(_value_parser(parse_network, _is_subnet), True),
-    "ArnEquals": ConditionOperator(_read_arn),
-    "ArnLike": ConditionOperator(_read_arn),
-    "ArnNotEquals": ConditionOperator(_read_arn, True),
-    "ArnNotLike": ConditionOperator(_read_arn, True),
+    "ArnEquals": ConditionOperator(_parse_arn_matcher),
+    "ArnLike": ConditionOperator(_parse_arn_matcher),
+    "ArnNotEquals": ConditionOperator(_parse_arn_matcher, True),
+    "ArnNotLike": ConditionOperator(_parse_arn_matcher, True),
 }
 """All condition operators except Null, which tests whether a key is present."""

@@ -55,7 +55,7 @@ def _restricts_access(condition: Condition) -> bool:
         return False
     wildcards = operator.endswith("like") or operator.startswith("arn")
     return all(
-        Pattern(value, variables=True, wildcards=wildcards).is_fixed for value in condition.values
+        Pattern(value, variables=True, wildcards=wildcards).is_literal for value in condition.values
     )
 
 

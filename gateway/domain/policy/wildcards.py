@@ -121,7 +121,7 @@ class Pattern:
         return Glob(tuple(tokens)).matches(text)
 
     @property
-    def is_fixed(self) -> bool:
+    def is_literal(self) -> bool:
         """Whether the pattern has no wildcards and no variables."""
         return all(isinstance(token, str) for token in self._tokens)
 

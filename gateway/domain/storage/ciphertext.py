@@ -31,7 +31,7 @@ def plain_size(stored_size_bytes: int) -> int:
     return stored_size_bytes - blocks * TAG_SIZE_BYTES
 
 
-def stored_range(offset: int, length: int, stored_size_bytes: int) -> tuple[int, int]:
+def ciphertext_range(offset: int, length: int, stored_size_bytes: int) -> tuple[int, int]:
     """Return the offset and length of the ciphertext that covers a non-empty plaintext range."""
     first = offset // BLOCK_PLAIN_SIZE_BYTES
     last = (offset + length - 1) // BLOCK_PLAIN_SIZE_BYTES
@@ -40,7 +40,9 @@ def stored_range(offset: int, length: int, stored_size_bytes: int) -> tuple[int,
     return start, end - start
 
 
-def blocks_of(offset: int, length: int, stored_size_bytes: int) -> Iterator[CipherBlock]:
+def cipher_blocks_for_range(
+    offset: int, length: int, stored_size_bytes: int
+) -> Iterator[CipherBlock]:
     """Yield the encrypted blocks that cover a plaintext range, in order."""
     end = offset + length
     while offset < end:

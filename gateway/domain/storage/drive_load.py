@@ -51,14 +51,14 @@ class DriveLoads:
         self.loaded: frozenset[DriveId] = frozenset()
         """The drives that reads should avoid while others can serve them."""
 
-    def record_start(self, drive: DriveId, size_bytes: int) -> None:
+    def record_read_start(self, drive: DriveId, size_bytes: int) -> None:
         state = self._drives.get(drive)
         if state is None:
             state = self._drives[drive] = _DriveLoad()
         state.outstanding += 1
         state.outstanding_bytes += size_bytes
 
-    def record_end(
+    def record_read_end(
         self, drive: DriveId, size_bytes: int, seconds: float, *, completed: bool = True
     ) -> None:
         """Record that a read finished after `seconds`, or was abandoned if `completed` is false."""
@@ -73,11 +73,11 @@ class DriveLoads:
                 # detected.
                 seconds = min(seconds, _OUTLIER_FACTOR * self._usual_seconds)
                 self._usual_seconds += (seconds - self._usual_seconds) * _OVERALL_WEIGHT
-            self._update_loaded(drive, state)
+            self._update_loaded_flag(drive, state)
         state.outstanding -= 1
         state.outstanding_bytes -= size_bytes
 
-    def record_busy(self, drive: DriveId, busy: float) -> None:
+    def record_operations_in_flight(self, drive: DriveId, busy: float) -> None:
         """Record a drive's average number of operations in flight, as reported by its node."""
         state = self._drives.get(drive)
         if state is None:
@@ -93,12 +93,12 @@ class DriveLoads:
             if not state.samples:
                 state.seconds *= IDLE_DECAY
             state.samples = 0
-            self._update_loaded(drive, state)
+            self._update_loaded_flag(drive, state)
 
-    def wait_seconds(self, drive: DriveId) -> float:
+    def expected_read_seconds(self, drive: DriveId) -> float:
         """Return the expected duration of the next read from a drive."""
         state = self._drives.get(drive)
-        return 0.0 if state is None else _wait_seconds(state)
+        return 0.0 if state is None else _expected_read_seconds(state)
 
     def choose(self, drives: Sequence[DriveId]) -> int:
         """Return the index of the drive to read from, among drives that hold identical copies.
@@ -107,16 +107,16 @@ class DriveLoads:
         """
         if len(drives) < 2:
             return 0
-        first = self.wait_seconds(drives[0])
+        first = self.expected_read_seconds(drives[0])
         if first <= COPY_SECONDS:
             return 0
         self._turn += 1
         other = 1 + self._turn % (len(drives) - 1)
-        second = self.wait_seconds(drives[other])
+        second = self.expected_read_seconds(drives[other])
         return other if first > COPY_FACTOR * second + COPY_SECONDS else 0
 
-    def _update_loaded(self, drive: DriveId, state: _DriveLoad) -> None:
-        wait = _wait_seconds(state)
+    def _update_loaded_flag(self, drive: DriveId, state: _DriveLoad) -> None:
+        wait = _expected_read_seconds(state)
         if drive in self.loaded:
             if wait < CALM_FACTOR * self._usual_seconds + CALM_SECONDS:
                 self.loaded -= {drive}
@@ -124,6 +124,6 @@ class DriveLoads:
             self.loaded |= {drive}
 
 
-def _wait_seconds(state: _DriveLoad) -> float:
+def _expected_read_seconds(state: _DriveLoad) -> float:
     in_flight = state.outstanding if state.outstanding > state.busy else state.busy
     return state.seconds * (1 + in_flight) + state.outstanding_bytes / BYTES_PER_SECOND

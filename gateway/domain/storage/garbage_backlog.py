@@ -14,7 +14,7 @@ DELAY_SECONDS_MAX = 1.0
 """The longest delay, which is short compared with a write's time limit for committing."""
 
 
-def delay_seconds(waiting: int, slowed: int, most: int) -> float | None:
+def commit_delay_seconds(waiting: int, slowed: int, most: int) -> float | None:
     """Return the delay for a commit that brings the backlog to `waiting`, or None to reject it."""
     if waiting > most:
         return None

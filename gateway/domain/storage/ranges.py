@@ -69,7 +69,7 @@ class ReadStep:
     indices: tuple[int, ...]
 
 
-def split_into_steps(
+def split_into_read_steps(
     geometry: StripeGeometry, offset: int, length: int, step_size_bytes: int
 ) -> Iterator[ReadStep]:
     """Split [offset, offset + length) of a blob into read steps of about `step_size_bytes`."""

@@ -3,7 +3,7 @@
 A plan lasts for all steps of one blob read. It starts with the data shards on the drives where the
 map expects them, avoiding loaded drives and, more strongly, unhealthy ones. Each failure brings in
 the next spare. When all expected locations are exhausted, the plan calls for a search of the nodes
-(`needs_search`). A location that failed is retried only if a later step's search finds it.
+(`needs_search_of_all_nodes`). A location that failed is retried only if a later step's search finds it.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -82,12 +82,12 @@ class ReadPlan:
         return len(self._good) >= self._k or all(i in self._good for i in self._wanted)
 
     @property
-    def good_count(self) -> int:
+    def verified_shard_count(self) -> int:
         """The number of shards that have been read and verified in the current step."""
         return len(self._good)
 
     @property
-    def needs_search(self) -> bool:
+    def needs_search_of_all_nodes(self) -> bool:
         """Whether all known shard locations are exhausted, so all nodes must be searched."""
         return not self.done and not self._outstanding and not self._searched
 
@@ -137,7 +137,7 @@ class ReadPlan:
         self._outstanding.pop(location, None)
         self._late.discard(location)
 
-    def record_late(self, location: ShardSource) -> None:
+    def record_slow_read(self, location: ShardSource) -> None:
         """Record a slow shard read, so that a spare is read too and later steps try it last."""
         if location in self._outstanding:
             self._late.add(location)
@@ -170,7 +170,7 @@ class ReadPlan:
         return True
 
 
-def choose_copy(
+def choose_copy_to_read(
     order: Sequence[MapDrive], avoid: Collection[Slot], loads: DriveLoads
 ) -> int | None:
     """Return the index in `order` of the copy to read, or None if all are unhealthy or loaded."""

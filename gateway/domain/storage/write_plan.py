@@ -48,7 +48,7 @@ class QuorumResult:
     marks: tuple[Slot, ...]
 
 
-def scheme_for(wanted: Scheme, size_bytes: int) -> Scheme:
+def scheme_for_blob_size(wanted: Scheme, size_bytes: int) -> Scheme:
     """Return the scheme for a blob of this size: full copies if it is small, otherwise `wanted`."""
     return wanted.copies if size_bytes <= COPIES_SIZE_BYTES_MAX else wanted
 

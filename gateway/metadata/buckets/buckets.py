@@ -46,10 +46,10 @@ from placement.metastore.interface import (
     Txn,
     absent,
     exists,
-    none_put_since,
-    none_under,
+    key_unchanged_condition,
+    no_puts_since_condition,
+    prefix_empty_condition,
     prefix_end,
-    unchanged,
 )
 from placement.runtime.clock import Clock, Randomness
 
@@ -165,7 +165,7 @@ class Buckets:
         (found,) = await self._metastore.get_many([keys.bucket(name)])
         return self.cache_entry(name, found)
 
-    def require_same(self, entry: BucketEntry, found: KeyValue | None) -> BucketEntry:
+    def require_same_bucket(self, entry: BucketEntry, found: KeyValue | None) -> BucketEntry:
         """Return the bucket decoded from `found`, a fresh read of the bucket in `entry`.
 
         Raises NoSuchBucket if the bucket was deleted or recreated since `entry` was read.
@@ -198,7 +198,7 @@ class Buckets:
         """
         key = keys.bucket(name)
         account_key = keys.account(principal.account_id)
-        owned = keys.owned_buckets(principal.account_id)
+        owned = keys.owned_buckets_prefix(principal.account_id)
         present, counted = await self._metastore.read(
             [Range(key), Range(owned, prefix_end(owned), count_only=True)]
         )
@@ -219,11 +219,11 @@ class Buckets:
             tags=tags,
         )
         value = encode(record)
-        puts = (Put(key, value), Put(keys.owned_bucket(principal.account_id, name), value))
+        puts = (Put(key, value), Put(keys.owned_bucket_key(principal.account_id, name), value))
         with UnknownOutcomeGuard() as guard:
             for _ in range(_CREATE_TRIES):
-                once = await blob_groups.replay_guard(
-                    self._metastore, keys.tombstone(record.bucket_id)
+                once = await blob_groups.build_replay_guard_compares(
+                    self._metastore, keys.tombstone_key(record.bucket_id)
                 )
                 txn = Txn((absent(key), exists(account_key), *once), puts)
                 guard.is_unknown = not (await self._transactions.run(txn)).certain
@@ -258,9 +258,9 @@ class Buckets:
         lost = 0
         while lost < _DELETE_TRIES:
             entry = await self.read(name, principal)
-            objects = keys.objects_of(entry.bucket_id)
+            objects = keys.current_objects_prefix(entry.bucket_id)
             markers = keys.marker(objects)  # a key with versions always has a current one
-            uploads = keys.uploads_of(entry.bucket_id)
+            uploads = keys.bucket_uploads_prefix(entry.bucket_id)
             # A range compare would load all of a non-empty bucket, so first read with limit 1.
             inside, marked, pending = await self._metastore.read(
                 [
@@ -273,20 +273,20 @@ class Buckets:
                 raise BucketNotEmpty(name, versioned=bool(entry.record.versioning))
             compares = [
                 entry.unchanged,
-                none_under(objects),
-                none_under(markers),
+                prefix_empty_condition(objects),
+                prefix_empty_condition(markers),
             ]
             operations: list[Operation] = []
             for upload in pending.kvs:
-                compares.append(unchanged(upload.key, upload.mod_revision))
+                compares.append(key_unchanged_condition(upload.key, upload.mod_revision))
                 operations.extend(self._abort_upload_writes(upload))
             if not pending.more:
                 # Require that no upload was created or changed since the read.
-                compares.append(none_put_since(uploads, pending.revision))
+                compares.append(no_puts_since_condition(uploads, pending.revision))
                 operations += (
                     DeleteRange(entry.key),
-                    DeleteRange(keys.owned_bucket(entry.record.owner, name)),
-                    DeleteRange(keys.bucket_quota(entry.bucket_id)),
+                    DeleteRange(keys.owned_bucket_key(entry.record.owner, name)),
+                    DeleteRange(keys.bucket_quota_key(entry.bucket_id)),
                     blob_groups.tombstone_write(entry.bucket_id, self._clock.now_ms()),
                 )
                 if is_counted:
@@ -316,15 +316,15 @@ class Buckets:
         After a lost race, `change` is applied again to the new record. Raises NoSuchBucket,
         NotBucketOwner, BucketBusy or OutcomeUnknown.
         """
-        return await self._change(name, lambda: self.read(name, principal), change)
+        return await self._change_bucket_record(name, lambda: self.read(name, principal), change)
 
     async def change_unchecked(
         self, name: str, change: Callable[[BucketRecord], BucketRecord]
     ) -> BucketEntry:
         """Apply `change` to a bucket's record for the operator, without checking access."""
-        return await self._change(name, lambda: self.read_unchecked(name), change)
+        return await self._change_bucket_record(name, lambda: self.read_unchecked(name), change)
 
-    async def _change(
+    async def _change_bucket_record(
         self,
         name: str,
         read: Callable[[], Awaitable[BucketEntry]],
@@ -349,7 +349,7 @@ class Buckets:
                     notifications=b"",
                 )
             )
-            puts = (Put(entry.key, value), Put(keys.owned_bucket(record.owner, name), listed))
+            puts = (Put(entry.key, value), Put(keys.owned_bucket_key(record.owner, name), listed))
             applied = await self._transactions.run(Txn((entry.unchanged,), puts))
             # Reading again fills the cache and resolves an unknown outcome: an equal record counts
             # as success, whoever wrote it. Access is not checked again, because the change may have
@@ -388,7 +388,7 @@ class Buckets:
 
         If `region` is given, only buckets in that region are returned. `limit` is 1 to 10,000.
         """
-        index = keys.owned_buckets(account_id)
+        index = keys.owned_buckets_prefix(account_id)
         start = index + max(prefix.encode(), after.encode() + b"\x00" if after else b"")
         end = prefix_end(index + prefix.encode())
         buckets: list[OwnedBucket] = []

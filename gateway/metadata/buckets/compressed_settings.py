@@ -11,7 +11,7 @@ _log = logging.getLogger("ostraka.metadata")
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class CompressedSetting(Generic[T]):
+class CompressedSettingCodec(Generic[T]):
     """Serializes one type of bucket setting.
 
     `description` names the setting in log messages. `size_bytes_max` limits its uncompressed size.

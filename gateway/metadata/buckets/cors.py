@@ -1,9 +1,11 @@
 """Storage format of CORS rules."""
 
 from gateway.domain.cors import CorsRules
-from gateway.metadata.buckets.compressed_settings import CompressedSetting
+from gateway.metadata.buckets.compressed_settings import CompressedSettingCodec
 
-_PACKED: CompressedSetting[CorsRules] = CompressedSetting(CorsRules, "CORS rules", 1 << 20)
+_PACKED: CompressedSettingCodec[CorsRules] = CompressedSettingCodec(
+    CorsRules, "CORS rules", 1 << 20
+)
 pack_cors = _PACKED.pack
 
 

@@ -1,12 +1,12 @@
 """Storage format of S3 Inventory configurations and of the progress of their reports."""
 
 from gateway.domain.bucket_inventory import InventoryRules
-from gateway.metadata.buckets.compressed_settings import CompressedSetting
+from gateway.metadata.buckets.compressed_settings import CompressedSettingCodec
 from gateway.metadata.records import Record
 
 PACKED_SIZE_BYTES_MAX = 64 * 1024
 """Limit on a bucket's compressed configurations, because every read of the bucket loads them."""
-_PACKED: CompressedSetting[InventoryRules] = CompressedSetting(
+_PACKED: CompressedSettingCodec[InventoryRules] = CompressedSettingCodec(
     InventoryRules, "inventory configurations", 4 << 20
 )
 pack_inventories = _PACKED.pack
@@ -17,7 +17,7 @@ def unpack_inventories(stored: bytes, bucket: str) -> InventoryRules:
     return _PACKED.unpack(stored, bucket) or ()
 
 
-class ReportFile(Record, frozen=True, kw_only=True):
+class InventoryReportFile(Record, frozen=True, kw_only=True):
     """One data file of an S3 Inventory report."""
 
     key: str
@@ -25,7 +25,7 @@ class ReportFile(Record, frozen=True, kw_only=True):
     md5: bytes
 
 
-class ReportRecord(Record, frozen=True, kw_only=True):
+class InventoryReportRecord(Record, frozen=True, kw_only=True):
     """Progress of the latest report of an S3 Inventory configuration.
 
     `rule` is the packed configuration at the time the report started. While the report is being
@@ -36,6 +36,6 @@ class ReportRecord(Record, frozen=True, kw_only=True):
     started_ms: int
     rule: bytes = b""
     after: bytes = b""
-    files: tuple[ReportFile, ...] = ()
+    files: tuple[InventoryReportFile, ...] = ()
     is_done: bool = False
     target: bytes = b""

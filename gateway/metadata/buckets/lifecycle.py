@@ -1,9 +1,9 @@
 """Storage format of lifecycle rules."""
 
 from gateway.domain.lifecycle import LifecycleRules
-from gateway.metadata.buckets.compressed_settings import CompressedSetting
+from gateway.metadata.buckets.compressed_settings import CompressedSettingCodec
 
-_PACKED: CompressedSetting[LifecycleRules] = CompressedSetting(
+_PACKED: CompressedSettingCodec[LifecycleRules] = CompressedSettingCodec(
     LifecycleRules, "lifecycle rules", 4 << 20
 )
 pack_lifecycle = _PACKED.pack

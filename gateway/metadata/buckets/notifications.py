@@ -1,9 +1,9 @@
 """Storage format of event notification rules."""
 
 from gateway.domain.notifications import NotificationRules
-from gateway.metadata.buckets.compressed_settings import CompressedSetting
+from gateway.metadata.buckets.compressed_settings import CompressedSettingCodec
 
-_PACKED: CompressedSetting[NotificationRules] = CompressedSetting(
+_PACKED: CompressedSettingCodec[NotificationRules] = CompressedSettingCodec(
     NotificationRules, "notifications", 4 << 20
 )
 pack_notifications = _PACKED.pack

@@ -16,16 +16,18 @@ from gateway.domain.replication import (
     ReplicationRule,
     ReplicationStatus,
     destination_id,
+    matching_rules_by_destination,
     overall_status,
-    rules_for,
 )
 from gateway.metadata import keys
-from gateway.metadata.buckets.compressed_settings import CompressedSetting
+from gateway.metadata.buckets.compressed_settings import CompressedSettingCodec
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import EncryptionEnvelope, ObjectRecord, Record, decode, encode
 from placement.metastore.interface import Put
 
-_PACKED: CompressedSetting[Replication] = CompressedSetting(Replication, "replication", 4 << 20)
+_PACKED: CompressedSettingCodec[Replication] = CompressedSettingCodec(
+    Replication, "replication", 4 << 20
+)
 pack_replication = _PACKED.pack
 _LIFECYCLE_EVENT = "LifecycleExpiration"
 _LIFECYCLE_MARKER_HEADERS = (("made-by", "lifecycle"),)
@@ -121,8 +123,8 @@ def queue_existing_version(
     if record.delete_marker and record.headers == _LIFECYCLE_MARKER_HEADERS:
         return ()
     status = statuses_by_destination(entry.replication, record).get(destination, "")
-    object_key = keys.object_of(record_key)
-    rule = rules_of_version(entry, object_key, record).get(destination)
+    object_key = keys.current_key_of_version(record_key)
+    rule = matching_replication_rules(entry, object_key, record).get(destination)
     if status == ReplicationStatus.COMPLETED or rule is None or not (rule.existing or status):
         return ()
     return (_put_task(entry, destination, object_key, record, is_amended=not record.delete_marker),)
@@ -144,7 +146,7 @@ def queue_new_version(
     is_internal_marker = record.delete_marker and cause is None
     if entry.replication is None or not record.version_id or is_internal_marker:
         return _with_statuses(record, {}), ()
-    destinations = rules_of_version(entry, object_key, record)
+    destinations = matching_replication_rules(entry, object_key, record)
     tasks = tuple(_put_task(entry, each, object_key, record) for each in destinations)
     return _with_statuses(record, dict.fromkeys(destinations, ReplicationStatus.PENDING)), tasks
 
@@ -194,7 +196,7 @@ def _put_task(
     is_new: bool = True,
     is_amended: bool = False,
 ) -> Put:
-    queue = keys.replication_queue(entry.bucket_id, destination)
+    queue = keys.replication_queue_prefix(entry.bucket_id, destination)
     key = keys.replication(queue, record.order, record.commit_id, is_new=is_new)
     task = ReplicationTask(
         bucket=entry.name,
@@ -206,7 +208,7 @@ def _put_task(
     return Put(key, encode(task))
 
 
-def rules_of_version(
+def matching_replication_rules(
     entry: BucketEntry, object_key: bytes, record: ObjectRecord
 ) -> dict[bytes, ReplicationRule]:
     """Return the replication rules that match a version or delete marker, by destination id."""
@@ -215,5 +217,7 @@ def rules_of_version(
         envelope = decode(EncryptionEnvelope, record.encryption)
         if envelope.kind not in _REPLICATED_ENCRYPTION_KINDS:
             return {}
-    key = keys.key_of_object(object_key).decode()
-    return rules_for(entry.replication, key, record.tags, marker=record.delete_marker)
+    key = keys.s3_key_of_record_key(object_key).decode()
+    return matching_rules_by_destination(
+        entry.replication, key, record.tags, marker=record.delete_marker
+    )

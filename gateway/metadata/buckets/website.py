@@ -1,9 +1,9 @@
 """Storage format of website configurations."""
 
 from gateway.domain.website import Website
-from gateway.metadata.buckets.compressed_settings import CompressedSetting
+from gateway.metadata.buckets.compressed_settings import CompressedSettingCodec
 
-_PACKED: CompressedSetting[Website] = CompressedSetting(Website, "website", 1 << 20)
+_PACKED: CompressedSettingCodec[Website] = CompressedSettingCodec(Website, "website", 1 << 20)
 pack_website = _PACKED.pack
 
 

@@ -16,7 +16,11 @@ from gateway.metadata.errors import (
     SessionExpired,
     TooMuchContention,
 )
-from gateway.metadata.identities.callers import entity_principal, root_principal, session_principal
+from gateway.metadata.identities.callers import (
+    load_entity_principal,
+    load_session_principal,
+    root_principal,
+)
 from gateway.metadata.identities.credentials import ACCESS_KEY, SECRET, CredentialFactory
 from gateway.metadata.identities.sessions import SessionTokens
 from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode, encode
@@ -32,11 +36,11 @@ from placement.metastore.interface import (
     Range,
     Txn,
     absent,
-    none_under,
+    key_unchanged_condition,
+    prefix_empty_condition,
     prefix_end,
-    unchanged,
 )
-from placement.metastore.pages import all_under
+from placement.metastore.pages import iter_keys_with_prefix
 from placement.runtime.clock import Clock, Randomness
 
 IDENTITIES_CACHED_MAX = 10_000
@@ -81,7 +85,7 @@ class CreatedAccount:
     secret_key: str
 
     def __repr__(self) -> str:
-        return f"NewAccount({self.record.name!r}, {self.access_key!r})"
+        return f"CreateAccountRequest({self.record.name!r}, {self.access_key!r})"
 
 
 class Accounts:
@@ -128,7 +132,7 @@ class Accounts:
     async def identity(self, access_key: str) -> Identity | None:
         """Return the identity of an access key, or None if it is unknown, inactive or expired.
 
-        Raises UnsealFailed.
+        Raises SecretDecryptionFailed.
         """
         identity = self.cached_identity(access_key)
         if identity is not None or not ACCESS_KEY.fullmatch(access_key):
@@ -147,7 +151,9 @@ class Accounts:
             return None
         principal: Principal | None = root_principal(account, access_key)
         if record.user_id:
-            principal = await entity_principal(self._metastore, account, access_key, record.user_id)
+            principal = await load_entity_principal(
+                self._metastore, account, access_key, record.user_id
+            )
         if principal is None:
             return None
         identity = Identity(principal, self._credentials.open(record.sealed_secret, key).decode())
@@ -176,7 +182,7 @@ class Accounts:
             account = await self.account(session.account_id)
             if account is None:
                 return None
-            principal = await session_principal(self._metastore, account, access_key, session)
+            principal = await load_session_principal(self._metastore, account, access_key, session)
             if principal is None:
                 return None
             identity = Identity(principal, session.secret)
@@ -213,12 +219,12 @@ class Accounts:
         found = await self._metastore.get_many([keys.account(each) for each in account_ids])
         return [None if kv is None else decode(AccountRecord, kv.value) for kv in found]
 
-    async def by_canonical_id(self, canonical_id: str) -> str | None:
+    async def find_id_by_canonical_id(self, canonical_id: str) -> str | None:
         """Return the id of the account with this canonical id, or None."""
-        (found,) = await self._metastore.get_many([keys.account_by_canonical_id(canonical_id)])
+        (found,) = await self._metastore.get_many([keys.account_canonical_id_key(canonical_id)])
         return None if found is None else found.value.decode()
 
-    async def by_email(self, email: str) -> str | None:
+    async def find_id_by_email(self, email: str) -> str | None:
         """Return the id of the only account with this email address, otherwise None."""
         wanted = email.lower()
         found = [
@@ -228,7 +234,7 @@ class Accounts:
 
     async def list(self) -> tuple[AccountRecord, ...]:
         """Return all accounts in id order, which puts the root account first."""
-        found = all_under(self._metastore, keys.ACCOUNTS, page_keys=_PAGE)
+        found = iter_keys_with_prefix(self._metastore, keys.ACCOUNTS, page_keys=_PAGE)
         return tuple([decode(AccountRecord, kv.value) async for kv in found])
 
     async def create(
@@ -253,7 +259,9 @@ class Accounts:
             if digits == keys.ROOT_ACCOUNT_ID:
                 continue
             record = self._new_record(digits, name, email, access_key)
-            once = await blob_groups.replay_guard(self._metastore, keys.tombstone(digits.encode()))
+            once = await blob_groups.build_replay_guard_compares(
+                self._metastore, keys.tombstone_key(digits.encode())
+            )
             creation = self._create_txn(record, secret_key)
             applied = await self._transactions.run(
                 Txn((*creation.compares, *once), creation.success)
@@ -261,7 +269,7 @@ class Accounts:
             if applied.succeeded:
                 return CreatedAccount(record, access_key, secret_key)
             mine, by_name, by_key = await self._metastore.get_many(
-                [keys.account(digits), keys.account_name(name), keys.access_key(access_key)]
+                [keys.account(digits), keys.account_name_key(name), keys.access_key(access_key)]
             )
             if mine is not None and decode(AccountRecord, mine.value) == record:
                 return CreatedAccount(record, access_key, secret_key)
@@ -278,8 +286,8 @@ class Accounts:
         for _ in range(_TRIES):
             account_id = await self._resolve_id(name_or_id)
             key = keys.account(account_id)
-            owned = keys.owned_buckets(account_id)
-            within = keys.identities_of(account_id)
+            owned = keys.owned_buckets_prefix(account_id)
+            within = keys.account_iam_prefix(account_id)
             account, buckets, identities = await self._metastore.read(
                 [
                     Range(key),
@@ -299,15 +307,15 @@ class Accounts:
                     f"account {record.name} has users, groups, roles or policies; delete them first"
                 )
             compares = (
-                unchanged(key, account.kvs[0].mod_revision),
-                none_under(owned),
-                none_under(within),
+                key_unchanged_condition(key, account.kvs[0].mod_revision),
+                prefix_empty_condition(owned),
+                prefix_empty_condition(within),
             )
             writes: tuple[Operation, ...] = (
                 DeleteRange(key),
-                DeleteRange(keys.account_name(record.name)),
-                DeleteRange(keys.account_quota(record.account_id)),
-                DeleteRange(keys.account_by_canonical_id(record.canonical_id)),
+                DeleteRange(keys.account_name_key(record.name)),
+                DeleteRange(keys.account_quota_key(record.account_id)),
+                DeleteRange(keys.account_canonical_id_key(record.canonical_id)),
                 *(DeleteRange(keys.access_key(each)) for each in record.access_keys),
                 blob_groups.tombstone_write(account_id.encode(), self._clock.now_ms()),
             )
@@ -363,7 +371,7 @@ class Accounts:
         updated = msgspec.structs.replace(record, access_keys=(access_key,), is_root=True)
         account_key = keys.account(record.account_id)
         return Txn(
-            (unchanged(account_key, mod_revision),),
+            (key_unchanged_condition(account_key, mod_revision),),
             (
                 Put(account_key, encode(updated)),
                 self._credentials.put_access_key(access_key, record.account_id, secret_key),
@@ -376,7 +384,7 @@ class Accounts:
             return name_or_id
         if not _NAME.fullmatch(name_or_id):
             raise NoSuchAccount(f"no account {name_or_id}")
-        (found,) = await self._metastore.get_many([keys.account_name(name_or_id)])
+        (found,) = await self._metastore.get_many([keys.account_name_key(name_or_id)])
         if found is None:
             raise NoSuchAccount(f"no account {name_or_id}")
         return found.value.decode()
@@ -385,16 +393,16 @@ class Accounts:
         (access_key,) = record.access_keys
         taken = (
             keys.account(record.account_id),
-            keys.account_name(record.name),
-            keys.account_by_canonical_id(record.canonical_id),
+            keys.account_name_key(record.name),
+            keys.account_canonical_id_key(record.canonical_id),
             keys.access_key(access_key),
         )
         return Txn(
             tuple(absent(key) for key in taken),
             (
                 Put(keys.account(record.account_id), encode(record)),
-                Put(keys.account_name(record.name), record.account_id.encode()),
-                Put(keys.account_by_canonical_id(record.canonical_id), record.account_id.encode()),
+                Put(keys.account_name_key(record.name), record.account_id.encode()),
+                Put(keys.account_canonical_id_key(record.canonical_id), record.account_id.encode()),
                 self._credentials.put_access_key(access_key, record.account_id, secret_key),
             ),
         )

@@ -29,7 +29,7 @@ def root_principal(account: AccountRecord, access_key: str) -> Principal:
     )
 
 
-async def entity_principal(
+async def load_entity_principal(
     metastore: Metastore, account: AccountRecord, access_key: str, unique_id: str
 ) -> Principal | None:
     """Load the principal for an IAM user or role with all its policies, or None if it was deleted.
@@ -63,7 +63,7 @@ def _arn(account_id: str, record: IamRecord) -> str:
     return iam.arn(account_id, iam.KINDS[record.kind], record.path, record.name)
 
 
-async def session_principal(
+async def load_session_principal(
     metastore: Metastore, account: AccountRecord, access_key: str, session: SessionRecord
 ) -> Principal | None:
     """Load the principal for a session, or None if its user or role was deleted."""
@@ -71,7 +71,7 @@ async def session_principal(
     if not session.entity_id:
         root = root_principal(account, access_key)
         return _with_session(root, PrincipalSession(root.arn, expires_ms, "", None, *times))
-    found = await entity_principal(metastore, account, access_key, session.entity_id)
+    found = await load_entity_principal(metastore, account, access_key, session.entity_id)
     if found is None:
         return None
     policy = load_identity_policy(session.policy) if session.policy else None

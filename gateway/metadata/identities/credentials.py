@@ -76,5 +76,5 @@ class CredentialFactory:
         return self._sealing_key.seal(plain, belongs_to, self._randomness)
 
     def open(self, sealed: bytes, belongs_to: bytes) -> bytes:
-        """Decrypt a value that `seal` encrypted. Raises UnsealFailed."""
+        """Decrypt a value that `seal` encrypted. Raises SecretDecryptionFailed."""
         return self._sealing_key.open(sealed, belongs_to)

@@ -20,7 +20,7 @@ from placement.metastore.interface import (
     Txn,
     absent,
     exists,
-    unchanged,
+    key_unchanged_condition,
 )
 
 _TRIES: Final = 8
@@ -29,7 +29,7 @@ _TRIES: Final = 8
 # Inline policies
 
 
-async def put_inline(
+async def put_inline_policy(
     identities: Identities, account_id: str, kind: EntityKind, name: str, policy: str, document: str
 ) -> None:
     """Add or replace an inline policy whose document has been validated. Raises IamError."""
@@ -37,22 +37,22 @@ async def put_inline(
     async def decide(entity: IamEntity) -> EntityChange:
         others = {each: packed for each, packed in entity.record.inline if each != policy}
         sizes = sum(iam.policy_size(unpack_policy(each).decode()) for each in others.values())
-        iam.check_inline(kind, sizes + iam.policy_size(document))
+        iam.check_inline_policy_sizes(kind, sizes + iam.policy_size(document))
         others[policy] = pack_policy(document.encode())
-        return EntityChange(_with_inline(entity.record, others))
+        return EntityChange(_with_inline_policies(entity.record, others))
 
     await identities.change(account_id, kind, name, decide)
 
 
-async def delete_inline(
+async def delete_inline_policy(
     identities: Identities, account_id: str, kind: EntityKind, name: str, policy: str
 ) -> None:
     """Delete an inline policy. Raises IamError if it does not exist."""
 
     async def decide(entity: IamEntity) -> EntityChange:
-        inline_document(entity, policy)
+        inline_policy_document(entity, policy)
         return EntityChange(
-            _with_inline(
+            _with_inline_policies(
                 entity.record,
                 {each: packed for each, packed in entity.record.inline if each != policy},
             )
@@ -61,7 +61,7 @@ async def delete_inline(
     await identities.change(account_id, kind, name, decide)
 
 
-def inline_document(entity: IamEntity, policy: str) -> str:
+def inline_policy_document(entity: IamEntity, policy: str) -> str:
     """Return the document of an inline policy. Raises IamError (NoSuchEntity)."""
     for name, packed in entity.record.inline:
         if name == policy:
@@ -72,7 +72,7 @@ def inline_document(entity: IamEntity, policy: str) -> str:
     )
 
 
-def _with_inline(record: IamRecord, inline: dict[str, bytes]) -> IamRecord:
+def _with_inline_policies(record: IamRecord, inline: dict[str, bytes]) -> IamRecord:
     return msgspec.structs.replace(record, inline=tuple(sorted(inline.items())))
 
 
@@ -152,13 +152,13 @@ async def attached_policies(identities: Identities, entity: IamEntity) -> list[t
     own = [each for each in entity.record.attached if managed_policy(each) is None]
     known = [managed_policy(each) for each in entity.record.attached]
     found = [(each.name, each.arn) for each in known if each is not None]
-    policies = await identities.by_ids(entity.account_id, own)
+    policies = await identities.get_entities_by_ids(entity.account_id, own)
     found += [(each.record.name, each.arn) for each in policies if each is not None]
     return sorted(found)
 
 
 def _attachment_key(policy: IamEntity, entity: IamEntity) -> bytes:
-    prefix = keys.attachments_of(policy.account_id, policy.record.unique_id)
+    prefix = keys.policy_attachments_prefix(policy.account_id, policy.record.unique_id)
     return prefix + entity.record.unique_id.encode()
 
 
@@ -200,7 +200,7 @@ async def remove_from_group(identities: Identities, account_id: str, group: str,
 
 
 def _membership_key(group: IamEntity, user: IamEntity) -> bytes:
-    prefix = keys.members_of(group.account_id, group.record.unique_id)
+    prefix = keys.group_members_prefix(group.account_id, group.record.unique_id)
     return prefix + user.record.unique_id.encode()
 
 
@@ -295,7 +295,7 @@ async def create_access_key(
             raise iam.limit_exceeded_error("AccessKeysPerUser", iam.ACCESS_KEYS_MAX)
         record = _with_keys(owner.record, (*owner.record.access_keys, access_key))
         txn = Txn(
-            (unchanged(owner.key, owner.mod_revision), absent(write.key)),
+            (key_unchanged_condition(owner.key, owner.mod_revision), absent(write.key)),
             (Put(owner.key, encode(record)), write),
         )
         if (await identities.transactions.run(txn)).succeeded:
@@ -340,7 +340,10 @@ async def set_access_key_active(
             return
         _require_not_store_root(owner)
         txn = Txn(
-            (unchanged(owner.key, owner.mod_revision), unchanged(key, found.mod_revision)),
+            (
+                key_unchanged_condition(owner.key, owner.mod_revision),
+                key_unchanged_condition(key, found.mod_revision),
+            ),
             (Put(key, encode(msgspec.structs.replace(record, active=active))),),
         )
         if (await identities.transactions.run(txn)).succeeded:
@@ -361,7 +364,7 @@ async def delete_access_key(
         _require_not_store_root(owner)
         left = tuple(each for each in owner.record.access_keys if each != access_key)
         txn = Txn(
-            (unchanged(owner.key, owner.mod_revision),),
+            (key_unchanged_condition(owner.key, owner.mod_revision),),
             (Put(owner.key, encode(_with_keys(owner.record, left))), DeleteRange(key)),
         )
         applied = await identities.transactions.run(txn)

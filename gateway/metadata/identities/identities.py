@@ -25,11 +25,11 @@ from placement.metastore.interface import (
     Txn,
     absent,
     exists,
-    none_under,
+    key_unchanged_condition,
+    prefix_empty_condition,
     prefix_end,
-    unchanged,
 )
-from placement.metastore.pages import all_under
+from placement.metastore.pages import iter_keys_with_prefix
 
 _TRIES = 8
 _PAGE = 500
@@ -50,7 +50,7 @@ class IamEntity(NamedTuple):
     @property
     def name_key(self) -> bytes:
         """The metadata key that maps the entity's name to its id."""
-        return keys.identity_name(self.account_id, self.kind.letter, self.record.name)
+        return keys.identity_name_key(self.account_id, self.kind.letter, self.record.name)
 
     @property
     def arn(self) -> str:
@@ -91,10 +91,10 @@ class Identities:
 
     async def find(self, account_id: str, kind: EntityKind, name: str) -> IamEntity:
         """Return the entity with this name, ignoring case. Raises IamError (NoSuchEntity)."""
-        name_key = keys.identity_name(account_id, kind.letter, name)
+        name_key = keys.identity_name_key(account_id, kind.letter, name)
         (named,) = await self.metastore.get_many([name_key])
         if named is not None:
-            (found,) = await self.by_ids(account_id, [named.value.decode()])
+            (found,) = await self.get_entities_by_ids(account_id, [named.value.decode()])
             # The entity may have been renamed between the two reads.
             if found is not None and found.record.name.lower() == name.lower():
                 return found
@@ -106,9 +106,9 @@ class Identities:
         The match is case-sensitive, because access was checked against the ARN as given.
         """
         if kind is iam.PROVIDER:
-            name = iam.provider_in_arn(arn, account_id)
+            name = iam.provider_name_from_arn(arn, account_id)
         else:
-            name = iam.name_in_arn(arn, account_id, kind)
+            name = iam.entity_name_from_arn(arn, account_id, kind)
         if not name:
             return None
         try:
@@ -117,7 +117,9 @@ class Identities:
             return None
         return found if found.arn == arn else None
 
-    async def by_ids(self, account_id: str, ids: Sequence[str]) -> list[IamEntity | None]:
+    async def get_entities_by_ids(
+        self, account_id: str, ids: Sequence[str]
+    ) -> list[IamEntity | None]:
         """Return the entities with these ids, with None for each id that does not exist."""
         if not ids:
             return []
@@ -144,12 +146,14 @@ class Identities:
 
         One extra entity is read, to detect the last page.
         """
-        prefix = keys.identity_names(account_id, kind.letter)
+        prefix = keys.identity_names_prefix(account_id, kind.letter)
         start = prefix + marker.encode() + b"\x00" if marker else prefix
         chosen: list[IamEntity] = []
         while True:
             names = await self.metastore.range(Range(start, prefix_end(prefix), limit=_PAGE))
-            found = await self.by_ids(account_id, [kv.value.decode() for kv in names.kvs])
+            found = await self.get_entities_by_ids(
+                account_id, [kv.value.decode() for kv in names.kvs]
+            )
             for entity in found:
                 if entity is None or not entity.record.path.startswith(path_prefix):
                     continue
@@ -162,19 +166,27 @@ class Identities:
 
     async def members(self, group: IamEntity) -> list[IamEntity]:
         """Return the users in a group, sorted by name."""
-        ids = await self.ids_under(keys.members_of(group.account_id, group.record.unique_id))
-        users = [each for each in await self.by_ids(group.account_id, ids) if each is not None]
+        ids = await self.list_ids_under_prefix(
+            keys.group_members_prefix(group.account_id, group.record.unique_id)
+        )
+        users = [
+            each
+            for each in await self.get_entities_by_ids(group.account_id, ids)
+            if each is not None
+        ]
         return sorted(users, key=lambda user: user.record.name.lower())
 
     async def count_attachments(self, policy: IamEntity) -> int:
         """Return the number of users, groups and roles that a managed policy is attached to."""
-        prefix = keys.attachments_of(policy.account_id, policy.record.unique_id)
-        return await self._count(prefix)
+        prefix = keys.policy_attachments_prefix(policy.account_id, policy.record.unique_id)
+        return await self._count_keys_with_prefix(prefix)
 
     async def counts(self, account_id: str) -> dict[str, int]:
         """Return the number of an account's entities of each kind, by the kind's letter."""
         return {
-            letter: await self._count(keys.identity_names(account_id, letter))
+            letter: await self._count_keys_with_prefix(
+                keys.identity_names_prefix(account_id, letter)
+            )
             for letter in iam.KINDS
         }
 
@@ -185,7 +197,10 @@ class Identities:
 
         Raises IamError or TooMuchContention.
         """
-        if await self._count(keys.identity_names(account_id, kind.letter)) >= kind.quota:
+        if (
+            await self._count_keys_with_prefix(keys.identity_names_prefix(account_id, kind.letter))
+            >= kind.quota
+        ):
             raise iam.limit_exceeded_error(f"{kind.title}sPerAccount", kind.quota)
         record = msgspec.structs.replace(
             record,
@@ -200,8 +215,8 @@ class Identities:
         own = (exists(account_key), absent(entity.name_key), absent(entity.key))
         puts = (Put(entity.key, encode(record)), Put(entity.name_key, record.unique_id.encode()))
         for _ in range(_TRIES):
-            once = await blob_groups.replay_guard(
-                self.metastore, keys.tombstone(record.unique_id.encode())
+            once = await blob_groups.build_replay_guard_compares(
+                self.metastore, keys.tombstone_key(record.unique_id.encode())
             )
             applied = await self.transactions.run(Txn((*own, *once), puts))
             if applied.succeeded:
@@ -256,7 +271,7 @@ class Identities:
 
         async def decide(entity: IamEntity) -> EntityChange:
             record, below = entity.record, self._dependents_prefix(entity)
-            members = 0 if below is None else await self._count(below)
+            members = 0 if below is None else await self._count_keys_with_prefix(below)
             iam.require_deletable(
                 kind,
                 access_keys=len(record.access_keys),
@@ -268,7 +283,7 @@ class Identities:
             )
             return EntityChange(
                 None,
-                () if below is None else (none_under(below),),
+                () if below is None else (prefix_empty_condition(below),),
                 (
                     DeleteRange(entity.key),
                     DeleteRange(entity.name_key),
@@ -318,21 +333,21 @@ class Identities:
 
         return await self.change(account_id, kind, name, decide)
 
-    async def ids_under(self, prefix: bytes) -> list[str]:
+    async def list_ids_under_prefix(self, prefix: bytes) -> list[str]:
         """Return the ids that follow `prefix` in the metadata keys that start with it."""
-        found = all_under(self.metastore, prefix, page_keys=_PAGE, keys_only=True)
+        found = iter_keys_with_prefix(self.metastore, prefix, page_keys=_PAGE, keys_only=True)
         return [kv.key[len(prefix) :].decode() async for kv in found]
 
-    async def _count(self, prefix: bytes) -> int:
+    async def _count_keys_with_prefix(self, prefix: bytes) -> int:
         found = await self.metastore.range(Range(prefix, prefix_end(prefix), count_only=True))
         return found.count
 
     def _dependents_prefix(self, entity: IamEntity) -> bytes | None:
         """Return the key prefix of a group's members or a policy's attachments, else None."""
         if entity.kind is iam.GROUP:
-            return keys.members_of(entity.account_id, entity.record.unique_id)
+            return keys.group_members_prefix(entity.account_id, entity.record.unique_id)
         if entity.kind is iam.POLICY:
-            return keys.attachments_of(entity.account_id, entity.record.unique_id)
+            return keys.policy_attachments_prefix(entity.account_id, entity.record.unique_id)
         return None
 
 
@@ -340,4 +355,4 @@ def _change_txn(entity: IamEntity, change: EntityChange) -> Txn:
     writes = change.operations
     if change.record is not None:
         writes = (Put(entity.key, encode(change.record)), *writes)
-    return Txn((unchanged(entity.key, entity.mod_revision), *change.compares), writes)
+    return Txn((key_unchanged_condition(entity.key, entity.mod_revision), *change.compares), writes)

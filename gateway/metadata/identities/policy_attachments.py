@@ -11,8 +11,10 @@ _PAGE = 1000
 
 async def entities_with_policy(identities: Identities, policy: IamEntity) -> list[IamEntity]:
     """Return the users, groups and roles that a customer managed policy is attached to."""
-    prefix = keys.attachments_of(policy.account_id, policy.record.unique_id)
-    found = await identities.by_ids(policy.account_id, await identities.ids_under(prefix))
+    prefix = keys.policy_attachments_prefix(policy.account_id, policy.record.unique_id)
+    found = await identities.get_entities_by_ids(
+        policy.account_id, await identities.list_ids_under_prefix(prefix)
+    )
     return [each for each in found if each is not None]
 
 

@@ -72,11 +72,11 @@ async def create_version(
         nonlocal made
         if made is not None and versions.find(made.number) == made:
             return versions  # an earlier attempt succeeded, but its response was lost
-        changed = versions.with_new(document, now_ms, as_default=as_default)
+        changed = versions.with_new_version(document, now_ms, as_default=as_default)
         made = changed.find(changed.highest_number)
         return changed
 
-    await _change(identities, account_id, arn, decide)
+    await _change_policy_versions(identities, account_id, arn, decide)
     assert made is not None
     return made
 
@@ -89,7 +89,7 @@ async def set_default_version(
     def decide(policy: IamEntity, versions: PolicyVersions) -> PolicyVersions:
         return versions.with_default(find_version(policy, version_id))
 
-    await _change(identities, account_id, arn, decide)
+    await _change_policy_versions(identities, account_id, arn, decide)
 
 
 async def delete_version(
@@ -100,10 +100,12 @@ async def delete_version(
     def decide(policy: IamEntity, versions: PolicyVersions) -> PolicyVersions:
         return versions.without(find_version(policy, version_id))
 
-    await _change(identities, account_id, arn, decide)
+    await _change_policy_versions(identities, account_id, arn, decide)
 
 
-async def _change(identities: Identities, account_id: str, arn: str, decide: _Decide) -> None:
+async def _change_policy_versions(
+    identities: Identities, account_id: str, arn: str, decide: _Decide
+) -> None:
     async def with_record(policy: IamEntity) -> EntityChange | None:
         if policy.arn != arn:
             raise grants.no_such_policy_error(arn)

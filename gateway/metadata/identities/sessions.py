@@ -8,7 +8,7 @@ import binascii
 from base64 import b64decode, urlsafe_b64encode
 from typing import NamedTuple
 
-from gateway.metadata.errors import UnsealFailed
+from gateway.metadata.errors import SecretDecryptionFailed
 from gateway.metadata.identities.credentials import CredentialFactory
 from gateway.metadata.identities.records import SessionRecord
 from gateway.metadata.records import RecordError, decode, encode
@@ -82,7 +82,7 @@ class SessionTokens:
             return decode(
                 SessionRecord, self._credentials.open(sealed, _associated_data(access_key))
             )
-        except (UnsealFailed, RecordError, binascii.Error, ValueError):
+        except (SecretDecryptionFailed, RecordError, binascii.Error, ValueError):
             return None
 
 

@@ -11,8 +11,8 @@ from gateway.domain.quotas import UsageAmount
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
+    BlobGroupReclaimed,
     CommitPreconditionFailed,
-    GroupReclaimed,
     TooMuchContention,
 )
 from gateway.metadata.multipart.uploads import (
@@ -23,9 +23,9 @@ from gateway.metadata.multipart.uploads import (
     PartEntry,
     PartList,
     UploadEntry,
-    as_open,
-    unchanged_parts,
-    upload_entry,
+    decode_upload_entry,
+    parts_unchanged_compare,
+    with_open_state,
 )
 from gateway.metadata.objects.version_commits import RACES_MAX
 from gateway.metadata.records import (
@@ -41,7 +41,7 @@ from gateway.metadata.store import Metadata
 from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.retry import UnknownOutcomeGuard
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.metadata.transactions.write_windows import window_of
+from gateway.metadata.transactions.write_windows import find_window_compare
 from placement.errors import OutcomeUnknown
 from placement.ids import UploadId
 from placement.metastore.interface import (
@@ -51,8 +51,8 @@ from placement.metastore.interface import (
     Put,
     Txn,
     absent,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
 from placement.metastore.transactions import matches
 
@@ -60,9 +60,11 @@ from placement.metastore.transactions import matches
 async def create(metadata: Metadata, bucket: BucketEntry, key: str, record: UploadRecord) -> None:
     """Create a multipart upload. Raises NoSuchBucket or TooMuchContention."""
     upload_key = keys.upload(bucket.bucket_id, key.encode(), UploadId(record.upload_id))
-    upload_keys = (upload_key, keys.finished_upload(upload_key), keys.garbage(record.upload_id))
+    upload_keys = (upload_key, keys.finished_upload_key(upload_key), keys.garbage(record.upload_id))
     for race in range(RACES_MAX):
-        _, window = await blob_groups.replay_guard(metadata.metastore, upload_keys[-1])
+        _, window = await blob_groups.build_replay_guard_compares(
+            metadata.metastore, upload_keys[-1]
+        )
         txn = Txn(
             (bucket.unchanged, *map(absent, upload_keys), window),
             (Put(upload_key, encode(record)),),
@@ -90,7 +92,7 @@ async def commit_part(
     """Commit a part, whose encoding is `value`, and queue any part it replaces as garbage.
 
     Raises CommitPreconditionFailed (for `stored`, or for the upload's key if the upload is no
-    longer open), GroupReclaimed, NoSuchBucket, TooMuchContention or OutcomeUnknown.
+    longer open), BlobGroupReclaimed, NoSuchBucket, TooMuchContention or OutcomeUnknown.
     """
     part_key = keys.part(upload.upload_id, number)
     garbage_key = keys.garbage(part.data.blob)
@@ -100,11 +102,11 @@ async def commit_part(
         for race in range(RACES_MAX):
             writes: list[Operation] = [Put(part_key, value), *stored.puts]
             if previous is not None:
-                writes.append(_garbage_of_part(decode(PartRecord, previous.value), now_ms))
+                writes.append(_part_garbage_write(decode(PartRecord, previous.value), now_ms))
             compares = (
                 bucket.unchanged,
-                unchanged(upload.key, upload.mod_revision),
-                unchanged(part_key, 0 if previous is None else previous.mod_revision),
+                key_unchanged_condition(upload.key, upload.mod_revision),
+                key_unchanged_condition(part_key, 0 if previous is None else previous.mod_revision),
                 absent(garbage_key),
                 *stored.compares,
             )
@@ -120,16 +122,16 @@ async def commit_part(
             # Even if this attempt certainly failed, an earlier one may have arrived late.
             if guard.is_unknown and _part_was_applied(part, previous, garbage):
                 return
-            current = upload_entry(found_upload)
+            current = decode_upload_entry(found_upload)
             if current is None or current.record.state != OPEN:
                 if guard.is_unknown:
                     raise OutcomeUnknown("the part may have been committed before the upload ended")
                 raise CommitPreconditionFailed(upload.key)
             if garbage is not None:
-                raise GroupReclaimed(part.data.blob)
+                raise BlobGroupReclaimed(part.data.blob)
             for compare, kv in zip(stored.compares, compared, strict=True):
                 if not matches(compare, kv):
-                    if guard.is_unknown and compare == window_of(stored.compares):
+                    if guard.is_unknown and compare == find_window_compare(stored.compares):
                         raise OutcomeUnknown("the part may have been committed and then replaced")
                     raise CommitPreconditionFailed(compare.key)
             upload = current
@@ -154,7 +156,7 @@ def _growth_of_part(part: PartRecord, previous: KeyValue | None) -> UsageAmount:
     return UsageAmount(part.size_bytes - replaced)
 
 
-def _garbage_of_part(part: PartRecord, now_ms: int) -> Put:
+def _part_garbage_write(part: PartRecord, now_ms: int) -> Put:
     entry = GarbageRecord(commit_id=part.commit_id, queued_ms=now_ms, blobs=(part.data,))
     return Put(keys.garbage(part.data.blob), encode(entry))
 
@@ -179,8 +181,8 @@ async def freeze(
     txn = Txn(
         (
             bucket.unchanged,
-            unchanged(upload.key, upload.mod_revision),
-            unchanged_parts(upload.upload_id, parts.revision),
+            key_unchanged_condition(upload.key, upload.mod_revision),
+            parts_unchanged_compare(upload.upload_id, parts.revision),
         ),
         (Put(upload.key, encode(record)),),
     )
@@ -188,14 +190,17 @@ async def freeze(
     return UploadEntry(upload.key, record, applied.revision) if applied.succeeded else None
 
 
-async def reopen(metadata: Metadata, upload: UploadEntry) -> UploadEntry | None:
+async def reopen_upload(metadata: Metadata, upload: UploadEntry) -> UploadEntry | None:
     """Set an upload back to `open` after a failed completion, so that it accepts parts again.
 
     Return None if something else changed the upload first.
     """
-    record = as_open(upload.record)
+    record = with_open_state(upload.record)
     applied = await metadata.transactions.run(
-        Txn((unchanged(upload.key, upload.mod_revision),), (Put(upload.key, encode(record)),))
+        Txn(
+            (key_unchanged_condition(upload.key, upload.mod_revision),),
+            (Put(upload.key, encode(record)),),
+        )
     )
     return UploadEntry(upload.key, record, applied.revision) if applied.succeeded else None
 
@@ -223,17 +228,17 @@ async def finish(
     CommitPreconditionFailed for the upload's key if another completion or an abort came first.
     """
     assert upload.record.state == COMPLETING
-    start = keys.parts_of(upload.upload_id)
-    compares = [unchanged(upload.key, upload.mod_revision)]
+    start = keys.upload_parts_prefix(upload.upload_id)
+    compares = [key_unchanged_condition(upload.key, upload.mod_revision)]
     operations: list[Operation] = [
         DeleteRange(upload.key),
         DeleteRange(start, prefix_end(start)),
-        *_garbage_of_unused(upload, unused, now_ms),
+        *_unused_parts_garbage_writes(upload, unused, now_ms),
     ]
     if stored_manifest is not None:
         compares.append(absent(keys.garbage(stored_manifest.ref.blob)))
     if reduced_width and not (stored_manifest is not None and stored_manifest.reduced_width):
-        operations.append(Put(keys.reduced_width(record_key), b""))
+        operations.append(Put(keys.reencode_marker_key(record_key), b""))
     try:
         return await metadata.commits.commit(
             bucket,
@@ -247,13 +252,13 @@ async def finish(
             compares=compares,
             operations=operations,
             extra_write=lambda made: Put(
-                keys.finished_upload(upload.key),
+                keys.finished_upload_key(upload.key),
                 encode(_completed_record(upload.record, made, now_ms)),
             ),
             counted_bytes=record.size_bytes + sum(part.record.size_bytes for part in unused),
             cause=cause,
         )
-    except GroupReclaimed as error:
+    except BlobGroupReclaimed as error:
         # The group is garbage: the upload was aborted, or completed and then overwritten.
         raise CommitPreconditionFailed(upload.key) from error
 
@@ -268,7 +273,7 @@ def _completed_record(upload: UploadRecord, record: ObjectRecord, now_ms: int) -
     )
 
 
-def _garbage_of_unused(
+def _unused_parts_garbage_writes(
     upload: UploadEntry, unused: Sequence[PartEntry], now_ms: int
 ) -> Iterator[Put]:
     for index, start in enumerate(range(0, len(unused), BLOBS_PER_GARBAGE_ENTRY)):
@@ -291,7 +296,7 @@ async def abort(
         commit_id=b"", queued_ms=now_ms, group=upload.upload_id, owner_key=upload.key
     )
     txn = Txn(
-        (bucket.unchanged, unchanged(upload.key, upload.mod_revision)),
+        (bucket.unchanged, key_unchanged_condition(upload.key, upload.mod_revision)),
         (DeleteRange(upload.key), Put(keys.garbage(upload.upload_id), encode(entry))),
     )
     applied = await metadata.transactions.run(txn)
@@ -320,4 +325,4 @@ async def _read_with_bucket(
 ) -> tuple[BucketEntry, tuple[KeyValue | None, ...]]:
     """Read the bucket and some other keys atomically. Raises NoSuchBucket."""
     found_bucket, *found = await metadata.metastore.get_many((bucket.key, *wanted))
-    return metadata.buckets.require_same(bucket, found_bucket), tuple(found)
+    return metadata.buckets.require_same_bucket(bucket, found_bucket), tuple(found)

@@ -15,7 +15,7 @@ Blobs are deleted as follows:
   with the group and owner key, but no blobs: the part records remain as the list. The collector
   claims the entry, deletes the blobs from `remaining_parts`, calls `delete_part_records`, and only
   then deletes the entry. No part can be added, because UploadPart compares the upload's record.
-- The sweep finds blobs whose part was never committed (`blob_in_use`, `claim_blob`).
+- The sweep finds blobs whose part was never committed (`blob_in_use`, `claim_blob_for_deletion`).
 """
 
 import contextlib
@@ -26,9 +26,9 @@ from typing import NamedTuple
 import msgspec
 
 from gateway.domain.multipart_listing import (
-    AfterKey,
-    AfterUpload,
-    PastPrefix,
+    PositionAfterKey,
+    PositionAfterPrefix,
+    PositionAfterUpload,
     UploadItem,
     UploadPage,
     UploadPosition,
@@ -59,11 +59,11 @@ from placement.metastore.interface import (
     RangeResult,
     Txn,
     absent,
-    none_put_since,
+    key_unchanged_condition,
+    no_puts_since_condition,
     prefix_end,
-    unchanged,
 )
-from placement.metastore.pages import pages_under
+from placement.metastore.pages import iter_pages_with_prefix
 from placement.runtime.clock import Randomness
 
 OPEN = "open"
@@ -125,19 +125,19 @@ def parse_upload_id(text: str) -> UploadId | None:
     return UploadId(raw) if len(raw) == _ID_SIZE_BYTES and raw.hex() == text else None
 
 
-def upload_entry(kv: KeyValue | None) -> UploadEntry | None:
+def decode_upload_entry(kv: KeyValue | None) -> UploadEntry | None:
     if kv is None:
         return None
     return UploadEntry(kv.key, decode(UploadRecord, kv.value), kv.mod_revision)
 
 
-def part_entry(kv: KeyValue) -> PartEntry:
+def decode_part_entry(kv: KeyValue) -> PartEntry:
     return PartEntry(int.from_bytes(kv.key[-2:], "big"), decode(PartRecord, kv.value))
 
 
-def unchanged_parts(upload_id: bytes, revision: int) -> Compare:
+def parts_unchanged_compare(upload_id: bytes, revision: int) -> Compare:
     """Return a transaction condition that no part of the upload changed after `revision`."""
-    return none_put_since(keys.parts_of(UploadId(upload_id)), revision)
+    return no_puts_since_condition(keys.upload_parts_prefix(UploadId(upload_id)), revision)
 
 
 # Reading
@@ -150,11 +150,11 @@ async def find(
     upload_key = keys.upload(bucket.bucket_id, key.encode(), upload_id)
     record_key = bucket.object_key(key)
     upload, finished, current = await metadata.snapshot(
-        bucket, (Range(upload_key), Range(keys.finished_upload(upload_key)), Range(record_key))
+        bucket, (Range(upload_key), Range(keys.finished_upload_key(upload_key)), Range(record_key))
     )
     found = upload.kvs or finished.kvs
     return (
-        upload_entry(found[0] if found else None),
+        decode_upload_entry(found[0] if found else None),
         entry_or_placeholder(record_key, current.kvs[0] if current.kvs else None),
     )
 
@@ -162,14 +162,14 @@ async def find(
 async def read_parts(metastore: Metastore, upload_id: bytes) -> PartList:
     """Read all parts of an upload.
 
-    The pages are not read atomically. Compare `unchanged_parts` at the returned revision to confirm
+    The pages are not read atomically. Compare `parts_unchanged_compare` at the returned revision to confirm
     that they are consistent.
     """
     entries: list[PartEntry] = []
     revision = 0
     async for page in _part_pages(metastore, upload_id):
         revision = revision or page.revision
-        entries.extend(map(part_entry, page.kvs))
+        entries.extend(map(decode_part_entry, page.kvs))
     return PartList(tuple(entries), revision)
 
 
@@ -182,19 +182,19 @@ async def page_of_parts(
     """
     after = min(after, 0xFFFE)
     start = keys.part(upload.upload_id, after + 1)
-    end = prefix_end(keys.parts_of(upload.upload_id))
+    end = prefix_end(keys.upload_parts_prefix(upload.upload_id))
     found_upload, found = await metadata.snapshot(
         bucket, (Range(upload.key), Range(start, end, limit=max(limit, 1)))
     )
-    current = upload_entry(found_upload.kvs[0] if found_upload.kvs else None)
+    current = decode_upload_entry(found_upload.kvs[0] if found_upload.kvs else None)
     if current is None or current.record.state == DONE:
         return None
     if not limit:  # the metadata store would treat a limit of 0 as unlimited
         return PartList((), found.revision)
-    return PartList(tuple(map(part_entry, found.kvs)), found.revision, found.more)
+    return PartList(tuple(map(decode_part_entry, found.kvs)), found.revision, found.more)
 
 
-class BucketUploads:
+class UploadListingSource:
     """Supplies pages of a bucket's uploads to `gateway.domain.multipart_listing`.
 
     Completed uploads are stored under another prefix. Stores older than 0.1.0 have some under this
@@ -209,18 +209,18 @@ class BucketUploads:
         self, prefix: bytes, after: UploadPosition | None, limit: int
     ) -> UploadPage[UploadRecord]:
         """Return a page of the uploads whose keys start with `prefix`. Raises NoSuchBucket."""
-        uploads = keys.uploads_of(self._bucket.bucket_id)
+        uploads = keys.bucket_uploads_prefix(self._bucket.bucket_id)
         start = uploads + keys.escape(prefix)
         end = prefix_end(start)
         match after:
-            case AfterUpload():
+            case PositionAfterUpload():
                 upload_id = UploadId(after.upload_id)
                 start = max(
                     start, keys.upload(self._bucket.bucket_id, after.key, upload_id) + b"\x00"
                 )
-            case AfterKey():
+            case PositionAfterKey():
                 start = max(start, prefix_end(uploads + keys.escape(after.key) + keys.END))
-            case PastPrefix():
+            case PositionAfterPrefix():
                 start = max(start, prefix_end(uploads + keys.escape(after.prefix)))
             case None:
                 pass
@@ -231,7 +231,7 @@ class BucketUploads:
 
 
 def _to_listing_item(kv: KeyValue) -> UploadItem[UploadRecord]:
-    key = keys.key_of_object(keys.object_of_upload(kv.key))
+    key = keys.s3_key_of_record_key(keys.object_key_of_upload(kv.key))
     record = decode(UploadRecord, kv.value)
     return UploadItem(key, record.upload_id, None if record.state == DONE else record)
 
@@ -257,7 +257,7 @@ async def blob_in_use(
     return (await _read_blob_usage(metastore, upload_key, blob, record, table_names)).used
 
 
-async def claim_blob(
+async def claim_blob_for_deletion(
     metastore: Metastore,
     upload_key: bytes,
     blob: bytes,
@@ -281,13 +281,13 @@ async def claim_blob(
     entry = GarbageRecord(
         commit_id=b"", queued_ms=now_ms, group=b"", owner_key=upload_key, claimed=True
     )
-    references = keys.references_of(upload_id)
+    references = keys.group_references_prefix(upload_id)
     txn = Txn(
         (
-            unchanged(upload_key, usage.upload_revision),
-            unchanged(keys.object_of_upload(upload_key), usage.object_revision),
-            none_put_since(references, usage.revision),
-            unchanged_parts(upload_id, usage.revision),
+            key_unchanged_condition(upload_key, usage.upload_revision),
+            key_unchanged_condition(keys.object_key_of_upload(upload_key), usage.object_revision),
+            no_puts_since_condition(references, usage.revision),
+            parts_unchanged_compare(upload_id, usage.revision),
             absent(keys.garbage(blob)),
         ),
         (Put(keys.garbage(blob), encode(entry)),),
@@ -312,11 +312,11 @@ async def remaining_parts(
 
 async def delete_part_records(metastore: Metastore, upload_id: bytes) -> None:
     """Delete an aborted upload's part records. Call this after deleting their blobs."""
-    start = keys.parts_of(UploadId(upload_id))
+    start = keys.upload_parts_prefix(UploadId(upload_id))
     await metastore.txn(Txn((), (DeleteRange(start, prefix_end(start)),)))
 
 
-async def clean_up_stale(metastore: Metastore, age_ms: Callable[[UploadEntry], int]) -> int:
+async def clean_up_stale_uploads(metastore: Metastore, age_ms: Callable[[UploadEntry], int]) -> int:
     """Delete uploads completed an hour ago, and reopen those stuck in `completing` for an hour.
 
     Return the number changed. `age_ms` gives the time that an upload has been in its state.
@@ -327,7 +327,7 @@ async def clean_up_stale(metastore: Metastore, age_ms: Callable[[UploadEntry], i
             for entry in page:
                 change = _cleanup_write(entry, age_ms(entry))
                 if change is not None:
-                    txn = Txn((unchanged(entry.key, entry.mod_revision),), (change,))
+                    txn = Txn((key_unchanged_condition(entry.key, entry.mod_revision),), (change,))
                     changed += (await metastore.txn(txn)).succeeded
     return changed
 
@@ -336,11 +336,11 @@ def _cleanup_write(entry: UploadEntry, age_ms: int) -> Put | DeleteRange | None:
     if entry.record.state == DONE and age_ms >= DONE_RETENTION_MS:
         return DeleteRange(entry.key)
     if entry.record.state == COMPLETING and age_ms >= STALE_COMPLETION_MS:
-        return Put(entry.key, encode(as_open(entry.record)))
+        return Put(entry.key, encode(with_open_state(entry.record)))
     return None
 
 
-def as_open(record: UploadRecord) -> UploadRecord:
+def with_open_state(record: UploadRecord) -> UploadRecord:
     return msgspec.structs.replace(record, state=OPEN, token=b"", completing_ms=0)
 
 
@@ -359,24 +359,24 @@ async def _read_blob_usage(
     table_names: PartTableCheck | None,
 ) -> _BlobUsage:
     upload_id = UploadId(upload_key[-_ID_SIZE_BYTES:])
-    references = keys.references_of(upload_id)
+    references = keys.group_references_prefix(upload_id)
     queue = keys.garbage(upload_id)
     number = _part_number(record)
     found_upload, found_object, reference, queued, queued_group, part = await metastore.read(
         [
             Range(upload_key),
-            Range(keys.object_of_upload(upload_key)),
+            Range(keys.object_key_of_upload(upload_key)),
             Range(references, prefix_end(references), limit=1, keys_only=True),
             Range(keys.garbage(blob), keys_only=True),
             Range(queue, prefix_end(queue)),
             Range(keys.part(upload_id, number)),
         ]
     )
-    upload = upload_entry(found_upload.kvs[0] if found_upload.kvs else None)
+    upload = decode_upload_entry(found_upload.kvs[0] if found_upload.kvs else None)
     used = (
         bool(queued.kvs)
         or any(_garbage_lists_blob(kv, upload_id, blob) for kv in queued_group.kvs)
-        or any(part_entry(kv).record.data.blob == blob for kv in part.kvs)
+        or any(decode_part_entry(kv).record.data.blob == blob for kv in part.kvs)
         or await _any_object_uses(found_object.kvs, upload_id, blob, table_names)
     )
     if upload is not None and upload.record.state != DONE and not used:
@@ -444,7 +444,7 @@ async def _any_copy_uses(
 
     Copies list all their source's blobs, so the first reference usually settles a blob in use.
     """
-    references = keys.references_of(upload_id)
+    references = keys.group_references_prefix(upload_id)
     start, end = references, prefix_end(references)
     limit = 1
     while True:
@@ -460,11 +460,13 @@ async def _any_copy_uses(
 
 
 def _part_pages(metastore: Metastore, upload_id: bytes) -> AsyncIterator[RangeResult]:
-    return pages_under(metastore, keys.parts_of(UploadId(upload_id)), page_keys=PAGE_RECORDS)
+    return iter_pages_with_prefix(
+        metastore, keys.upload_parts_prefix(UploadId(upload_id)), page_keys=PAGE_RECORDS
+    )
 
 
 async def _upload_pages(metastore: Metastore, family: bytes) -> AsyncIterator[list[UploadEntry]]:
-    async for page in pages_under(metastore, family, page_keys=PAGE_RECORDS):
+    async for page in iter_pages_with_prefix(metastore, family, page_keys=PAGE_RECORDS):
         yield list(_readable_entries(page.kvs))
 
 

@@ -10,8 +10,8 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import Buckets
 from gateway.metadata.entries import BucketEntry, CommittedDelete, ObjectEntry
 from gateway.metadata.errors import (
+    BlobGroupReclaimed,
     CommitPreconditionFailed,
-    GroupReclaimed,
     MetadataError,
     NewKeyPredictionFailed,
     contention_error,
@@ -20,12 +20,12 @@ from gateway.metadata.objects.event_queue import DELETED, queue_event
 from gateway.metadata.objects.preconditions import check_delete_conditions, check_write_conditions
 from gateway.metadata.objects.version_commits import RACES_MAX, PendingWrite, VersionCommits
 from gateway.metadata.records import ObjectRecord, encode
-from gateway.metadata.settings.quotas import Quotas, growth_of
+from gateway.metadata.settings.quotas import Quotas, usage_growth_of_object
 from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.blob_groups import ObjectToDelete
 from gateway.metadata.transactions.retry import Transactions, UnknownOutcomeGuard
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.metadata.transactions.write_windows import window_of
+from gateway.metadata.transactions.write_windows import find_window_compare
 from gateway.metadata.unreadable import entry_or_placeholder
 from placement.metastore.interface import (
     Compare,
@@ -33,7 +33,7 @@ from placement.metastore.interface import (
     Operation,
     Put,
     Txn,
-    unchanged,
+    key_unchanged_condition,
 )
 from placement.metastore.transactions import matches
 from placement.runtime.clock import Clock, Randomness
@@ -112,7 +112,7 @@ class Commits:
         retried, and `conditions` are evaluated again.
 
         Raises PreconditionFailed, NoSuchKey (If-Match on a missing object), NoSuchBucket,
-        ConditionalConflict, TooMuchContention, GroupReclaimed, CommitPreconditionFailed (for
+        ConditionalConflict, TooMuchContention, BlobGroupReclaimed, CommitPreconditionFailed (for
         `stored`, `source` or `compares`), QuotaExceeded or OutcomeUnknown.
         """
         assert (
@@ -127,13 +127,13 @@ class Commits:
             extra += stored.puts
             reduced_width = stored.reduced_width
         if source is not None:
-            preconditions.append(unchanged(source.record_key, source.mod_revision))
+            preconditions.append(key_unchanged_condition(source.record_key, source.mod_revision))
             is_copy = source.record_key != record_key
             reduced_width = reduced_width or (
                 is_copy and await self._has_reduced_width(source.record_key)
             )
         if reduced_width:
-            extra.append(Put(keys.reduced_width(record_key), b""))
+            extra.append(Put(keys.reencode_marker_key(record_key), b""))
         write = PendingWrite(
             record_key,
             record,
@@ -178,7 +178,7 @@ class Commits:
                     entry, previous = await self._reread_after_lost_race(
                         entry, write.object_key, new_group, write.preconditions
                     )
-                except (GroupReclaimed, CommitPreconditionFailed):
+                except (BlobGroupReclaimed, CommitPreconditionFailed):
                     # No earlier attempt can succeed from here on, but one may have since the last
                     # check.
                     if guard.is_unknown and await self._was_committed(write):
@@ -200,19 +200,23 @@ class Commits:
         revision, replaced = (
             (0, None) if previous is None else (previous.mod_revision, previous.record)
         )
-        compares = [entry.unchanged, unchanged(record_key, revision)]
+        compares = [entry.unchanged, key_unchanged_condition(record_key, revision)]
         if write.is_new:
-            compares.append(blob_groups.first_commit_compare(record.group))
+            compares.append(blob_groups.group_unclaimed_compare(record.group))
         elif write.is_copy and previous is None:
-            compares += await blob_groups.replay_guard(self._metastore, keys.garbage(record.group))
+            compares += await blob_groups.build_replay_guard_compares(
+                self._metastore, keys.garbage(record.group)
+            )
         now_ms = self._clock.now_ms()
-        writes = blob_groups.replace_writes(record_key, record, write.value, replaced, now_ms)
+        writes = blob_groups.replace_record_writes(
+            record_key, record, write.value, replaced, now_ms
+        )
         if write.extra_write is not None:
             writes = (*writes, write.extra_write(record))
         if entry.notifications:
             writes = (*writes, *queue_event(entry, write.cause, record_key, record, now_ms))
         txn = Txn((*compares, *write.preconditions), (*writes, *write.operations))
-        growth = partial(growth_of, record, replaced, write.counted_bytes)
+        growth = partial(usage_growth_of_object, record, replaced, write.counted_bytes)
         applied = await self._quotas.run(entry, growth, txn, write.carrier)
         if applied.succeeded:
             return record
@@ -226,7 +230,7 @@ class Commits:
             write.object_key,
             write.record,
             is_new=write.is_new,
-            window=window_of(write.preconditions),
+            window=find_window_compare(write.preconditions),
         )
 
     async def _has_reduced_width(self, source_key: bytes) -> bool:
@@ -235,7 +239,7 @@ class Commits:
         The re-encoding marker stays at the source's key for as long as the source record is
         unchanged.
         """
-        (marker,) = await self._metastore.get_many([keys.reduced_width(source_key)])
+        (marker,) = await self._metastore.get_many([keys.reencode_marker_key(source_key)])
         return marker is not None
 
     async def delete(
@@ -299,10 +303,12 @@ class Commits:
         for start in range(0, len(record_keys), _KEYS_PER_READ):
             step = record_keys[start : start + _KEYS_PER_READ]
             bucket, *found = await self._metastore.get_many([entry.key, *step])
-            entry = self._buckets.require_same(entry, bucket)
+            entry = self._buckets.require_same_bucket(entry, bucket)
             if entry.record.versioning:  # versioning was just enabled: add markers one by one
                 for record_key in step:
-                    results[record_key] = await self._delete_one(entry, by_key[record_key], cause)
+                    results[record_key] = await self._delete_single_key(
+                        entry, by_key[record_key], cause
+                    )
                 continue
             present: list[ObjectEntry] = []
             for record_key, kv in zip(step, found, strict=True):
@@ -339,11 +345,11 @@ class Commits:
         for current, target in zip(batch, targets, strict=True):
             if not applied.certain and await self._was_deleted(target):
                 continue
-            results[current.record_key] = await self._delete_one(
+            results[current.record_key] = await self._delete_single_key(
                 entry, by_key[current.record_key], cause, previous=current
             )
 
-    async def _delete_one(
+    async def _delete_single_key(
         self,
         entry: BucketEntry,
         deletion: DeleteRequest,
@@ -377,9 +383,9 @@ class Commits:
         own = len(wanted)
         wanted.extend(compare.key for compare in preconditions)
         found = await self._metastore.get_many(wanted)
-        entry = self._buckets.require_same(entry, found[0])
+        entry = self._buckets.require_same_bucket(entry, found[0])
         if new_group is not None and found[2] is not None:
-            raise GroupReclaimed(new_group)
+            raise BlobGroupReclaimed(new_group)
         for compare, kv in zip(preconditions, found[own:], strict=True):
             if not matches(compare, kv):
                 raise CommitPreconditionFailed(compare.key)

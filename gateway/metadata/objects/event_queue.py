@@ -6,8 +6,13 @@ events, whatever fails. The keeper delivers each event and then deletes it.
 
 import msgspec
 
-from gateway.domain.notifications import EventCause, NotificationRule, destination_of, rule_for
-from gateway.domain.versions import version_text
+from gateway.domain.notifications import (
+    EventCause,
+    NotificationRule,
+    find_notification_rule,
+    rule_destination_name,
+)
+from gateway.domain.versions import format_version_id
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, etag_text
 from gateway.metadata.records import ObjectRecord, Record, encode
@@ -72,10 +77,10 @@ def queue_event(
     """
     if not entry.notifications or cause is None:
         return ()
-    key = keys.key_of_object(keys.object_of(record_key)).decode()
+    key = keys.s3_key_of_record_key(keys.current_key_of_version(record_key)).decode()
     if kind:
         cause = cause._replace(event=f"{cause.event}:{kind}")
-    rule = rule_for(entry.notifications, cause.event, key)
+    rule = find_notification_rule(entry.notifications, cause.event, key)
     if rule is None:
         return ()
     event = msgspec.structs.replace(
@@ -83,7 +88,7 @@ def queue_event(
         key=key,
         size_bytes=record.size_bytes,
         etag=etag_text(record),
-        version=version_text(record.version_id) if record.version_id else "",
+        version=format_version_id(record.version_id) if record.version_id else "",
         request_id=cause.request_id or record.commit_id.hex().upper(),
         storage_class=record.storage_class if cause.event == TRANSITION else "",
         replication=replication,
@@ -118,6 +123,6 @@ def _bucket_event(
 
 
 def _put_event(rule: NotificationRule, event: EventRecord, unique: bytes) -> tuple[Put, ...]:
-    destination = destination_of(rule)
+    destination = rule_destination_name(rule)
     assert destination is not None, "a rule without a destination was accepted"
     return (Put(keys.event(destination, event.at_ms, unique), encode(event)),)

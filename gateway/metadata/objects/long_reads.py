@@ -1,7 +1,7 @@
 """Protects objects from garbage collection during long reads.
 
 The keeper deletes the shards of a replaced or deleted object after half a minute. A read that lasts
-longer writes a key naming its blob group (`keys.long_read`), and the keeper skips such groups. The
+longer writes a key naming its blob group (`keys.long_read_key`), and the keeper skips such groups. The
 keys are under a lease, so they vanish if the process dies. Short reads, which are nearly all, cause
 no metadata writes.
 
@@ -105,7 +105,7 @@ class LongReads:
             await cancel_and_wait(self._task)
             self._task = None
         try:
-            await self._release()
+            await self._revoke_lease()
         except MetastoreUnavailable as error:
             log.info("cannot revoke the lease for long reads, so it is left to expire: %s", error)
 
@@ -118,14 +118,14 @@ class LongReads:
         while self._reads or self._long or self._lease:
             await self._clock.sleep(ROUND_SECONDS)
             try:
-                await self._update()
+                await self._sync_long_read_keys()
             except LeaseNotFound:
                 self.forget_lease()
             except MetastoreUnavailable as error:
                 log.warning("cannot register long reads in the metadata store; retrying: %s", error)
         self._task = None
 
-    async def _update(self) -> None:
+    async def _sync_long_read_keys(self) -> None:
         """Update the metadata keys to match the long reads in progress."""
         now = self._clock.monotonic()
         while self._reads:
@@ -144,7 +144,7 @@ class LongReads:
                 sizes[reading.group] = reading.size_bytes
         self._long = active
         if not sizes:
-            await self._release()
+            await self._revoke_lease()
             return
         if not self._lease:
             self._lease = await self._metastore.lease_grant(LEASE_SECONDS)
@@ -152,26 +152,28 @@ class LongReads:
         elif now - self._renewed_at >= LEASE_SECONDS / 4:
             await self._metastore.lease_keep_alive(self._lease)
             self._renewed_at = now
-        await self._register(sizes)
+        await self._write_long_read_keys(sizes)
 
-    async def _register(self, sizes: dict[bytes, int]) -> None:
+    async def _write_long_read_keys(self, sizes: dict[bytes, int]) -> None:
         over = self._registered - sizes.keys()
         begun = sizes.keys() - self._registered
         lease = self._lease
-        operations: list[Operation] = [DeleteRange(keys.long_read(g, lease)) for g in sorted(over)]
+        operations: list[Operation] = [
+            DeleteRange(keys.long_read_key(g, lease)) for g in sorted(over)
+        ]
         operations += [
-            Put(keys.long_read(group, lease), sizes[group].to_bytes(8, "big"), lease)
+            Put(keys.long_read_key(group, lease), sizes[group].to_bytes(8, "big"), lease)
             for group in sorted(begun)
         ]
         for start in range(0, len(operations), KEYS_PER_TXN):
             some = operations[start : start + KEYS_PER_TXN]
             # A full metadata store accepts only transactions that include a delete, so add one that
             # matches nothing.
-            some.append(DeleteRange(keys.long_read(b"", lease)))
+            some.append(DeleteRange(keys.long_read_key(b"", lease)))
             await self._metastore.txn(Txn((), tuple(some)))
         self._registered = set(sizes)
 
-    async def _release(self) -> None:
+    async def _revoke_lease(self) -> None:
         lease = self._lease
         self.forget_lease()
         if lease:

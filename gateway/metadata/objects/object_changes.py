@@ -13,7 +13,7 @@ from gateway.metadata.entries import etag_text
 from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED
 from gateway.metadata.records import ObjectRecord
 from gateway.metadata.unreadable import record_or_placeholder
-from placement.errors import Compacted
+from placement.errors import RevisionCompacted
 from placement.ids import BucketId
 from placement.metastore.interface import (
     OPERATIONS_MAX,
@@ -42,7 +42,7 @@ class ObjectChange(NamedTuple):
     revision: int
 
 
-class TooManyFollowers(Exception):
+class TooManyChangeStreams(Exception):
     """This process already serves `FOLLOWERS_MAX` change streams. Retry or use another gateway."""
 
 
@@ -60,12 +60,12 @@ class ObjectChanges:
     async def follow(self, bucket_id: BucketId | None) -> AsyncGenerator[list[ObjectChange]]:
         """Yield batches of future changes in one bucket, or in all if `bucket_id` is None.
 
-        The first batch is empty and signals that the watch is established. Raises TooManyFollowers,
+        The first batch is empty and signals that the watch is established. Raises TooManyChangeStreams,
         or a metadata store error if the consumer falls too far behind.
         """
         if self.is_full:
-            raise TooManyFollowers
-        prefix = keys.OBJECTS if bucket_id is None else keys.objects_of(bucket_id)
+            raise TooManyChangeStreams
+        prefix = keys.OBJECTS if bucket_id is None else keys.current_objects_prefix(bucket_id)
         self._followers += 1
         try:
             watch = self._metastore.watch(prefix, prefix_end(prefix), previous=True)
@@ -104,7 +104,7 @@ class ObjectChanges:
         try:
             key = keys.marker(deletion.kv.key)
             found = await self._metastore.range(Range(key, revision=revision))
-        except Compacted:
+        except RevisionCompacted:
             return None
         return found.kvs[0] if found.kvs else None
 
@@ -132,11 +132,11 @@ def to_object_change(event: Event, marker: ObjectRecord | None = None) -> Object
         if before is not None and record.order < before.order:  # a delete exposed an older version
             name, record = f"ObjectRemoved:{DELETED}", before
         else:
-            name = f"ObjectCreated:{_write_type(record)}"
+            name = f"ObjectCreated:{_infer_write_event_type(record)}"
     return ObjectChange(
         name,
         BucketId(record_key[len(keys.OBJECTS) :][:8]),
-        keys.key_of_object(record_key).decode(),
+        keys.s3_key_of_record_key(record_key).decode(),
         record,
         revision,
     )
@@ -146,7 +146,7 @@ def _content_identity(record: ObjectRecord) -> tuple[object, ...]:
     return record.version_id, record.modified_ms, record.size_bytes, etag_text(record)
 
 
-def _write_type(record: ObjectRecord) -> str:
+def _infer_write_event_type(record: ObjectRecord) -> str:
     """Infer the write event type from a record. Re-encrypted copies and POSTs look like PUTs."""
     if record.group_owner:
         return "Copy"

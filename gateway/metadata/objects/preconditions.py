@@ -46,5 +46,5 @@ def _raise_if_failed(result: ConditionResult, record_key: bytes) -> None:
     if result.outcome is ConditionOutcome.PROCEED:
         return
     if result.outcome is ConditionOutcome.NO_SUCH_KEY:
-        raise NoSuchKey(keys.key_of_object(record_key))
+        raise NoSuchKey(keys.s3_key_of_record_key(record_key))
     raise PreconditionFailed(result.header)

@@ -26,11 +26,18 @@ from gateway.metadata.objects.version_commits import (
 )
 from gateway.metadata.objects.versions import KeyState
 from gateway.metadata.records import ObjectRecord, encode
-from gateway.metadata.settings.quotas import Quotas, growth_of
+from gateway.metadata.settings.quotas import Quotas, usage_growth_of_object
 from gateway.metadata.transactions.retry import Transactions, UnknownOutcomeGuard
 from gateway.metadata.unreadable import entry_or_placeholder, require_readable
 from placement.errors import OutcomeUnknown
-from placement.metastore.interface import DeleteRange, Metastore, Operation, Put, Txn, unchanged
+from placement.metastore.interface import (
+    DeleteRange,
+    Metastore,
+    Operation,
+    Put,
+    Txn,
+    key_unchanged_condition,
+)
 from placement.runtime.clock import Clock
 
 RenameCheck = Callable[[BucketEntry, ObjectEntry | None, ObjectEntry | None], None]
@@ -103,8 +110,10 @@ class Renames:
                 if entry.record.versioning:
                     txn = self._versioned_txn(entry, source, destination, record, rename.cause)
                     # The source's version is kept, so the object counts twice.
-                    ended = versions.replaced_null(destination, record)
-                    growth = partial(growth_of, record, None if ended is None else ended.record)
+                    ended = versions.replaced_null_version(destination, record)
+                    growth = partial(
+                        usage_growth_of_object, record, None if ended is None else ended.record
+                    )
                     applied = await self._quotas.run(entry, growth, txn)
                 else:
                     txn = self._unversioned_txn(entry, source, destination, record, rename.cause)
@@ -125,9 +134,9 @@ class Renames:
             return entry, source, destination
         pair = (rename.source, rename.destination)
         bucket, *found = await self._metastore.get_many(
-            [entry.key, *pair, *(keys.reduced_width(key) for key in pair)]
+            [entry.key, *pair, *(keys.reencode_marker_key(key) for key in pair)]
         )
-        entry = self._buckets.require_same(entry, bucket)
+        entry = self._buckets.require_same_bucket(entry, bucket)
         if entry.record.versioning:  # versioning was just enabled
             return await self._read_states(entry, rename)
         source, destination = (
@@ -154,7 +163,7 @@ class Renames:
         )
         if not entry.record.versioning:
             return record
-        return self._commits.with_new_stamp(entry, record, above=destination.order)
+        return self._commits.with_new_version_id_and_order(entry, record, above=destination.order)
 
     def _unversioned_txn(
         self,
@@ -176,8 +185,8 @@ class Renames:
         )
         compares = (
             entry.unchanged,
-            unchanged(source.object_key, source.object_revision),
-            unchanged(destination.object_key, destination.object_revision),
+            key_unchanged_condition(source.object_key, source.object_revision),
+            key_unchanged_condition(destination.object_key, destination.object_revision),
         )
         return Txn(
             compares, writes.operations((*_move_reencode_marker(source, destination), *events))
@@ -192,14 +201,14 @@ class Renames:
         cause: EventCause | None,
     ) -> Txn:
         now_ms = self._clock.now_ms()
-        marker = self._commits.new_marker(entry)
-        marker = self._commits.with_new_stamp(entry, marker, above=source.order)
-        self._commits.require_unlocked(versions.replaced_null(source, marker))
-        self._commits.require_unlocked(versions.replaced_null(destination, record))
+        marker = self._commits.new_delete_marker(entry)
+        marker = self._commits.with_new_version_id_and_order(entry, marker, above=source.order)
+        self._commits.require_unlocked(versions.replaced_null_version(source, marker))
+        self._commits.require_unlocked(versions.replaced_null_version(destination, record))
         marker, marked = queue_new_version(entry, source.object_key, marker, _removal_cause(cause))
         record, moved = queue_new_version(entry, destination.object_key, record, cause)
-        left = versions.make_current(source, marker, encode(marker), now_ms)
-        made = versions.make_current(destination, record, encode(record), now_ms)
+        left = versions.make_current_writes(source, marker, encode(marker), now_ms)
+        made = versions.make_current_writes(destination, record, encode(record), now_ms)
         compares = (
             entry.unchanged,
             *source.compares,
@@ -208,7 +217,9 @@ class Renames:
             *null_version_compares(destination),
         )
         reencode = (
-            (Put(keys.reduced_width(destination.object_key), b""),) if source.reduced_width else ()
+            (Put(keys.reencode_marker_key(destination.object_key), b""),)
+            if source.reduced_width
+            else ()
         )
         events = (
             *queue_event(
@@ -229,6 +240,6 @@ def _move_reencode_marker(source: KeyState, destination: KeyState) -> tuple[Oper
     if not source.reduced_width:
         return ()
     return (
-        DeleteRange(keys.reduced_width(source.object_key)),
-        Put(keys.reduced_width(destination.object_key), b""),
+        DeleteRange(keys.reencode_marker_key(source.object_key)),
+        Put(keys.reencode_marker_key(destination.object_key), b""),
     )

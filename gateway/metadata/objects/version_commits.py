@@ -21,17 +21,17 @@ from gateway.domain.versions import (
     VersionStamp,
     is_valid_stamp,
     make_version_id,
-    new_stamp,
-    order_of,
+    new_version_stamp,
+    order_from_version_id,
 )
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import Buckets
 from gateway.metadata.buckets.replication import queue_new_version
 from gateway.metadata.entries import BucketEntry, CommittedDelete, ObjectEntry
 from gateway.metadata.errors import (
+    BlobGroupReclaimed,
     BucketBusy,
     CommitPreconditionFailed,
-    GroupReclaimed,
     ObjectLocked,
     PreconditionFailed,
     contention_error,
@@ -47,12 +47,12 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
-from gateway.metadata.settings.quotas import Quotas, growth_of
+from gateway.metadata.settings.quotas import Quotas, usage_growth_of_object
 from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.key_locks import KeyLock
 from gateway.metadata.transactions.retry import Transactions, UnknownOutcomeGuard
 from gateway.metadata.transactions.stored_blob import ShardCarrier
-from gateway.metadata.transactions.write_windows import window_of
+from gateway.metadata.transactions.write_windows import find_window_compare
 from gateway.metadata.unreadable import entry_or_placeholder, record_or_placeholder
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import (
@@ -64,10 +64,10 @@ from placement.metastore.interface import (
     Range,
     Txn,
     absent,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
-from placement.metastore.pages import all_under
+from placement.metastore.pages import iter_keys_with_prefix
 from placement.metastore.transactions import matches
 from placement.runtime.clock import Clock, Randomness
 
@@ -120,21 +120,21 @@ class VersionCommits:
 
     def stamp(self, entry: BucketEntry, *, above: int) -> VersionStamp:
         """Return the id and order for a new version in this bucket, with an order above `above`."""
-        return new_stamp(
+        return new_version_stamp(
             entry.record.versioning,
             above=above,
             now_ns=self._clock.now_ns(),
             random=self._randomness.token(RANDOM_SIZE_BYTES),
         )
 
-    def with_new_stamp(
+    def with_new_version_id_and_order(
         self, entry: BucketEntry, record: ObjectRecord, *, above: int
     ) -> ObjectRecord:
         """Return the record with a new version id and an order above `above`."""
         stamp = self.stamp(entry, above=above)
         return msgspec.structs.replace(record, version_id=stamp.version_id, order=stamp.order)
 
-    def new_marker(self, entry: BucketEntry) -> ObjectRecord:
+    def new_delete_marker(self, entry: BucketEntry) -> ObjectRecord:
         """Return a delete marker that has no version id or order yet."""
         return ObjectRecord(
             owner=entry.record.owner,
@@ -159,18 +159,18 @@ class VersionCommits:
         if len(version_id) == RANDOM_SIZE_BYTES:
             version_id = await self._full_version_id(object_key, version_id)
         if version_id:
-            version_keys.append(keys.version(object_key, order_of(version_id)))
+            version_keys.append(keys.version(object_key, order_from_version_id(version_id)))
             bucket, *found = await self._metastore.get_many([entry.key, *version_keys])
-            return self._buckets.require_same(entry, bucket), _pick_version(
+            return self._buckets.require_same_bucket(entry, bucket), _pick_version(
                 version_keys, found, version_id
             )
-        pointer, null_suffix = keys.null_version(object_key), b""
+        pointer, null_suffix = keys.null_version_pointer_key(object_key), b""
         for _ in range(_REREADS_MAX):
             wanted = [entry.key, pointer, *version_keys]
             if null_suffix:
-                wanted.append(keys.versions_of(object_key) + null_suffix)
+                wanted.append(keys.noncurrent_versions_prefix(object_key) + null_suffix)
             bucket, pointed, *found = await self._metastore.get_many(wanted)
-            entry = self._buckets.require_same(entry, bucket)
+            entry = self._buckets.require_same_bucket(entry, bucket)
             version = _pick_version(wanted[2:], found, b"")
             order = b"" if pointed is None else _null_version_suffix(pointed)
             if version is not None or order == null_suffix or not order:
@@ -196,8 +196,10 @@ class VersionCommits:
         for kv in await self._metastore.get_many(version_keys):
             if kv is not None:
                 yield kv
-        others = keys.versions_of(object_key)
-        async for each in all_under(self._metastore, others, page_keys=_VERSIONS_PER_PAGE):
+        others = keys.noncurrent_versions_prefix(object_key)
+        async for each in iter_keys_with_prefix(
+            self._metastore, others, page_keys=_VERSIONS_PER_PAGE
+        ):
             yield each
         for kv in await self._metastore.get_many(version_keys):
             if kv is not None:
@@ -219,31 +221,31 @@ class VersionCommits:
     ) -> tuple[BucketEntry, KeyState]:
         """Read a key's current version, and check that a write's preconditions still hold.
 
-        Raises NoSuchBucket, GroupReclaimed or CommitPreconditionFailed.
+        Raises NoSuchBucket, BlobGroupReclaimed or CommitPreconditionFailed.
         """
         marker_key = keys.marker(object_key)
         wanted = [
             entry.key,
             object_key,
             marker_key,
-            keys.reduced_width(object_key),
-            keys.null_version(object_key),
+            keys.reencode_marker_key(object_key),
+            keys.null_version_pointer_key(object_key),
         ]
         own = len(wanted)
         wanted.extend(compare.key for compare in preconditions)
         if new_group is not None:
             wanted.append(keys.garbage(new_group))
         found = await self._metastore.get_many(wanted)
-        entry = self._buckets.require_same(entry, found[0])
+        entry = self._buckets.require_same_bucket(entry, found[0])
         if new_group is not None and found[-1] is not None:
-            raise GroupReclaimed(new_group)
+            raise BlobGroupReclaimed(new_group)
         for compare, kv in zip(preconditions, found[own:], strict=False):
             if not matches(compare, kv):
                 raise CommitPreconditionFailed(compare.key)
         _, on_object, on_marker, reencode, pointed = found[:own]
         null: ObjectEntry | None = None
         if pointed is not None and entry.record.versioning != ENABLED:
-            key = keys.versions_of(object_key) + _null_version_suffix(pointed)
+            key = keys.noncurrent_versions_prefix(object_key) + _null_version_suffix(pointed)
             (kv,) = await self._metastore.get_many([key])
             null = entry_or_placeholder(key, kv)
         state = KeyState(
@@ -270,7 +272,7 @@ class VersionCommits:
                 entry, state = await self.read_key_state(
                     entry, write.object_key, new_group=new_group, preconditions=write.preconditions
                 )
-            except (GroupReclaimed, CommitPreconditionFailed):
+            except (BlobGroupReclaimed, CommitPreconditionFailed):
                 if guard.is_unknown and await self._was_committed(write, record):
                     return record  # an earlier attempt arrived late
                 raise
@@ -278,9 +280,9 @@ class VersionCommits:
                 check_write_conditions(conditions, write.object_key, state.object)
             if await self._find_existing_replica(entry, write.object_key, write.cause) is not None:
                 raise PreconditionFailed(REPLICA_HEADER)  # the new blob is not needed
-            record = self._with_final_stamp(entry, state, record, write.cause)
+            record = self._with_final_id_and_order(entry, state, record, write.cause)
             record, tasks = queue_new_version(entry, write.object_key, record, write.cause)
-            ended = versions.replaced_null(state, record)
+            ended = versions.replaced_null_version(state, record)
             self.require_unlocked(ended)
             now_ms = self._clock.now_ms()
             events = queue_event(entry, write.cause, write.object_key, record, now_ms)
@@ -294,20 +296,22 @@ class VersionCommits:
             operations = (*write.operations, *extra_writes, *events, *tasks)
             if record.order > state.order:
                 value = write.value if record is write.record else encode(record)
-                writes = versions.make_current(state, record, value, now_ms)
+                writes = versions.make_current_writes(state, record, value, now_ms)
             else:
-                version_key, writes = versions.insert_noncurrent(state, record)
+                version_key, writes = versions.insert_noncurrent_writes(state, record)
                 compares.append(absent(version_key))
                 operations = _move_reencode_marker(version_key, write.object_key, operations)
             if write.is_new:
-                compares.append(blob_groups.first_commit_compare(record.group))
+                compares.append(blob_groups.group_unclaimed_compare(record.group))
             elif write.is_copy and state.present is None:
                 compares.extend(
-                    await blob_groups.replay_guard(self._metastore, keys.garbage(record.group))
+                    await blob_groups.build_replay_guard_compares(
+                        self._metastore, keys.garbage(record.group)
+                    )
                 )
             txn = Txn(tuple(compares), writes.operations(operations))
             replaced = None if ended is None else ended.record
-            growth = partial(growth_of, record, replaced, write.counted_bytes)
+            growth = partial(usage_growth_of_object, record, replaced, write.counted_bytes)
             applied = await self._quotas.run(entry, growth, txn, write.carrier)
             if applied.succeeded:
                 return record
@@ -322,7 +326,10 @@ class VersionCommits:
     async def _was_committed(self, write: PendingWrite, record: ObjectRecord) -> bool:
         """Return whether `record` was committed by an attempt whose response was lost."""
         return await self.was_committed(
-            write.object_key, record, is_new=write.is_new, window=window_of(write.preconditions)
+            write.object_key,
+            record,
+            is_new=write.is_new,
+            window=find_window_compare(write.preconditions),
         )
 
     async def _find_existing_replica(
@@ -333,7 +340,7 @@ class VersionCommits:
             return None
         return (await self.find(entry, object_key, cause.replica.version_id))[1]
 
-    def _with_final_stamp(
+    def _with_final_id_and_order(
         self, entry: BucketEntry, state: KeyState, record: ObjectRecord, cause: EventCause | None
     ) -> ObjectRecord:
         """Return the record with its final version id and order, above the current version's.
@@ -344,8 +351,8 @@ class VersionCommits:
         if replica is not None:
             record = msgspec.structs.replace(record, modified_ms=replica.modified_ms)
             version_id = replica.version_id if entry.record.versioning == ENABLED else b""
-            if version_id and order_of(version_id) != state.order:
-                order = order_of(version_id)
+            if version_id and order_from_version_id(version_id) != state.order:
+                order = order_from_version_id(version_id)
                 return msgspec.structs.replace(record, version_id=version_id, order=order)
         if is_valid_stamp(
             VersionStamp(record.version_id, record.order),
@@ -353,7 +360,7 @@ class VersionCommits:
             above=state.order,
         ):
             return record
-        return self.with_new_stamp(entry, record, above=state.order)
+        return self.with_new_version_id_and_order(entry, record, above=state.order)
 
     async def was_committed(
         self,
@@ -412,7 +419,7 @@ class VersionCommits:
         Conditions apply to the current version, and a marker does not count as an object. A
         conditional delete of a key without versions does nothing.
         """
-        marker = self.new_marker(entry)
+        marker = self.new_delete_marker(entry)
         with self._transactions.key_locks.for_key(object_key) as key_lock:
             for race in range(RACES_MAX):
                 entry, state = await self.read_key_state(entry, object_key)
@@ -423,16 +430,16 @@ class VersionCommits:
                 known = await self._find_existing_replica(entry, object_key, cause)
                 if known is not None:
                     return CommittedDelete(None, known.record)
-                marker = self.with_new_stamp(entry, marker, above=state.order)
-                marker = self._with_final_stamp(entry, state, marker, cause)
+                marker = self.with_new_version_id_and_order(entry, marker, above=state.order)
+                marker = self._with_final_id_and_order(entry, state, marker, cause)
                 marker, tasks = queue_new_version(entry, object_key, marker, cause)
                 now_ms = self._clock.now_ms()
                 events = queue_event(entry, cause, object_key, marker, now_ms, kind=MARKER_CREATED)
                 compares = (entry.unchanged, *state.compares, *null_version_compares(state))
                 if marker.order > state.order:
-                    writes = versions.make_current(state, marker, encode(marker), now_ms)
+                    writes = versions.make_current_writes(state, marker, encode(marker), now_ms)
                 else:
-                    version_key, writes = versions.insert_noncurrent(state, marker)
+                    version_key, writes = versions.insert_noncurrent_writes(state, marker)
                     compares = (*compares, absent(version_key))
                 txn = Txn(compares, writes.operations((*events, *tasks)))
                 applied = await self._transactions.run(txn)
@@ -495,13 +502,16 @@ class VersionCommits:
         events = queue_event(entry, cause, object_key, version.record, now_ms, kind=DELETED)
         if version.record_key.startswith(keys.VERSIONS):
             writes = versions.remove(version, now_ms)
-            compares = (entry.unchanged, unchanged(version.record_key, version.mod_revision))
+            compares = (
+                entry.unchanged,
+                key_unchanged_condition(version.record_key, version.mod_revision),
+            )
             return Txn(compares, writes.operations(events))
         entry, state = await self.read_key_state(entry, object_key)
         present = state.present
         if present is None or present.mod_revision != version.mod_revision:
             return None
-        others = keys.versions_of(object_key)
+        others = keys.noncurrent_versions_prefix(object_key)
         result = await self._metastore.range(Range(others, prefix_end(others), limit=1))
         newest: ObjectEntry | None = None
         reencode: KeyValue | None = None
@@ -509,8 +519,8 @@ class VersionCommits:
         if result.kvs:
             (kv,) = result.kvs
             newest = entry_or_placeholder(kv.key, kv)
-            (reencode,) = await self._metastore.get_many([keys.reduced_width(kv.key)])
-            extra = (unchanged(kv.key, kv.mod_revision),)
+            (reencode,) = await self._metastore.get_many([keys.reencode_marker_key(kv.key)])
+            extra = (key_unchanged_condition(kv.key, kv.mod_revision),)
         writes = versions.promote(state, newest, reduced_width=reencode is not None, now_ms=now_ms)
         return Txn((entry.unchanged, *state.compares, *extra), writes.operations(events))
 
@@ -530,9 +540,9 @@ def _move_reencode_marker(
     version_key: bytes, object_key: bytes, operations: Sequence[Operation]
 ) -> tuple[Operation, ...]:
     """Move a re-encoding marker in `operations` from the current version to `version_key`."""
-    reencode = keys.reduced_width(object_key)
+    reencode = keys.reencode_marker_key(object_key)
     return tuple(
-        Put(keys.reduced_width(version_key), b"")
+        Put(keys.reencode_marker_key(version_key), b"")
         if isinstance(each, Put) and each.key == reencode
         else each
         for each in operations
@@ -557,7 +567,7 @@ def null_version_compares(state: KeyState) -> tuple[Compare, ...]:
     """Return a transaction condition that the noncurrent null version, if read, is unchanged."""
     if state.null is None:
         return ()
-    return (unchanged(state.null.record_key, state.null.mod_revision),)
+    return (key_unchanged_condition(state.null.record_key, state.null.mod_revision),)
 
 
 def _pick_version(

@@ -18,7 +18,7 @@ from gateway.metadata.objects.event_queue import queue_event
 from gateway.metadata.objects.version_commits import VersionCommits
 from gateway.metadata.records import ListedVersion, ObjectRecord, encode
 from gateway.metadata.transactions.retry import Transactions
-from gateway.metadata.unreadable import listed_versions
+from gateway.metadata.unreadable import decode_versions_for_listing
 from gateway.s3.message import Principal
 from placement.metastore.interface import (
     KeyValue,
@@ -26,8 +26,8 @@ from placement.metastore.interface import (
     Range,
     RangeResult,
     Txn,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
 
 _REFRESHES_MAX = 8
@@ -146,10 +146,10 @@ class VersionStore:
         key = version.record_key
         writes = queue_event(entry, cause, key, record, self._now_ms())
         if record.replication:
-            record, tasks = queue_updated_version(entry, keys.object_of(key), record)
+            record, tasks = queue_updated_version(entry, keys.current_key_of_version(key), record)
             writes = (*writes, *tasks)
         txn = Txn(
-            (entry.unchanged, unchanged(key, version.mod_revision)),
+            (entry.unchanged, key_unchanged_condition(key, version.mod_revision)),
             (Put(key, encode(record)), *writes),
         )
         applied = await self._transactions.run(txn)
@@ -160,7 +160,7 @@ class VersionStore:
 
 
 class BucketVersions:
-    """A `VersionSource` that merges a bucket's current objects, markers and noncurrent versions.
+    """A `VersionPageSource` that merges a bucket's current objects, markers and noncurrent versions.
 
     Each page is read atomically. An unversioned bucket has only current objects.
     """
@@ -168,16 +168,20 @@ class BucketVersions:
     def __init__(self, snapshot: SnapshotReader, entry: BucketEntry) -> None:
         self._snapshot = snapshot
         self._entry = entry
-        objects = keys.objects_of(entry.bucket_id)
+        objects = keys.current_objects_prefix(entry.bucket_id)
         self._families: tuple[bytes, ...] = (objects,)
         if entry.record.versioning:
-            self._families = (objects, keys.marker(objects), keys.versions_of(objects))
+            self._families = (
+                objects,
+                keys.marker(objects),
+                keys.noncurrent_versions_prefix(objects),
+            )
 
     async def page(
         self, prefix: bytes, start: VersionPosition, limit: int
     ) -> VersionPage[ListedVersion]:
         """Return a page of versions. Raises NoSuchBucket if the bucket was deleted or recreated."""
-        ranges = [self._range(family, prefix, start, limit) for family in self._families]
+        ranges = [self._build_key_range(family, prefix, start, limit) for family in self._families]
         requests = [each for each in ranges if each is not None]
         if not requests:
             return VersionPage([], None)
@@ -202,7 +206,7 @@ class BucketVersions:
             items = [item for item in items if item.key != start.key or item.order < below]
         return VersionPage(items, after)
 
-    def _range(
+    def _build_key_range(
         self, family: bytes, prefix: bytes, start: VersionPosition, limit: int
     ) -> Range | None:
         first = family + keys.escape(prefix)
@@ -220,10 +224,10 @@ class BucketVersions:
 
 
 def _to_listing_items(found: Sequence[KeyValue]) -> list[VersionItem[ListedVersion]]:
-    heads = listed_versions(found)
+    heads = decode_versions_for_listing(found)
     return [
         VersionItem(
-            keys.key_of_object(keys.object_of(kv.key)),
+            keys.s3_key_of_record_key(keys.current_key_of_version(kv.key)),
             head.order,
             head,
             latest=not kv.key.startswith(keys.VERSIONS),

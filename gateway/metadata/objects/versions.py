@@ -19,7 +19,13 @@ from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.transactions import blob_groups
-from placement.metastore.interface import Compare, DeleteRange, Operation, Put, unchanged
+from placement.metastore.interface import (
+    Compare,
+    DeleteRange,
+    Operation,
+    Put,
+    key_unchanged_condition,
+)
 
 
 class KeyState(NamedTuple):
@@ -52,8 +58,8 @@ class KeyState(NamedTuple):
     def compares(self) -> tuple[Compare, Compare]:
         """Transaction conditions that the key's current object and marker are unchanged."""
         return (
-            unchanged(self.object_key, self.object_revision),
-            unchanged(keys.marker(self.object_key), self.marker_revision),
+            key_unchanged_condition(self.object_key, self.object_revision),
+            key_unchanged_condition(keys.marker(self.object_key), self.marker_revision),
         )
 
 
@@ -82,7 +88,9 @@ class WriteSet:
         )
 
 
-def make_current(state: KeyState, record: ObjectRecord, value: bytes, now_ms: int) -> WriteSet:
+def make_current_writes(
+    state: KeyState, record: ObjectRecord, value: bytes, now_ms: int
+) -> WriteSet:
     """Return the writes that make `record`, whose encoding is `value`, the current version.
 
     The previous version becomes noncurrent. An existing null version is deleted if `record` is a
@@ -106,7 +114,7 @@ def make_current(state: KeyState, record: ObjectRecord, value: bytes, now_ms: in
     return writes
 
 
-def insert_noncurrent(state: KeyState, record: ObjectRecord) -> tuple[bytes, WriteSet]:
+def insert_noncurrent_writes(state: KeyState, record: ObjectRecord) -> tuple[bytes, WriteSet]:
     """Return the key and the writes that add `record` as a noncurrent version.
 
     The caller must compare that the key is absent.
@@ -144,7 +152,7 @@ def rename(source: KeyState, destination: KeyState, record: ObjectRecord, now_ms
     return writes
 
 
-def replaced_null(state: KeyState, record: ObjectRecord) -> ObjectEntry | None:
+def replaced_null_version(state: KeyState, record: ObjectRecord) -> ObjectEntry | None:
     """Return the null version that `record` replaces, if `record` is a null version itself."""
     if record.version_id:
         return None
@@ -171,19 +179,19 @@ def promote(
     writes = WriteSet()
     writes.delete(present.record_key)
     if state.reduced_width:
-        writes.delete(keys.reduced_width(state.object_key))
+        writes.delete(keys.reencode_marker_key(state.object_key))
     successor: ObjectRecord | None = None
     if newest is not None:
         marker = newest.record.delete_marker
         target = keys.marker(state.object_key) if marker else state.object_key
         writes.delete(newest.record_key)
         if not newest.record.version_id:
-            writes.delete(keys.null_version(state.object_key))
-        successor = _move(writes, newest, target)
+            writes.delete(keys.null_version_pointer_key(state.object_key))
+        successor = _add_version_move_writes(writes, newest, target)
         if reduced_width:
-            writes.delete(keys.reduced_width(newest.record_key))
+            writes.delete(keys.reencode_marker_key(newest.record_key))
             if not marker:
-                writes.put(keys.reduced_width(target), b"")
+                writes.put(keys.reencode_marker_key(target), b"")
     _release_group(writes, present, now_ms, successor=successor)
     return writes
 
@@ -192,18 +200,18 @@ def _make_noncurrent(
     writes: WriteSet, state: KeyState, present: ObjectEntry, *, new_group: bytes
 ) -> None:
     target = keys.version(state.object_key, present.record.order)
-    _move(writes, present, target)
+    _add_version_move_writes(writes, present, target)
     if not present.record.version_id:
         order = present.record.order.to_bytes(8, "big")
-        writes.put(keys.null_version(state.object_key), order)
+        writes.put(keys.null_version_pointer_key(state.object_key), order)
     if state.reduced_width:
         if not present.record.delete_marker:  # a marker has nothing to re-encode
-            writes.put(keys.reduced_width(target), b"")
+            writes.put(keys.reencode_marker_key(target), b"")
         if present.record.group != new_group:
-            writes.delete(keys.reduced_width(state.object_key))
+            writes.delete(keys.reencode_marker_key(state.object_key))
 
 
-def _move(writes: WriteSet, version: ObjectEntry, target: bytes) -> ObjectRecord:
+def _add_version_move_writes(writes: WriteSet, version: ObjectEntry, target: bytes) -> ObjectRecord:
     """Add the writes that move a version and its group reference, and return its new record."""
     record = version.record
     if not record.delete_marker:
@@ -222,7 +230,9 @@ def _move(writes: WriteSet, version: ObjectEntry, target: bytes) -> ObjectRecord
 def _delete_noncurrent(writes: WriteSet, version: ObjectEntry, now_ms: int) -> None:
     writes.delete(version.record_key)
     if not version.record.version_id:
-        writes.delete(keys.null_version(keys.object_of(version.record_key)))
+        writes.delete(
+            keys.null_version_pointer_key(keys.current_key_of_version(version.record_key))
+        )
     _release_group(writes, version, now_ms, successor=None)
 
 

@@ -5,9 +5,9 @@ from typing import Final
 
 from gateway.domain.broker_addresses import (
     BrokerAddressInvalid,
+    broker_system_for_url,
     parse_broker_address,
     parse_broker_credentials,
-    system_of,
 )
 from gateway.domain.notifications import DESTINATION_NAME
 from gateway.metadata import keys
@@ -74,12 +74,12 @@ class Destinations(NamedRecords[DestinationRecord]):
 
         Events from rules that still name it are dropped.
         """
-        events = keys.events_of(name)
+        events = keys.event_queue_prefix(name)
         if not await self._delete(name, DeleteRange(events, prefix_end(events))):
             raise NoSuchDestination(f"there is no destination {name!r}")
 
-    def authorization_of(self, record: DestinationRecord) -> str:
-        """Return a destination's decrypted credentials, or "". Raises UnsealFailed."""
+    def decrypt_credentials(self, record: DestinationRecord) -> str:
+        """Return a destination's decrypted credentials, or "". Raises SecretDecryptionFailed."""
         if not record.authorization:
             return ""
         return self._credentials.open(record.authorization, keys.destination(record.name)).decode()
@@ -87,7 +87,7 @@ class Destinations(NamedRecords[DestinationRecord]):
 
 def _validate_address(url: str, authorization: str) -> None:
     """Validate a destination's URL and credentials. Raises DestinationInvalid."""
-    to_broker = bool(system_of(url))
+    to_broker = bool(broker_system_for_url(url))
     if "@" in re.split(r"[/?#]", url.partition("://")[2], maxsplit=1)[0]:
         place = "credentials file" if to_broker else "Authorization header"
         raise DestinationInvalid(

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
-from gateway.domain.quotas import ZERO_USAGE, Quota, UsageAmount, exceeded_limit
+from gateway.domain.quotas import ZERO_USAGE, Quota, UsageAmount, describe_exceeded_limit
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import QuotaExceeded
@@ -88,10 +88,10 @@ class Quotas:
             bucket_id = key[len(keys.USAGE) :]
             if value is None:
                 self.usage.pop(bucket_id, None)
-                self._forget(bucket_id)
+                self._drop_bucket_usage(bucket_id)
             else:
                 self.usage[bucket_id] = record = decode(UsageRecord, value)
-                self._publish(bucket_id, record)
+                self._apply_published_usage(bucket_id, record)
         elif key.startswith(keys.BUCKET_QUOTAS):
             _update_quota(self.buckets, key[len(keys.BUCKET_QUOTAS) :], value)
         elif key.startswith(keys.ACCOUNT_QUOTAS):
@@ -104,7 +104,7 @@ class Quotas:
         elif key == keys.STORE_SETTINGS:
             self.settings = StoreSettings() if value is None else decode(StoreSettings, value)
 
-    def _publish(self, bucket_id: bytes, record: UsageRecord) -> None:
+    def _apply_published_usage(self, bucket_id: bytes, record: UsageRecord) -> None:
         usage = self._bucket_usage(bucket_id, record.owner)
         known = record.amount
         while usage.unpublished and usage.unpublished[0][0] <= record.revision:
@@ -113,7 +113,7 @@ class Quotas:
         self._add_usage(bucket_id, usage.owner, known.minus(usage.published))
         usage.published, usage.revision = record.amount, record.revision
 
-    def _forget(self, bucket_id: bytes) -> None:
+    def _drop_bucket_usage(self, bucket_id: bytes) -> None:
         """Drop a bucket's usage. Writes in flight still count until they finish."""
         usage = self._bucket_usages.pop(bucket_id, None)
         if usage is None:
@@ -205,7 +205,7 @@ class Quotas:
             usage.unpublished.appendleft((later, oldest.plus(next_one)))
 
 
-def growth_of(
+def usage_growth_of_object(
     record: ObjectRecord, ended: ObjectRecord | None, counted_bytes: int = 0
 ) -> UsageAmount:
     """Return how much a new object adds to its bucket's usage.
@@ -227,6 +227,6 @@ def _update_quota(quotas: dict[K, QuotaRecord], key: K, value: bytes | None) -> 
 
 
 def _require_room(quota: Quota, used: UsageAmount, growth: UsageAmount, whose: str) -> None:
-    broken = exceeded_limit(quota, used, growth)
+    broken = describe_exceeded_limit(quota, used, growth)
     if broken is not None:
         raise QuotaExceeded(f"The quota of {whose}, {broken}, does not leave room for this.")

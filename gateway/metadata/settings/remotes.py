@@ -107,8 +107,8 @@ class Remotes(NamedRecords[RemoteRecord]):
         if not await self._delete(name):
             raise NoSuchRemote(f"there is no remote {name!r}")
 
-    def secret_of(self, record: RemoteRecord) -> str:
-        """Return a remote's decrypted secret key. Raises UnsealFailed."""
+    def decrypt_secret_key(self, record: RemoteRecord) -> str:
+        """Return a remote's decrypted secret key. Raises SecretDecryptionFailed."""
         return self._credentials.open(record.secret, keys.remote(record.name)).decode()
 
 

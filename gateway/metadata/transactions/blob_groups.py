@@ -14,7 +14,7 @@ Each of these rules prevents a specific race:
 - A transaction whose response was lost is sent again, and the first attempt may still arrive later.
   It must not recreate a record that was deleted in between. `g/<group>` records the deletion while
   the write window is open: a first commit requires it to be absent, and a copy requires it to be
-  unchanged (`replay_guard`).
+  unchanged (`build_replay_guard_compares`).
 """
 
 from collections.abc import Sequence
@@ -46,9 +46,9 @@ from placement.metastore.interface import (
     ReplicatedMetastore,
     Txn,
     absent,
-    none_under,
+    key_unchanged_condition,
+    prefix_empty_condition,
     prefix_end,
-    unchanged,
 )
 from placement.metastore.transactions import matches
 
@@ -73,7 +73,9 @@ def garbage_write(record_key: bytes, record: ObjectRecord, now_ms: int) -> Put:
     return Put(keys.garbage(record.group), encode(entry))
 
 
-def release_writes(record_key: bytes, record: ObjectRecord, now_ms: int) -> tuple[Operation, ...]:
+def release_blob_group_writes(
+    record_key: bytes, record: ObjectRecord, now_ms: int
+) -> tuple[Operation, ...]:
     """Return the writes that queue a record's blob group as garbage and drop its reference."""
     garbage = garbage_write(record_key, record, now_ms)
     if record.group_owner:
@@ -81,7 +83,7 @@ def release_writes(record_key: bytes, record: ObjectRecord, now_ms: int) -> tupl
     return (garbage,)
 
 
-def replace_writes(
+def replace_record_writes(
     record_key: bytes,
     record: ObjectRecord,
     value: bytes,
@@ -93,7 +95,7 @@ def replace_writes(
     if record.group_owner:
         operations.append(Put(keys.reference(record.group, record_key), b""))
     if previous is not None and previous.group != record.group:
-        operations.extend(release_writes(record_key, previous, now_ms))
+        operations.extend(release_blob_group_writes(record_key, previous, now_ms))
     return tuple(operations)
 
 
@@ -135,11 +137,11 @@ def delete_txn(
     """
     assert len(targets) <= DELETES_PER_TXN_MAX
     assert len({target.record.group for target in targets}) == len(targets)
-    compares = (bucket, *(unchanged(e.record_key, e.mod_revision) for e in targets))
+    compares = (bucket, *(key_unchanged_condition(e.record_key, e.mod_revision) for e in targets))
     operations: list[Operation] = []
     for target in targets:
         operations.append(DeleteRange(target.record_key))
-        operations.extend(release_writes(target.record_key, target.record, now_ms))
+        operations.extend(release_blob_group_writes(target.record_key, target.record, now_ms))
     assert len(others) <= len(targets)
     operations.extend(others)
     if len(operations) <= OPERATIONS_MAX:
@@ -169,8 +171,8 @@ async def claim(metastore: Metastore, group: bytes, owner_key: bytes, *, now_ms:
     """
     owners = [owner_key]
     if owner_key.startswith(keys.UPLOADS):
-        owners.append(keys.object_of_upload(owner_key))
-    references = keys.references_of(group)
+        owners.append(keys.object_key_of_upload(owner_key))
+    references = keys.group_references_prefix(group)
     garbage_key = keys.garbage(group)
     *found, used, queued = await metastore.read(
         [
@@ -189,15 +191,18 @@ async def claim(metastore: Metastore, group: bytes, owner_key: bytes, *, now_ms:
         entry = GarbageRecord(commit_id=b"", queued_ms=now_ms, group=group, owner_key=owner_key)
         queued_revision = 0
     compares = (
-        *(unchanged(key, present[key].mod_revision if key in present else 0) for key in owners),
-        none_under(references),
-        unchanged(garbage_key, queued_revision),
+        *(
+            key_unchanged_condition(key, present[key].mod_revision if key in present else 0)
+            for key in owners
+        ),
+        prefix_empty_condition(references),
+        key_unchanged_condition(garbage_key, queued_revision),
     )
     claimed = msgspec.structs.replace(entry, claimed=True)
     return Txn(compares, (Put(garbage_key, encode(claimed)),))
 
 
-async def confirm_claims(metastore: Metastore, garbage_keys: Sequence[bytes]) -> None:
+async def confirm_garbage_claims(metastore: Metastore, garbage_keys: Sequence[bytes]) -> None:
     """Check that a majority of etcd members record these garbage entries as claimed.
 
     Call this before deleting their shards. Each etcd member evaluates a transaction against its own
@@ -233,12 +238,14 @@ def _owner_uses_group(owner: KeyValue, group: bytes) -> bool:
         return True
 
 
-def first_commit_compare(group: bytes) -> Compare:
+def group_unclaimed_compare(group: bytes) -> Compare:
     """Return the transaction condition that a new blob group was not claimed as garbage."""
     return absent(keys.garbage(group))
 
 
-async def replay_guard(metastore: Metastore, garbage: bytes) -> tuple[Compare, Compare]:
+async def build_replay_guard_compares(
+    metastore: Metastore, garbage: bytes
+) -> tuple[Compare, Compare]:
     """Return compares that stop a delayed duplicate of a create from undoing a later delete.
 
     Every delete writes the `garbage` key (a group's garbage entry or a tombstone), which stays at
@@ -249,14 +256,14 @@ async def replay_guard(metastore: Metastore, garbage: bytes) -> tuple[Compare, C
         [Range(garbage), Range(keys.WINDOWS, prefix_end(keys.WINDOWS), keys_only=True)]
     )
     return (
-        unchanged(garbage, queued.kvs[0].mod_revision if queued.kvs else 0),
+        key_unchanged_condition(garbage, queued.kvs[0].mod_revision if queued.kvs else 0),
         window_compare([keys.window_number(kv.key) for kv in opened.kvs]),
     )
 
 
 def tombstone_write(name: bytes, now_ms: int) -> Put:
     """Return the write that records the deletion of a bucket, account or IAM entity by its id."""
-    return Put(keys.tombstone(name), encode(GarbageRecord(commit_id=b"", queued_ms=now_ms)))
+    return Put(keys.tombstone_key(name), encode(GarbageRecord(commit_id=b"", queued_ms=now_ms)))
 
 
 def shares_new_blob(other: ObjectRecord | GarbageRecord, record: ObjectRecord) -> bool:

@@ -60,7 +60,7 @@ class GarbageBacklog:
         while self._unpublished and self._unpublished[0][0] <= count.revision:
             self._own -= self._unpublished.popleft()[1]
 
-    def copy_of_published(self) -> "GarbageBacklog":
+    def copy_from_published_count(self) -> "GarbageBacklog":
         """Return a separate backlog that starts from the keeper's last count."""
         backlog = GarbageBacklog(self._clock)
         backlog.publish(self._published)
@@ -71,7 +71,7 @@ class GarbageBacklog:
 
         Call `end` afterwards. Raises GarbageBacklogged if the backlog is full.
         """
-        delay = garbage_backlog.delay_seconds(
+        delay = garbage_backlog.commit_delay_seconds(
             self.waiting + entries,
             garbage_backlog.ENTRIES_BEFORE_SLOWDOWN,
             garbage_backlog.ENTRIES_MAX,

@@ -8,8 +8,8 @@ import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.errors import (
+    BlobGroupReclaimed,
     CommitPreconditionFailed,
-    GroupReclaimed,
     MetadataError,
     NoSuchBucket,
 )
@@ -81,7 +81,7 @@ def _is_permanent(error: Exception) -> bool:
     """
     if isinstance(error, CommitPreconditionFailed):
         return not error.key.startswith(keys.DAMAGE)
-    return isinstance(error, NoSuchBucket | GroupReclaimed)
+    return isinstance(error, NoSuchBucket | BlobGroupReclaimed)
 
 
 class Transactions:
@@ -103,23 +103,23 @@ class Transactions:
         """
         queued = count_garbage_entries(txn.success)
         if queued:
-            return self._run_queueing(queued, txn, carrier)
-        return self._run(txn, carrier)
+            return self._run_with_garbage_backlog(queued, txn, carrier)
+        return self._run_with_retries(txn, carrier)
 
-    async def _run_queueing(
+    async def _run_with_garbage_backlog(
         self, queued: int, txn: Txn, carrier: ShardCarrier | None
     ) -> TxnOutcome:
         await self.backlog.begin(queued)
         revision = 0
         try:
-            applied = await self._run(txn, carrier)
+            applied = await self._run_with_retries(txn, carrier)
             revision = applied.revision if applied.succeeded else 0
             return applied
         finally:
             # A write with an unknown outcome counts once the keeper has seen it.
             self.backlog.end(queued, revision)
 
-    async def _run(self, txn: Txn, carrier: ShardCarrier | None) -> TxnOutcome:
+    async def _run_with_retries(self, txn: Txn, carrier: ShardCarrier | None) -> TxnOutcome:
         unknown: OutcomeUnknown | None = None
         began = self._clock.monotonic()
         tries = pauses = 0

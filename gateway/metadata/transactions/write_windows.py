@@ -32,12 +32,12 @@ def is_open(window: Compare, open_windows: Collection[int]) -> bool:
     return window in {exists(keys.window(number)) for number in open_windows}
 
 
-def window_of(compares: Iterable[Compare]) -> Compare | None:
+def find_window_compare(compares: Iterable[Compare]) -> Compare | None:
     """Return the condition on a write window among a transaction's conditions, or None."""
-    return next(filter(is_window, compares), None)
+    return next(filter(is_window_compare, compares), None)
 
 
-def is_window(compare: Compare) -> bool:
+def is_window_compare(compare: Compare) -> bool:
     return compare.key == keys.WINDOWED or compare.key.startswith(keys.WINDOWS)
 
 

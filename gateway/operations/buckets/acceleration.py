@@ -9,9 +9,9 @@ from gateway.metadata.records import BucketRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketTarget,
-    change_bucket,
     decode_bucket_target,
     find_bucket,
+    update_bucket_record,
 )
 from gateway.s3.documents.fixed import SUSPENDED, enables_acceleration
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
@@ -43,7 +43,7 @@ async def _put(context: Context, params: PutAccelerationInput) -> None:
             )
         return msgspec.structs.replace(record, acceleration_suspended=True)
 
-    await change_bucket(context, params.target, change)
+    await update_bucket_record(context, params.target, change)
 
 
 async def _get(context: Context, params: BucketTarget) -> bool:
@@ -51,7 +51,7 @@ async def _get(context: Context, params: BucketTarget) -> bool:
     return entry.record.acceleration_suspended
 
 
-def _encode(suspended: bool) -> S3Response:
+def _encode_acceleration_status(suspended: bool) -> S3Response:
     return xml_response(
         "AccelerateConfiguration", [element("Status", SUSPENDED)] if suspended else []
     )
@@ -73,6 +73,6 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         permission="s3:GetAccelerateConfiguration",
         decode=decode_bucket_target,
         handle=_get,
-        encode=_encode,
+        encode=_encode_acceleration_status,
     ),
 )

@@ -21,10 +21,10 @@ from gateway.operations.acl_grants import (
 )
 from gateway.operations.bucket_settings import BucketTarget, decode_bucket_target, find_bucket
 from gateway.operations.continuation_tokens import decode_token, encode_token
-from gateway.s3.addressing import is_bucket_name, regional_namespace
+from gateway.s3.addressing import is_bucket_name, parse_regional_bucket_name
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES, parse_create_bucket
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
-from gateway.s3.headers import format_modified, parse_digits
+from gateway.s3.headers import format_modified_time, parse_digits
 from gateway.s3.message import BUCKET_REGION, Principal, S3Request, S3Response
 from gateway.s3.xml import XML_HEADERS, element, xml_response
 
@@ -98,7 +98,7 @@ async def _list_buckets(context: Context, params: ListBucketsInput) -> ListBucke
 def _encode_list_buckets(output: ListBucketsResult) -> S3Response:
     lines = [
         f"<Bucket><Name>{each.name}</Name>"
-        f"<CreationDate>{format_modified(each.created_ms)}</CreationDate>"
+        f"<CreationDate>{format_modified_time(each.created_ms)}</CreationDate>"
         # AWS includes the region only if the request has a parameter.
         f"{_region_element(output, each.region)}{element('BucketArn', _arn(each.name))}</Bucket>"
         for each in output.page.buckets
@@ -174,10 +174,10 @@ def _decode_create_bucket(request: S3Request) -> CreateBucketInput:
 async def _create_bucket(context: Context, params: CreateBucketInput) -> str:
     require_service_action(params.principal, _CREATE)
     _check_location(params.location, context.region)
-    for action in _additional_actions(params):
+    for action in _additional_required_actions(params):
         require_service_action(params.principal, action)
     owner = params.principal.account_id
-    namespace = regional_namespace(params.bucket)
+    namespace = parse_regional_bucket_name(params.bucket)
     if namespace != (owner, context.region) and (params.regional or namespace is not None):
         raise S3Error(ErrorCode.INVALID_BUCKET_NAME, details={"BucketName": params.bucket})
     grants = None
@@ -208,7 +208,7 @@ async def _create_bucket(context: Context, params: CreateBucketInput) -> str:
     return params.bucket
 
 
-def _additional_actions(params: CreateBucketInput) -> Iterator[str]:
+def _additional_required_actions(params: CreateBucketInput) -> Iterator[str]:
     """Yield the additional permissions that the new bucket's initial settings require.
 
     Source: S3 API Reference, CreateBucket, "Permissions".

@@ -57,7 +57,7 @@ def _decode_put(request: S3Request) -> SetCorsInput:
     )
 
 
-async def _set(context: Context, params: SetCorsInput) -> None:
+async def _set_cors_rules(context: Context, params: SetCorsInput) -> None:
     packed = pack_cors(params.rules) if params.rules else b""
 
     await set_bucket_fields(context, params.target, cors=packed)
@@ -151,7 +151,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("cors",)),
         permission="s3:PutBucketCORS",
         decode=_decode_put,
-        handle=_set,
+        handle=_set_cors_rules,
         encode=lambda _: S3Response(200),
         document_limit_bytes=CORS_DOCUMENT_LIMIT_BYTES,
     ),
@@ -168,7 +168,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("cors",)),
         permission="s3:PutBucketCORS",
         decode=lambda request: SetCorsInput(decode_bucket_target(request)),
-        handle=_set,
+        handle=_set_cors_rules,
         encode=lambda _: S3Response(204),
     ),
 )

@@ -13,7 +13,7 @@ from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import element, xml_response
 
 
-def _encode_payer(_: BucketEntry) -> S3Response:
+def _encode_request_payment(_: BucketEntry) -> S3Response:
     return xml_response("RequestPaymentConfiguration", [element("Payer", BUCKET_OWNER)])
 
 
@@ -60,7 +60,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         permission="s3:GetBucketRequestPayment",
         decode=decode_bucket_target,
         handle=find_bucket,
-        encode=_encode_payer,
+        encode=_encode_request_payment,
     ),
     Operation(
         name="PutBucketRequestPayment",

@@ -27,9 +27,9 @@ from gateway.metadata.records import BucketRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketTarget,
-    change_bucket,
     decode_bucket_target,
     find_bucket,
+    update_bucket_record,
 )
 from gateway.operations.continuation_tokens import decode_token, encode_token
 from gateway.s3.documents.inventory import InventoryFields, inventory_elements, parse_inventory
@@ -100,7 +100,7 @@ async def _put(context: Context, params: PutInventoryInput) -> None:
         rules = unpack_inventories(record.inventories, entry.name)
         return _with_rules(record, (*(each for each in rules if each.id != rule.id), rule))
 
-    await change_bucket(context, params.target, change)
+    await update_bucket_record(context, params.target, change)
 
 
 def _with_rules(record: BucketRecord, rules: InventoryRules) -> BucketRecord:
@@ -155,7 +155,7 @@ async def _delete(context: Context, params: InventoryIdInput) -> None:
         rules = unpack_inventories(record.inventories, params.target.bucket)
         return _with_rules(record, tuple(rule for rule in rules if rule.id != params.id))
 
-    await change_bucket(context, params.target, change)
+    await update_bucket_record(context, params.target, change)
 
 
 def _decode_list(request: S3Request) -> ListInventoriesInput:

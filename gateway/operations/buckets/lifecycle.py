@@ -58,7 +58,7 @@ def _decode_put(request: S3Request) -> SetLifecycleInput:
     return SetLifecycleInput(decode_bucket_target(request), parse_lifecycle(document), minimum)
 
 
-def lifecycle_rule(fields: LifecycleFields) -> LifecycleRule:
+def build_lifecycle_rule(fields: LifecycleFields) -> LifecycleRule:
     """Build a lifecycle rule from the fields parsed from its XML."""
     transitions = {
         name: tuple(Transition(**transition) for transition in fields.get(name, ()))
@@ -67,7 +67,7 @@ def lifecycle_rule(fields: LifecycleFields) -> LifecycleRule:
     return LifecycleRule(**{**fields, **transitions})
 
 
-def lifecycle_fields(rule: LifecycleRule) -> LifecycleFields:
+def lifecycle_rule_to_fields(rule: LifecycleRule) -> LifecycleFields:
     """Convert a lifecycle rule to the fields that `rule_element` renders."""
     fields = msgspec.structs.asdict(rule)
     for name in _TRANSITION_FIELDS:
@@ -81,7 +81,7 @@ def _build_rule(context: Context, fields: LifecycleFields, minimum: str) -> Life
     Raises InvalidArgument, MalformedXML or NotImplemented.
     """
     rule_id = fields["id"] or context.randomness.token(_ID_SIZE_BYTES).hex()
-    rule = lifecycle_rule({**fields, "id": rule_id, "transition_minimum": minimum})
+    rule = build_lifecycle_rule({**fields, "id": rule_id, "transition_minimum": minimum})
     for transition in (*rule.transitions, *rule.noncurrent_transitions):
         _check_storage_class(context, transition.storage_class)
     reason = find_transition_error(rule)
@@ -99,7 +99,7 @@ def _check_storage_class(context: Context, name: str) -> None:
         raise malformed_xml("StorageClass must be a class that objects can transition to")
 
 
-async def _set(context: Context, params: SetLifecycleInput) -> None:
+async def _set_lifecycle_rules(context: Context, params: SetLifecycleInput) -> None:
     packed = b""
     if params.rules:
         packed = pack_lifecycle(
@@ -120,14 +120,14 @@ async def _get(context: Context, params: BucketTarget) -> LifecycleRules:
 
 def _encode(rules: LifecycleRules) -> S3Response:
     response = xml_response(
-        "LifecycleConfiguration", [rule_element(lifecycle_fields(r)) for r in rules]
+        "LifecycleConfiguration", [rule_element(lifecycle_rule_to_fields(r)) for r in rules]
     )
     response.headers.append((_MINIMUM_SIZE_HEADER, rules[0].transition_minimum or ALL_CLASSES))
     return response
 
 
 async def _put(context: Context, params: SetLifecycleInput) -> str:
-    await _set(context, params)
+    await _set_lifecycle_rules(context, params)
     return params.minimum
 
 
@@ -159,7 +159,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("lifecycle",)),
         permission="s3:PutLifecycleConfiguration",
         decode=lambda request: SetLifecycleInput(decode_bucket_target(request)),
-        handle=_set,
+        handle=_set_lifecycle_rules,
         encode=lambda _: S3Response(204),
     ),
 )

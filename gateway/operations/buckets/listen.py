@@ -16,11 +16,11 @@ from gateway.authorization import refresh_principal, require_service_action
 from gateway.caller_identity import get_session_token, look_up_identity
 from gateway.context import Context
 from gateway.domain.notifications import MINIO_EVENTS
-from gateway.domain.versions import version_text
+from gateway.domain.versions import format_version_id
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, etag_text
 from gateway.metadata.errors import MetadataError
-from gateway.metadata.objects.object_changes import ObjectChange, TooManyFollowers
+from gateway.metadata.objects.object_changes import ObjectChange, TooManyChangeStreams
 from gateway.metadata.records import BucketRecord, decode
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
@@ -105,7 +105,7 @@ class EventStream:
         self._context = context
         self._params = params
         self._entry = entry
-        self._names = _BucketNames(context, params.principal.account_id)
+        self._names = _BucketNameCache(context, params.principal.account_id)
         if entry is not None:
             self._names.known[entry.bucket_id] = entry.name, entry.record
 
@@ -138,7 +138,7 @@ class EventStream:
                     checked_at = now
                     if not await self._is_still_authorized():
                         return
-        except (PlacementError, MetadataError, TooManyFollowers, StopAsyncIteration):
+        except (PlacementError, MetadataError, TooManyChangeStreams, StopAsyncIteration):
             return
         finally:
             if waiting is not None:
@@ -173,7 +173,7 @@ class EventStream:
         return entry.bucket_id == self._entry.bucket_id
 
 
-class _BucketNames:
+class _BucketNameCache:
     """A cache of the names and records of one account's buckets, keyed by bucket ID."""
 
     def __init__(self, context: Context, account_id: str) -> None:
@@ -185,7 +185,7 @@ class _BucketNames:
     async def look_up(self, bucket_id: BucketId) -> tuple[str, BucketRecord] | None:
         """Return a bucket's name and its record at creation, or None if another account owns it."""
         if bucket_id not in self.known:
-            prefix = keys.owned_buckets(self._account_id)
+            prefix = keys.owned_buckets_prefix(self._account_id)
             owned = await self._metastore.range(Range(prefix, prefix_end(prefix)))
             if len(self.known) >= _NAMES_MAX:
                 self.known.clear()
@@ -229,7 +229,7 @@ def _object_fields(change: ObjectChange) -> dict[str, Any]:
         fields |= {"size": record.size_bytes, "eTag": etag_text(record)}
         fields["contentType"] = record.content_type or "binary/octet-stream"
     if record is not None and record.version_id:
-        fields["versionId"] = version_text(record.version_id)
+        fields["versionId"] = format_version_id(record.version_id)
     return {**fields, "sequencer": f"{change.revision:016X}"}
 
 
@@ -242,7 +242,7 @@ async def _listen(context: Context, params: ListenInput) -> EventStream:
     return EventStream(context, params, entry)
 
 
-def _operation(name: str, resource: ResourceKind) -> AnyOperation:
+def _build_listen_operation(name: str, resource: ResourceKind) -> AnyOperation:
     return Operation(
         name=name,
         # Any other value of `events` is ignored, as in AWS, and the request is a listing.
@@ -255,6 +255,6 @@ def _operation(name: str, resource: ResourceKind) -> AnyOperation:
 
 
 OPERATIONS: tuple[AnyOperation, ...] = (
-    _operation("ListenNotification", ResourceKind.SERVICE),
-    _operation("ListenBucketNotification", ResourceKind.BUCKET),
+    _build_listen_operation("ListenNotification", ResourceKind.SERVICE),
+    _build_listen_operation("ListenBucketNotification", ResourceKind.BUCKET),
 )

@@ -16,15 +16,15 @@ from gateway.domain.listing import (
     ListingPosition,
     ListingQuery,
     StartMode,
-    after_marker,
-    after_start,
     list_keys,
+    position_after_marker,
+    position_for_start_after,
 )
 from gateway.metadata.records import ListedChecksum, ListedObject
-from gateway.metadata.unreadable import listed_objects
+from gateway.metadata.unreadable import decode_objects_for_listing
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.acl_grants import owner_elements
-from gateway.operations.continuation_tokens import invalid_token
+from gateway.operations.continuation_tokens import invalid_token_error
 from gateway.s3.errors import invalid_argument
 from gateway.s3.headers import parse_digits
 from gateway.s3.message import Principal, S3Request, S3Response
@@ -112,7 +112,7 @@ def _decode(request: S3Request, marker_name: str, *, token: str | None = None) -
     if token:  # an empty token is echoed but otherwise ignored
         after: ListingPosition | None = _parse_token(token)
     else:
-        position_of = after_marker if marker_name == "marker" else after_start
+        position_of = position_after_marker if marker_name == "marker" else position_for_start_after
         after = position_of(marker.encode(), prefix_bytes, delimiter_bytes)
     return ListObjectsInput(
         bucket=request.bucket,
@@ -159,7 +159,7 @@ def _decode_v2(request: S3Request) -> ListObjectsInput:
     return _decode(request, "start-after", token=token)
 
 
-def make_token(position: ListingPosition) -> str:
+def encode_continuation_token(position: ListingPosition) -> str:
     """Encode a listing position as a continuation token that survives restarts and deletes."""
     raw = bytes((_TOKEN_VERSION, _TOKEN_ORIGINS[position.origin])) + position.key
     return urlsafe_b64encode(raw).decode()
@@ -174,7 +174,7 @@ def _parse_token(token: str) -> ListingPosition:
                 return ListingPosition(_ORIGINS[raw[1]], raw[2:])
     except (binascii.Error, ValueError):
         pass
-    raise invalid_token(token)
+    raise invalid_token_error(token)
 
 
 # Handling
@@ -183,7 +183,7 @@ def _parse_token(token: str) -> ListingPosition:
 async def _list(context: Context, params: ListObjectsInput) -> ListObjectsResult:
     entry = await context.metadata.bucket(params.bucket, params.principal)
     listing = await list_keys(context.metadata.pages(entry), params.question)
-    records = listed_objects(listing.values)
+    records = decode_objects_for_listing(listing.values)
     owners: dict[str, str] = {}
     # S3 does not reveal owners to anonymous callers.
     if params.fetch_owner and params.principal.account_id != ANONYMOUS_ACCOUNT_ID:
@@ -215,7 +215,7 @@ def escape_keys(keys: list[bytes], params: ListingInput) -> list[str]:
     return [text(key.decode()) for key in keys]
 
 
-def checksum_summary(checksum: ListedChecksum | None) -> str:
+def render_checksum_elements(checksum: ListedChecksum | None) -> str:
     """Render the checksum algorithm and type elements of a listed object."""
     if checksum is None:
         return ""
@@ -243,7 +243,7 @@ def _contents_elements(output: ListObjectsResult) -> list[str]:
             etag = f"{etag}-{record.etag_parts}"
         if record.checksum != previous_checksum:
             previous_checksum = record.checksum
-            summary = checksum_summary(previous_checksum)
+            summary = render_checksum_elements(previous_checksum)
         lines.append(
             f"<Contents><Key>{key}</Key>"
             f"<LastModified>{stamp}</LastModified>"
@@ -306,7 +306,7 @@ def _encode_v2(output: ListObjectsResult) -> S3Response:
     if params.token is not None:
         head.append(element("ContinuationToken", params.token))
     if listing.next is not None:
-        head.append(element("NextContinuationToken", make_token(listing.next)))
+        head.append(element("NextContinuationToken", encode_continuation_token(listing.next)))
     if params.marker:
         head.append(key_element("StartAfter", params.marker, params))
     head.append(element("KeyCount", str(len(listing.keys) + len(listing.prefixes))))

@@ -13,20 +13,20 @@ from gateway.domain.notifications import (
     EventCause,
     NotificationRule,
     NotificationRules,
-    destination_of,
-    events_for,
+    allowed_events_for_arn,
     has_overlapping_rules,
+    rule_destination_name,
 )
 from gateway.metadata.buckets.notifications import pack_notifications
 from gateway.metadata.objects.event_queue import TEST_EVENT, queue_test_event
 from gateway.metadata.records import BucketRecord
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, build_event_cause
 from gateway.operations.bucket_settings import (
     BucketTarget,
-    change_bucket,
     decode_bucket_target,
     find_bucket,
     required_document,
+    update_bucket_record,
 )
 from gateway.s3.documents.notification import (
     NOTIFICATION_DOCUMENT_LIMIT_BYTES,
@@ -61,7 +61,7 @@ def _decode_put(request: S3Request) -> PutNotificationsInput:
         decode_bucket_target(request),
         parse_notifications(required_document(request)),
         request.headers.get(_SKIP, "").lower() == "true",
-        change_cause(request, TEST_EVENT),
+        build_event_cause(request, TEST_EVENT),
     )
 
 
@@ -69,7 +69,7 @@ def _build_rule(context: Context, fields: NotificationFields) -> NotificationRul
     rule_id = fields["id"] or context.randomness.token(_ID_SIZE_BYTES).hex()
     rule = NotificationRule(**{**fields, "id": rule_id})
     for event in rule.events:
-        if event not in events_for(rule.arn):
+        if event not in allowed_events_for_arn(rule.arn):
             raise invalid_argument(
                 "Event", event, "A specified event is not supported for notifications."
             )
@@ -79,7 +79,7 @@ def _build_rule(context: Context, fields: NotificationFields) -> NotificationRul
 async def _check_destinations(context: Context, rules: NotificationRules) -> None:
     """Raise InvalidArgument unless every rule's destination exists."""
     for rule in rules:
-        name = destination_of(rule)
+        name = rule_destination_name(rule)
         if name is None or not await context.metadata.destinations.has(name):
             raise invalid_argument(
                 rule.arn,
@@ -88,7 +88,7 @@ async def _check_destinations(context: Context, rules: NotificationRules) -> Non
             )
 
 
-async def _put(context: Context, params: PutNotificationsInput) -> None:
+async def _put_notifications(context: Context, params: PutNotificationsInput) -> None:
     await find_bucket(context, params.target)
     rules = tuple(_build_rule(context, fields) for fields in params.rules)
     if has_overlapping_rules(rules):
@@ -106,7 +106,7 @@ async def _put(context: Context, params: PutNotificationsInput) -> None:
     def change(record: BucketRecord) -> BucketRecord:
         return msgspec.structs.replace(record, notifications=packed)
 
-    entry = await change_bucket(context, params.target, change)
+    entry = await update_bucket_record(context, params.target, change)
     if not params.skip_test_event:
         now_ms = context.metadata.now_ms()
         tests = [
@@ -120,7 +120,7 @@ async def _put(context: Context, params: PutNotificationsInput) -> None:
             await context.metadata.transactions.run(Txn((), tuple(tests)))
 
 
-async def _get(context: Context, params: BucketTarget) -> NotificationRules:
+async def _get_notifications(context: Context, params: BucketTarget) -> NotificationRules:
     return (await find_bucket(context, params)).notifications
 
 
@@ -135,7 +135,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("notification",)),
         permission="s3:PutBucketNotification",
         decode=_decode_put,
-        handle=_put,
+        handle=_put_notifications,
         encode=lambda _: S3Response(200),
         document_limit_bytes=NOTIFICATION_DOCUMENT_LIMIT_BYTES,
     ),
@@ -144,7 +144,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("GET", ResourceKind.BUCKET, ("notification",)),
         permission="s3:GetBucketNotification",
         decode=decode_bucket_target,
-        handle=_get,
+        handle=_get_notifications,
         encode=_encode,
     ),
 )

@@ -11,9 +11,9 @@ from gateway.metadata.records import BucketRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketTarget,
-    change_bucket,
     decode_bucket_target,
     find_bucket,
+    update_bucket_record,
 )
 from gateway.s3.documents.access import parse_ownership
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
@@ -37,16 +37,16 @@ def _decode_put(request: S3Request) -> SetOwnershipInput:
     return SetOwnershipInput(decode_bucket_target(request), ownership)
 
 
-async def _set(context: Context, params: SetOwnershipInput) -> None:
+async def _set_ownership(context: Context, params: SetOwnershipInput) -> None:
     def change(record: BucketRecord) -> BucketRecord:
         if params.ownership == ENFORCED and not acl.is_private(record.acl, record.owner):
             raise S3Error(ErrorCode.INVALID_BUCKET_ACL_WITH_OWNERSHIP)
         return msgspec.structs.replace(record, ownership=params.ownership)
 
-    await change_bucket(context, params.target, change)
+    await update_bucket_record(context, params.target, change)
 
 
-async def _get(context: Context, params: BucketTarget) -> str:
+async def _get_ownership(context: Context, params: BucketTarget) -> str:
     entry = await find_bucket(context, params)
     if not entry.record.ownership:
         raise S3Error(ErrorCode.NO_SUCH_OWNERSHIP_CONTROLS, details={"BucketName": params.bucket})
@@ -64,7 +64,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("ownershipControls",)),
         permission="s3:PutBucketOwnershipControls",
         decode=_decode_put,
-        handle=_set,
+        handle=_set_ownership,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
     ),
@@ -73,7 +73,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("GET", ResourceKind.BUCKET, ("ownershipControls",)),
         permission="s3:GetBucketOwnershipControls",
         decode=decode_bucket_target,
-        handle=_get,
+        handle=_get_ownership,
         encode=_encode,
     ),
     Operation(
@@ -81,7 +81,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("ownershipControls",)),
         permission="s3:PutBucketOwnershipControls",
         decode=lambda request: SetOwnershipInput(decode_bucket_target(request), ""),
-        handle=_set,
+        handle=_set_ownership,
         encode=lambda _: S3Response(204),
     ),
 )

@@ -55,7 +55,7 @@ def _require_owner_account(record: BucketRecord, params: BucketTarget) -> None:
         raise S3Error(ErrorCode.METHOD_NOT_ALLOWED)
 
 
-async def _put(context: Context, params: PutPolicyInput) -> None:
+async def _put_policy(context: Context, params: PutPolicyInput) -> None:
     public = is_public(params.policy)
     packed = pack_policy(params.text)
     metadata = context.metadata
@@ -73,7 +73,7 @@ async def _put(context: Context, params: PutPolicyInput) -> None:
     await metadata.change_bucket(params.target.bucket, params.target.principal, change)
 
 
-async def _get(context: Context, params: BucketTarget) -> bytes:
+async def _get_policy(context: Context, params: BucketTarget) -> bytes:
     entry = await find_bucket(context, params)
     _require_owner_account(entry.record, params)
     if not entry.record.policy:
@@ -117,7 +117,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("policy",)),
         permission="s3:PutBucketPolicy",
         decode=_decode_put,
-        handle=_put,
+        handle=_put_policy,
         encode=lambda _: S3Response(204),
         # Larger than the policy limit, so that an oversized policy gets AWS's error.
         document_limit_bytes=4 * BUCKET_POLICY_SIZE_BYTES_MAX,
@@ -127,7 +127,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("GET", ResourceKind.BUCKET, ("policy",)),
         permission="s3:GetBucketPolicy",
         decode=decode_bucket_target,
-        handle=_get,
+        handle=_get_policy,
         encode=lambda text: S3Response(200, [("Content-Type", "application/json")], text),
     ),
     Operation(

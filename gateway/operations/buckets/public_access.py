@@ -33,11 +33,11 @@ def _decode_put(request: S3Request) -> SetPublicAccessBlockInput:
     )
 
 
-async def _set(context: Context, params: SetPublicAccessBlockInput) -> None:
+async def _set_public_access_block(context: Context, params: SetPublicAccessBlockInput) -> None:
     await set_bucket_fields(context, params.target, public_access_block=params.block)
 
 
-async def _get(context: Context, params: BucketTarget) -> BlockSettings:
+async def _get_public_access_block(context: Context, params: BucketTarget) -> BlockSettings:
     entry = await find_bucket(context, params)
     block = entry.record.public_access_block
     if block is None:
@@ -55,7 +55,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("publicAccessBlock",)),
         permission="s3:PutBucketPublicAccessBlock",
         decode=_decode_put,
-        handle=_set,
+        handle=_set_public_access_block,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
     ),
@@ -64,7 +64,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("GET", ResourceKind.BUCKET, ("publicAccessBlock",)),
         permission="s3:GetBucketPublicAccessBlock",
         decode=decode_bucket_target,
-        handle=_get,
+        handle=_get_public_access_block,
         encode=_encode,
     ),
     Operation(
@@ -72,7 +72,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("publicAccessBlock",)),
         permission="s3:PutBucketPublicAccessBlock",
         decode=lambda request: SetPublicAccessBlockInput(decode_bucket_target(request), None),
-        handle=_set,
+        handle=_set_public_access_block,
         encode=lambda _: S3Response(204),
     ),
 )

@@ -16,7 +16,7 @@ from gateway.domain.replication import (
     ReplicationRule,
     ReplicationTarget,
     destination_id,
-    target_of,
+    parse_destination_arn,
 )
 from gateway.domain.tags import OBJECT_TAGS_MAX, check_tags
 from gateway.domain.versions import ENABLED
@@ -26,11 +26,11 @@ from gateway.metadata.records import BucketRecord, encode
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketTarget,
-    change_bucket,
     decode_bucket_target,
     find_bucket,
     required_document,
     set_bucket_fields,
+    update_bucket_record,
 )
 from gateway.s3.addressing import is_legacy_bucket_name
 from gateway.s3.documents.replication import (
@@ -104,7 +104,7 @@ def _parse_destination(arn: str) -> ReplicationTarget:
 
     Raises InvalidArgument or NotImplemented.
     """
-    target = target_of(arn)
+    target = parse_destination_arn(arn)
     if target is None or not is_legacy_bucket_name(target.bucket):
         raise invalid_argument("Bucket", arn, "Invalid bucket ARN")
     if not target.remote:
@@ -116,7 +116,7 @@ def _parse_destination(arn: str) -> ReplicationTarget:
     return target
 
 
-async def _put(context: Context, params: PutReplicationInput) -> None:
+async def _put_replication(context: Context, params: PutReplicationInput) -> None:
     current = await find_bucket(context, params.target)
     rules = tuple(_build_rule(context, fields) for fields in params.rules)
     await _check_destinations(context, current.record.owner, rules)
@@ -133,10 +133,11 @@ async def _put(context: Context, params: PutReplicationInput) -> None:
             )
         return msgspec.structs.replace(record, replication=packed)
 
-    entry = await change_bucket(context, params.target, change)
+    entry = await update_bucket_record(context, params.target, change)
     destinations = {rule.destination for rule in rules if rule.existing and rule.is_enabled}
     queues = [
-        keys.replication_queue(entry.bucket_id, destination_id(each)) for each in destinations
+        keys.replication_queue_prefix(entry.bucket_id, destination_id(each))
+        for each in destinations
     ]
     if queues:
         initial_record = encode(BackfillRecord(bucket=entry.name))
@@ -144,7 +145,7 @@ async def _put(context: Context, params: PutReplicationInput) -> None:
         await context.metadata.transactions.run(Txn((), puts))
 
 
-async def _get(context: Context, params: BucketTarget) -> Replication:
+async def _get_replication(context: Context, params: BucketTarget) -> Replication:
     entry = await find_bucket(context, params)
     if entry.replication is None:
         raise S3Error(ErrorCode.NO_SUCH_REPLICATION, details={"BucketName": params.bucket})
@@ -167,7 +168,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("replication",)),
         permission="s3:PutReplicationConfiguration",
         decode=_decode_put,
-        handle=_put,
+        handle=_put_replication,
         encode=lambda _: S3Response(200),
         document_limit_bytes=REPLICATION_DOCUMENT_LIMIT_BYTES,
     ),
@@ -176,7 +177,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("GET", ResourceKind.BUCKET, ("replication",)),
         permission="s3:GetReplicationConfiguration",
         decode=decode_bucket_target,
-        handle=_get,
+        handle=_get_replication,
         encode=_encode,
     ),
     Operation(

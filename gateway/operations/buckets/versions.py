@@ -11,32 +11,37 @@ from gateway.domain.version_listing import (
     VersionListing,
     VersionPosition,
     VersionQuery,
-    after_key_marker,
     list_versions,
+    position_after_key_marker,
 )
-from gateway.domain.versions import ENABLED, RANDOM_SIZE_BYTES, order_of, version_text
+from gateway.domain.versions import (
+    ENABLED,
+    RANDOM_SIZE_BYTES,
+    format_version_id,
+    order_from_version_id,
+)
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord, ListedVersion
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.acl_grants import owner_elements
 from gateway.operations.bucket_settings import (
     BucketTarget,
-    change_bucket,
     decode_bucket_target,
     find_bucket,
+    update_bucket_record,
 )
 from gateway.operations.buckets.listing import (
-    checksum_summary,
     escape_keys,
     key_element,
     parse_listing_options,
     parse_max_keys,
     prefix_elements,
+    render_checksum_elements,
 )
 from gateway.operations.objects.headers import parse_version_id
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES, parse_versioning
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
-from gateway.s3.headers import format_modified
+from gateway.s3.headers import format_modified_time
 from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.xml import boolean_element, element, xml_response
 
@@ -61,7 +66,7 @@ def _decode_set(request: S3Request) -> PutVersioningInput:
     return PutVersioningInput(decode_bucket_target(request), state)
 
 
-async def _set(context: Context, params: PutVersioningInput) -> None:
+async def _set_versioning(context: Context, params: PutVersioningInput) -> None:
     def change(record: BucketRecord) -> BucketRecord:
         if record.object_lock and params.state != ENABLED:
             raise S3Error(
@@ -78,7 +83,7 @@ async def _set(context: Context, params: PutVersioningInput) -> None:
             )
         return msgspec.structs.replace(record, versioning=params.state)
 
-    await change_bucket(context, params.target, change)
+    await update_bucket_record(context, params.target, change)
 
 
 def _encode_state(entry: BucketEntry) -> S3Response:
@@ -137,7 +142,7 @@ def _decode_list(request: S3Request) -> ListVersionsInput:
     )
 
 
-async def _list(context: Context, params: ListVersionsInput) -> ListVersionsResult:
+async def _list_versions(context: Context, params: ListVersionsInput) -> ListVersionsResult:
     entry = await context.metadata.bucket(params.bucket, params.principal)
     question = VersionQuery(
         params.prefix.encode(),
@@ -157,11 +162,11 @@ async def _start_position(
     context: Context, entry: BucketEntry, params: ListVersionsInput
 ) -> VersionPosition | None:
     key, version = params.key_marker.encode(), params.marker_version
-    after_key = after_key_marker(key, params.prefix.encode(), params.delimiter.encode())
+    after_key = position_after_key_marker(key, params.prefix.encode(), params.delimiter.encode())
     if version is None or (after_key is not None and after_key.origin is StartMode.PAST):
         return after_key
     if len(version) > RANDOM_SIZE_BYTES:
-        return VersionPosition(StartMode.AT, key, order_of(version))
+        return VersionPosition(StartMode.AT, key, order_from_version_id(version))
     marker_entry = await context.metadata.versions.find(entry, params.key_marker, version)
     # If the marker's null version has been deleted, its position is unknown. Repeating some
     # versions of the key is safer than skipping any.
@@ -187,7 +192,7 @@ def _encode_list(output: ListVersionsResult) -> S3Response:
     head.append(boolean_element("IsTruncated", listing.last is not None))
     names = escape_keys([item.key for item in listing.items], params)
     versions = [
-        _version_element(name, item, output.owners[item.value.owner])
+        _render_version_element(name, item, output.owners[item.value.owner])
         for name, item in zip(names, listing.items, strict=True)
     ]
     prefixes = prefix_elements(listing.prefixes, params)
@@ -202,18 +207,18 @@ def _next_marker_elements(output: ListVersionsResult) -> list[str]:
         case VersionItem() as item:
             return [
                 key_element("NextKeyMarker", item.key.decode(), output.params),
-                element("NextVersionIdMarker", version_text(item.value.version_id)),
+                element("NextVersionIdMarker", format_version_id(item.value.version_id)),
             ]
         case prefix:
             return [key_element("NextKeyMarker", prefix.decode(), output.params)]
 
 
-def _version_element(name: str, item: VersionItem[ListedVersion], owner: str) -> str:
+def _render_version_element(name: str, item: VersionItem[ListedVersion], owner: str) -> str:
     record = item.value
     head = (
-        f"<Key>{name}</Key><VersionId>{version_text(record.version_id)}</VersionId>"
+        f"<Key>{name}</Key><VersionId>{format_version_id(record.version_id)}</VersionId>"
         f"{boolean_element('IsLatest', item.latest)}"
-        f"<LastModified>{format_modified(record.modified_ms)}</LastModified>"
+        f"<LastModified>{format_modified_time(record.modified_ms)}</LastModified>"
     )
     if record.delete_marker:
         return f"<DeleteMarker>{head}{owner}</DeleteMarker>"
@@ -221,7 +226,7 @@ def _version_element(name: str, item: VersionItem[ListedVersion], owner: str) ->
     if record.etag_parts:
         etag = f"{etag}-{record.etag_parts}"
     return (
-        f"<Version>{head}<ETag>&quot;{etag}&quot;</ETag>{checksum_summary(record.checksum)}"
+        f"<Version>{head}<ETag>&quot;{etag}&quot;</ETag>{render_checksum_elements(record.checksum)}"
         f"<Size>{record.size_bytes}</Size>{owner}"
         f"<StorageClass>{record.storage_class or 'STANDARD'}</StorageClass></Version>"
     )
@@ -233,7 +238,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("versioning",)),
         permission="s3:PutBucketVersioning",
         decode=_decode_set,
-        handle=_set,
+        handle=_set_versioning,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
     ),
@@ -250,7 +255,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("GET", ResourceKind.BUCKET, ("versions",)),
         permission="s3:ListBucketVersions",
         decode=_decode_list,
-        handle=_list,
+        handle=_list_versions,
         encode=_encode_list,
     ),
 )

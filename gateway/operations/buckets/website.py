@@ -53,7 +53,7 @@ def build_website(fields: WebsiteFields) -> Website:
     )
 
 
-def website_fields(website: Website) -> WebsiteFields:
+def website_to_fields(website: Website) -> WebsiteFields:
     """Convert a website configuration to the fields that `website_elements` renders."""
     fields = msgspec.structs.asdict(website)
     if website.redirect_all is not None:
@@ -65,13 +65,13 @@ def website_fields(website: Website) -> WebsiteFields:
     return fields
 
 
-async def _set(context: Context, params: SetWebsiteInput) -> None:
+async def _set_website(context: Context, params: SetWebsiteInput) -> None:
     packed = b"" if params.website is None else pack_website(params.website)
 
     await set_bucket_fields(context, params.target, website=packed)
 
 
-async def _get(context: Context, params: BucketTarget) -> Website:
+async def _get_website(context: Context, params: BucketTarget) -> Website:
     entry = await find_bucket(context, params)
     website = unpack_website(entry.record.website, params.bucket)
     if website is None:
@@ -80,7 +80,7 @@ async def _get(context: Context, params: BucketTarget) -> Website:
 
 
 def _encode(website: Website) -> S3Response:
-    return xml_response("WebsiteConfiguration", website_elements(website_fields(website)))
+    return xml_response("WebsiteConfiguration", website_elements(website_to_fields(website)))
 
 
 OPERATIONS: tuple[AnyOperation, ...] = (
@@ -89,7 +89,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("website",)),
         permission="s3:PutBucketWebsite",
         decode=_decode_put,
-        handle=_set,
+        handle=_set_website,
         encode=lambda _: S3Response(200),
         document_limit_bytes=WEBSITE_DOCUMENT_LIMIT_BYTES,
     ),
@@ -98,7 +98,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("GET", ResourceKind.BUCKET, ("website",)),
         permission="s3:GetBucketWebsite",
         decode=decode_bucket_target,
-        handle=_get,
+        handle=_get_website,
         encode=_encode,
     ),
     Operation(
@@ -106,7 +106,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("website",)),
         permission="s3:DeleteBucketWebsite",
         decode=lambda request: SetWebsiteInput(decode_bucket_target(request)),
-        handle=_set,
+        handle=_set_website,
         encode=lambda _: S3Response(204),
     ),
 )

@@ -21,8 +21,8 @@ from gateway.domain.multipart import (
     PartTooSmall,
     UploadedPart,
     check_part_list,
-    completion_token,
     etag_of_parts,
+    part_list_digest,
 )
 from gateway.domain.notifications import EventCause
 from gateway.domain.storage_classes import scheme_from_record
@@ -41,7 +41,7 @@ from gateway.minio_replication import with_source_version
 from gateway.objects.commit import commit_blob
 from gateway.objects.errors import ObjectsError
 from gateway.objects.manifest import encode_parts
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, build_event_cause
 from gateway.operations.multipart.parts import (
     UploadTarget,
     decode_upload_target,
@@ -52,12 +52,16 @@ from gateway.operations.multipart.parts import (
 )
 from gateway.operations.objects.encryption import (
     RequestedEncryption,
-    check_completion_key,
+    check_completion_customer_key,
     encryption_headers,
     parse_encryption_headers,
 )
 from gateway.operations.objects.expiration import expiration_headers, format_expiration
-from gateway.operations.objects.headers import checksum_elements, quoted_etag, write_conditions
+from gateway.operations.objects.headers import (
+    checksum_elements,
+    parse_write_conditions,
+    quoted_etag,
+)
 from gateway.operations.objects.lock_headers import resolve_upload_lock
 from gateway.operations.objects.put_object import check_write_conditions
 from gateway.operations.objects.versions import version_headers, written_version_id
@@ -69,13 +73,13 @@ from gateway.s3.checksums import (
     composite_checksum,
     decode_base64,
     full_object_checksum,
-    header_checksum,
+    parse_checksum_header,
     parse_checksum_type,
 )
 from gateway.s3.documents.requests import (
     COMPLETE_DOCUMENT_LIMIT_BYTES,
     CompletedPart,
-    parse_complete,
+    parse_completed_parts,
 )
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import parse_digits
@@ -135,7 +139,7 @@ class AssembledObject:
 
 
 def _decode(request: S3Request) -> CompleteUploadInput:
-    parts = parse_complete(request.document)
+    parts = parse_completed_parts(request.document)
     for part in parts:
         if part.part_number < 1:
             raise invalid_argument("PartNumber", str(part.part_number), "PartNumber must be >= 1")
@@ -150,14 +154,14 @@ def _decode(request: S3Request) -> CompleteUploadInput:
         target=decode_upload_target(request),
         listed=listed,
         parts=parts,
-        token=completion_token(listed),
-        checksum=header_checksum(request.headers),
+        token=part_list_digest(listed),
+        checksum=parse_checksum_header(request.headers),
         checksum_type=parse_checksum_type(request.headers.get("x-amz-checksum-type")),
         size_bytes=_parse_object_size(request.headers),
-        conditions=write_conditions(request.headers),
+        conditions=parse_write_conditions(request.headers),
         location=object_url(request),
         encryption=parse_encryption_headers(request),
-        cause=change_cause(request, "ObjectCreated:CompleteMultipartUpload"),
+        cause=build_event_cause(request, "ObjectCreated:CompleteMultipartUpload"),
     )
 
 
@@ -181,7 +185,7 @@ def _parse_object_size(headers: Mapping[str, str]) -> int | None:
 # Validation
 
 
-def assemble(
+def assemble_object_from_parts(
     params: CompleteUploadInput, upload: UploadRecord, entries: Sequence[PartEntry]
 ) -> AssembledObject:
     """Validate the client's part list and compute the object's size, ETag and checksum.
@@ -332,11 +336,11 @@ def _check_part_checksums(
 # Handling
 
 
-async def _complete(context: Context, params: CompleteUploadInput) -> CompleteUploadResult:
+async def _complete_upload(context: Context, params: CompleteUploadInput) -> CompleteUploadResult:
     for attempt in range(_ATTEMPTS_MAX):
         bucket, upload, previous = await _find_upload(context, params.target)
         if upload.record.encryption or params.encryption is not None:
-            check_completion_key(
+            check_completion_customer_key(
                 context,
                 upload.record.encryption,
                 params.encryption,
@@ -354,7 +358,7 @@ async def _complete(context: Context, params: CompleteUploadInput) -> CompleteUp
             raise S3Error(ErrorCode.OPERATION_ABORTED)  # another completion took over
         parts = await uploads.read_parts(context.metadata.metastore, upload.upload_id)
         try:
-            assembly = assemble(params, upload.record, parts.entries)
+            assembly = assemble_object_from_parts(params, upload.record, parts.entries)
         except S3Error:
             _, reread, _ = await _find_upload(context, params.target)
             if reread.mod_revision == upload.mod_revision:
@@ -363,10 +367,12 @@ async def _complete(context: Context, params: CompleteUploadInput) -> CompleteUp
         frozen: UploadEntry | None = upload
         if state != COMPLETING or not is_same_request:
             check_write_conditions(params.conditions, params.target.key, previous)
-            frozen = await _freeze(context, params, bucket, upload, parts)
+            frozen = await _freeze_upload_parts(context, params, bucket, upload, parts)
         if frozen is None:
             continue
-        committed = await _finish_or_reopen(context, params, bucket, frozen, previous, assembly)
+        committed = await _commit_or_reopen_upload(
+            context, params, bucket, frozen, previous, assembly
+        )
         if committed is not None:
             return _build_result(params, bucket, committed)
     raise TooMuchContention("the upload was modified concurrently too many times")
@@ -388,7 +394,7 @@ async def _find_upload(
     return bucket, upload, current
 
 
-async def _freeze(
+async def _freeze_upload_parts(
     context: Context,
     params: CompleteUploadInput,
     bucket: BucketEntry,
@@ -401,7 +407,7 @@ async def _freeze(
     )
 
 
-async def _finish_or_reopen(
+async def _commit_or_reopen_upload(
     context: Context,
     params: CompleteUploadInput,
     bucket: BucketEntry,
@@ -421,7 +427,7 @@ async def _finish_or_reopen(
     except NoSuchBucket:
         raise
     except (MetadataError, ObjectsError):
-        await upload_commits.reopen(context.metadata, upload)
+        await upload_commits.reopen_upload(context.metadata, upload)
         raise
 
 
@@ -465,7 +471,7 @@ async def _finish(
             order=stamp.order,
             retention=lock.retention,
             legal_hold=lock.is_held,
-            hold_lifted=lock.is_lifted,
+            hold_lifted=lock.is_legal_hold_lifted,
             encryption=upload.record.encryption,
         )
 
@@ -525,7 +531,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("POST", ResourceKind.OBJECT, query=("uploadId",)),
         permission="s3:PutObject",
         decode=_decode,
-        handle=_complete,
+        handle=_complete_upload,
         encode=_encode,
         document_limit_bytes=COMPLETE_DOCUMENT_LIMIT_BYTES,
         body_checksums=False,

@@ -5,12 +5,12 @@ from dataclasses import dataclass
 from gateway.context import Context
 from gateway.domain.multipart_listing import (
     UPLOADS_MAX,
-    AfterUpload,
-    PastPrefix,
+    PositionAfterPrefix,
+    PositionAfterUpload,
     UploadListing,
     UploadQuery,
-    after_markers,
     list_uploads,
+    position_after_markers,
 )
 from gateway.metadata.multipart import uploads
 from gateway.metadata.multipart.uploads import PartList
@@ -25,11 +25,11 @@ from gateway.operations.multipart.parts import (
     no_such_upload,
     part_response_checksum,
 )
-from gateway.operations.objects.expiration import abort_headers
+from gateway.operations.objects.expiration import lifecycle_abort_headers
 from gateway.operations.objects.headers import Headers
 from gateway.s3.checksums import encode_base64
 from gateway.s3.errors import invalid_argument
-from gateway.s3.headers import format_modified, parse_digits, quote_etag
+from gateway.s3.headers import format_modified_time, parse_digits, quote_etag
 from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.xml import boolean_element, element, xml_response
 
@@ -103,7 +103,9 @@ async def _list_parts(context: Context, params: ListPartsInput) -> ListPartsResu
         context, (record.owner, record.initiator), params.target.principal
     )
     lifecycle_headers = (
-        abort_headers(bucket, params.target.key, record.created_ms) if bucket.lifecycle else []
+        lifecycle_abort_headers(bucket, params.target.key, record.created_ms)
+        if bucket.lifecycle
+        else []
     )
     return ListPartsResult(params, record, parts, accounts, lifecycle_headers)
 
@@ -130,7 +132,7 @@ def _encode_parts(listed: ListPartsResult) -> S3Response:
         algorithm, value = part_response_checksum(upload, part)
         lines.append(
             f"<Part><PartNumber>{number}</PartNumber>"
-            f"<LastModified>{format_modified(part.modified_ms)}</LastModified>"
+            f"<LastModified>{format_modified_time(part.modified_ms)}</LastModified>"
             f"{element('ETag', quote_etag(part.etag.hex()))}"
             f"<Size>{part.size_bytes}</Size>"
             f"{element(algorithm.element, encode_base64(value))}</Part>"
@@ -174,7 +176,7 @@ def _decode_uploads(request: S3Request) -> ListUploadsInput:
     upload_id = uploads.parse_upload_id(id_marker)
     if key_marker and id_marker and upload_id is None:
         raise invalid_argument("upload-id-marker", id_marker, "Invalid uploadId marker")
-    after = after_markers(
+    after = position_after_markers(
         key_marker.encode(), upload_id or b"", prefix.encode(), delimiter.encode()
     )
     uploads_max = min(_parse_integer(request, "max-uploads", UPLOADS_MAX), UPLOADS_MAX)
@@ -192,7 +194,7 @@ def _decode_uploads(request: S3Request) -> ListUploadsInput:
 
 async def _list_uploads(context: Context, params: ListUploadsInput) -> ListUploadsResult:
     bucket = await context.metadata.bucket(params.bucket, params.principal)
-    source = uploads.BucketUploads(context.metadata, bucket)
+    source = uploads.UploadListingSource(context.metadata, bucket)
     listing = await list_uploads(source, params.question)
     records = [item.value for item in listing.items if item.value is not None]
     ids = {record.owner for record in records} | {record.initiator for record in records}
@@ -205,9 +207,9 @@ def _encode_uploads(listed: ListUploadsResult) -> S3Response:
     params, listing = listed.params, listed.listing
     next_key, next_id = "", ""
     match listing.next:
-        case AfterUpload(key, upload_id):
+        case PositionAfterUpload(key, upload_id):
             next_key, next_id = key.decode(), upload_id.hex()
-        case PastPrefix(prefix):
+        case PositionAfterPrefix(prefix):
             next_key = prefix.decode()
         case None if listing.items:
             # S3 returns the next markers even on the last page.
@@ -238,7 +240,7 @@ def _encode_uploads(listed: ListUploadsResult) -> S3Response:
             f"<Upload>{key_element('Key', item.key.decode(), params)}"
             f"<UploadId>{item.upload_id.hex()}</UploadId>{account_elements}"
             f"{element('StorageClass', record.storage_class or 'STANDARD')}"
-            f"<Initiated>{format_modified(record.created_ms)}</Initiated>"
+            f"<Initiated>{format_modified_time(record.created_ms)}</Initiated>"
             f"{_checksum_elements(record)}</Upload>"
         )
     return xml_response(

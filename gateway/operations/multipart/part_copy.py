@@ -29,21 +29,21 @@ from gateway.operations.objects.copy_object import (
     COPY_SOURCE,
     SOURCE_VERSION,
     CopySource,
-    find_source,
+    find_copy_source,
     parse_copy_source,
 )
 from gateway.operations.objects.encryption import (
     RequestedEncryption,
+    data_key_for_copy_source,
     encryption_headers,
     parse_encryption_headers,
-    source_data_key,
 )
 from gateway.operations.objects.headers import parse_part_number
 from gateway.operations.objects.ranges import stream_range
 from gateway.operations.objects.versions import written_version_id
 from gateway.s3.checksums import Digests, encode_base64
 from gateway.s3.errors import UNEXPECTED_BODY_MESSAGE, ErrorCode, S3Error, invalid_argument
-from gateway.s3.headers import ByteRange, format_modified, parse_copy_range, quote_etag
+from gateway.s3.headers import ByteRange, format_modified_time, parse_copy_range, quote_etag
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import element, xml_response
 
@@ -110,11 +110,13 @@ async def _copy(
     bucket_and_upload = await find_open_upload(context, params.target)
     data_key = await part_data_key(context, bucket_and_upload[1].record, params.encryption)
     for _ in range(_ATTEMPTS_MAX):
-        _, source = await find_source(context, params.source, params.target.principal)
+        _, source = await find_copy_source(context, params.source, params.target.principal)
         offset, length = _source_range(params, source)
-        decryption_key = await source_data_key(context, source.record.encryption, params.encryption)
+        decryption_key = await data_key_for_copy_source(
+            context, source.record.encryption, params.encryption
+        )
         version = written_version_id(source.record)
-        announce(_headers(bucket_and_upload[1].record.encryption, version))
+        announce(_build_response_headers(bucket_and_upload[1].record.encryption, version))
         digests = Digests(upload_checksum_algorithm(bucket_and_upload[1].record))
         try:
             body = StreamBody(
@@ -133,7 +135,7 @@ async def _copy(
             return CopyPartResult(part, version)
         except BlobDamaged:
             # Retry if the source was replaced concurrently. Otherwise its data is unreadable.
-            _, reread = await find_source(context, params.source, params.target.principal)
+            _, reread = await find_copy_source(context, params.source, params.target.principal)
             if reread.mod_revision == source.mod_revision:
                 raise
     raise S3Error(ErrorCode.OPERATION_ABORTED)
@@ -143,7 +145,7 @@ def _skip_verification() -> None:
     """Do nothing, because copied bytes are verified as they are read."""
 
 
-def _headers(encryption: bytes, source_version: str) -> Headers:
+def _build_response_headers(encryption: bytes, source_version: str) -> Headers:
     headers = encryption_headers(encryption)
     if source_version:
         headers.append((SOURCE_VERSION, source_version))
@@ -159,12 +161,12 @@ def _encode(copied: CopyPartResult) -> S3Response:
     response = xml_response(
         "CopyPartResult",
         (
-            element("LastModified", format_modified(part.record.modified_ms)),
+            element("LastModified", format_modified_time(part.record.modified_ms)),
             element("ETag", quote_etag(part.record.etag.hex())),
             checksum,
         ),
     )
-    response.headers += _headers(part.record.encryption, copied.source_version)
+    response.headers += _build_response_headers(part.record.encryption, copied.source_version)
     return response
 
 

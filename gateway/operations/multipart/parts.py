@@ -109,7 +109,7 @@ async def find_open_upload(
         age_ms = context.clock.now_ms() - upload.record.completing_ms
         reopened = None
         if age_ms >= STALE_COMPLETION_MS:
-            reopened = await upload_commits.reopen(context.metadata, upload)
+            reopened = await upload_commits.reopen_upload(context.metadata, upload)
         if reopened is None:
             raise S3Error(ErrorCode.OPERATION_ABORTED)
         upload = reopened

@@ -10,7 +10,7 @@ from gateway.domain.tags import Tags
 from gateway.metadata.errors import TooMuchContention
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.records import UploadRecord
-from gateway.minio_replication import source_version
+from gateway.minio_replication import parse_source_version_uuid
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.acl_grants import RequestedAcl, new_object_ownership, parse_acl_headers
 from gateway.operations.multipart import complete, listing, part_copy
@@ -34,11 +34,11 @@ from gateway.operations.objects.encryption import (
     new_encryption_key,
     parse_encryption_headers,
 )
-from gateway.operations.objects.expiration import abort_headers
+from gateway.operations.objects.expiration import lifecycle_abort_headers
 from gateway.operations.objects.headers import (
     Headers,
     ObjectHeaders,
-    object_headers,
+    parse_object_headers,
     parse_part_number,
 )
 from gateway.operations.objects.lock_headers import (
@@ -48,9 +48,14 @@ from gateway.operations.objects.lock_headers import (
     resolve_version_lock,
 )
 from gateway.operations.objects.put_object import get_payload
-from gateway.operations.objects.tag_headers import request_tags
+from gateway.operations.objects.tag_headers import parse_tagging_header
 from gateway.operations.storage_class import parse_storage_class, resolve_storage
-from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, encode_base64, upload_checksum
+from gateway.s3.checksums import (
+    ChecksumAlgorithm,
+    ChecksumType,
+    encode_base64,
+    parse_upload_checksum_headers,
+)
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.headers import quote_etag
 from gateway.s3.message import Principal, S3Request, S3Response
@@ -85,7 +90,7 @@ class CreateUploadInput:
 class CreateUploadResult:
     """Result of CreateMultipartUpload.
 
-    `encryption` is the encoded envelope, and `abort_headers` holds the x-amz-abort-* headers.
+    `encryption` is the encoded envelope, and `lifecycle_abort_headers` holds the x-amz-abort-* headers.
     """
 
     params: CreateUploadInput
@@ -101,19 +106,19 @@ def _decode_create(request: S3Request) -> CreateUploadInput:
         request.bucket,
         request.key,
         get_principal(request),
-        object_headers(request.headers),
-        upload_checksum(request.headers),
-        request_tags(request),
+        parse_object_headers(request.headers),
+        parse_upload_checksum_headers(request.headers),
+        parse_tagging_header(request),
         parse_lock_headers(request.headers),
         parse_acl_headers(request.headers, request.query),
         parse_encryption_headers(request),
         parse_storage_class(request.headers),
         upload_condition_headers(request),
-        source_version(request),
+        parse_source_version_uuid(request),
     )
 
 
-async def _create(context: Context, params: CreateUploadInput) -> CreateUploadResult:
+async def _create_upload(context: Context, params: CreateUploadInput) -> CreateUploadResult:
     bucket = await context.metadata.bucket(params.bucket, params.principal)
     storage = resolve_storage(context, bucket, params.storage_class)
     encryption_key = None
@@ -147,14 +152,16 @@ async def _create(context: Context, params: CreateUploadInput) -> CreateUploadRe
         tags=params.tags,
         retention=params.lock.retention,
         legal_hold=params.lock.is_held,
-        hold_lifted=params.lock.is_lifted,
+        hold_lifted=params.lock.is_legal_hold_lifted,
         encryption=encryption,
         begun_with=params.condition_headers,
         source_version=params.source_version,
         initiator_id=params.principal.identity_id,
     )
     await upload_commits.create(context.metadata, bucket, params.key, record)
-    lifecycle_headers = abort_headers(bucket, params.key, now_ms) if bucket.lifecycle else []
+    lifecycle_headers = (
+        lifecycle_abort_headers(bucket, params.key, now_ms) if bucket.lifecycle else []
+    )
     return CreateUploadResult(params, upload_id.hex(), encryption, lifecycle_headers)
 
 
@@ -235,7 +242,7 @@ async def _upload_part(context: Context, params: UploadPartInput) -> StoredPart:
     _check_part_algorithm(upload, payload.algorithm)
     if bucket_and_upload[0].record.object_lock:
         lock = resolve_upload_lock(bucket_and_upload[0].record, upload, context.clock.now_ms())
-        require_checksum_if_locked(lock, "Put Part", has_checksum=payload.has_integrity)
+        require_checksum_if_locked(lock, "Put Part", has_checksum=payload.has_md5_or_checksum)
     data_key = await part_data_key(context, upload, params.encryption)
     digests = payload.digests(
         upload_checksum_algorithm(upload), md5=has_md5_etag(upload.encryption)
@@ -266,7 +273,7 @@ def _encode_part(part: StoredPart) -> S3Response:
 # AbortMultipartUpload
 
 
-async def _abort(context: Context, target: UploadTarget) -> None:
+async def _abort_upload(context: Context, target: UploadTarget) -> None:
     """Abort an upload. As in S3, this succeeds if the upload was recently completed or aborted."""
     for _ in range(_ABORT_ATTEMPTS_MAX):
         bucket, upload_id, upload, _ = await look_up_upload(context, target)
@@ -292,7 +299,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("POST", ResourceKind.OBJECT, query=("uploads",)),
         permission="s3:PutObject",
         decode=_decode_create,
-        handle=_create,
+        handle=_create_upload,
         encode=_encode_create,
     ),
     Operation(
@@ -309,7 +316,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("DELETE", ResourceKind.OBJECT, query=("uploadId",)),
         permission="s3:AbortMultipartUpload",
         decode=decode_upload_target,
-        handle=_abort,
+        handle=_abort_upload,
         encode=_encode_abort,
     ),
     *part_copy.OPERATIONS,

@@ -11,7 +11,7 @@ from gateway.domain.access import ENFORCED
 from gateway.domain.notifications import EventCause
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, build_event_cause
 from gateway.operations.acl_grants import (
     CANNED_HEADER,
     RequestedAcl,
@@ -23,11 +23,11 @@ from gateway.operations.acl_grants import (
 )
 from gateway.operations.bucket_settings import (
     BucketTarget,
-    change_bucket,
     decode_bucket_target,
     find_bucket,
+    update_bucket_record,
 )
-from gateway.operations.objects.metadata_update import change_object
+from gateway.operations.objects.metadata_update import update_version_record
 from gateway.operations.objects.versions import (
     ObjectTarget,
     decode_object_target,
@@ -100,11 +100,11 @@ def _decode_put_bucket(request: S3Request) -> PutBucketAclInput:
 
 
 def _decode_put_object(request: S3Request) -> PutObjectAclInput:
-    cause = change_cause(request, "ObjectAcl:Put")
+    cause = build_event_cause(request, "ObjectAcl:Put")
     return PutObjectAclInput(decode_object_target(request), _parse_acl_update(request), cause)
 
 
-async def _resolve_update(
+async def _resolve_acl_grants(
     context: Context, entry: BucketEntry, new: AclUpdate, owner: str, *, of_bucket: bool
 ) -> acl.Grants | None:
     """Return the grants to store for a bucket or object that belongs to the account `owner`.
@@ -114,7 +114,7 @@ async def _resolve_update(
     if entry.record.ownership == ENFORCED:
         raise S3Error(ErrorCode.ACL_NOT_SUPPORTED)
     if new.owner is not None:
-        document_owner = await context.metadata.accounts.by_canonical_id(new.owner)
+        document_owner = await context.metadata.accounts.find_id_by_canonical_id(new.owner)
         if document_owner is not None and document_owner != owner:
             raise access_denied()  # an ACL cannot transfer ownership
     grants = await resolve_acl(
@@ -124,43 +124,45 @@ async def _resolve_update(
     return grants
 
 
-async def _put_bucket(context: Context, params: PutBucketAclInput) -> None:
+async def _put_bucket_acl(context: Context, params: PutBucketAclInput) -> None:
     target = params.target
     entry = await find_bucket(context, target)
-    grants = await _resolve_update(context, entry, params.new, entry.record.owner, of_bucket=True)
+    grants = await _resolve_acl_grants(
+        context, entry, params.new, entry.record.owner, of_bucket=True
+    )
 
     def change(record: BucketRecord) -> BucketRecord:
         if record.ownership == ENFORCED:  # ACLs were disabled concurrently
             raise S3Error(ErrorCode.ACL_NOT_SUPPORTED)
         return msgspec.structs.replace(record, acl=grants)
 
-    await change_bucket(context, target, change)
+    await update_bucket_record(context, target, change)
 
 
-async def _put_object(context: Context, params: PutObjectAclInput) -> str:
+async def _put_object_acl(context: Context, params: PutObjectAclInput) -> str:
     """Set an object's ACL and return the version ID for the response."""
     target = params.target
     entry, current = await find_version(
         context, target.bucket, target.key, target.principal, target.version, changing="PUT"
     )
     owner = current.record.owner
-    grants = await _resolve_update(context, entry, params.new, owner, of_bucket=False)
+    grants = await _resolve_acl_grants(context, entry, params.new, owner, of_bucket=False)
 
     def change(record: ObjectRecord) -> ObjectRecord:
         if record.owner != owner:  # another account overwrote the object
             raise S3Error(ErrorCode.OPERATION_ABORTED)
         return msgspec.structs.replace(record, acl=grants)
 
-    entry, record = await change_object(context, target, change, cause=params.cause)
+    entry, record = await update_version_record(context, target, change, cause=params.cause)
     return requested_version_id(entry, record, target.version)
 
 
-async def _get_bucket(context: Context, params: BucketTarget) -> list[str]:
+async def _get_bucket_acl(context: Context, params: BucketTarget) -> list[str]:
     entry = await find_bucket(context, params)
     return await _render_acl(context, entry, entry.record.owner, entry.record.acl, params.principal)
 
 
-async def _get_object(context: Context, params: ObjectTarget) -> GetObjectAclResult:
+async def _get_object_acl(context: Context, params: ObjectTarget) -> GetObjectAclResult:
     entry, current = await find_version(
         context, params.bucket, params.key, params.principal, params.version
     )
@@ -211,7 +213,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("GET", ResourceKind.BUCKET, ("acl",)),
         permission="s3:GetBucketAcl",
         decode=decode_bucket_target,
-        handle=_get_bucket,
+        handle=_get_bucket_acl,
         encode=_encode_acl,
     ),
     Operation(
@@ -219,7 +221,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("acl",)),
         permission="s3:PutBucketAcl",
         decode=_decode_put_bucket,
-        handle=_put_bucket,
+        handle=_put_bucket_acl,
         encode=_encode_put_bucket,
         document_limit_bytes=ACCESS_DOCUMENT_LIMIT_BYTES,
     ),
@@ -228,7 +230,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("GET", ResourceKind.OBJECT, ("acl",)),
         permission="s3:GetObjectAcl",
         decode=decode_object_target,
-        handle=_get_object,
+        handle=_get_object_acl,
         encode=_encode_object_acl,
     ),
     Operation(
@@ -236,7 +238,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.OBJECT, ("acl",)),
         permission="s3:PutObjectAcl",
         decode=_decode_put_object,
-        handle=_put_object,
+        handle=_put_object_acl,
         encode=_encode_put_object,
         document_limit_bytes=ACCESS_DOCUMENT_LIMIT_BYTES,
     ),

@@ -7,7 +7,7 @@ import msgspec
 
 from gateway.authorization import get_authorizer
 from gateway.context import Context
-from gateway.domain.versions import version_text
+from gateway.domain.versions import format_version_id
 from gateway.metadata.access_check import check_object_access
 from gateway.metadata.entries import etag_text
 from gateway.metadata.records import ObjectRecord, PartRef
@@ -15,7 +15,7 @@ from gateway.objects.manifest import visible_parts
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.objects.encryption import (
     RequestedEncryption,
-    check_read_key,
+    check_customer_key_for_read,
     parse_encryption_headers,
 )
 from gateway.operations.objects.headers import checksum_elements, http_date, parse_version_parameter
@@ -99,18 +99,20 @@ def _parse_integer(request: S3Request, header: str, default: int) -> int:
     return number
 
 
-async def _handle(context: Context, params: GetAttributesInput) -> GetAttributesResult:
+async def _get_object_attributes(
+    context: Context, params: GetAttributesInput
+) -> GetAttributesResult:
     entry, current = await find_version(
         context, params.bucket, params.key, params.principal, params.version
     )
     authorizer = get_authorizer(params.principal)
     if authorizer is not None:
-        version_id = None if params.version is None else version_text(params.version)
+        version_id = None if params.version is None else format_version_id(params.version)
         reader = authorizer.for_key(params.key, "s3:GetObject", version_id)
         check_object_access(entry, current, reader)
     encryption = current.record.encryption
     if encryption or params.encryption is not None:
-        check_read_key(context, encryption, params.encryption)
+        check_customer_key_for_read(context, encryption, params.encryption)
     parts: Sequence[PartRef] = ()
     if "ObjectParts" in params.attributes:
         parts = await visible_parts(current.record, context.objects)
@@ -173,7 +175,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("GET", ResourceKind.OBJECT, query=("attributes",)),
         permission="s3:GetObjectAttributes",
         decode=_decode,
-        handle=_handle,
+        handle=_get_object_attributes,
         encode=_encode,
     ),
 )

@@ -8,7 +8,7 @@ from gateway.context import Context
 from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.objects.hashing import INLINE_SIZE_BYTES_MAX
 from gateway.operations.objects.encryption import has_md5_etag
-from gateway.operations.objects.put_object import OBJECT_SIZE_BYTES_MAX, checksum_record
+from gateway.operations.objects.put_object import OBJECT_SIZE_BYTES_MAX, build_checksum_record
 from gateway.operations.objects.ranges import stream_range
 from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, Digests
 from placement.buffer import Buffer
@@ -22,7 +22,7 @@ class CopyDigests(NamedTuple):
     checksum: Checksum | None
 
 
-async def copy_digests(
+async def compute_copy_digests(
     context: Context,
     algorithm: ChecksumAlgorithm | None,
     source: ObjectRecord,
@@ -60,7 +60,7 @@ async def copy_digests(
     await _hash_source(context, source, source_key, digests)
     if needs_md5:
         etag_fields = (digests.md5, 0)
-    return CopyDigests(*etag_fields, checksum_record(digests))
+    return CopyDigests(*etag_fields, build_checksum_record(digests))
 
 
 async def _hash_source(
@@ -71,11 +71,11 @@ async def _hash_source(
     async for group in stream.chunks():
         if sum(map(len, group)) <= INLINE_SIZE_BYTES_MAX:
             _update_md5(digests, group)
-            _update_rest(digests, group)
+            _update_non_md5_digests(digests, group)
         else:  # wait for both threads, since requesting the next group may reuse the buffers
             halves = (
                 loop.run_in_executor(None, _update_md5, digests, group),
-                loop.run_in_executor(None, _update_rest, digests, group),
+                loop.run_in_executor(None, _update_non_md5_digests, digests, group),
             )
             for half in halves:
                 await half
@@ -86,6 +86,6 @@ def _update_md5(digests: Digests, group: Sequence[Buffer]) -> None:
         digests.update_md5(memoryview(buffer))
 
 
-def _update_rest(digests: Digests, group: Sequence[Buffer]) -> None:
+def _update_non_md5_digests(digests: Digests, group: Sequence[Buffer]) -> None:
     for buffer in group:
         digests.update_rest(memoryview(buffer))

@@ -24,15 +24,15 @@ from gateway.objects.encrypted import stage_body
 from gateway.operations.objects.encryption import (
     ObjectEncryptionKey,
     RequestedEncryption,
+    data_key_for_copy_source,
     decode_envelope,
     generate_encryption_key,
     plaintext_size,
     resolve_encryption,
-    source_data_key,
 )
-from gateway.operations.objects.put_object import OBJECT_SIZE_BYTES_MAX, checksum_record
+from gateway.operations.objects.put_object import OBJECT_SIZE_BYTES_MAX, build_checksum_record
 from gateway.operations.objects.ranges import stream_range
-from gateway.operations.storage_class import shares_scheme
+from gateway.operations.storage_class import source_uses_same_scheme
 from gateway.s3.checksums import ChecksumAlgorithm, Digests
 from gateway.s3.errors import ErrorCode, S3Error
 
@@ -40,7 +40,7 @@ from gateway.s3.errors import ErrorCode, S3Error
 class CopyPlan(NamedTuple):
     """The plan for copying an object's data.
 
-    `source_data_key` decrypts an encrypted source. If `rewrites` is true, the data is stored again,
+    `data_key_for_copy_source` decrypts an encrypted source. If `rewrites` is true, the data is stored again,
     encrypted with `encryption_key` unless that is None. Otherwise the copy shares the source's
     blobs.
     """
@@ -85,7 +85,7 @@ async def plan_copy(
     # scheme.
     shares = (
         is_too_large and storage.scheme is None and source.scheme is None
-    ) or await shares_scheme(context, storage, source)
+    ) or await source_uses_same_scheme(context, storage, source)
     decryption_key: bytes | None = None
     settings: EncryptionSpec | None = None
     if (
@@ -94,7 +94,7 @@ async def plan_copy(
         or entry.record.encryption is not None
         or context.encrypts_everything
     ):
-        decryption_key = await source_data_key(context, source.encryption, requested)
+        decryption_key = await data_key_for_copy_source(context, source.encryption, requested)
         settings = resolve_encryption(context, requested, entry)
         shares = shares and has_same_encryption(decode_envelope(source.encryption), settings)
     if shares:
@@ -135,7 +135,7 @@ def has_same_encryption(source: EncryptionEnvelope | None, settings: EncryptionS
     return True
 
 
-async def rewrite_copy(
+async def copy_by_rewriting_data(
     context: Context, copy: CopyDestination, source: ObjectRecord, plan: CopyPlan
 ) -> ObjectRecord:
     """Read the source, store its data as one new blob and commit the copy's record.
@@ -169,7 +169,7 @@ async def rewrite_copy(
             data=ref,
             parts=(),
             manifest=None,
-            checksum=checksum_record(digests),
+            checksum=build_checksum_record(digests),
         )
 
     def publish(record: ObjectRecord, value: bytes, stored: StoredBlob) -> Awaitable[ObjectRecord]:

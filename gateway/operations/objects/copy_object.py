@@ -22,7 +22,7 @@ from gateway.domain.notifications import EventCause
 from gateway.domain.object_lock import ObjectLock
 from gateway.domain.storage_classes import StorageChoice
 from gateway.domain.tags import Tags
-from gateway.domain.versions import version_text
+from gateway.domain.versions import format_version_id
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import CommitPreconditionFailed, PreconditionFailed
 from gateway.metadata.records import Checksum, ObjectRecord
@@ -34,7 +34,7 @@ from gateway.operation import (
     Operation,
     ResourceKind,
     RouteMatch,
-    change_cause,
+    build_event_cause,
     get_principal,
 )
 from gateway.operations.acl_grants import RequestedAcl, new_object_ownership, parse_acl_headers
@@ -44,12 +44,12 @@ from gateway.operations.keepalive_responses import (
     encode_with_keepalive,
     with_keepalive,
 )
-from gateway.operations.objects.copy_digests import copy_digests
+from gateway.operations.objects.copy_digests import compute_copy_digests
 from gateway.operations.objects.copy_encryption import (
     CopyDestination,
     CopyPlan,
+    copy_by_rewriting_data,
     plan_copy,
-    rewrite_copy,
 )
 from gateway.operations.objects.encryption import (
     RequestedEncryption,
@@ -62,16 +62,16 @@ from gateway.operations.objects.headers import (
     WEBSITE_REDIRECT,
     ObjectHeaders,
     checksum_elements,
-    object_headers,
+    parse_object_headers,
+    parse_read_conditions,
     parse_version_id,
+    parse_website_redirect_header,
+    parse_write_conditions,
     quoted_etag,
-    read_conditions,
-    redirect_header,
-    write_conditions,
 )
 from gateway.operations.objects.lock_headers import parse_lock_headers, resolve_version_lock
 from gateway.operations.objects.put_object import check_write_conditions
-from gateway.operations.objects.tag_headers import copy_tags
+from gateway.operations.objects.tag_headers import parse_tags_for_copy
 from gateway.operations.objects.versions import (
     find_version,
     response_version_id,
@@ -82,7 +82,7 @@ from gateway.operations.storage_class import STORAGE_CLASS, parse_storage_class,
 from gateway.s3.addressing import decode_escapes, is_bucket_name
 from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, parse_algorithm
 from gateway.s3.errors import UNEXPECTED_BODY_MESSAGE, ErrorCode, S3Error, invalid_argument
-from gateway.s3.headers import format_modified
+from gateway.s3.headers import format_modified_time
 from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.xml import element, xml_response
 
@@ -147,7 +147,7 @@ def parse_copy_source(headers: Mapping[str, str]) -> CopySource:
     return CopySource(
         bucket,
         key,
-        read_conditions(headers, "x-amz-copy-source-"),
+        parse_read_conditions(headers, "x-amz-copy-source-"),
         parse_version_id(_decode_source(version, text)) if has_query else None,
     )
 
@@ -160,7 +160,7 @@ def _decode_source(text: str, whole: str) -> str:
         raise invalid_argument(COPY_SOURCE, whole, "Invalid copy source encoding") from None
 
 
-async def find_source(
+async def find_copy_source(
     context: Context, source: CopySource, principal: Principal
 ) -> tuple[BucketEntry, ObjectEntry]:
     """Look up the source of a copy, authorize reading it and evaluate its conditions.
@@ -170,8 +170,8 @@ async def find_source(
     """
     authorizer = get_authorizer(principal)
     if authorizer is not None:
-        version_id = None if source.version is None else version_text(source.version)
-        principal = authorizer.for_source(source.bucket, source.key, version_id)
+        version_id = None if source.version is None else format_version_id(source.version)
+        principal = authorizer.principal_for_copy_source(source.bucket, source.key, version_id)
     try:
         entry, current = await find_version(
             context, source.bucket, source.key, principal, source.version
@@ -210,19 +210,19 @@ def _decode(request: S3Request) -> CopyObjectInput:
     replaces = directive == "REPLACE"
     is_self_copy = (source.bucket, source.key) == (request.bucket, request.key)
     encryption = parse_encryption_headers(request)
-    redirect = redirect_header(headers)
+    redirect = parse_website_redirect_header(headers)
     changes = encryption is not None or redirect or STORAGE_CLASS in headers
     name = headers.get("x-amz-checksum-algorithm")
     return CopyObjectInput(
         request.bucket,
         request.key,
         get_principal(request),
-        change_cause(request, "ObjectCreated:Copy"),
+        build_event_cause(request, "ObjectCreated:Copy"),
         source,
-        object_headers(headers) if replaces else None,
+        parse_object_headers(headers) if replaces else None,
         None if name is None else parse_algorithm(name),
-        write_conditions(headers),
-        copy_tags(request),
+        parse_write_conditions(headers),
+        parse_tags_for_copy(request),
         parse_lock_headers(headers),
         parse_acl_headers(headers, request.query),
         encryption,
@@ -241,23 +241,23 @@ class CopyObjectResult(NamedTuple):
     expiration: str
 
 
-async def _handle(
+async def _copy_object(
     context: Context, copy: CopyObjectInput, announce: AnnounceHeaders
 ) -> CopyObjectResult:
     for _ in range(_ATTEMPTS_MAX):
         entry, previous = await context.metadata.lookup(copy.bucket, copy.key, copy.principal)
         _reject_unchanged_copy(context, copy, entry)
-        source_bucket, source = await find_source(context, copy.source, copy.principal)
+        source_bucket, source = await find_copy_source(context, copy.source, copy.principal)
         if copy.tags is None and source.record.tags:
             _authorize_tag_copy(copy, source_bucket, source, entry)
         check_write_conditions(copy.conditions, copy.key, previous)
         storage = resolve_storage(context, entry, copy.storage_class)
         plan = await plan_copy(context, copy.encryption, source.record, entry, storage)
         record = await _build_record(context, copy, source, entry, previous, plan, storage)
-        announce(_headers(_build_result(copy, entry, source, record)))
+        announce(_build_response_headers(_build_result(copy, entry, source, record)))
         try:
             if plan.rewrites:
-                committed = await rewrite_copy(
+                committed = await copy_by_rewriting_data(
                     context,
                     CopyDestination(
                         entry, copy.key, previous, record, copy.conditions, storage, copy.cause
@@ -266,7 +266,7 @@ async def _handle(
                     plan,
                 )
             else:
-                digests = await copy_digests(
+                digests = await compute_copy_digests(
                     context, copy.algorithm, source.record, plan.source_key
                 )
                 record = msgspec.structs.replace(record, **digests._asdict())
@@ -285,7 +285,7 @@ async def _handle(
         except (CommitPreconditionFailed, BlobDamaged) as error:
             # Retry if the source was replaced or deleted concurrently. Otherwise its data is
             # unreadable.
-            _, reread = await find_source(context, copy.source, copy.principal)
+            _, reread = await find_copy_source(context, copy.source, copy.principal)
             if isinstance(error, BlobDamaged) and reread.mod_revision == source.mod_revision:
                 raise
             continue
@@ -384,7 +384,7 @@ async def _build_record(
         order=stamp.order,
         retention=lock.retention,
         legal_hold=lock.is_held,
-        hold_lifted=lock.is_lifted,
+        hold_lifted=lock.is_legal_hold_lifted,
         replication="",
         replicas=(),
     )
@@ -395,16 +395,16 @@ def _encode(copied: CopyObjectResult) -> S3Response:
     response = xml_response(
         "CopyObjectResult",
         (
-            element("LastModified", format_modified(record.modified_ms)),
+            element("LastModified", format_modified_time(record.modified_ms)),
             element("ETag", quoted_etag(record)),
             checksum_elements(record.checksum),
         ),
     )
-    response.headers += _headers(copied)
+    response.headers += _build_response_headers(copied)
     return response
 
 
-def _headers(copied: CopyObjectResult) -> Headers:
+def _build_response_headers(copied: CopyObjectResult) -> Headers:
     headers = version_headers(copied.version)
     if copied.record.encryption:
         headers += encryption_headers(copied.record.encryption, created=True)
@@ -420,7 +420,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.OBJECT, headers=(COPY_SOURCE,)),
         permission="s3:PutObject",
         decode=_decode,
-        handle=with_keepalive(_handle),
+        handle=with_keepalive(_copy_object),
         encode=encode_with_keepalive(_encode),
     ),
 )

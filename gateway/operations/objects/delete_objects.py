@@ -9,7 +9,7 @@ from gateway.authorization import get_authorizer, is_action_allowed
 from gateway.context import Context
 from gateway.domain.conditions import DeleteConditions
 from gateway.domain.notifications import EventCause
-from gateway.domain.versions import VersionIdKind, classify_version_id, version_text
+from gateway.domain.versions import VersionIdKind, classify_version_id, format_version_id
 from gateway.metadata.entries import BucketEntry, CommittedDelete, ObjectEntry
 from gateway.metadata.errors import MetadataError
 from gateway.metadata.objects.commits import DeleteRequest
@@ -18,7 +18,7 @@ from gateway.operation import (
     Operation,
     ResourceKind,
     RouteMatch,
-    change_cause,
+    build_event_cause,
     get_principal,
 )
 from gateway.operations.error_map import to_s3_error
@@ -29,11 +29,11 @@ from gateway.s3.addressing import check_key_length
 from gateway.s3.documents.requests import (
     DELETE_DOCUMENT_LIMIT_BYTES,
     ObjectIdentifier,
-    parse_delete,
+    parse_delete_objects_body,
 )
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import parse_digits, parse_etags, parse_http_date, parse_iso8601
-from gateway.s3.message import ObjectAccess, Principal, S3Request, S3Response
+from gateway.s3.message import ObjectAccessLogRecord, Principal, S3Request, S3Response
 from gateway.s3.payload import Payload
 from gateway.s3.unrepresentable import replace_forbidden_characters
 from gateway.s3.xml import escape, xml_response
@@ -104,7 +104,7 @@ class DeleteObjectsResult:
     outcomes: tuple[DeleteItemResult | S3Error, ...]
 
 
-def _decode_one(request: S3Request) -> DeleteObjectInput:
+def _decode_delete_object(request: S3Request) -> DeleteObjectInput:
     assert request.bucket is not None
     assert request.key is not None
     item = DeleteItem(
@@ -114,7 +114,7 @@ def _decode_one(request: S3Request) -> DeleteObjectInput:
         bypasses_governance(request.headers),
     )
     return DeleteObjectInput(
-        request.bucket, get_principal(request), change_cause(request, REMOVED_EVENT), item
+        request.bucket, get_principal(request), build_event_cause(request, REMOVED_EVENT), item
     )
 
 
@@ -136,11 +136,11 @@ def _parse_conditions(headers: Mapping[str, str]) -> DeleteConditions | None:
     )
 
 
-async def _delete_one(context: Context, delete: DeleteObjectInput) -> DeleteItemResult:
+async def _handle_delete_object(context: Context, delete: DeleteObjectInput) -> DeleteItemResult:
     item, cause = delete.item, delete.cause
     entry, current = await context.metadata.lookup(delete.bucket, item.key, delete.principal)
     if item.version is not None:
-        _authorize_bypass(entry, delete.principal, item)
+        _authorize_governance_bypass(entry, delete.principal, item)
         result = await _delete_version(context, entry, item, current, cause._replace(replica=None))
         if cause.replica is None or result.existed or not entry.record.versioning:
             return result
@@ -158,7 +158,7 @@ async def _delete_one(context: Context, delete: DeleteObjectInput) -> DeleteItem
 def _result_of_delete(deleted: CommittedDelete) -> DeleteItemResult:
     if deleted.marker is None:
         return DeleteItemResult()
-    return DeleteItemResult(version_text(deleted.marker.version_id), marker=True)
+    return DeleteItemResult(format_version_id(deleted.marker.version_id), marker=True)
 
 
 async def _delete_version(
@@ -173,7 +173,7 @@ async def _delete_version(
     `current` is used only in buckets that have never had versioning.
     """
     assert item.version is not None
-    text = version_text(item.version)
+    text = format_version_id(item.version)
     if entry.record.versioning:
         deleted = await context.metadata.versions.delete_version(
             entry,
@@ -192,33 +192,35 @@ async def _delete_version(
     return DeleteItemResult(text)
 
 
-def _encode_one(result: DeleteItemResult) -> S3Response:
+def _encode_delete_object(result: DeleteItemResult) -> S3Response:
     headers = version_headers(result.version)
     if result.marker:
         headers.append((DELETE_MARKER, "true"))
     return S3Response(204, headers)
 
 
-def _decode_many(request: S3Request) -> DeleteObjectsInput:
+def _decode_delete_objects(request: S3Request) -> DeleteObjectsInput:
     assert request.bucket is not None
     assert isinstance(request.body, Payload)
-    if not request.body.has_integrity:
+    if not request.body.has_md5_or_checksum:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
             "Missing required header for this request: Content-MD5 OR x-amz-checksum-*",
         )
-    parsed = parse_delete(request.document)
+    parsed = parse_delete_objects_body(request.document)
     return DeleteObjectsInput(
         request.bucket,
         get_principal(request),
-        change_cause(request, REMOVED_EVENT),
+        build_event_cause(request, REMOVED_EVENT),
         parsed.objects,
         parsed.quiet,
         bypasses_governance(request.headers),
     )
 
 
-async def _delete_many(context: Context, delete: DeleteObjectsInput) -> DeleteObjectsResult:
+async def _handle_delete_objects(
+    context: Context, delete: DeleteObjectsInput
+) -> DeleteObjectsResult:
     entry = await context.metadata.bucket(delete.bucket, delete.principal)
     outcomes: list[DeleteItemResult | S3Error] = [DeleteItemResult()] * len(delete.objects)
     items: list[tuple[int, DeleteItem]] = []
@@ -243,15 +245,17 @@ async def _authorize_item(
     authorizer = get_authorizer(principal)
     if authorizer is None:
         return
-    version_id = None if item.version is None else version_text(item.version)
+    version_id = None if item.version is None else format_version_id(item.version)
     # Look up the object, because the ACL check depends on its owner.
     await context.metadata.lookup(
         entry.name, item.key, authorizer.for_key(item.key, _PERMISSION, version_id)
     )
-    _authorize_bypass(entry, principal, item)
+    _authorize_governance_bypass(entry, principal, item)
 
 
-def _authorize_bypass(entry: BucketEntry, principal: Principal, item: DeleteItem) -> None:
+def _authorize_governance_bypass(
+    entry: BucketEntry, principal: Principal, item: DeleteItem
+) -> None:
     """Raise AccessDenied if the delete bypasses governance retention without permission."""
     if item.bypass and not is_action_allowed(principal, entry, _BYPASS_PERMISSION, item.key):
         raise S3Error(ErrorCode.ACCESS_DENIED)
@@ -350,14 +354,16 @@ def _parse_time(text: str | None) -> int | None:
     return seconds
 
 
-def _access_log_record(each: ObjectIdentifier, outcome: DeleteItemResult | S3Error) -> ObjectAccess:
+def _access_log_record(
+    each: ObjectIdentifier, outcome: DeleteItemResult | S3Error
+) -> ObjectAccessLogRecord:
     if isinstance(outcome, S3Error):
         code = outcome.code
-        return ObjectAccess(each.key, each.version_id or "", code.status, code.code)
-    return ObjectAccess(each.key, each.version_id or "", 204)
+        return ObjectAccessLogRecord(each.key, each.version_id or "", code.status, code.code)
+    return ObjectAccessLogRecord(each.key, each.version_id or "", 204)
 
 
-def _encode_many(deleted: DeleteObjectsResult) -> S3Response:
+def _encode_delete_objects(deleted: DeleteObjectsResult) -> S3Response:
     parts: list[str] = []
     for each, outcome in zip(deleted.params.objects, deleted.outcomes, strict=True):
         key, version = escape(replace_forbidden_characters(each.key)), ""
@@ -386,17 +392,17 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="DeleteObject",
         match=RouteMatch("DELETE", ResourceKind.OBJECT),
         permission=_PERMISSION,
-        decode=_decode_one,
-        handle=_delete_one,
-        encode=_encode_one,
+        decode=_decode_delete_object,
+        handle=_handle_delete_object,
+        encode=_encode_delete_object,
     ),
     Operation(
         name="DeleteObjects",
         match=RouteMatch("POST", ResourceKind.BUCKET, query=("delete",)),
         permission=_PERMISSION,
-        decode=_decode_many,
-        handle=_delete_many,
-        encode=_encode_many,
+        decode=_decode_delete_objects,
+        handle=_handle_delete_objects,
+        encode=_encode_delete_objects,
         document_limit_bytes=DELETE_DOCUMENT_LIMIT_BYTES,
     ),
 )

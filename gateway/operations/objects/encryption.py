@@ -136,7 +136,9 @@ def resolve_encryption(
         _require_secure_transport(key_services, requested)
     if requested is not None or rule is not None:
         headers = {} if requested is None else requested.headers
-        settings = requested_encryption(headers, None if rule is None else _to_default(rule))
+        settings = requested_encryption(
+            headers, None if rule is None else _to_default_encryption(rule)
+        )
     if settings is None and key_services is not None and key_services.at_rest:
         return EncryptionSpec(EncryptionKind.AT_REST)
     return settings
@@ -152,7 +154,7 @@ def effective_encryption_rule(
     return BucketEncryption(algorithm=default, blocked=() if rule is None else rule.blocked)
 
 
-def _to_default(rule: BucketEncryption) -> DefaultEncryption:
+def _to_default_encryption(rule: BucketEncryption) -> DefaultEncryption:
     return DefaultEncryption(rule.algorithm, rule.key_id, rule.bucket_key, rule.blocked)
 
 
@@ -225,7 +227,7 @@ def opaque_part_etag(data_key: bytes, checksum: bytes, size_bytes: int) -> bytes
     return hmac.digest(data_key, message, "sha256")[:16]
 
 
-async def read_data_key(
+async def data_key_for_read(
     context: Context, encoded: bytes, requested: RequestedEncryption | None
 ) -> bytes | None:
     """Return the data key for reading an object, or None if it is not encrypted.
@@ -237,7 +239,9 @@ async def read_data_key(
     )
 
 
-def check_read_key(context: Context, encoded: bytes, requested: RequestedEncryption | None) -> None:
+def check_customer_key_for_read(
+    context: Context, encoded: bytes, requested: RequestedEncryption | None
+) -> None:
     """Validate a read's SSE-C key without unwrapping the data key, as HeadObject needs."""
     envelope = decode_envelope(encoded)
     kind, key_md5 = (None, "") if envelope is None else (envelope.kind, envelope.key_md5)
@@ -253,7 +257,7 @@ def _customer_key_for_read(
     return _parse_customer_key(context, requested, "x-amz-")
 
 
-async def source_data_key(
+async def data_key_for_copy_source(
     context: Context, encoded: bytes, requested: RequestedEncryption | None
 ) -> bytes | None:
     """Return the data key for reading the source of a copy, or None if it is not encrypted."""
@@ -270,7 +274,7 @@ def _parse_customer_key(
     return parse_customer_key(requested.headers, prefix)
 
 
-def check_completion_key(
+def check_completion_customer_key(
     context: Context, encoded: bytes, requested: RequestedEncryption | None, *, checksummed: bool
 ) -> None:
     """Validate the SSE-C key of a CompleteMultipartUpload request.
@@ -329,7 +333,7 @@ async def read_decrypted(
         cipher = BlobCipher(data_key, b"")
         stored = context.objects.read_now(record.data)
         if stored is not None:
-            return cipher.open_all(stored)[offset : offset + length]
+            return cipher.decrypt_blob(stored)[offset : offset + length]
         pieces = [EncryptedPiece(record.data, cipher, offset, length)]
         return await read_encrypted(context.objects, pieces)
     parts = await parts_of(record, context.objects)

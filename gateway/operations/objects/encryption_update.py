@@ -8,12 +8,16 @@ from dataclasses import dataclass
 import msgspec
 
 from gateway.context import Context
-from gateway.domain.encryption import EncryptionSpec, require_updatable, validate_encryption_update
+from gateway.domain.encryption import (
+    EncryptionSpec,
+    require_updatable_encryption,
+    validate_encryption_update,
+)
 from gateway.domain.object_lock import ObjectLock, is_locked
 from gateway.metadata.records import EncryptionEnvelope, ObjectRecord, encode
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.objects.encryption import decode_envelope, unwrap_data_key
-from gateway.operations.objects.metadata_update import change_object
+from gateway.operations.objects.metadata_update import update_version_record
 from gateway.operations.objects.versions import ObjectTarget, decode_object_target, find_version
 from gateway.s3.documents.encryption import parse_encryption_update
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
@@ -36,14 +40,14 @@ def _decode(request: S3Request) -> UpdateEncryptionInput:
     )
 
 
-async def _update(context: Context, params: UpdateEncryptionInput) -> None:
+async def _update_object_encryption(context: Context, params: UpdateEncryptionInput) -> None:
     target = params.target
     _, current = await find_version(
         context, target.bucket, target.key, target.principal, target.version, changing="PUT"
     )
     before = current.record.encryption
     envelope = decode_envelope(before)
-    require_updatable(None if envelope is None else envelope.kind)
+    require_updatable_encryption(None if envelope is None else envelope.kind)
     assert envelope is not None
     after = encode(await _rewrap_data_key(context, envelope, params.settings))
 
@@ -53,7 +57,7 @@ async def _update(context: Context, params: UpdateEncryptionInput) -> None:
             raise S3Error(ErrorCode.OPERATION_ABORTED)
         return msgspec.structs.replace(record, encryption=after)
 
-    await change_object(context, target, change)
+    await update_version_record(context, target, change)
 
 
 async def _rewrap_data_key(
@@ -91,7 +95,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.OBJECT, ("encryption",)),
         permission="s3:UpdateObjectEncryption",
         decode=_decode,
-        handle=_update,
+        handle=_update_object_encryption,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
         authorize_after_body=True,

@@ -39,7 +39,7 @@ def expiration_headers(expiration: str) -> Headers:
     return [("x-amz-expiration", expiration)] if expiration else []
 
 
-def abort_headers(entry: BucketEntry, key: str, initiated_ms: int) -> Headers:
+def lifecycle_abort_headers(entry: BucketEntry, key: str, initiated_ms: int) -> Headers:
     """Return the x-amz-abort-* headers of an upload, or none if no lifecycle rule aborts it."""
     due = upload_expiry(entry.lifecycle, key, begun_ms=initiated_ms)
     if due is None:

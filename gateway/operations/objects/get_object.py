@@ -13,10 +13,10 @@ from gateway.objects.manifest import visible_parts
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.objects.encryption import (
     RequestedEncryption,
-    check_read_key,
+    check_customer_key_for_read,
+    data_key_for_read,
     encryption_headers,
     parse_encryption_headers,
-    read_data_key,
 )
 from gateway.operations.objects.expiration import expiration_headers, format_expiration
 from gateway.operations.objects.headers import (
@@ -25,8 +25,8 @@ from gateway.operations.objects.headers import (
     not_modified_headers,
     object_response_headers,
     parse_part_number,
+    parse_read_conditions,
     parse_version_parameter,
-    read_conditions,
 )
 from gateway.operations.objects.lock_headers import lock_headers
 from gateway.operations.objects.ranges import read_range
@@ -37,7 +37,7 @@ from gateway.operations.objects.versions import (
     version_headers,
 )
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.headers import ByteRange, parse_range, range_applies, response_overrides
+from gateway.s3.headers import ByteRange, if_range_matches, parse_range, response_overrides
 from gateway.s3.message import Principal, ResponseStream, S3Request, S3Response
 
 _ATTEMPTS_MAX = 3
@@ -107,7 +107,7 @@ def _decode(request: S3Request) -> ReadObjectInput:
         request.bucket,
         request.key,
         get_principal(request),
-        read_conditions(headers),
+        parse_read_conditions(headers),
         byte_range,
         part_number,
         overrides,
@@ -117,41 +117,41 @@ def _decode(request: S3Request) -> ReadObjectInput:
     )
 
 
-def _try_head_now(context: Context, params: ReadObjectInput) -> ReadObjectResult | None:
-    entries = _try_look_up_now(context, params)
+def _try_head_object_sync(context: Context, params: ReadObjectInput) -> ReadObjectResult | None:
+    entries = _try_look_up_object_sync(context, params)
     if entries is None:
         return None
     entry, current = entries
     record = current.record
     if record.encryption or params.encryption is not None:
-        check_read_key(context, record.encryption, params.encryption)
+        check_customer_key_for_read(context, record.encryption, params.encryption)
     version = response_version_id(entry, record)
     if _is_not_modified(context, params, record):
         return ReadObjectResult(record, params, None, version)
-    expiration = _expiration(entry, current, params) if entry.lifecycle else ""
+    expiration = _expiration_header_value(entry, current, params) if entry.lifecycle else ""
     return ReadObjectResult(
         record, params, _resolve_byte_range(params, record), version, b"", expiration
     )
 
 
-async def _head(context: Context, params: ReadObjectInput) -> ReadObjectResult:
-    entry, current = await _look_up(context, params)
+async def _head_object(context: Context, params: ReadObjectInput) -> ReadObjectResult:
+    entry, current = await _look_up_object(context, params)
     record, version = current.record, response_version_id(entry, current.record)
     if record.encryption or params.encryption is not None:
-        check_read_key(context, record.encryption, params.encryption)
+        check_customer_key_for_read(context, record.encryption, params.encryption)
     if _is_not_modified(context, params, record):
         return ReadObjectResult(record, params, None, version)
     window = await _resolve_range(context, params, record)
-    expiration = _expiration(entry, current, params) if entry.lifecycle else ""
+    expiration = _expiration_header_value(entry, current, params) if entry.lifecycle else ""
     return ReadObjectResult(record, params, window, version, expiration=expiration)
 
 
-def _try_get_now(context: Context, params: ReadObjectInput) -> ReadObjectResult | None:
+def _try_get_object_sync(context: Context, params: ReadObjectInput) -> ReadObjectResult | None:
     """Serve GetObject synchronously for an unencrypted single-blob object.
 
     Return None for other objects, or if reading the metadata or shards would have to wait.
     """
-    entries = None if params.encryption is not None else _try_look_up_now(context, params)
+    entries = None if params.encryption is not None else _try_look_up_object_sync(context, params)
     if entries is None:
         return None
     entry, current = entries
@@ -162,27 +162,27 @@ def _try_get_now(context: Context, params: ReadObjectInput) -> ReadObjectResult 
     if _is_not_modified(context, params, record):
         return ReadObjectResult(record, params, None, version)
     window = _resolve_byte_range(params, record)
-    body = _try_read_body_now(context, record.data, window)
+    body = _try_read_body_sync(context, record.data, window)
     if body is None:
         return None
-    expiration = _expiration(entry, current, params) if entry.lifecycle else ""
+    expiration = _expiration_header_value(entry, current, params) if entry.lifecycle else ""
     return ReadObjectResult(record, params, window, version, body, expiration)
 
 
-async def _get(context: Context, params: ReadObjectInput) -> ReadObjectResult:
+async def _get_object(context: Context, params: ReadObjectInput) -> ReadObjectResult:
     unreadable: ObjectEntry | None = None
     for _ in range(_ATTEMPTS_MAX):
-        entry, current = await _look_up(context, params)
+        entry, current = await _look_up_object(context, params)
         record, version = current.record, response_version_id(entry, current.record)
         data_key: bytes | None = None
         if record.encryption or params.encryption is not None:
-            data_key = await read_data_key(context, record.encryption, params.encryption)
+            data_key = await data_key_for_read(context, record.encryption, params.encryption)
         if _is_not_modified(context, params, record):
             return ReadObjectResult(record, params, None, version)
         try:
             window = await _resolve_range(context, params, record)
             body = await _read_body(context, record, window, data_key)
-            expiration = _expiration(entry, current, params) if entry.lifecycle else ""
+            expiration = _expiration_header_value(entry, current, params) if entry.lifecycle else ""
             return ReadObjectResult(record, params, window, version, body, expiration)
         except BlobDamaged:
             # The object may have been replaced or deleted while its shards were being read.
@@ -192,7 +192,7 @@ async def _get(context: Context, params: ReadObjectInput) -> ReadObjectResult:
     raise BlobUnavailable("the object is being replaced faster than it can be read")
 
 
-def _try_look_up_now(
+def _try_look_up_object_sync(
     context: Context, params: ReadObjectInput
 ) -> tuple[BucketEntry, ObjectEntry] | None:
     """Look up the current version synchronously. Raises NoSuchKey.
@@ -213,11 +213,15 @@ def _try_look_up_now(
     return entry, current
 
 
-async def _look_up(context: Context, params: ReadObjectInput) -> tuple[BucketEntry, ObjectEntry]:
+async def _look_up_object(
+    context: Context, params: ReadObjectInput
+) -> tuple[BucketEntry, ObjectEntry]:
     return await find_version(context, params.bucket, params.key, params.principal, params.version)
 
 
-def _expiration(entry: BucketEntry, current: ObjectEntry, params: ReadObjectInput) -> str:
+def _expiration_header_value(
+    entry: BucketEntry, current: ObjectEntry, params: ReadObjectInput
+) -> str:
     """Return the x-amz-expiration value, which applies only to reads without a version ID."""
     key = current.key
     if params.version is not None or current.record_key != entry.object_key(key):
@@ -241,7 +245,7 @@ def _resolve_byte_range(params: ReadObjectInput, record: ObjectRecord) -> Respon
     byte_range = params.range
     if byte_range is None or (
         byte_range.if_range
-        and not range_applies(
+        and not if_range_matches(
             byte_range.if_range, etag=etag_text(record), modified_ms=record.modified_ms
         )
     ):
@@ -295,7 +299,7 @@ async def _read_body(
     return await read_range(context, record, None, window.offset, window.length)
 
 
-def _try_read_body_now(context: Context, data: BlobRef, window: ResponseRange) -> bytes | None:
+def _try_read_body_sync(context: Context, data: BlobRef, window: ResponseRange) -> bytes | None:
     """Return the range's bytes if they can be read without waiting, otherwise None."""
     whole = context.objects.read_now(data)
     return None if whole is None else _slice_range(whole, window)
@@ -305,7 +309,7 @@ def _slice_range(whole: bytes, window: ResponseRange) -> bytes:
     return whole[window.offset : window.offset + window.length] if window.partial else whole
 
 
-def _headers(result: ReadObjectResult, window: ResponseRange) -> Headers:
+def _build_response_headers(result: ReadObjectResult, window: ResponseRange) -> Headers:
     record, params = result.record, result.params
     headers = object_response_headers(record, params.overrides)
     if window.partial:
@@ -350,7 +354,7 @@ def _encode_get(result: ReadObjectResult) -> S3Response:
     if window is None:
         return _not_modified_response(result)
     status = 206 if window.partial else 200
-    return S3Response(status, _headers(result, window), result.body)
+    return S3Response(status, _build_response_headers(result, window), result.body)
 
 
 def _encode_head(result: ReadObjectResult) -> S3Response:
@@ -358,7 +362,9 @@ def _encode_head(result: ReadObjectResult) -> S3Response:
     if window is None:
         return _not_modified_response(result)
     status = 206 if window.partial else 200
-    return S3Response(status, _headers(result, window), b"", content_length=window.length)
+    return S3Response(
+        status, _build_response_headers(result, window), b"", content_length=window.length
+    )
 
 
 OPERATIONS: tuple[AnyOperation, ...] = (
@@ -367,8 +373,8 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("GET", ResourceKind.OBJECT),
         permission="s3:GetObject",
         decode=_decode,
-        handle=_get,
-        handle_now=_try_get_now,
+        handle=_get_object,
+        handle_now=_try_get_object_sync,
         encode=_encode_get,
     ),
     Operation(
@@ -376,8 +382,8 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("HEAD", ResourceKind.OBJECT),
         permission="s3:GetObject",
         decode=_decode,
-        handle=_head,
-        handle_now=_try_head_now,
+        handle=_head_object,
+        handle_now=_try_head_object_sync,
         encode=_encode_head,
     ),
 )

@@ -19,8 +19,8 @@ from gateway.s3.headers import (
     DEFAULT_CONTENT_TYPE,
     METADATA_PREFIX,
     ETags,
-    content_headers,
     encode_rfc2047,
+    extract_content_headers,
     format_http_date,
     parse_digits,
     parse_etags,
@@ -57,14 +57,14 @@ class ObjectHeaders:
     metadata: tuple[tuple[str, str], ...]
 
 
-def object_headers(headers: Mapping[str, str]) -> ObjectHeaders:
+def parse_object_headers(headers: Mapping[str, str]) -> ObjectHeaders:
     """Extract the content headers and user metadata of a request. Raises MetadataTooLarge."""
-    content_type, others = content_headers(headers)
-    others += redirect_header(headers)
+    content_type, others = extract_content_headers(headers)
+    others += parse_website_redirect_header(headers)
     return ObjectHeaders(content_type, others, user_metadata(headers))
 
 
-def redirect_header(headers: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+def parse_website_redirect_header(headers: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
     """Validate the website redirect header and return it for storage with the content headers.
 
     Raises InvalidRedirectLocation. Source: S3 User Guide, "Configuring a webpage redirect".
@@ -87,7 +87,7 @@ DATE_CONDITIONS: Final = ("if-modified-since", "if-unmodified-since")
 _READ_CONDITIONS: Final = frozenset({"if-match", "if-none-match", *DATE_CONDITIONS})
 
 
-def write_conditions(headers: Mapping[str, str]) -> WriteConditions | None:
+def parse_write_conditions(headers: Mapping[str, str]) -> WriteConditions | None:
     """Parse a write's If-Match and If-None-Match headers, or return None if it has neither.
 
     As in S3, date conditions are rejected, because ignoring them would let the client believe that
@@ -96,10 +96,10 @@ def write_conditions(headers: Mapping[str, str]) -> WriteConditions | None:
     for name in DATE_CONDITIONS:
         if name in headers:
             raise not_implemented_header(name)
-    return etag_conditions(headers)
+    return parse_etag_conditions(headers)
 
 
-def etag_conditions(headers: Mapping[str, str]) -> WriteConditions | None:
+def parse_etag_conditions(headers: Mapping[str, str]) -> WriteConditions | None:
     """Parse the If-Match and If-None-Match headers, or return None if both are absent."""
     match, none_match = headers.get("if-match"), headers.get("if-none-match")
     if match is None and none_match is None:
@@ -109,7 +109,7 @@ def etag_conditions(headers: Mapping[str, str]) -> WriteConditions | None:
     )
 
 
-def read_conditions(headers: Mapping[str, str], prefix: str = "") -> ReadConditions | None:
+def parse_read_conditions(headers: Mapping[str, str], prefix: str = "") -> ReadConditions | None:
     """Parse the four conditional headers of a read, or return None if all are absent.
 
     For a copy's source, `prefix` is "x-amz-copy-source-". Invalid dates are ignored, as HTTP

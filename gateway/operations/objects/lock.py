@@ -13,19 +13,19 @@ from gateway.metadata.records import BucketRecord, ObjectRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketTarget,
-    change_bucket,
     decode_bucket_target,
     find_bucket,
     required_document,
+    update_bucket_record,
 )
 from gateway.operations.objects.lock_headers import (
     bypasses_governance,
     format_legal_hold,
     require_future_date,
 )
-from gateway.operations.objects.metadata_update import change_object
+from gateway.operations.objects.metadata_update import update_version_record
 from gateway.operations.objects.versions import ObjectTarget, decode_object_target, find_version
-from gateway.s3.documents.lock import parse_legal_hold, parse_lock, parse_retention
+from gateway.s3.documents.lock import parse_legal_hold, parse_lock_configuration, parse_retention
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.headers import format_iso8601
@@ -44,7 +44,7 @@ class PutLockConfigurationInput:
 
 
 def _decode_configuration(request: S3Request) -> PutLockConfigurationInput:
-    rule = parse_lock(required_document(request))
+    rule = parse_lock_configuration(required_document(request))
     if rule is not None and rule[1] < 1:
         raise S3Error(ErrorCode.INVALID_RETENTION_PERIOD)
     if rule is not None and rule[1] > PERIOD_MAX[rule[2]]:
@@ -61,7 +61,7 @@ async def _put_configuration(context: Context, params: PutLockConfigurationInput
             )
         return msgspec.structs.replace(record, object_lock=True, lock_default=params.default)
 
-    await change_bucket(context, params.target, change)
+    await update_bucket_record(context, params.target, change)
 
 
 async def _get_configuration(context: Context, params: BucketTarget) -> BucketEntry:
@@ -129,12 +129,12 @@ async def _set_retention(context: Context, params: PutRetentionInput) -> None:
             )
         return msgspec.structs.replace(record, retention=params.retention)
 
-    await change_object(context, target, change)
+    await update_version_record(context, target, change)
 
 
-async def _set_hold(context: Context, params: PutLegalHoldInput) -> None:
+async def _set_legal_hold(context: Context, params: PutLegalHoldInput) -> None:
     await _require_object_lock(context, params.target)
-    await change_object(
+    await update_version_record(
         context,
         params.target,
         lambda record: msgspec.structs.replace(
@@ -221,7 +221,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         decode=lambda request: PutLegalHoldInput(
             decode_object_target(request), parse_legal_hold(request.document)
         ),
-        handle=_set_hold,
+        handle=_set_legal_hold,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
         authorize_after_body=True,

@@ -14,7 +14,7 @@ from gateway.s3.errors import ErrorCode, S3Error
 _ATTEMPTS_MAX = 20
 
 
-async def change_object(
+async def update_version_record(
     context: Context,
     target: ObjectTarget,
     change: Callable[[ObjectRecord], ObjectRecord],

@@ -10,8 +10,8 @@ from gateway.authorization import ANONYMOUS, EXPECTED_OWNER, PUT_OBJECT, attach_
 from gateway.caller_identity import look_up_identity
 from gateway.context import Context
 from gateway.domain.tags import OBJECT_TAGS_MAX, Tags, check_tags
-from gateway.objects.encrypted import stage_encrypted_to_end
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
+from gateway.objects.encrypted import stage_encrypted_unsized_body
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, build_event_cause
 from gateway.operations.acl_grants import new_object_ownership, parse_acl_headers
 from gateway.operations.objects.encryption import (
     encryption_headers,
@@ -21,9 +21,9 @@ from gateway.operations.objects.encryption import (
 from gateway.operations.objects.expiration import expiration_headers
 from gateway.operations.objects.headers import (
     checksum_headers,
-    object_headers,
+    parse_object_headers,
+    parse_write_conditions,
     quoted_etag,
-    write_conditions,
 )
 from gateway.operations.objects.lock_headers import (
     parse_lock_headers,
@@ -50,17 +50,17 @@ from gateway.s3.headers import is_header_name, is_header_value
 from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.payload import (
     Payload,
-    compare_checksum,
-    compare_md5,
     declared_checksum,
     declared_md5,
+    verify_body_checksum,
+    verify_body_md5,
 )
 from gateway.s3.post_policy import BUCKET_FIELD, parse_policy
 from gateway.s3.post_signature import (
     AUTHENTICATION_FIELDS,
     form_session_token,
-    missing_field,
-    parse_post_claim,
+    missing_field_error,
+    parse_form_signature,
 )
 from gateway.s3.unsupported_headers import reject_unsupported_headers
 from gateway.s3.xml import DECLARATION, element
@@ -114,10 +114,10 @@ def _decode(request: S3Request) -> PostObjectInput:
     )
 
 
-async def _handle(context: Context, post: PostObjectInput) -> PostObjectResult:
+async def _post_object(context: Context, post: PostObjectInput) -> PostObjectResult:
     request = post.request
     parser, file = await read_form(post.payload, post.boundary)
-    fields = form_fields(parser.fields, parser.file_name)
+    fields = decode_form_fields(parser.fields, parser.file_name)
     principal, policy_text = await _authenticate(context, fields)
     request.principal = principal
     size_range: tuple[int, int] | None = None
@@ -128,7 +128,7 @@ async def _handle(context: Context, post: PostObjectInput) -> PostObjectResult:
         size_range = policy.size_range
     key = _parse_key(fields)
     request.key = key
-    headers, tags = header_fields(fields), _parse_tags(fields)
+    headers, tags = form_fields_to_headers(fields), _parse_tags(fields)
     # Policies must see the form's fields. Discard real headers and parameters about the object.
     request.headers = {**_without_object_fields(request.headers), **headers}
     request.query = _without_object_fields(request.query)
@@ -146,10 +146,10 @@ async def _handle(context: Context, post: PostObjectInput) -> PostObjectResult:
         entry,
         previous,
         key,
-        change_cause(request, "ObjectCreated:Post"),
+        build_event_cause(request, "ObjectCreated:Post"),
         await new_object_ownership(context, entry, principal, parse_acl_headers(headers)),
-        object_headers(headers),
-        write_conditions(headers),
+        parse_object_headers(headers),
+        parse_write_conditions(headers),
         tags,
         resolve_version_lock(entry.record, parse_lock_headers(headers), context.clock),
         encryption_key=await new_encryption_key(
@@ -160,7 +160,7 @@ async def _handle(context: Context, post: PostObjectInput) -> PostObjectResult:
     check_write_conditions(upload.conditions, key, previous)
     has_checksum = declared_md5(headers) is not None or declared_checksum(headers) is not None
     require_checksum_if_locked(upload.lock, "Put Object", has_checksum=has_checksum)
-    published = await _store(context, upload, file, headers)
+    published = await _store_form_file(context, upload, file, headers)
     return PostObjectResult(
         published,
         post.bucket,
@@ -171,7 +171,9 @@ async def _handle(context: Context, post: PostObjectInput) -> PostObjectResult:
     )
 
 
-def form_fields(fields: Sequence[tuple[str, bytes]], file_name: str | None) -> dict[str, str]:
+def decode_form_fields(
+    fields: Sequence[tuple[str, bytes]], file_name: str | None
+) -> dict[str, str]:
     """Decode the form's fields by lowercase name, substituting `${filename}`.
 
     Repeated fields are joined with commas. Only the part of the file name after the last slash or
@@ -191,7 +193,7 @@ def form_fields(fields: Sequence[tuple[str, bytes]], file_name: str | None) -> d
     return decoded
 
 
-def _describes_object(name: str) -> bool:
+def _is_object_attribute_field(name: str) -> bool:
     """Return whether a header or form field describes the object being created."""
     return name.startswith("x-amz-") or name in _HEADER_FIELDS
 
@@ -201,11 +203,11 @@ def _without_object_fields(values: Mapping[str, str]) -> dict[str, str]:
     return {
         name: text
         for name, text in values.items()
-        if name.lower() == EXPECTED_OWNER or not _describes_object(name.lower())
+        if name.lower() == EXPECTED_OWNER or not _is_object_attribute_field(name.lower())
     }
 
 
-def header_fields(fields: Mapping[str, str]) -> dict[str, str]:
+def form_fields_to_headers(fields: Mapping[str, str]) -> dict[str, str]:
     """Convert the form fields that act as headers to lowercase names and latin-1 values.
 
     Raises InvalidArgument for an invalid name or value, since GET responses may include it.
@@ -213,7 +215,7 @@ def header_fields(fields: Mapping[str, str]) -> dict[str, str]:
     headers: dict[str, str] = {}
     for field, text in fields.items():
         name = _HEADER_NAMES.get(field, field)
-        if field in AUTHENTICATION_FIELDS or not _describes_object(name):
+        if field in AUTHENTICATION_FIELDS or not _is_object_attribute_field(name):
             continue
         if not is_header_name(name):
             raise invalid_argument(field, text, "The field name is not a valid header name.")
@@ -228,7 +230,7 @@ async def _authenticate(
     context: Context, fields: Mapping[str, str]
 ) -> tuple[Principal, str | None]:
     """Verify the form's signature and return (principal, policy), or (ANONYMOUS, None)."""
-    claim = parse_post_claim(fields, context.region)
+    claim = parse_form_signature(fields, context.region)
     if claim is None:
         return ANONYMOUS, None
     token = form_session_token(fields, claim.access_key)
@@ -240,7 +242,7 @@ async def _authenticate(
 def _parse_key(fields: Mapping[str, str]) -> str:
     key = fields.get("key")
     if key is None:
-        raise missing_field("key")
+        raise missing_field_error("key")
     if not key:
         raise invalid_argument("key", "", "User key must have a length greater than 0.")
     check_key_length(key)
@@ -255,7 +257,7 @@ def _parse_tags(fields: Mapping[str, str]) -> Tags:
     return check_tags(parse_tagging(text.encode()), count_max=OBJECT_TAGS_MAX)
 
 
-async def _store(
+async def _store_form_file(
     context: Context, upload: ObjectWrite, file: FormFile, headers: Mapping[str, str]
 ) -> CommittedObject:
     """Receive the form's file, verify its checksums and commit it as the object."""
@@ -272,7 +274,7 @@ async def _store(
             file, size_bytes_max, digests, scheme=upload.storage.scheme
         )
     else:
-        staged = await stage_encrypted_to_end(
+        staged = await stage_encrypted_unsized_body(
             context.objects,
             file,
             size_bytes_max,
@@ -282,18 +284,18 @@ async def _store(
         )
     try:
         if md5 is not None:
-            compare_md5(md5, digests)
+            verify_body_md5(md5, digests)
         if checksum is not None:
             algorithm, expected = checksum
             assert expected is not None, "forms have no trailers"
-            compare_checksum(algorithm, expected, digests)
+            verify_body_checksum(algorithm, expected, digests)
     except S3Error:
         await context.objects.discard(staged)
         raise
     return await commit_object(context, upload, staged, digests)
 
 
-def redirect_url(target: str, bucket: str, key: str, etag: str) -> str | None:
+def build_success_redirect_url(target: str, bucket: str, key: str, etag: str) -> str | None:
     """Return the redirect URL for a successful upload, or None if the URL is invalid, as in S3."""
     if not target.isascii() or re.search(r"[\x00-\x20\x7f]", target) is not None:
         return None
@@ -321,7 +323,7 @@ def _encode(result: PostObjectResult) -> S3Response:
         *encryption_headers(result.published.record.encryption, created=True),
         *expiration_headers(result.published.expiration),
     ]
-    redirect = redirect_url(result.redirect, result.bucket, result.key, etag)
+    redirect = build_success_redirect_url(result.redirect, result.bucket, result.key, etag)
     if redirect is not None:
         return S3Response(303, [*headers, ("Location", redirect)])
     headers.append(("Location", result.location))
@@ -349,7 +351,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("POST", ResourceKind.BUCKET),
         permission="s3:PutObject",
         decode=_decode,
-        handle=_handle,
+        handle=_post_object,
         encode=_encode,
         authenticates_itself=True,
     ),

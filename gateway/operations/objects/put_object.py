@@ -34,7 +34,7 @@ from gateway.operation import (
     Operation,
     ResourceKind,
     RouteMatch,
-    change_cause,
+    build_event_cause,
     get_principal,
 )
 from gateway.operations.acl_grants import (
@@ -56,16 +56,16 @@ from gateway.operations.objects.expiration import expiration_headers, format_exp
 from gateway.operations.objects.headers import (
     ObjectHeaders,
     checksum_headers,
-    object_headers,
+    parse_object_headers,
+    parse_write_conditions,
     quoted_etag,
-    write_conditions,
 )
 from gateway.operations.objects.lock_headers import (
     parse_lock_headers,
     require_checksum_if_locked,
     resolve_version_lock,
 )
-from gateway.operations.objects.tag_headers import request_tags
+from gateway.operations.objects.tag_headers import parse_tagging_header
 from gateway.operations.objects.versions import VERSION_ID, written_version_id
 from gateway.operations.storage_class import parse_storage_class, resolve_storage
 from gateway.s3.checksums import ALGORITHM_BY_HEADER, ChecksumAlgorithm, ChecksumType, Digests
@@ -169,7 +169,7 @@ def _decode(request: S3Request) -> PutObjectInput:
     payload = get_payload(request)
     check_object_size(payload)
     principal = get_principal(request)
-    cause = change_cause(request, CREATED_EVENT)
+    cause = build_event_cause(request, CREATED_EVENT)
     if not request.query and request.headers.keys() <= _BASIC_HEADERS:
         headers = _basic_object_headers(request.headers.get("content-type", ""))
         return PutObjectInput(
@@ -181,9 +181,9 @@ def _decode(request: S3Request) -> PutObjectInput:
         principal,
         cause,
         payload,
-        object_headers(request.headers),
-        write_conditions(request.headers),
-        request_tags(request),
+        parse_object_headers(request.headers),
+        parse_write_conditions(request.headers),
+        parse_tagging_header(request),
         parse_lock_headers(request.headers),
         parse_acl_headers(request.headers, request.query),
         encryption=parse_encryption_headers(request),
@@ -194,10 +194,10 @@ def _decode(request: S3Request) -> PutObjectInput:
 @lru_cache(maxsize=256)
 def _basic_object_headers(content_type: str) -> ObjectHeaders:
     """Return the headers to store for an object whose request sets only a content type."""
-    return object_headers({"content-type": content_type} if content_type else {})
+    return parse_object_headers({"content-type": content_type} if content_type else {})
 
 
-def checksum_record(digests: Digests) -> Checksum | None:
+def build_checksum_record(digests: Digests) -> Checksum | None:
     """Return the full-object checksum record for the digests, or None without an algorithm."""
     value = digests.checksum
     if digests.algorithm is None or value is None:
@@ -233,13 +233,13 @@ def estimate_put_usage(
     return growth.minus(UsageAmount(previous.record.size_bytes, 1))
 
 
-async def _handle(context: Context, put: PutObjectInput) -> CommittedObject:
+async def _put_object(context: Context, put: PutObjectInput) -> CommittedObject:
     entry = _bucket_for_optimistic_write(context, put)
     if entry is not None:
         data = await put.payload.read_all(OPTIMISTIC_SIZE_BYTES_MAX)
         put.payload.put_back(data)
         try:
-            result = await _write(context, put, entry, None, presumed=True)
+            result = await _write_object(context, put, entry, None, presumed=True)
         except NewKeyPredictionFailed:
             context.metadata.new_key_prediction.record_write(entry.bucket_id, new=False)
         except (S3Error, MetadataError, EncryptionError, KeyServiceError):
@@ -250,7 +250,7 @@ async def _handle(context: Context, put: PutObjectInput) -> CommittedObject:
         put.payload.put_back(data)
     entry, previous = await context.metadata.lookup(put.bucket, put.key, put.principal)
     context.metadata.new_key_prediction.record_write(entry.bucket_id, new=previous is None)
-    return await _write(context, put, entry, previous)
+    return await _write_object(context, put, entry, previous)
 
 
 def _bucket_for_optimistic_write(context: Context, put: PutObjectInput) -> BucketEntry | None:
@@ -263,7 +263,7 @@ def _bucket_for_optimistic_write(context: Context, put: PutObjectInput) -> Bucke
         return None
     if put.conditions is not None or put.acl is not None or put.lock != UNLOCKED:
         return None
-    entry = context.metadata.bucket_for_new_key(put.bucket)
+    entry = context.metadata.cached_bucket_for_new_key(put.bucket)
     if entry is None:
         return None
     try:
@@ -273,7 +273,7 @@ def _bucket_for_optimistic_write(context: Context, put: PutObjectInput) -> Bucke
     return entry
 
 
-async def _write(
+async def _write_object(
     context: Context,
     put: PutObjectInput,
     entry: BucketEntry,
@@ -289,7 +289,7 @@ async def _write(
         )
     lock = resolve_version_lock(entry.record, put.lock, context.clock)
     if entry.record.object_lock:
-        require_checksum_if_locked(lock, "Put Object", has_checksum=put.payload.has_integrity)
+        require_checksum_if_locked(lock, "Put Object", has_checksum=put.payload.has_md5_or_checksum)
     access = default_ownership(entry, put.principal)
     if put.acl is not None:
         access = await new_object_ownership(context, entry, put.principal, put.acl)
@@ -338,7 +338,7 @@ async def commit_object(
     """Store a verified body durably and then commit its record. This consumes `staged`."""
     entry = upload.entry
     record_key = entry.object_key(upload.key)
-    checksum = checksum_record(digests)
+    checksum = build_checksum_record(digests)
     encryption_key = upload.encryption_key
     etag = (
         digests.md5
@@ -369,7 +369,7 @@ async def commit_object(
             order=stamp.order,
             retention=upload.lock.retention,
             legal_hold=upload.lock.is_held,
-            hold_lifted=upload.lock.is_lifted,
+            hold_lifted=upload.lock.is_legal_hold_lifted,
             encryption=b"" if encryption_key is None else encryption_key.encoded,
             acl=upload.access.grants,
         )
@@ -412,7 +412,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.OBJECT),
         permission="s3:PutObject",
         decode=_decode,
-        handle=_handle,
+        handle=_put_object,
         encode=_encode,
         length_required=True,
     ),

@@ -28,12 +28,14 @@ async def read_range(
     async def start_read() -> bytes | ResponseStream:
         if data_key is not None:
             return await read_decrypted(context, record, data_key, offset, length)
-        return await context.objects.read(await _range_pieces(context, record, offset, length))
+        return await context.objects.read(
+            await _map_range_to_blobs(context, record, offset, length)
+        )
 
     return await context.metadata.long_reads.protect(record, start_read)
 
 
-async def _range_pieces(
+async def _map_range_to_blobs(
     context: Context, record: ObjectRecord, offset: int, length: int
 ) -> list[tuple[BlobRef, int, int]]:
     """Map a range of an unencrypted object to (blob, offset, length) pieces."""

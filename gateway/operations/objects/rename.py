@@ -32,10 +32,14 @@ from gateway.operation import (
     Operation,
     ResourceKind,
     RouteMatch,
-    change_cause,
+    build_event_cause,
     get_principal,
 )
-from gateway.operations.objects.headers import DATE_CONDITIONS, etag_conditions, read_conditions
+from gateway.operations.objects.headers import (
+    DATE_CONDITIONS,
+    parse_etag_conditions,
+    parse_read_conditions,
+)
 from gateway.operations.objects.put_object import check_write_conditions
 from gateway.operations.objects.versions import version_headers, written_version_id
 from gateway.s3.errors import UNEXPECTED_BODY_MESSAGE, ErrorCode, S3Error, invalid_argument
@@ -90,10 +94,10 @@ def _decode(request: S3Request) -> RenameObjectInput:
         source,
         request.key,
         get_principal(request),
-        change_cause(request, "ObjectCreated:Copy"),
-        read_conditions(headers, f"{RENAME_SOURCE}-"),
-        etag_conditions(headers),
-        read_conditions(date_headers),
+        build_event_cause(request, "ObjectCreated:Copy"),
+        parse_read_conditions(headers, f"{RENAME_SOURCE}-"),
+        parse_etag_conditions(headers),
+        parse_read_conditions(date_headers),
         token,
     )
 
@@ -112,12 +116,12 @@ def _parse_source(text: str | None) -> str:
     return key
 
 
-async def _handle(context: Context, params: RenameObjectInput) -> ObjectRecord:
+async def _rename_object(context: Context, params: RenameObjectInput) -> ObjectRecord:
     entry, _ = await context.metadata.lookup(params.bucket, params.key, params.principal)
     rename = RenameRequest(
         entry.object_key(params.source),
         entry.object_key(params.key),
-        _commit_id(context, entry, params),
+        _rename_commit_id(context, entry, params),
         lambda *entries: _authorize(params, *entries),
         lambda _, source, existing: _check_conditions(params, source, existing),
         params.cause,
@@ -125,7 +129,7 @@ async def _handle(context: Context, params: RenameObjectInput) -> ObjectRecord:
     return await context.metadata.renames.run(entry, rename)
 
 
-def _commit_id(context: Context, entry: BucketEntry, params: RenameObjectInput) -> bytes:
+def _rename_commit_id(context: Context, entry: BucketEntry, params: RenameObjectInput) -> bytes:
     if params.token is None:
         return context.randomness.token(_COMMIT_ID_SIZE_BYTES)
     identity = (
@@ -191,7 +195,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.OBJECT, ("renameObject",)),
         permission="s3:PutObject",
         decode=_decode,
-        handle=_handle,
+        handle=_rename_object,
         encode=_encode,
     ),
 )

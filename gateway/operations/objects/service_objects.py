@@ -14,7 +14,7 @@ from gateway.operations.objects.encryption import (
     generate_encryption_key,
     new_encryption_key,
 )
-from gateway.operations.objects.headers import object_headers
+from gateway.operations.objects.headers import parse_object_headers
 from gateway.operations.objects.lock_headers import resolve_version_lock
 from gateway.operations.objects.put_object import CREATED_EVENT, ObjectWrite, commit_object
 from gateway.operations.storage_class import resolve_storage
@@ -55,7 +55,7 @@ async def put_service_object(
         key,
         EventCause(CREATED_EVENT, SERVICE, SERVICE),
         ObjectOwnership(entry.record.owner, None),
-        object_headers({"content-type": content_type}),
+        parse_object_headers({"content-type": content_type}),
         None,
         (),
         resolve_version_lock(entry.record, UNLOCKED, context.clock),

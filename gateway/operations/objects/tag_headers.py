@@ -13,7 +13,7 @@ _DIRECTIVE: Final = "x-amz-tagging-directive"
 _BROKEN_ESCAPE: Final = re.compile("%(?![0-9A-Fa-f]{2})")
 
 
-def request_tags(request: S3Request) -> Tags:
+def parse_tagging_header(request: S3Request) -> Tags:
     """Parse and validate the tags in the x-amz-tagging header."""
     text = request.get_header(TAGGING)
     return check_tags(_parse_tags(text), count_max=OBJECT_TAGS_MAX) if text else ()
@@ -54,11 +54,11 @@ def _malformed_tagging(text: str) -> S3Error:
     )
 
 
-def copy_tags(request: S3Request) -> Tags | None:
+def parse_tags_for_copy(request: S3Request) -> Tags | None:
     """Return the tags for a copy, or None if the source's tags are to be copied."""
     directive = request.get_header(_DIRECTIVE)
     if directive is None or directive == "COPY":
         return None
     if directive != "REPLACE":
         raise invalid_argument(_DIRECTIVE, directive, "Unknown tagging directive.")
-    return request_tags(request)
+    return parse_tagging_header(request)

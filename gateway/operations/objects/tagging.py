@@ -8,14 +8,14 @@ from gateway.context import Context
 from gateway.domain.notifications import EventCause
 from gateway.domain.tags import BUCKET_TAGS_MAX, OBJECT_TAGS_MAX, Tags, check_tags
 from gateway.metadata.records import ObjectRecord
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, build_event_cause
 from gateway.operations.bucket_settings import (
     BucketTarget,
     decode_bucket_target,
     find_bucket,
     set_bucket_fields,
 )
-from gateway.operations.objects.metadata_update import change_object
+from gateway.operations.objects.metadata_update import update_version_record
 from gateway.operations.objects.versions import (
     VERSION_ID,
     ObjectTarget,
@@ -54,33 +54,33 @@ class ObjectTaggingResult:
     version_id: str
 
 
-def _decode_object(request: S3Request, tags: Tags = ()) -> ObjectTaggingInput:
+def _decode_object_tagging(request: S3Request, tags: Tags = ()) -> ObjectTaggingInput:
     return ObjectTaggingInput(
-        decode_object_target(request), change_cause(request, "ObjectTagging"), tags
+        decode_object_target(request), build_event_cause(request, "ObjectTagging"), tags
     )
 
 
 def _decode_put_object(request: S3Request) -> ObjectTaggingInput:
-    return _decode_object(
+    return _decode_object_tagging(
         request, check_tags(parse_tagging(request.document), count_max=OBJECT_TAGS_MAX)
     )
 
 
-async def _set_object(context: Context, params: ObjectTaggingInput) -> ObjectTaggingResult:
-    return await _change_object(context, params, "PUT")
+async def _set_object_tags(context: Context, params: ObjectTaggingInput) -> ObjectTaggingResult:
+    return await _change_object_tags(context, params, "PUT")
 
 
-async def _delete_object(context: Context, params: ObjectTaggingInput) -> ObjectTaggingResult:
-    return await _change_object(context, params, "DELETE")
+async def _delete_object_tags(context: Context, params: ObjectTaggingInput) -> ObjectTaggingResult:
+    return await _change_object_tags(context, params, "DELETE")
 
 
-async def _change_object(
+async def _change_object_tags(
     context: Context, params: ObjectTaggingInput, method: str
 ) -> ObjectTaggingResult:
     def change(record: ObjectRecord) -> ObjectRecord:
         return msgspec.structs.replace(record, tags=params.tags)
 
-    entry, record = await change_object(
+    entry, record = await update_version_record(
         context,
         params.target,
         change,
@@ -92,7 +92,7 @@ async def _change_object(
     )
 
 
-async def _get_object(context: Context, params: ObjectTaggingInput) -> ObjectTaggingResult:
+async def _get_object_tags(context: Context, params: ObjectTaggingInput) -> ObjectTaggingResult:
     # Unlike other reads, S3 answers this one with 405 if the current version is a delete marker.
     target = params.target
     entry, current = await find_version(
@@ -119,12 +119,12 @@ def _decode_put_bucket(request: S3Request) -> BucketTaggingInput:
     return BucketTaggingInput(decode_bucket_target(request), tags)
 
 
-async def _set_bucket(context: Context, params: BucketTaggingInput) -> None:
+async def _set_bucket_tags(context: Context, params: BucketTaggingInput) -> None:
     """Replace the bucket's tags. DeleteBucketTagging passes an empty set."""
     await set_bucket_fields(context, params.target, tags=params.tags)
 
 
-async def _get_bucket(context: Context, params: BucketTarget) -> Tags:
+async def _get_bucket_tags(context: Context, params: BucketTarget) -> Tags:
     entry = await find_bucket(context, params)
     if not entry.record.tags:
         raise S3Error(ErrorCode.NO_SUCH_TAG_SET, details={"BucketName": params.bucket})
@@ -137,7 +137,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.OBJECT, ("tagging",)),
         permission="s3:PutObjectTagging",
         decode=_decode_put_object,
-        handle=_set_object,
+        handle=_set_object_tags,
         encode=lambda result: _with_version_header(S3Response(200), result),
         document_limit_bytes=TAGGING_DOCUMENT_LIMIT_BYTES,
         authorize_after_body=True,
@@ -146,16 +146,16 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetObjectTagging",
         match=RouteMatch("GET", ResourceKind.OBJECT, ("tagging",)),
         permission="s3:GetObjectTagging",
-        decode=_decode_object,
-        handle=_get_object,
+        decode=_decode_object_tagging,
+        handle=_get_object_tags,
         encode=lambda result: _with_version_header(_encode_tags(result.tags), result),
     ),
     Operation(
         name="DeleteObjectTagging",
         match=RouteMatch("DELETE", ResourceKind.OBJECT, ("tagging",)),
         permission="s3:DeleteObjectTagging",
-        decode=_decode_object,
-        handle=_delete_object,
+        decode=_decode_object_tagging,
+        handle=_delete_object_tags,
         encode=lambda result: _with_version_header(S3Response(204), result),
     ),
     Operation(
@@ -163,7 +163,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("tagging",)),
         permission="s3:PutBucketTagging",
         decode=_decode_put_bucket,
-        handle=_set_bucket,
+        handle=_set_bucket_tags,
         encode=lambda _: S3Response(204),
         document_limit_bytes=TAGGING_DOCUMENT_LIMIT_BYTES,
     ),
@@ -172,7 +172,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("GET", ResourceKind.BUCKET, ("tagging",)),
         permission="s3:GetBucketTagging",
         decode=decode_bucket_target,
-        handle=_get_bucket,
+        handle=_get_bucket_tags,
         encode=_encode_tags,
     ),
     Operation(
@@ -180,7 +180,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("tagging",)),
         permission="s3:PutBucketTagging",
         decode=lambda request: BucketTaggingInput(decode_bucket_target(request), ()),
-        handle=_set_bucket,
+        handle=_set_bucket_tags,
         encode=lambda _: S3Response(204),
     ),
 )

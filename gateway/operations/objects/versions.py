@@ -8,7 +8,7 @@ or modifying one, returns 405. Both responses include x-amz-delete-marker. Sourc
 from dataclasses import dataclass
 
 from gateway.context import Context
-from gateway.domain.versions import NULL_VERSION, version_text
+from gateway.domain.versions import NULL_VERSION, format_version_id
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import NoSuchKey
 from gateway.metadata.records import ObjectRecord
@@ -67,7 +67,7 @@ async def find_version(
         raise no_such_version(key, version)
     require_readable(version_entry)
     if version_entry.record.delete_marker:
-        raise _not_allowed(version_entry.record, changing or "GET")
+        raise _delete_marker_method_error(version_entry.record, changing or "GET")
     return entry, version_entry
 
 
@@ -78,23 +78,23 @@ async def missing_object_error(
     if entry.record.versioning:
         marker = await context.metadata.versions.current_marker(entry, key)
         if marker is not None and changing:
-            return _not_allowed(marker.record, changing)
+            return _delete_marker_method_error(marker.record, changing)
         if marker is not None:
             return S3Error(
                 ErrorCode.NO_SUCH_KEY,
                 details={"Key": key},
-                headers=dict(marker_headers(marker.record)),
+                headers=dict(delete_marker_headers(marker.record)),
             )
     return NoSuchKey(key.encode())
 
 
-def _not_allowed(marker: ObjectRecord, method: str) -> S3Error:
+def _delete_marker_method_error(marker: ObjectRecord, method: str) -> S3Error:
     """Return the MethodNotAllowed error for a delete marker, which can only be deleted."""
     return S3Error(
         ErrorCode.METHOD_NOT_ALLOWED,
         details={"Method": method, "ResourceType": "DeleteMarker"},
         headers={
-            **dict(marker_headers(marker)),
+            **dict(delete_marker_headers(marker)),
             "Allow": "DELETE",
             "Last-Modified": http_date(marker.modified_ms // 1000),
         },
@@ -103,17 +103,17 @@ def _not_allowed(marker: ObjectRecord, method: str) -> S3Error:
 
 def no_such_version(key: str, version: bytes) -> S3Error:
     return S3Error(
-        ErrorCode.NO_SUCH_VERSION, details={"Key": key, "VersionId": version_text(version)}
+        ErrorCode.NO_SUCH_VERSION, details={"Key": key, "VersionId": format_version_id(version)}
     )
 
 
-def marker_headers(marker: ObjectRecord) -> Headers:
-    return [(DELETE_MARKER, "true"), (VERSION_ID, version_text(marker.version_id))]
+def delete_marker_headers(marker: ObjectRecord) -> Headers:
+    return [(DELETE_MARKER, "true"), (VERSION_ID, format_version_id(marker.version_id))]
 
 
 def response_version_id(entry: BucketEntry, record: ObjectRecord) -> str:
     """Return the version ID for a response, or "" if the bucket has never had versioning."""
-    return version_text(record.version_id) if entry.record.versioning else ""
+    return format_version_id(record.version_id) if entry.record.versioning else ""
 
 
 def requested_version_id(entry: BucketEntry, record: ObjectRecord, requested: bytes | None) -> str:
@@ -126,7 +126,7 @@ def requested_version_id(entry: BucketEntry, record: ObjectRecord, requested: by
 
 def written_version_id(record: ObjectRecord) -> str:
     """Return the version ID for the response to a write. As in S3, the null version yields ""."""
-    return version_text(record.version_id) if record.version_id else ""
+    return format_version_id(record.version_id) if record.version_id else ""
 
 
 def version_headers(version_id: str) -> Headers:

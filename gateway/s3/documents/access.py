@@ -8,12 +8,12 @@ from typing import Final, NamedTuple
 from lxml import etree
 
 from gateway.s3.elements import (
+    child_texts_by_name,
     malformed_xml,
     name_of,
     parse_boolean,
     parse_document,
     text_of,
-    texts_of,
 )
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.xml import boolean_element
@@ -94,7 +94,9 @@ def parse_ownership(text: bytes) -> str:
 
 def parse_public_access_block(text: bytes) -> tuple[bool, bool, bool, bool]:
     """Parse the four Block Public Access settings, which default to false. Raises MalformedXML."""
-    texts = texts_of(parse_document(text, "PublicAccessBlockConfiguration"), _BLOCK_SETTINGS)
+    texts = child_texts_by_name(
+        parse_document(text, "PublicAccessBlockConfiguration"), _BLOCK_SETTINGS
+    )
     settings = {name: parse_boolean(value) for name, value in texts.items()}
     first, second, third, fourth = (settings.get(name, False) for name in _BLOCK_SETTINGS)
     return first, second, third, fourth

@@ -5,13 +5,13 @@ from typing import Final, NamedTuple
 from lxml import etree
 
 from gateway.s3.elements import (
+    child_texts_by_name,
     children_of,
     malformed_xml,
     name_of,
     parse_boolean,
     parse_document,
     text_of,
-    texts_of,
 )
 
 _BY_DEFAULT: Final = "ApplyServerSideEncryptionByDefault"
@@ -46,7 +46,7 @@ def parse_encryption_update(text: bytes) -> EncryptionUpdate:
         raise malformed_xml("an ObjectEncryption must specify exactly one type")
     if name_of(forms[0]) != _KMS:
         return EncryptionUpdate(name_of(forms[0]))
-    texts = texts_of(forms[0], ("KMSKeyArn", "BucketKeyEnabled"))
+    texts = child_texts_by_name(forms[0], ("KMSKeyArn", "BucketKeyEnabled"))
     arn, bucket_key = texts.get("KMSKeyArn", ""), texts.get("BucketKeyEnabled", "")
     return EncryptionUpdate(_KMS, arn.strip(), bucket_key.strip())
 
@@ -69,7 +69,7 @@ def parse_encryption(text: bytes) -> EncryptionRuleDocument:
 
 
 def _parse_default_encryption(parent: "etree._Element") -> tuple[str, str]:
-    texts = texts_of(parent, ("SSEAlgorithm", "KMSMasterKeyID"))
+    texts = child_texts_by_name(parent, ("SSEAlgorithm", "KMSMasterKeyID"))
     algorithm = texts.get("SSEAlgorithm", "").strip()
     if not algorithm:
         raise malformed_xml(f"{_BY_DEFAULT} must contain an SSEAlgorithm")

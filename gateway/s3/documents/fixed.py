@@ -6,7 +6,7 @@ PutBucketAccelerateConfiguration, PutBucketAbac.
 
 from typing import Final
 
-from gateway.s3.elements import malformed_xml, parse_document, texts_of
+from gateway.s3.elements import child_texts_by_name, malformed_xml, parse_document
 
 BUCKET_OWNER: Final = "BucketOwner"
 SUSPENDED: Final = "Suspended"
@@ -30,7 +30,7 @@ def enables_abac(text: bytes) -> bool:
 
 def _is_non_default(text: bytes, root: str, name: str, default: str, other: str) -> bool:
     """Return whether the element `name` has the value `other` rather than `default`."""
-    value = texts_of(parse_document(text, root), (name,)).get(name, "").strip()
+    value = child_texts_by_name(parse_document(text, root), (name,)).get(name, "").strip()
     if value not in (default, other):
         raise malformed_xml(f"{name} must be {default} or {other}")
     return value == other

@@ -6,13 +6,13 @@ from typing import Any, Final
 from lxml import etree
 
 from gateway.s3.elements import (
+    child_texts_by_name,
     children_of,
     malformed_xml,
     name_of,
     parse_boolean,
     parse_document,
     text_of,
-    texts_of,
 )
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.xml import boolean_element, element
@@ -50,10 +50,12 @@ def parse_inventory(
             f"an InventoryConfiguration must contain {', '.join(sorted(_REQUIRED_ELEMENTS))}"
         )
     versions = _parse_choice(text_of(parts["IncludedObjectVersions"]), ("All", "Current"))
-    schedule = texts_of(parts["Schedule"], ("Frequency",)).get("Frequency", "")
+    schedule = child_texts_by_name(parts["Schedule"], ("Frequency",)).get("Frequency", "")
     frequency = _parse_choice(schedule, ("Daily", "Weekly"))
     filter_prefix = (
-        texts_of(parts["Filter"], ("Prefix",)).get("Prefix") if "Filter" in parts else None
+        child_texts_by_name(parts["Filter"], ("Prefix",)).get("Prefix")
+        if "Filter" in parts
+        else None
     )
     fields = (
         _parse_optional_fields(parts["OptionalFields"], known_fields)
@@ -72,7 +74,7 @@ def parse_inventory(
         "weekly": frequency == "Weekly",
         "filter": None
         if filter_prefix is None
-        else _check_size(filter_prefix, _FILTER_SIZE_BYTES_MAX),
+        else _check_text_size(filter_prefix, _FILTER_SIZE_BYTES_MAX),
         "fields": fields,
         **destination,
     }
@@ -84,7 +86,7 @@ def _parse_choice(text: str, known: tuple[str, ...]) -> str:
     return text.strip()
 
 
-def _check_size(text: str, size_bytes_max: int) -> str:
+def _check_text_size(text: str, size_bytes_max: int) -> str:
     if len(text.encode()) > size_bytes_max:
         raise S3Error(ErrorCode.INVALID_ARGUMENT, f"{text[:20]}… is too long.")
     return text
@@ -116,7 +118,9 @@ def _parse_destination(node: "etree._Element") -> InventoryFields:
     if bucket is None:
         raise S3Error(ErrorCode.INVALID_INVENTORY_DESTINATION)
     prefix = (
-        _check_size(text_of(parts["Prefix"]), _PREFIX_SIZE_BYTES_MAX) if "Prefix" in parts else ""
+        _check_text_size(text_of(parts["Prefix"]), _PREFIX_SIZE_BYTES_MAX)
+        if "Prefix" in parts
+        else ""
     )
     account = text_of(parts["AccountId"]).strip() if "AccountId" in parts else ""
     encryption = _parse_encryption(parts["Encryption"]) if "Encryption" in parts else {}
@@ -130,10 +134,10 @@ def _parse_encryption(node: "etree._Element") -> InventoryFields:
     if "SSE-S3" in forms:
         children_of(forms["SSE-S3"], ())
         return {"encryption": "AES256"}
-    key_id = texts_of(forms["SSE-KMS"], ("KeyId",)).get("KeyId", "").strip()
+    key_id = child_texts_by_name(forms["SSE-KMS"], ("KeyId",)).get("KeyId", "").strip()
     if not key_id:
         raise malformed_xml("SSE-KMS must contain a KeyId")
-    return {"encryption": _KMS, "key_id": _check_size(key_id, _KEY_ID_SIZE_BYTES_MAX)}
+    return {"encryption": _KMS, "key_id": _check_text_size(key_id, _KEY_ID_SIZE_BYTES_MAX)}
 
 
 def inventory_elements(fields: InventoryFields) -> list[str]:

@@ -11,7 +11,7 @@ from lxml import etree
 
 from gateway.s3.elements import (
     children_of,
-    conditions_of,
+    filter_condition_elements,
     malformed_xml,
     name_of,
     parse_document,
@@ -89,7 +89,7 @@ def _parse_rule(node: "etree._Element") -> LifecycleFields:
         raise invalid_value(f"ID length should not exceed allowed limit of {ID_LENGTH_MAX}")
     rule["enabled"] = text_of(parts["Status"]) == "Enabled"
     if "Filter" in parts:
-        conditions = conditions_of(parts["Filter"], _FILTERS)
+        conditions = filter_condition_elements(parts["Filter"], _FILTERS)
         rule.update(_parse_conditions(conditions), joined=len(conditions) > 1)
     else:
         rule.update(prefix=text_of(parts["Prefix"]), bare_prefix=True)
@@ -300,7 +300,7 @@ def _date_element(at_ms: int) -> str:
     return element("Date", format_iso8601(at_ms))
 
 
-def _class_element(transition: LifecycleFields) -> str:
+def _storage_class_element(transition: LifecycleFields) -> str:
     return element("StorageClass", transition["storage_class"])
 
 
@@ -310,7 +310,7 @@ def rule_element(rule: LifecycleFields) -> str:
     if rule["bare_prefix"]:
         parts.append(element("Prefix", rule["prefix"]))
     else:
-        parts.append(f"<Filter>{_filter_text(rule)}</Filter>")
+        parts.append(f"<Filter>{_render_filter_xml(rule)}</Filter>")
     parts.append(f"<Status>{'Enabled' if rule['enabled'] else 'Disabled'}</Status>")
     if rule["expire_days"] is not None:
         parts.append(f"<Expiration><Days>{rule['expire_days']}</Days></Expiration>")
@@ -326,7 +326,7 @@ def rule_element(rule: LifecycleFields) -> str:
         since = _optional_element("Days", transition["days"])
         if transition["at_ms"] is not None:
             since = _date_element(transition["at_ms"])
-        parts.append(f"<Transition>{since}{_class_element(transition)}</Transition>")
+        parts.append(f"<Transition>{since}{_storage_class_element(transition)}</Transition>")
     if rule["noncurrent_days"] is not None:
         days = _optional_element("NoncurrentDays", rule["noncurrent_days"])
         newer_versions = _optional_element(
@@ -337,7 +337,9 @@ def rule_element(rule: LifecycleFields) -> str:
         )
     for transition in rule["noncurrent_transitions"]:
         action = "NoncurrentVersionTransition"
-        text = _optional_element("NoncurrentDays", transition["days"]) + _class_element(transition)
+        text = _optional_element("NoncurrentDays", transition["days"]) + _storage_class_element(
+            transition
+        )
         text += _optional_element("NewerNoncurrentVersions", transition["kept"] or None)
         parts.append(f"<{action}>{text}</{action}>")
     if rule["abort_days"] is not None:
@@ -346,7 +348,7 @@ def rule_element(rule: LifecycleFields) -> str:
     return f"<Rule>{''.join(parts)}</Rule>"
 
 
-def _filter_text(rule: LifecycleFields) -> str:
+def _render_filter_xml(rule: LifecycleFields) -> str:
     text = "".join(
         f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>" for key, value in rule["tags"]
     )

@@ -2,13 +2,13 @@
 
 from typing import Final
 
-from gateway.s3.elements import children_of, malformed_xml, parse_document, texts_of
+from gateway.s3.elements import child_texts_by_name, children_of, malformed_xml, parse_document
 from gateway.s3.headers import parse_iso8601
 
 _MODES: Final = ("GOVERNANCE", "COMPLIANCE")
 
 
-def parse_lock(text: bytes) -> tuple[str, int, str] | None:
+def parse_lock_configuration(text: bytes) -> tuple[str, int, str] | None:
     """Parse an ObjectLockConfiguration into (mode, count, unit), or None without a rule."""
     children = children_of(
         parse_document(text, "ObjectLockConfiguration"), ("ObjectLockEnabled", "Rule")
@@ -22,7 +22,7 @@ def parse_lock(text: bytes) -> tuple[str, int, str] | None:
     inner = children_of(rule, ("DefaultRetention",))
     if not inner:
         raise malformed_xml("a Rule must contain a DefaultRetention")
-    fields = texts_of(inner["DefaultRetention"], ("Mode", "Days", "Years"))
+    fields = child_texts_by_name(inner["DefaultRetention"], ("Mode", "Days", "Years"))
     units = fields.keys() & {"Days", "Years"}
     if len(units) != 1 or fields.get("Mode") not in _MODES:
         raise malformed_xml("a DefaultRetention must contain a Mode and either Days or Years")
@@ -38,7 +38,7 @@ def parse_retention(text: bytes) -> tuple[str, int] | None:
 
     Return None for an empty document, which removes the retention.
     """
-    fields = texts_of(parse_document(text, "Retention"), ("Mode", "RetainUntilDate"))
+    fields = child_texts_by_name(parse_document(text, "Retention"), ("Mode", "RetainUntilDate"))
     if not fields:
         return None
     until_ms = parse_iso8601(fields.get("RetainUntilDate", ""))
@@ -49,7 +49,7 @@ def parse_retention(text: bytes) -> tuple[str, int] | None:
 
 def parse_legal_hold(text: bytes) -> bool:
     """Return whether a LegalHold document sets the status to ON."""
-    fields = texts_of(parse_document(text, "LegalHold"), ("Status",))
+    fields = child_texts_by_name(parse_document(text, "LegalHold"), ("Status",))
     if fields.get("Status") not in ("ON", "OFF"):
         raise malformed_xml("Status must be ON or OFF")
     return fields["Status"] == "ON"

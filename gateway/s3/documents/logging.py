@@ -2,7 +2,13 @@
 
 from typing import Any, Final
 
-from gateway.s3.elements import children_of, malformed_xml, parse_document, text_of, texts_of
+from gateway.s3.elements import (
+    child_texts_by_name,
+    children_of,
+    malformed_xml,
+    parse_document,
+    text_of,
+)
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.xml import element
 
@@ -46,7 +52,9 @@ def parse_logging(text: bytes) -> LoggingFields | None:
     if len(formats) != 1:
         raise malformed_xml(f"TargetObjectKeyFormat must be SimplePrefix or {_PARTITIONED}")
     if _PARTITIONED in formats:
-        partition = texts_of(formats[_PARTITIONED], (_SOURCE,)).get(_SOURCE, _TIMES[1]).strip()
+        partition = (
+            child_texts_by_name(formats[_PARTITIONED], (_SOURCE,)).get(_SOURCE, _TIMES[1]).strip()
+        )
         if partition not in _TIMES:
             raise malformed_xml(f"{_SOURCE} must be one of {', '.join(_TIMES)}")
         fields["partition"] = partition

@@ -8,12 +8,12 @@ from typing import Any, Final
 from lxml import etree
 
 from gateway.s3.elements import (
+    child_texts_by_name,
     children_of,
     malformed_xml,
     name_of,
     parse_document,
     text_of,
-    texts_of,
 )
 from gateway.s3.errors import ErrorCode, S3Error, invalid_value
 from gateway.s3.xml import element
@@ -78,7 +78,7 @@ def _parse_filters(node: "etree._Element") -> dict[str, str]:
     for rule in children_of(node, {"S3Key"}).get("S3Key", ()):
         if name_of(rule) != "FilterRule":
             raise malformed_xml("an S3Key may contain only FilterRule elements")
-        texts = texts_of(rule, {"Name", "Value"})
+        texts = child_texts_by_name(rule, {"Name", "Value"})
         name = texts.get("Name", "").strip().lower()
         if name not in ("prefix", "suffix"):
             raise invalid_value("filter rule name must be either prefix or suffix")

@@ -10,13 +10,13 @@ from typing import Any, Final
 from lxml import etree
 
 from gateway.s3.elements import (
+    child_texts_by_name,
     children_of,
-    conditions_of,
+    filter_condition_elements,
     malformed_xml,
     name_of,
     parse_document,
     text_of,
-    texts_of,
 )
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument, invalid_request
 from gateway.s3.xml import element
@@ -96,7 +96,9 @@ def _parse_rule(node: "etree._Element") -> ReplicationFields:
     if len(rule_id) > _ID_LENGTH_MAX:
         raise invalid_argument("ID", rule_id, f"Rule Id cannot be greater than {_ID_LENGTH_MAX}")
     has_filter = "Filter" in parts
-    conditions = conditions_of(parts["Filter"], _FILTERS) if has_filter else [parts["Prefix"]]
+    conditions = (
+        filter_condition_elements(parts["Filter"], _FILTERS) if has_filter else [parts["Prefix"]]
+    )
     chosen = _parse_conditions(conditions)
     return {
         "id": rule_id,
@@ -146,7 +148,7 @@ def _parse_v2_elements(parts: dict[str, "etree._Element"], *, tagged: bool) -> R
 
 def _parse_conditions(nodes: list["etree._Element"]) -> ReplicationFields:
     prefixes = [text_of(node) for node in nodes if name_of(node) == "Prefix"]
-    tags = [texts_of(node, ("Key", "Value")) for node in nodes if name_of(node) == "Tag"]
+    tags = [child_texts_by_name(node, ("Key", "Value")) for node in nodes if name_of(node) == "Tag"]
     if len(prefixes) > 1 or len(prefixes) + len(tags) != len(nodes):
         raise malformed_xml("a Filter may contain only one Prefix and tags")
     if any(len(tag) != 2 for tag in tags):
@@ -222,7 +224,7 @@ def _parse_disabled_settings(parts: dict[str, "etree._Element"]) -> tuple[str, .
             raise _not_implemented(name)
         names.append(name)
         if timed in children:
-            if texts_of(children[timed], ("Minutes",)) != {"Minutes": "15"}:
+            if child_texts_by_name(children[timed], ("Minutes",)) != {"Minutes": "15"}:
                 raise malformed_xml(f"the {timed} of {name} must be 15 minutes")
             names.append(timed)
     return tuple(names)
@@ -235,9 +237,9 @@ def rule_element(fields: ReplicationFields) -> str:
         elements.append(element("Prefix", fields["prefix"]))
     else:
         elements.append(element("Priority", str(fields["priority"])))
-        elements.append(f"<Filter>{_filter_text(fields)}</Filter>")
+        elements.append(f"<Filter>{_render_filter_xml(fields)}</Filter>")
     elements.append(_status_element(is_enabled=fields["is_enabled"]))
-    criteria = _disabled_text(_CRITERIA, fields)
+    criteria = _render_disabled_settings(_CRITERIA, fields)
     if criteria:
         elements.append(f"<SourceSelectionCriteria>{criteria}</SourceSelectionCriteria>")
     if fields["existing"] is not None:
@@ -248,7 +250,7 @@ def rule_element(fields: ReplicationFields) -> str:
     for name, field in (("Account", "account"), ("StorageClass", "storage_class")):
         destination += element(name, fields[field]) if fields[field] else ""
     elements.append(
-        f"<Destination>{destination}{_disabled_text(_MINUTES_ELEMENTS, fields)}</Destination>"
+        f"<Destination>{destination}{_render_disabled_settings(_MINUTES_ELEMENTS, fields)}</Destination>"
     )
     if fields["replicates_markers"] is not None:
         markers = _status_element(is_enabled=fields["replicates_markers"])
@@ -260,7 +262,7 @@ def _status_element(*, is_enabled: bool) -> str:
     return element("Status", "Enabled" if is_enabled else "Disabled")
 
 
-def _filter_text(fields: ReplicationFields) -> str:
+def _render_filter_xml(fields: ReplicationFields) -> str:
     conditions = [] if fields["prefix"] is None else [element("Prefix", fields["prefix"])]
     conditions += [
         f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>"
@@ -270,7 +272,7 @@ def _filter_text(fields: ReplicationFields) -> str:
     return f"<And>{text}</And>" if len(conditions) > 1 else text
 
 
-def _disabled_text(names: Iterable[str], fields: ReplicationFields) -> str:
+def _render_disabled_settings(names: Iterable[str], fields: ReplicationFields) -> str:
     text = ""
     for name in names:
         if name in fields["disabled"]:

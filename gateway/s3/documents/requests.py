@@ -10,12 +10,12 @@ from lxml import etree
 
 from gateway.s3.checksums import ALGORITHM_BY_ELEMENT
 from gateway.s3.elements import (
+    child_texts_by_name,
     malformed_xml,
     name_of,
     parse_boolean,
     parse_document,
     text_of,
-    texts_of,
 )
 from gateway.s3.errors import S3Error
 from gateway.s3.headers import parse_digits
@@ -79,7 +79,7 @@ _MAX_DELETED_KEYS: Final = 1000
 _MAX_PARTS: Final = 10_000
 
 
-def parse_delete(text: bytes) -> DeleteDocument:
+def parse_delete_objects_body(text: bytes) -> DeleteDocument:
     """Parse a DeleteObjects body, whose keys may contain characters that XML forbids.
 
     Raises MalformedXML for no keys, more than 1,000 keys or unknown elements.
@@ -99,7 +99,7 @@ def parse_delete(text: bytes) -> DeleteDocument:
     for child in root:
         name = name_of(child)
         if name == "Object":
-            fields = texts_of(child, _OBJECT_FIELDS)
+            fields = child_texts_by_name(child, _OBJECT_FIELDS)
             if "Key" not in fields or not fields["Key"]:
                 raise malformed_xml("an Object must contain a Key")
             if len(objects) == _MAX_DELETED_KEYS:
@@ -136,7 +136,7 @@ _VERSIONING_VALUES: Final = {
 _PART_FIELDS: Final = ALGORITHM_BY_ELEMENT.keys() | {"PartNumber", "ETag"}
 
 
-def parse_complete(text: bytes) -> tuple[CompletedPart, ...]:
+def parse_completed_parts(text: bytes) -> tuple[CompletedPart, ...]:
     """Parse the parts of a CompleteMultipartUpload body, in order. Raises MalformedXML.
 
     Older SDKs name the root element MultipartUpload.
@@ -145,7 +145,7 @@ def parse_complete(text: bytes) -> tuple[CompletedPart, ...]:
     for child in parse_document(text, "CompleteMultipartUpload", "MultipartUpload"):
         if name_of(child) != "Part":
             raise malformed_xml("only Part elements are allowed")
-        fields = texts_of(child, _PART_FIELDS)
+        fields = child_texts_by_name(child, _PART_FIELDS)
         number = parse_digits(fields.get("PartNumber", "").strip(), 9)
         etag = fields.get("ETag")
         if etag is None or number is None:
@@ -196,7 +196,7 @@ def parse_create_bucket(text: bytes) -> BucketConfiguration:
 
 def parse_versioning(text: bytes) -> dict[str, str]:
     """Parse the Status and MfaDelete of a VersioningConfiguration. Raises MalformedXML."""
-    fields = texts_of(
+    fields = child_texts_by_name(
         parse_document(text, "VersioningConfiguration"), frozenset(_VERSIONING_VALUES)
     )
     for name, value in fields.items():
@@ -223,7 +223,7 @@ def _parse_tags(parent: "etree._Element") -> tuple[tuple[str, str], ...]:
     for child in parent:
         if name_of(child) != "Tag":
             raise malformed_xml("only Tag elements are allowed")
-        fields = texts_of(child, _TAG_FIELDS)
+        fields = child_texts_by_name(child, _TAG_FIELDS)
         if len(fields) != len(_TAG_FIELDS):
             raise malformed_xml("a Tag must contain a Key and a Value")
         tags.append((fields["Key"], fields["Value"]))

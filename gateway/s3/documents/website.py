@@ -5,7 +5,13 @@ from typing import Any, Final, NamedTuple
 
 from lxml import etree
 
-from gateway.s3.elements import children_of, malformed_xml, name_of, parse_document, texts_of
+from gateway.s3.elements import (
+    child_texts_by_name,
+    children_of,
+    malformed_xml,
+    name_of,
+    parse_document,
+)
 from gateway.s3.errors import ErrorCode, S3Error, invalid_value
 from gateway.s3.xml import element, optional_element
 
@@ -34,20 +40,24 @@ def parse_website(text: bytes) -> WebsiteFields:
             raise invalid_value(
                 "RedirectAllRequestsTo cannot be provided in conjunction with others."
             )
-        texts = _bounded_texts(parts["RedirectAllRequestsTo"], {"HostName", "Protocol"})
+        texts = _parse_size_limited_children(
+            parts["RedirectAllRequestsTo"], {"HostName", "Protocol"}
+        )
         if not texts.get("HostName"):
             raise malformed_xml("RedirectAllRequestsTo must contain a HostName")
-        return {"redirect_all": _parse_target(texts)}
+        return {"redirect_all": _parse_redirect_target(texts)}
     if "IndexDocument" not in parts:
         raise invalid_value(
             "A value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is empty"
         )
-    suffix = _bounded_texts(parts["IndexDocument"], {"Suffix"}).get("Suffix", "")
+    suffix = _parse_size_limited_children(parts["IndexDocument"], {"Suffix"}).get("Suffix", "")
     if not suffix or "/" in suffix:
         raise invalid_value("The IndexDocument Suffix is not well formed")
     website: WebsiteFields = {"index_suffix": suffix}
     if "ErrorDocument" in parts:
-        website["error_key"] = _bounded_texts(parts["ErrorDocument"], {"Key"}).get("Key", "")
+        website["error_key"] = _parse_size_limited_children(parts["ErrorDocument"], {"Key"}).get(
+            "Key", ""
+        )
         if not website["error_key"]:
             raise invalid_value("The ErrorDocument Key is not well formed")
     if "RoutingRules" in parts:
@@ -70,7 +80,7 @@ def _parse_rule(node: "etree._Element") -> WebsiteFields:
         raise malformed_xml("a RoutingRule must contain a Redirect")
     rule: WebsiteFields = {}
     if "Condition" in parts:
-        condition = _bounded_texts(
+        condition = _parse_size_limited_children(
             parts["Condition"], {"KeyPrefixEquals", "HttpErrorCodeReturnedEquals"}
         )
         if not condition:
@@ -78,7 +88,7 @@ def _parse_rule(node: "etree._Element") -> WebsiteFields:
         rule["prefix"] = condition.get("KeyPrefixEquals")
         code = condition.get("HttpErrorCodeReturnedEquals")
         rule["status"] = None if code is None else _parse_status(code, _ERROR_CODES)
-    texts = _bounded_texts(
+    texts = _parse_size_limited_children(
         parts["Redirect"],
         {"HostName", "Protocol", "HttpRedirectCode", "ReplaceKeyPrefixWith", "ReplaceKeyWith"},
     )
@@ -89,7 +99,7 @@ def _parse_rule(node: "etree._Element") -> WebsiteFields:
             ErrorCode.INVALID_REQUEST,
             "You can only define ReplaceKeyPrefix or ReplaceKey but not both.",
         )
-    redirect = _parse_target(texts)
+    redirect = _parse_redirect_target(texts)
     if "HttpRedirectCode" in texts:
         redirect["code"] = _parse_status(texts["HttpRedirectCode"], _REDIRECT_CODES)
     redirect["code_implied"] = "HttpRedirectCode" not in texts
@@ -99,7 +109,7 @@ def _parse_rule(node: "etree._Element") -> WebsiteFields:
     return rule
 
 
-def _parse_target(texts: dict[str, str]) -> WebsiteFields:
+def _parse_redirect_target(texts: dict[str, str]) -> WebsiteFields:
     protocol, host = texts.get("Protocol", ""), texts.get("HostName", "")
     if protocol not in ("", "http", "https"):
         raise S3Error(
@@ -139,8 +149,8 @@ def _parse_status(text: str, codes: _StatusCodes) -> int:
     return int(text)
 
 
-def _bounded_texts(node: "etree._Element", known: set[str]) -> dict[str, str]:
-    texts = texts_of(node, known)
+def _parse_size_limited_children(node: "etree._Element", known: set[str]) -> dict[str, str]:
+    texts = child_texts_by_name(node, known)
     for name, text in texts.items():
         if len(text) > _TEXT_LENGTH_MAX:
             raise malformed_xml(f"{name} must not exceed {_TEXT_LENGTH_MAX} characters")
@@ -151,24 +161,24 @@ def website_elements(website: WebsiteFields) -> list[str]:
     """Render the child elements of a WebsiteConfiguration. `website` must have all fields."""
     if website["redirect_all"] is not None:
         return [
-            f"<RedirectAllRequestsTo>{_target_text(website['redirect_all'])}"
+            f"<RedirectAllRequestsTo>{_render_redirect_target(website['redirect_all'])}"
             "</RedirectAllRequestsTo>"
         ]
     parts = [f"<IndexDocument>{element('Suffix', website['index_suffix'])}</IndexDocument>"]
     if website["error_key"]:
         parts.append(f"<ErrorDocument>{element('Key', website['error_key'])}</ErrorDocument>")
     if website["rules"]:
-        rules = "".join(map(_rule_text, website["rules"]))
+        rules = "".join(map(_render_routing_rule, website["rules"]))
         parts.append(f"<RoutingRules>{rules}</RoutingRules>")
     return parts
 
 
-def _rule_text(rule: WebsiteFields) -> str:
+def _render_routing_rule(rule: WebsiteFields) -> str:
     status = None if rule["status"] is None else str(rule["status"])
     condition = optional_element("HttpErrorCodeReturnedEquals", status)
     condition += optional_element("KeyPrefixEquals", rule["prefix"])
     redirect = rule["redirect"]
-    redirect_text = _target_text(redirect)
+    redirect_text = _render_redirect_target(redirect)
     redirect_text += optional_element(
         "HttpRedirectCode", None if redirect["code_implied"] else str(redirect["code"])
     )
@@ -178,6 +188,6 @@ def _rule_text(rule: WebsiteFields) -> str:
     return f"<RoutingRule>{text}<Redirect>{redirect_text}</Redirect></RoutingRule>"
 
 
-def _target_text(redirect: WebsiteFields) -> str:
+def _render_redirect_target(redirect: WebsiteFields) -> str:
     host = optional_element("HostName", redirect["host"] or None)
     return host + optional_element("Protocol", redirect["protocol"] or None)

@@ -14,9 +14,9 @@ from starlette.exceptions import HTTPException
 from gateway.http.audit_log import AuditLog
 from ops.admin.api import buckets, diagnostics, drives, identities, targets
 from ops.admin.api.audited_names import claimed_access_key
-from ops.admin.api.routing import Gate, openapi_schema, signed_router
+from ops.admin.api.routing import BackendReadinessGate, openapi_schema, signed_router
 from ops.admin.errors import AdminError, ErrorResponse, unavailable
-from ops.monitoring.metrics import render
+from ops.monitoring.metrics import render_store_metrics
 from placement.errors import MetastoreUnavailable, PeerUnavailable, PlacementError
 
 AdminApplication = FastAPI
@@ -35,7 +35,7 @@ async def get_openapi_schema() -> dict[str, Any]:
     return await asyncio.to_thread(openapi_schema, ROUTERS)
 
 
-def health_app(
+def build_health_app(
     why_unready: Callable[[], Awaitable[str]], metrics: Callable[[], Awaitable[bytes]]
 ) -> FastAPI:
     """Return an application with only the routes that need no signature: health and metrics."""
@@ -58,13 +58,15 @@ def health_app(
     return app
 
 
-def admin_app(gate: Gate, audit_log: Callable[[], AuditLog | None]) -> FastAPI:
+def build_admin_app(
+    gate: BackendReadinessGate, audit_log: Callable[[], AuditLog | None]
+) -> FastAPI:
     """Return the full application of an admin port. Every request except GET is audited."""
 
     async def metrics() -> bytes:
-        return render(await gate.require_backend().counts())
+        return render_store_metrics(await gate.require_backend().counts())
 
-    app = health_app(gate.why_unready, metrics)
+    app = build_health_app(gate.why_unready, metrics)
     app.state.gate = gate
     for router in ROUTERS:
         app.include_router(router)
@@ -77,7 +79,7 @@ def admin_app(gate: Gate, audit_log: Callable[[], AuditLog | None]) -> FastAPI:
         response = await call_next(request)
         log = audit_log()
         if log is not None and request.method != "GET":
-            log.write_action(
+            log.log_admin_request(
                 remote=request.client.host if request.client else "",
                 access_key=claimed_access_key(request.headers.get("authorization", "")),
                 operation=f"{request.method} {request.url.path}",

@@ -4,7 +4,7 @@ import json
 import re
 from typing import Any, Final
 
-from gateway.http.audit_log import subject_of
+from gateway.http.audit_log import format_action_identities
 
 _SIGNER: Final = re.compile(r"Credential=([A-Za-z0-9]{3,128})/")
 _NAMING: Final = ("account", "action", "name", "key_id", "bucket")
@@ -16,7 +16,7 @@ def claimed_access_key(authorization: str) -> str:
     return match[1] if match else ""
 
 
-def audited_identity(body: bytes) -> str:
+def format_audited_entities(body: bytes) -> str:
     """Return the entities that a JSON request body names, as `field=value` pairs."""
     try:
         document: Any = json.loads(body) if body else {}
@@ -26,6 +26,6 @@ def audited_identity(body: bytes) -> str:
         return ""
     names = [f"{name}={document[name]}" for name in _NAMING if isinstance(document.get(name), str)]
     parameters = document.get("parameters")
-    if isinstance(parameters, dict) and (subject := subject_of(parameters)):
+    if isinstance(parameters, dict) and (subject := format_action_identities(parameters)):
         names.append(subject)
     return " ".join(names)

@@ -6,7 +6,7 @@ import hmac
 from fastapi import Request
 
 from gateway.s3.addressing import parse_query
-from gateway.s3.authentication import parse_claim
+from gateway.s3.authentication import parse_unverified_signature
 from gateway.s3.errors import S3Error
 from gateway.s3.message import S3Request
 from gateway.s3.payload import BytesBody
@@ -38,7 +38,7 @@ async def authenticate(request: Request, clients: Clients) -> str:
         request_id="",
     )
     try:
-        claim = parse_claim(s3_request, region=REGION)
+        claim = parse_unverified_signature(s3_request, region=REGION)
         if (
             claim is None or "authorization" not in headers
         ):  # a presigned URL leaves the body unsigned

@@ -11,14 +11,14 @@ from ops.admin.storage_schemes import BucketScheme, ClassSchemes, ValidScheme
 router = signed_router("buckets")
 
 
-class NewQuota(BaseModel, extra="forbid"):
+class SetQuotaRequest(BaseModel, extra="forbid"):
     """The request body that sets a quota. An omitted field means no limit."""
 
     max_bytes: int | None = Field(default=None, ge=0, le=QUOTA_MAX)
     max_objects: int | None = Field(default=None, ge=0, le=QUOTA_MAX)
 
 
-class NewSettings(BaseModel, extra="forbid"):
+class UpdateSettingsRequest(BaseModel, extra="forbid"):
     """The request body that changes settings. An omitted field is left unchanged."""
 
     default_encryption: str | None = None
@@ -26,7 +26,7 @@ class NewSettings(BaseModel, extra="forbid"):
     orphan_retention_hours: float | None = None
 
 
-class NamedScheme(BaseModel, extra="forbid"):
+class SetSchemeRequest(BaseModel, extra="forbid"):
     """The request body that sets a K+M scheme. For a bucket, "" selects the default."""
 
     scheme: str = Field(max_length=5)
@@ -57,7 +57,7 @@ async def get_bucket_quota(backend: Backend, name: str) -> BucketView:
 
 
 @router.put("/buckets/{name}/quota")
-async def set_bucket_quota(backend: Backend, name: str, new: NewQuota) -> BucketView:
+async def set_bucket_quota(backend: Backend, name: str, new: SetQuotaRequest) -> BucketView:
     """Set a bucket's quota."""
     return await backend.limits.set_bucket_quota(name, QuotaLimits(new.max_bytes, new.max_objects))
 
@@ -75,7 +75,7 @@ async def get_account_quota(backend: Backend, name: str) -> AccountView:
 
 
 @router.put("/accounts/{name}/quota")
-async def set_account_quota(backend: Backend, name: str, new: NewQuota) -> AccountView:
+async def set_account_quota(backend: Backend, name: str, new: SetQuotaRequest) -> AccountView:
     """Set the quota for all buckets of an account together."""
     return await backend.limits.set_account_quota(name, QuotaLimits(new.max_bytes, new.max_objects))
 
@@ -93,7 +93,7 @@ async def get_settings(backend: Backend) -> SettingsView:
 
 
 @router.put("/settings")
-async def change_settings(backend: Backend, new: NewSettings) -> SettingsView:
+async def change_settings(backend: Backend, new: UpdateSettingsRequest) -> SettingsView:
     """Change the given store-wide settings."""
     return await backend.limits.set_settings(
         new.default_encryption, new.bucket_metrics, new.orphan_retention_hours
@@ -107,9 +107,9 @@ async def list_class_schemes(backend: Backend) -> ClassSchemes:
 
 
 @router.put("/storage-classes/{name}")
-async def set_class_scheme(backend: Backend, name: str, new: NamedScheme) -> ClassSchemes:
+async def set_class_scheme(backend: Backend, name: str, new: SetSchemeRequest) -> ClassSchemes:
     """Set the scheme for new objects of a storage class."""
-    return await backend.schemes.set_class(name, new.scheme)
+    return await backend.schemes.set_class_scheme(name, new.scheme)
 
 
 @router.delete("/storage-classes/{name}")
@@ -131,6 +131,6 @@ async def get_bucket_scheme(backend: Backend, bucket: str) -> BucketScheme:
 
 
 @router.put("/bucket-schemes/{bucket}")
-async def set_bucket_scheme(backend: Backend, bucket: str, new: NamedScheme) -> BucketScheme:
+async def set_bucket_scheme(backend: Backend, bucket: str, new: SetSchemeRequest) -> BucketScheme:
     """Set the scheme of a bucket's new STANDARD objects."""
-    return await backend.schemes.set_bucket(bucket, new.scheme)
+    return await backend.schemes.set_bucket_scheme(bucket, new.scheme)

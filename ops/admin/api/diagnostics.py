@@ -4,7 +4,7 @@ from gateway.http.request_watch import TraceFilter
 from ops.admin.api.routing import Backend, signed_router
 from ops.admin.doctor import DoctorReport, run_checks
 from ops.admin.history import HistoryResponse
-from ops.admin.lost_objects import LostPage
+from ops.admin.lost_objects import LostObjectsPage
 from ops.admin.metadata_copy import SnapshotIndex, SnapshotPartData
 from ops.admin.object_locate import ShardsPage
 from ops.admin.request_trace import RequestTallies, TracedRequests
@@ -23,7 +23,7 @@ async def get_status(backend: Backend) -> StatusResponse:
 async def run_doctor(backend: Backend) -> DoctorReport:
     """Run the checks of `ostraka admin doctor`."""
     return DoctorReport(
-        run_checks(await backend.doctor_inputs()), backend.clients.clock.now_ns() / 1e9
+        run_checks(await backend.measure_doctor_inputs()), backend.clients.clock.now_ns() / 1e9
     )
 
 
@@ -57,7 +57,7 @@ async def count_requests(backend: Backend, watcher: str) -> RequestTallies:
 @router.get("/lost-objects")
 async def list_lost_objects(
     backend: Backend, after: str = "", bucket: str = "", prefix: str = ""
-) -> LostPage:
+) -> LostObjectsPage:
     """List a page of the objects that cannot be read from the online drives."""
     return await backend.lost_objects.page(after, bucket, prefix)
 

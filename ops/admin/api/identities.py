@@ -11,7 +11,7 @@ from ops.admin.master_keys import MasterKey
 router = signed_router("identities")
 
 
-class NewAccount(BaseModel, extra="forbid"):
+class CreateAccountRequest(BaseModel, extra="forbid"):
     """The request body that creates an account."""
 
     name: str = Field(min_length=1, max_length=64, pattern=r"^[A-Za-z0-9+=,.@_-]+$")
@@ -20,7 +20,7 @@ class NewAccount(BaseModel, extra="forbid"):
     secret_key: str | None = Field(default=None, min_length=8, max_length=128)
 
 
-class IamCall(BaseModel, extra="forbid"):
+class IamActionRequest(BaseModel, extra="forbid"):
     """The request body with an action of IAM's query API and its parameters."""
 
     account: str = Field(min_length=1, max_length=64)
@@ -28,7 +28,7 @@ class IamCall(BaseModel, extra="forbid"):
     parameters: dict[str, str] = Field(default_factory=dict)
 
 
-class NewMasterKey(BaseModel, extra="forbid"):
+class MasterKeyRequest(BaseModel, extra="forbid"):
     """The request body that names a master key."""
 
     key_id: str = Field(min_length=1, max_length=128)
@@ -41,7 +41,7 @@ async def list_accounts(backend: Backend) -> list[Account]:
 
 
 @router.post("/accounts", status_code=201)
-async def create_account(backend: Backend, new: NewAccount) -> Account:
+async def create_account(backend: Backend, new: CreateAccountRequest) -> Account:
     """Create an account with one access key. Only this response contains the secret key."""
     return await backend.accounts.create_account(
         new.name, new.email, new.access_key, new.secret_key
@@ -55,7 +55,7 @@ async def delete_account(backend: Backend, name: str) -> None:
 
 
 @router.post("/iam")
-async def run_iam_action(backend: Backend, call: IamCall) -> dict[str, Any]:
+async def run_iam_action(backend: Backend, call: IamActionRequest) -> dict[str, Any]:
     """Run an IAM action as an account's root user, and return the members of IAM's result."""
     return await backend.accounts.run_iam_action(call.account, call.action, call.parameters)
 
@@ -67,12 +67,12 @@ async def list_master_keys(backend: Backend) -> list[MasterKey]:
 
 
 @router.post("/kms-keys", status_code=201)
-async def create_master_key(backend: Backend, new: NewMasterKey) -> MasterKey:
+async def create_master_key(backend: Backend, new: MasterKeyRequest) -> MasterKey:
     """Create a master key in the local key ring."""
     return await backend.master_keys.create_key(new.key_id)
 
 
 @router.post("/kms-key-rotations", status_code=201)
-async def rotate_master_key(backend: Backend, key: NewMasterKey) -> MasterKey:
+async def rotate_master_key(backend: Backend, key: MasterKeyRequest) -> MasterKey:
     """Add a version to a master key. Existing objects stay readable."""
     return await backend.master_keys.rotate_key(key.key_id)

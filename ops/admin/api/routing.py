@@ -14,7 +14,7 @@ from fastapi import APIRouter, Depends, Request, Response
 from fastapi.openapi.utils import get_openapi
 from fastapi.routing import APIRoute
 
-from ops.admin.api.audited_names import audited_identity
+from ops.admin.api.audited_names import format_audited_entities
 from ops.admin.api.auth import authenticate, read_body, require_signed_body
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.errors import AdminError, ErrorResponse
@@ -22,7 +22,7 @@ from ops.admin.errors import AdminError, ErrorResponse
 JSON: Final = "application/json"
 
 
-class Gate:
+class BackendReadinessGate:
     """Holds the admin backend, and fails requests until the process has reached its cluster."""
 
     def __init__(self) -> None:
@@ -51,7 +51,7 @@ class Gate:
 
 
 async def _backend_of(request: Request) -> AdminBackend:
-    gate: Gate = request.app.state.gate
+    gate: BackendReadinessGate = request.app.state.gate
     return gate.require_backend()
 
 
@@ -84,7 +84,7 @@ class SignedRoute(APIRoute):
         async def handle_signed(request: Request) -> Response:
             signed_sha256 = await authenticate(request, (await _backend_of(request)).clients)
             body = await read_body(request)
-            request.state.identity = audited_identity(body)
+            request.state.identity = format_audited_entities(body)
             require_signed_body(signed_sha256, body)
             return await handle(request)
 

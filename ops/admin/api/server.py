@@ -17,7 +17,7 @@ from gateway.http.trusted_proxies import TrustedProxies
 from ops.admin.api.app import AdminApplication
 
 
-class _Server(StoppableServer):
+class _ProxyAwareServer(StoppableServer):
     """Accepts connections as the S3 port does, so that a trusted proxy may send a PROXY header.
 
     Network load balancers send that header with their health checks too.
@@ -44,7 +44,7 @@ class _Server(StoppableServer):
         self.servers = [cast("asyncio.Server", acceptor)]
 
     def _new_protocol(self, proxy_header: ProxyHeader = NO_HEADER) -> asyncio.Protocol:
-        return _Protocol(self.config, self.server_state, proxy_header.remote)
+        return _ProxyAwareProtocol(self.config, self.server_state, proxy_header.remote)
 
     @contextlib.contextmanager
     def capture_signals(self) -> Generator[None, None, None]:
@@ -52,7 +52,7 @@ class _Server(StoppableServer):
         yield
 
 
-class _Protocol(HttpToolsProtocol):
+class _ProxyAwareProtocol(HttpToolsProtocol):
     """Reports the client that a PROXY header names instead of the proxy, for the audit log."""
 
     def __init__(self, config: uvicorn.Config, state: ServerState, remote: str) -> None:
@@ -65,7 +65,7 @@ class _Protocol(HttpToolsProtocol):
             self.client = (self._remote, 0)
 
 
-class AdminPort:
+class AdminPortServer:
     """Serves an application on one listening socket."""
 
     def __init__(
@@ -89,7 +89,9 @@ class AdminPort:
             ssl_keyfile=tls_key or None,
         )
         enable_certificate_reload(config)
-        self._server = _Server(config, TrustedProxies(trusted_proxies) if trusted_proxies else None)
+        self._server = _ProxyAwareServer(
+            config, TrustedProxies(trusted_proxies) if trusted_proxies else None
+        )
         self.serving: asyncio.Task[None] = asyncio.get_running_loop().create_task(self._serve())
 
     async def _serve(self) -> None:

@@ -10,7 +10,7 @@ from ops.admin.remotes import RemoteView
 router = signed_router("targets")
 
 
-class NewDestination(BaseModel, extra="forbid"):
+class CreateDestinationRequest(BaseModel, extra="forbid"):
     """The request body that creates a notification destination."""
 
     name: str = Field(min_length=1, max_length=80)
@@ -19,7 +19,7 @@ class NewDestination(BaseModel, extra="forbid"):
     replace: bool = False
 
 
-class NewRemote(BaseModel, extra="forbid"):
+class CreateRemoteRequest(BaseModel, extra="forbid"):
     """The request body that creates a replication remote.
 
     The service validates the fields, because a rejection here would echo the body with its secret
@@ -42,7 +42,7 @@ async def list_destinations(backend: Backend) -> list[DestinationView]:
 
 
 @router.post("/destinations", status_code=201)
-async def create_destination(backend: Backend, new: NewDestination) -> DestinationView:
+async def create_destination(backend: Backend, new: CreateDestinationRequest) -> DestinationView:
     """Create or replace a destination of event notifications."""
     return await backend.destinations.create(
         new.name, new.url, new.authorization, replace=new.replace
@@ -62,7 +62,7 @@ async def list_remotes(backend: Backend) -> list[RemoteView]:
 
 
 @router.post("/remotes", status_code=201)
-async def create_remote(backend: Backend, new: NewRemote) -> RemoteView:
+async def create_remote(backend: Backend, new: CreateRemoteRequest) -> RemoteView:
     """Create or replace a replication remote."""
     return await backend.remotes.create(
         new.name,

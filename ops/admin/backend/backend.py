@@ -11,17 +11,17 @@ from ops.admin.backend.workers import GatewayWorkers
 from ops.admin.destinations import DestinationService
 from ops.admin.doctor import DoctorInputs
 from ops.admin.doctor_inputs import gather_doctor_inputs
-from ops.admin.history import History
+from ops.admin.history import HistoryReader
 from ops.admin.limits import QuotaService, largest_buckets
 from ops.admin.lost_objects import LostObjectFinder
 from ops.admin.master_keys import MasterKeyService
-from ops.admin.metadata_copy import MetadataCopy
+from ops.admin.metadata_copy import MetadataSnapshotReader
 from ops.admin.object_locate import ShardLocator
-from ops.admin.observations import FailedReads
+from ops.admin.observations import FailedReadTracker
 from ops.admin.remotes import RemoteService
 from ops.admin.request_trace import RequestTrace
 from ops.admin.status import Status, status_response
-from ops.admin.storage_schemes import StorageSchemes
+from ops.admin.storage_schemes import StorageSchemeService
 from ops.canary.result import CanaryResult
 from ops.config.process_settings import ProcessSettings
 from ops.health.assess import assess
@@ -49,19 +49,19 @@ class AdminBackend:
         self._watch = watch
         self._canary_result = canary_result
         self._workers = GatewayWorkers(settings)
-        self._failed_reads = FailedReads()
+        self._failed_reads = FailedReadTracker()
         self._assess_lock = asyncio.Lock()
         self.accounts = AccountService(clients)
         self.master_keys = MasterKeyService(clients)
         self.limits = QuotaService(clients.metadata, clients.clock)
-        self.schemes = StorageSchemes(clients)
+        self.schemes = StorageSchemeService(clients)
         self.destinations = DestinationService(clients.metadata)
         self.remotes = RemoteService(clients.metadata)
         self.lost_objects = LostObjectFinder(clients, deployment.reports)
         self.object_shards = ShardLocator(clients, deployment.reports)
-        self.metadata_copy = MetadataCopy(clients)
+        self.metadata_copy = MetadataSnapshotReader(clients)
         self.trace = RequestTrace(self._workers.call_all, self._drive_counts)
-        self.history = History(clients.metastore, clients.clock)
+        self.history = HistoryReader(clients.metastore, clients.clock)
         self.traffic_log = TrafficLog(
             clients.metastore, clients.clock, clients.randomness, self._sample_requests
         )
@@ -93,9 +93,9 @@ class AdminBackend:
 
     async def counts(self) -> StoreCounts:
         """Return all values for `/metrics`."""
-        return await self._counts_with(await self.status())
+        return await self._collect_store_counts(await self.status())
 
-    async def _counts_with(self, status: Status) -> StoreCounts:
+    async def _collect_store_counts(self, status: Status) -> StoreCounts:
         requests, processes = await asyncio.gather(
             self._workers.request_counts(), self._workers.process_counts()
         )
@@ -120,7 +120,7 @@ class AdminBackend:
         counts.processes = tuple(sorted(counts.processes, key=lambda process: process.name))
         return counts
 
-    async def doctor_inputs(self) -> DoctorInputs:
+    async def measure_doctor_inputs(self) -> DoctorInputs:
         """Measure everything that `ostraka admin doctor` checks."""
         status = await self.status()
         responds = status.inputs.metadata.responds
@@ -130,7 +130,7 @@ class AdminBackend:
             nodes=self.clients.live_nodes,
             etcd_version=await self.deployment.etcd_version(),
             drives=await self._drive_counts() if responds else (),
-            commits=(await self._counts_with(status)).commits,
+            commits=(await self._collect_store_counts(status)).commits,
             regions=await self.deployment.regions() if responds else {},
         )
 

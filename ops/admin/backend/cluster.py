@@ -7,13 +7,13 @@ from typing import Any
 import msgspec
 
 from gateway.metrics import RequestCounts
-from ops.admin.backend.deployment import READY_TIMEOUT_SECONDS, Observation
+from ops.admin.backend.deployment import READY_TIMEOUT_SECONDS, DeploymentObservation
 from ops.admin.drives.service import DriveService
-from ops.admin.drives.views import cluster_reports
+from ops.admin.drives.views import cluster_drive_reports
 from ops.admin.observations import (
     NodeSurveyor,
     empty_directories_of,
-    etcd_space,
+    etcd_database_sizes,
     last_seen_of,
     summarize_etcd,
 )
@@ -60,7 +60,7 @@ class ClusterDeployment:
             len(reached | topology.writable), len(drives), topology.map.scheme.m
         ) or why_clock_is_unready(self._surveyor.recent_clock_offsets())
 
-    async def observe(self) -> Observation:
+    async def observe(self) -> DeploymentObservation:
         store, member = self._clients.metastore, self._clients.member
         assert isinstance(store, EtcdMetastore)
         assert member is not None
@@ -86,10 +86,10 @@ class ClusterDeployment:
             clock_offsets=survey.clock_offsets,
             versions=survey.versions,
         )
-        return Observation(inputs, jobs, etcd_space(statuses))
+        return DeploymentObservation(inputs, jobs, etcd_database_sizes(statuses))
 
     async def reports(self) -> tuple[DriveReport, ...]:
-        return await cluster_reports(self._clients)
+        return await cluster_drive_reports(self._clients)
 
     async def drive_counts(self, requests: RequestCounts) -> tuple[DriveCounts, ...]:
 

@@ -13,7 +13,7 @@ from storage_node.interface import DriveReport
 READY_TIMEOUT_SECONDS = 2.0
 
 
-class Observation(NamedTuple):
+class DeploymentObservation(NamedTuple):
     """The health inputs, job statuses and metadata space that a deployment reports."""
 
     inputs: HealthInputs
@@ -35,7 +35,7 @@ class Deployment(Protocol):
         """
         ...
 
-    async def observe(self) -> Observation: ...
+    async def observe(self) -> DeploymentObservation: ...
 
     async def reports(self) -> tuple[DriveReport, ...]:
         """Return one report for every drive in the cluster map."""

@@ -8,22 +8,22 @@ from dataclasses import replace
 import msgspec
 
 from gateway.metrics import DriveReads, RequestCounts
-from ops.admin.backend.deployment import READY_TIMEOUT_SECONDS, Observation
+from ops.admin.backend.deployment import READY_TIMEOUT_SECONDS, DeploymentObservation
 from ops.admin.drives.serve import ServeDriveService
-from ops.admin.observations import empty_directories_of, last_seen_of, lost_key_file
+from ops.admin.observations import empty_directories_of, key_file_path_if_lost, last_seen_of
 from ops.config.process_settings import NODE, ProcessSettings
 from ops.health.inputs import HealthInputs, LocalMetadata
 from ops.health.keeper_findings import keeper_findings_of
 from ops.health.readiness import why_drives_are_unready
-from ops.keeper.job_status import FormerMetadata, JobStatuses
+from ops.keeper.job_status import JobStatuses, ReplacedMetadataFile
 from ops.keeper.jobs import BackgroundJobs
 from ops.monitoring.drive_counts import commit_counts, drive_counts, shard_commits
 from ops.monitoring.metrics import CommitCounts, DriveCounts, StoreCounts
 from ops.monitoring.process_counters import MonotonicCounters
-from ops.runtime.process_metrics import CommitStats, ProcessCounts, ProcessWatch
+from ops.runtime.process_metrics import CommitStats, ProcessResourceUsage, ProcessWatch
 from ops.runtime.verbs import StorageVerb
 from ops.store.clients import Clients
-from ops.store.empty_directories import EmptyDirectories
+from ops.store.empty_directories import EmptyDirectoryFinder
 from placement.cluster_map import DriveState
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.metastore.sqlite.damage import REPLACED_SUFFIX
@@ -40,7 +40,7 @@ class ServeDeployment:
         self._clients = clients
         self._jobs = jobs
         self._grown = MonotonicCounters()
-        self._empty_directories = EmptyDirectories()
+        self._empty_directories = EmptyDirectoryFinder()
         self.drives = ServeDriveService(clients, settings.directory, self._job_statuses)
 
     async def why_unready(self) -> str:
@@ -53,7 +53,7 @@ class ServeDeployment:
         reached = sum(report.condition not in LOST for report in reports)
         return why_drives_are_unready(reached, len(reports), self._clients.topology.map.scheme.m)
 
-    async def observe(self) -> Observation:
+    async def observe(self) -> DeploymentObservation:
         directory = self._settings.directory
         try:
             reports = await self.reports()
@@ -63,10 +63,12 @@ class ServeDeployment:
             is_draining = any(
                 drive.state is DriveState.DRAINING for drive in self._clients.topology.map.drives
             )
-            is_copied = not is_draining or await self.drives.is_metadata_copied()
+            is_copied = not is_draining or await self.drives.snapshot_has_current_map()
         except (PeerUnavailable, MetastoreUnavailable):
             metadata = LocalMetadata(directory=directory, responds=False)
-            return Observation(HealthInputs(metadata=metadata), self._job_statuses(), None)
+            return DeploymentObservation(
+                HealthInputs(metadata=metadata), self._job_statuses(), None
+            )
         empty = await self._empty_directories.find(reports)
         jobs = self._job_statuses()
         keeper = keeper_findings_of(jobs)
@@ -78,7 +80,7 @@ class ServeDeployment:
                 quota_bytes=space.quota_bytes if space else 0,
                 is_copied_to_drives=is_copied,
                 lost_key_file=await asyncio.to_thread(
-                    lost_key_file, directory, self._settings.cluster_key
+                    key_file_path_if_lost, directory, self._settings.cluster_key
                 ),
             ),
             reports=reports,
@@ -87,13 +89,13 @@ class ServeDeployment:
             empty_directories=empty_directories_of(empty, last_seen),
             self_created_paths=frozenset(d.path for d in self._settings.drives if d.may_adopt),
         )
-        return Observation(inputs, jobs, space)
+        return DeploymentObservation(inputs, jobs, space)
 
-    async def _storage_counts(self) -> ProcessCounts:
+    async def _storage_counts(self) -> ProcessResourceUsage:
         reply = await self._clients.rpc.call(
             StorageVerb.PROCESS_STATS, b"", timeout_seconds=STORAGE_TIMEOUT_SECONDS
         )
-        return msgspec.msgpack.decode(reply.header, type=ProcessCounts)
+        return msgspec.msgpack.decode(reply.header, type=ProcessResourceUsage)
 
     async def reports(self) -> tuple[DriveReport, ...]:
         return await self._clients.node.reports()
@@ -104,7 +106,7 @@ class ServeDeployment:
         former = f"{self._settings.directory}/metadata/metadata.sqlite{REPLACED_SUFFIX}"
         with contextlib.suppress(OSError):
             # The file's ctime is the time at which it was renamed.
-            jobs.repair.former_metadata = FormerMetadata(former, os.stat(former).st_ctime)
+            jobs.repair.former_metadata = ReplacedMetadataFile(former, os.stat(former).st_ctime)
         return jobs
 
     async def add_counts(self, counts: StoreCounts, watch: ProcessWatch) -> None:

@@ -8,7 +8,7 @@ import msgspec
 from gateway.metrics import RequestCounts
 from ops.config.process_settings import ProcessSettings
 from ops.monitoring.process_counters import RequestTotals
-from ops.runtime.process_metrics import ProcessCounts
+from ops.runtime.process_metrics import ProcessResourceUsage
 from ops.runtime.verbs import WorkerVerb
 from placement.errors import PeerUnavailable
 from placement.rpc.client import RpcClient
@@ -43,10 +43,10 @@ class GatewayWorkers:
             self._totals.record(number, counts)
         return self._totals.total()
 
-    async def process_counts(self) -> list[ProcessCounts]:
+    async def process_counts(self) -> list[ProcessResourceUsage]:
         return [
             one
-            for one in await self._query_each(WorkerVerb.PROCESS_STATS, ProcessCounts)
+            for one in await self._query_each(WorkerVerb.PROCESS_STATS, ProcessResourceUsage)
             if one is not None
         ]
 

@@ -17,7 +17,7 @@ from placement.ids import DriveId, Slot
 from placement.runtime.clock import SystemRandomness
 from storage_node.drive.supervisor import REOPEN_SECONDS_MAX
 from storage_node.formats.identity import ALLOWED_IN_EMPTY_DRIVE, DriveIdentity, create_identity
-from storage_node.io.files import RealFiles, fsync_directory
+from storage_node.io.files import OsFileLayer, fsync_directory
 
 ADOPTION_TIMEOUT_SECONDS = REOPEN_SECONDS_MAX + 30.0
 """How long to wait for a replacement drive to come online. A drive that keeps failing is retried
@@ -52,7 +52,7 @@ class DeadDrive(NamedTuple):
     owner: Owner
 
 
-class _FilesOwnedBy(RealFiles):
+class _OwnerSettingFileOps(OsFileLayer):
     """File operations that give each new file to the store's user when run as root.
 
     The owner is set as each file is created, so that a killed command leaves no file that the store
@@ -69,77 +69,77 @@ class _FilesOwnedBy(RealFiles):
         return descriptor
 
 
-class AdoptionError(OperationFailed):
+class DriveReplacementError(OperationFailed):
     """A directory cannot replace the dead drive. The message tells the operator why."""
 
 
-def adoption_timeout_error(reason: str) -> AdoptionError:
+def replacement_timeout_error(reason: str) -> DriveReplacementError:
     """Return the error for a prepared drive that is still not in use after the timeout."""
-    return AdoptionError(
+    return DriveReplacementError(
         f"the drive is not in use yet: {reason or 'see the log of its store or node'}",
         "adoption_timed_out",
     )
 
 
 def slot_of(store: StoreDirectory, path: Path) -> Slot:
-    """Return the slot of the store's drive at this path. Raises AdoptionError."""
+    """Return the slot of the store's drive at this path. Raises DriveReplacementError."""
     wanted = os.path.realpath(path)
     for drive in store.drives:
         if os.path.realpath(drive.path) != wanted:
             continue
         if drive.may_adopt:
-            raise AdoptionError(
+            raise DriveReplacementError(
                 f"{path} was created by `ostraka serve`, not given with --drive: it is refilled "
                 "automatically when it is empty",
                 "drive_self_created",
                 path=str(path),
             )
         return Slot(drive.slot)
-    raise AdoptionError(
+    raise DriveReplacementError(
         f"{path} is not a drive of the store {store.path}", "not_a_drive", path=str(path)
     )
 
 
-def prepare_successor(path: Path, dead: DeadDrive, *, no_mount: bool) -> DriveId:
-    """Mark an empty drive as a replacement, and return its id. Raises AdoptionError."""
+def prepare_replacement_drive(path: Path, dead: DeadDrive, *, no_mount: bool) -> DriveId:
+    """Mark an empty drive as a replacement, and return its id. Raises DriveReplacementError."""
     try:
-        require_adoptable(path, dead, no_mount=no_mount)
+        require_usable_replacement(path, dead, no_mount=no_mount)
         return _write_identity(path, dead).drive
     except OSError as error:
-        raise AdoptionError(
+        raise DriveReplacementError(
             f"{path} cannot be written to: {error.strerror}", "drive_not_writable", path=str(path)
         ) from error
 
 
-def require_adoptable(path: Path, dead: DeadDrive, *, no_mount: bool) -> None:
-    """Raise AdoptionError unless the old drive is offline and `path` is an empty, writable mount.
+def require_usable_replacement(path: Path, dead: DeadDrive, *, no_mount: bool) -> None:
+    """Raise DriveReplacementError unless the old drive is offline and `path` is an empty, writable mount.
 
     Also raises OSError.
     """
     if dead.condition in USABLE_CONDITIONS:
-        raise AdoptionError(
+        raise DriveReplacementError(
             f"the drive {path} is online and in use", "drive_already_in_use", path=str(path)
         )
     if not path.is_dir():
-        raise AdoptionError(
+        raise DriveReplacementError(
             f"{path} is not a directory: mount the new drive there first",
             "not_a_directory",
             path=str(path),
         )
     names = {entry.name for entry in path.iterdir()}
     if names - ALLOWED_IN_EMPTY_DRIVE:
-        raise AdoptionError(
+        raise DriveReplacementError(
             f"{path} is not empty: a new drive is needed", "drive_not_empty", path=str(path)
         )
     if not no_mount and not is_mount_point(path):
-        raise AdoptionError(
+        raise DriveReplacementError(
             f"nothing is mounted at {path}: mount the new drive first (or use --no-mount if "
             "this drive never was a mount point)",
             "successor_not_mounted",
             path=str(path),
         )
     if os.geteuid() != 0 and not _is_writable_by(path, dead.owner):
-        raise AdoptionError(
+        raise DriveReplacementError(
             f"{path} does not belong to the store's user: run this command as root to change "
             "its owner",
             "drive_not_writable",
@@ -161,7 +161,7 @@ def _write_identity(path: Path, dead: DeadDrive) -> DriveIdentity:
     """Give the drive to the store's user, and write its identity file durably."""
     if path.stat().st_uid != dead.owner.user and os.geteuid() != dead.owner.user:
         os.chown(path, *dead.owner)
-    files = RealFiles() if os.geteuid() == dead.owner.user else _FilesOwnedBy(dead.owner)
+    files = OsFileLayer() if os.geteuid() == dead.owner.user else _OwnerSettingFileOps(dead.owner)
     identity = create_identity(
         files,
         SystemRandomness(),

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from ops.admin.drives.free_space import shortfall_notice
-from ops.admin.drives.plans import Plan
+from ops.admin.drives.plans import MapChangePlan
 from ops.admin.drives.views import DriveView, find_drives
 from ops.store.drive_reports import USABLE_CONDITIONS
 from placement.cluster_map import ClusterMap, DriveState
@@ -104,7 +104,9 @@ def require_empty(drive: DriveView) -> None:
         )
 
 
-def require_room(current: ClusterMap, plan: Plan, drives: Sequence[DriveView]) -> None:
+def require_space_for_moves(
+    current: ClusterMap, plan: MapChangePlan, drives: Sequence[DriveView]
+) -> None:
     """Raise MapChangeError if the shards that a map change moves would not fit on their new drives.
 
     A change that adds a drive without retiring a working one only gets a warning, because it is the
@@ -121,7 +123,7 @@ def require_room(current: ClusterMap, plan: Plan, drives: Sequence[DriveView]) -
         raise MapChangeError(shortfall.message, shortfall.code, **shortfall.values)
 
 
-def with_blocking_drives(
+def error_with_blocking_drives(
     error: MapChangeError, drives: Sequence[DriveView], waits_for: Sequence[str]
 ) -> MapChangeError:
     """Return a copy of `error` that names the offline drives that block shard moves."""

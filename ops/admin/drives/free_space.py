@@ -28,7 +28,7 @@ class DriveSpace:
 
 
 @dataclass(frozen=True, slots=True)
-class Shortfall:
+class SpaceShortfall:
     """A filesystem that would receive more than it has room for."""
 
     name: str
@@ -40,7 +40,7 @@ class Shortfall:
         return self.added_bytes - self.usable_bytes
 
 
-def find_shortfalls(drives: Sequence[DriveSpace]) -> list[Shortfall]:
+def find_shortfalls(drives: Sequence[DriveSpace]) -> list[SpaceShortfall]:
     """Return the filesystems that would run full, the worst first."""
     filesystems: dict[Hashable, list[DriveSpace]] = {}
     for drive in drives:
@@ -51,11 +51,11 @@ def find_shortfalls(drives: Sequence[DriveSpace]) -> list[Shortfall]:
         usable = max(0, min(drive.free_bytes for drive in group) - RESERVED_BYTES)
         if added > usable:
             name = max(group, key=lambda drive: drive.added_bytes).name
-            shortfalls.append(Shortfall(name, added, usable))
+            shortfalls.append(SpaceShortfall(name, added, usable))
     return sorted(shortfalls, key=lambda shortfall: -shortfall.missing_bytes)
 
 
-def shortfall_notice(shortfalls: Sequence[Shortfall]) -> Notice:
+def shortfall_notice(shortfalls: Sequence[SpaceShortfall]) -> Notice:
     """Explain which drives lack space for a change, and what to do about it."""
     worst, count = shortfalls[0], len(shortfalls)
     missing = sum(shortfall.missing_bytes for shortfall in shortfalls)

@@ -4,7 +4,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Final
 
-from ops.admin.drives.plans import Plan, plan_change
+from ops.admin.drives.plans import MapChangePlan, plan_change
 from ops.admin.drives.views import DriveView, find_drives
 from ops.admin.errors import Notice, notice
 from ops.store.drive_reports import USABLE_CONDITIONS
@@ -30,7 +30,7 @@ def find_lost_drives(drives: Sequence[DriveView], names: Sequence[str]) -> list[
     return selected
 
 
-def declare_out(current: ClusterMap, lost: Collection[DriveId]) -> ClusterMap:
+def map_with_drives_out(current: ClusterMap, lost: Collection[DriveId]) -> ClusterMap:
     """Return the map in which the lost drives are out, so that their shards are rebuilt elsewhere.
 
     The map is unchanged if they are all out already. Raises MapChangeError.
@@ -40,7 +40,7 @@ def declare_out(current: ClusterMap, lost: Collection[DriveId]) -> ClusterMap:
     return mark_out(current, new) if new else current
 
 
-def out_warnings(
+def drive_loss_warnings(
     current: ClusterMap, drives: Sequence[DriveView], lost: Sequence[DriveView]
 ) -> list[Notice]:
     """Return the warnings to show before the `lost` drives are declared permanently lost."""
@@ -78,14 +78,14 @@ def out_warnings(
     return warnings
 
 
-def plan_out(
+def plan_declaring_drives_lost(
     current: ClusterMap,
     drives: Sequence[DriveView],
     names: Sequence[str],
     stored_bytes: int | None = None,
-) -> Plan:
+) -> MapChangePlan:
     """Return the effect of declaring the named drives permanently lost. Raises MapChangeError."""
     lost = find_lost_drives(drives, names)
-    new = declare_out(current, [drive.drive for drive in lost])
+    new = map_with_drives_out(current, [drive.drive for drive in lost])
     plan = plan_change(current, new, drives, stored_bytes)
-    return replace(plan, warnings=[*out_warnings(current, drives, lost), *plan.warnings])
+    return replace(plan, warnings=[*drive_loss_warnings(current, drives, lost), *plan.warnings])

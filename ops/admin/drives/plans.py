@@ -4,18 +4,23 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from ops.admin.drives.free_space import DriveSpace, Shortfall, find_shortfalls, shortfall_notice
+from ops.admin.drives.free_space import (
+    DriveSpace,
+    SpaceShortfall,
+    find_shortfalls,
+    shortfall_notice,
+)
 from ops.admin.drives.views import DriveView
 from ops.admin.errors import Notice, notice
 from ops.store.drive_reports import USABLE_CONDITIONS
 from placement.cluster_map import ClusterMap, DriveState
 from placement.hashing import Placement
 from placement.ids import DriveId, Partition
-from placement.map_changes import DRIVE_DOMAIN_LENGTH, domain_of
+from placement.map_changes import DRIVE_DOMAIN_LENGTH, failure_domain_of
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class MapChangePlan:
     """The effect of a change of the cluster map."""
 
     moved_share: float
@@ -29,7 +34,7 @@ class Plan:
     """The fraction of all shards that each drive holds after the change."""
     received: Mapping[DriveId, float] = field(default_factory=dict)
     """The fraction of all shards that each drive receives from other drives."""
-    shortfalls: Sequence[Shortfall] = ()
+    shortfalls: Sequence[SpaceShortfall] = ()
     """The filesystems that have no room for the shards that they would receive."""
 
 
@@ -39,7 +44,7 @@ def plan_change(
     drives: Sequence[DriveView],
     stored_bytes: int | None = None,
     before: Placement | None = None,
-) -> Plan:
+) -> MapChangePlan:
     """Compute which shards move if the map `current` is replaced by `new`.
 
     `stored_bytes` is the size of all shards. Without it the drives' used space is taken, which may
@@ -76,11 +81,11 @@ def plan_change(
             if drive.capacity_bytes and drive.condition in USABLE_CONDITIONS
         ]
     )
-    return Plan(
+    return MapChangePlan(
         share,
         int(share * used),
         new,
-        map_warnings(new, after) + ([shortfall_notice(shortfalls)] if shortfalls else []),
+        redundancy_warnings(new, after) + ([shortfall_notice(shortfalls)] if shortfalls else []),
         stored_bytes is None and used > 0,
         {drive: count / total for drive, count in held.items()},
         {drive: count / total for drive, count in received.items()},
@@ -88,7 +93,7 @@ def plan_change(
     )
 
 
-def map_warnings(cluster: ClusterMap, placement: Placement | None = None) -> list[Notice]:
+def redundancy_warnings(cluster: ClusterMap, placement: Placement | None = None) -> list[Notice]:
     """Return warnings about a map's redundancy. Pass its `placement` if it is already computed."""
     warnings = []
     scheme = cluster.scheme
@@ -104,7 +109,7 @@ def map_warnings(cluster: ClusterMap, placement: Placement | None = None) -> lis
             warnings.append(
                 notice("class_too_wide", message, name=name, left=len(up), scheme=str(own))
             )
-    for domain, count in sorted(Counter(domain_of(cluster, drive) for drive in up).items()):
+    for domain, count in sorted(Counter(failure_domain_of(cluster, drive) for drive in up).items()):
         if (left := len(up) - count) >= scheme.width:
             continue
         is_drive = len(domain) >= DRIVE_DOMAIN_LENGTH
@@ -130,7 +135,7 @@ def map_warnings(cluster: ClusterMap, placement: Placement | None = None) -> lis
 def max_shards_per_domain(cluster: ClusterMap, placement: Placement | None = None) -> int:
     """Return the largest number of one object's shards that any failure domain holds."""
     placement = placement or Placement(cluster)
-    domains = {drive.slot: domain_of(cluster, drive) for drive in cluster.drives}
+    domains = {drive.slot: failure_domain_of(cluster, drive) for drive in cluster.drives}
     worst = 0
     for partition in range(cluster.partition_count):
         order = placement.write_order_of(Partition(partition))[: cluster.scheme.width]

@@ -16,16 +16,16 @@ from gateway.metadata import keys
 from gateway.metadata.records import decode
 from gateway.metadata.snapshots import SnapshotState
 from ops.admin.drives.adoption import (
-    AdoptionError,
     DeadDrive,
+    DriveReplacementError,
     owner_of_store,
-    prepare_successor,
+    prepare_replacement_drive,
     slot_of,
 )
 from ops.admin.drives.models import DriveChange
-from ops.admin.drives.plans import Plan
+from ops.admin.drives.plans import MapChangePlan
 from ops.admin.drives.service import DriveService
-from ops.admin.drives.shares import with_another_drive
+from ops.admin.drives.shares import map_with_extra_drive
 from ops.admin.drives.views import DriveView, find_drives
 from ops.errors import OperationFailed
 from ops.keeper.job_status import JobStatuses
@@ -38,7 +38,7 @@ from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import PeerUnavailable
 from placement.ids import DriveId, Slot
 from placement.map_changes import MapChangeError, return_to_service
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 
 APPLY_TIMEOUT_SECONDS: Final = 60.0
 """The time that the storage process may take to open or close a drive."""
@@ -53,10 +53,10 @@ class ServeDriveService(DriveService):
         self._job_statuses = jobs
         self._list_lock = asyncio.Lock()
 
-    def _grow(self, current: ClusterMap) -> ClusterMap:
-        return with_another_drive(current)
+    def _simulate_grown_map(self, current: ClusterMap) -> ClusterMap:
+        return map_with_extra_drive(current)
 
-    async def _drives(self) -> list[DriveView]:
+    async def _read_drive_views(self) -> list[DriveView]:
         entries = {drive.drive_id: drive for drive in self._clients.topology.map.drives}
         reports = await self._clients.node.reports()
         return [
@@ -79,15 +79,15 @@ class ServeDriveService(DriveService):
             for report in reports
         ]
 
-    async def _jobs(self) -> JobStatuses:
+    async def _read_job_statuses(self) -> JobStatuses:
         return self._job_statuses()
 
-    async def _change(
+    async def _apply_drive_change(
         self, request: DriveChange, drives: Sequence[DriveView], *, dry_run: bool
-    ) -> Plan:
+    ) -> MapChangePlan:
         match request.change:
             case "add":
-                return await self._add(request.drives, drives, dry_run=dry_run)
+                return await self._add_or_reactivate_drive(request.drives, drives, dry_run=dry_run)
             case "remove":
                 return await self._remove(request, drives, dry_run=dry_run)
             case "replace":
@@ -96,11 +96,11 @@ class ServeDriveService(DriveService):
                     " run `ostraka admin drive adopt`",
                     "replace_needs_cluster",
                 )
-        return await super()._change(request, drives, dry_run=dry_run)
+        return await super()._apply_drive_change(request, drives, dry_run=dry_run)
 
-    async def _add(
+    async def _add_or_reactivate_drive(
         self, names: Sequence[str], drives: Sequence[DriveView], *, dry_run: bool
-    ) -> Plan:
+    ) -> MapChangePlan:
         """Add a new drive, or put a draining or out drive back into use."""
         if len(names) != 1:
             raise MapChangeError(
@@ -113,7 +113,7 @@ class ServeDriveService(DriveService):
             if drive.state == DriveState.UP.value:
                 message = f"drive {drive.path} is in use already"
                 raise MapChangeError(message, "drive_already_in_use", path=drive.path)
-            return await self._edit(
+            return await self._apply_map_edit(
                 lambda current, *_: return_to_service(current, [drive.drive]),
                 drives,
                 dry_run=dry_run,
@@ -126,20 +126,22 @@ class ServeDriveService(DriveService):
         last_slot = max(drive.slot for drive in self._clients.topology.map.drives)
         async with self._list_lock:
             store = await asyncio.to_thread(load_directory, self._directory)
-            grown = await asyncio.to_thread(_list_with_drive, store, path, last_slot)
-            plan = await self._plan(lambda current: _map_with_drive(current, drives, path), drives)
+            grown = await asyncio.to_thread(_drive_list_with_new_drive, store, path, last_slot)
+            plan = await self._plan_map_edit(
+                lambda current: _map_with_drive(current, drives, path), drives
+            )
             if not dry_run:
-                await self._write_list(grown, rollback=None if grown is store else store)
+                await self._write_drive_list(grown, rollback=None if grown is store else store)
         return plan
 
     async def _remove(
         self, request: DriveChange, drives: Sequence[DriveView], *, dry_run: bool
-    ) -> Plan:
+    ) -> MapChangePlan:
         """Run a cluster's safety checks, then record the removal in the store's list of drives."""
         selected = find_drives(drives, request.drives)
-        plan = await super()._change(request, drives, dry_run=True)
+        plan = await super()._apply_drive_change(request, drives, dry_run=True)
         is_draining = any(drive.state == DriveState.DRAINING.value for drive in selected)
-        if is_draining and not await self.is_metadata_copied():
+        if is_draining and not await self.snapshot_has_current_map():
             raise MapChangeError(
                 "the latest metadata changes are still being copied to the other drives: try again"
                 " in half a minute",
@@ -149,10 +151,10 @@ class ServeDriveService(DriveService):
             slots = {Slot(drive.slot) for drive in selected if drive.slot is not None}
             async with self._list_lock:
                 store = await asyncio.to_thread(load_directory, self._directory)
-                await self._write_list(without_drives(store, slots))
+                await self._write_drive_list(without_drives(store, slots))
         return plan
 
-    async def is_metadata_copied(self) -> bool:
+    async def snapshot_has_current_map(self) -> bool:
         """Return whether the metadata snapshot on the drives includes the current cluster map.
 
         Until it does, a draining drive cannot be removed, because its metadata log records are
@@ -163,12 +165,12 @@ class ServeDriveService(DriveService):
         revision = self._clients.topology.map_revision
         return state is not None and state.is_restorable and state.logged >= revision
 
-    async def _write_list(
+    async def _write_drive_list(
         self, store: StoreDirectory, rollback: StoreDirectory | None = None
     ) -> None:
         """Write the list of drives and have the storage process apply it.
 
-        If the storage process rejects the list, write `rollback` and raise AdoptionError.
+        If the storage process rejects the list, write `rollback` and raise DriveReplacementError.
         """
         await asyncio.to_thread(write_marker, store)
         try:
@@ -184,22 +186,22 @@ class ServeDriveService(DriveService):
         if reason := msgspec.msgpack.decode(reply.header, type=str):
             if rollback is not None:
                 await asyncio.to_thread(write_marker, rollback)
-            raise AdoptionError(reason, "drive_list_rejected")
+            raise DriveReplacementError(reason, "drive_list_rejected")
 
-    async def _adopt(self, dead: DriveView, *, no_mount: bool) -> None:
+    async def _replace_dead_drive(self, dead: DriveView, *, no_mount: bool) -> None:
         async with self._list_lock:
-            await asyncio.to_thread(self._prepare_successor, dead, no_mount=no_mount)
+            await asyncio.to_thread(self._prepare_replacement_drive, dead, no_mount=no_mount)
 
-    def _prepare_successor(self, old: DriveView, *, no_mount: bool) -> None:
+    def _prepare_replacement_drive(self, old: DriveView, *, no_mount: bool) -> None:
         path, store = Path(old.path), load_directory(self._directory)
         owner = owner_of_store(store.path)
         dead = DeadDrive(old.drive, slot_of(store, path), old.condition, store.cluster_id, owner)
-        prepare_successor(path, dead, no_mount=no_mount)
+        prepare_replacement_drive(path, dead, no_mount=no_mount)
         # Loading and writing the list clears the mark of a drive that was declared out.
         write_marker(load_directory(self._directory))
 
 
-def _list_with_drive(store: StoreDirectory, wanted: str, newest: int) -> StoreDirectory:
+def _drive_list_with_new_drive(store: StoreDirectory, wanted: str, newest: int) -> StoreDirectory:
     """Return the store's drive list with a new drive at the path `wanted`. Raises
     StoreDirectoryError.
 
@@ -220,9 +222,9 @@ def _map_with_drive(now: ClusterMap, drives: Sequence[DriveView], path: str) -> 
     new = DriveId(bytes(16))
     sizes = {drive.drive: DriveSize(drive.capacity_bytes, drive.device) for drive in drives}
     try:
-        sizes[new] = DriveSize(RealFiles().space(path).capacity_bytes, os.stat(path).st_dev)
+        sizes[new] = DriveSize(OsFileLayer().space(path).capacity_bytes, os.stat(path).st_dev)
     except OSError as error:
-        raise AdoptionError(
+        raise DriveReplacementError(
             f"drive {path} cannot be read: {error.strerror}", "drive_unreadable", path=path
         ) from error
     slot = Slot(1 + max(drive.slot for drive in now.drives))

@@ -11,22 +11,22 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from ops.admin.drives import edits
-from ops.admin.drives.adoption import AdoptionError
+from ops.admin.drives.adoption import DriveReplacementError
 from ops.admin.drives.models import ChangeResult, DriveChange, DriveList, SchemeWidths
-from ops.admin.drives.out import declare_out, find_lost_drives, plan_out
-from ops.admin.drives.plans import Plan, map_warnings, plan_change
+from ops.admin.drives.out import find_lost_drives, map_with_drives_out, plan_declaring_drives_lost
+from ops.admin.drives.plans import MapChangePlan, plan_change, redundancy_warnings
 from ops.admin.drives.shares import (
     example_placements,
+    map_with_extra_machine,
     preferred_drives,
-    shares_of,
+    shard_fraction_by_drive,
     unreadable_share_without,
-    with_another_machine,
 )
 from ops.admin.drives.stored_size import estimate_stored_bytes
 from ops.admin.drives.views import DriveView, cluster_drives, find_drives
 from ops.admin.errors import AdminError, Notice, notice
 from ops.health.assess import assess
-from ops.health.inputs import Etcd, HealthInputs, LocalMetadata
+from ops.health.inputs import HealthInputs, LocalMetadata, ObservedEtcdState
 from ops.health.keeper_findings import keeper_findings_of
 from ops.keeper.job_status import JobStatuses, read_job_statuses
 from ops.store.clients import Clients
@@ -47,7 +47,7 @@ SHARDS_PER_SECOND: Final = 100
 BYTES_PER_SECOND: Final = 50 * 10**6
 
 
-class _Layout(NamedTuple):
+class _CachedMapLayout(NamedTuple):
     """The values that are cached for a map, because computing them visits every partition."""
 
     map: ClusterMap
@@ -59,13 +59,13 @@ class _Layout(NamedTuple):
 class DriveService:
     """Lists and changes the drives of a cluster. `ServeDriveService` adapts it to `serve`.
 
-    A change raises MapChangeError, AdoptionError or StoreDirectoryError if it is not allowed,
+    A change raises MapChangeError, DriveReplacementError or StoreDirectoryError if it is not allowed,
     OperationFailed if it cannot be made at the moment, and AdminError if the request is malformed.
     """
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
-        self._layout: _Layout | None = None
+        self._layout: _CachedMapLayout | None = None
 
     async def list_drives(self) -> DriveList:
         topology = self._clients.topology
@@ -75,7 +75,10 @@ class DriveService:
             )
         current, shares, examples, warnings = self._layout
         return DriveList(
-            drives=[drive.to_info(shares.get(drive.drive, 0.0)) for drive in await self._drives()],
+            drives=[
+                drive.to_info(shares.get(drive.drive, 0.0))
+                for drive in await self._read_drive_views()
+            ],
             examples=examples,
             warnings=[warning.message for warning in warnings],
             notices=warnings,
@@ -93,11 +96,11 @@ class DriveService:
             raise AdminError(400, "InvalidArgument", message, "plan_only", change=kind)
         if not request.drives and kind not in ("add", "reweight", "grow"):
             raise AdminError(400, "InvalidArgument", "Name at least one drive.", "drives_required")
-        drives = await self._drives()
+        drives = await self._read_drive_views()
         if kind in ("grow", "lose"):
             return await self._simulate(request, drives)
-        plan = await self._change(request, drives, dry_run=dry_run)
-        result = await self._result(plan, drives, done=not dry_run)
+        plan = await self._apply_drive_change(request, drives, dry_run=dry_run)
+        result = await self._build_change_result(plan, drives, done=not dry_run)
         if kind == "remove":
             result = replace(result, result=_removal_notice(done=not dry_run))
         elif kind == "out":
@@ -111,21 +114,21 @@ class DriveService:
 
     async def edit_map(self, edit: edits.Edit, *, dry_run: bool) -> ChangeResult:
         """Apply any edit to the cluster map, with the free space check of a drive change."""
-        drives = await self._drives()
-        plan = await self._edit(edit, drives, dry_run=dry_run)
-        return await self._result(plan, drives, done=not dry_run)
+        drives = await self._read_drive_views()
+        plan = await self._apply_map_edit(edit, drives, dry_run=dry_run)
+        return await self._build_change_result(plan, drives, done=not dry_run)
 
-    async def _change(
+    async def _apply_drive_change(
         self, request: DriveChange, drives: Sequence[DriveView], *, dry_run: bool
-    ) -> Plan:
+    ) -> MapChangePlan:
         match request.change:
             case "out":
                 return await self._declare_out(request.drives, drives, dry_run=dry_run)
             case "adopt":
                 (dead,) = find_drives(drives, request.drives[:1])
                 if not dry_run:
-                    await self._adopt(dead, no_mount=request.no_mount)
-                return await self._plan_refill(dead, drives)
+                    await self._replace_dead_drive(dead, no_mount=request.no_mount)
+                return await self._plan_replacement_rebuild(dead, drives)
             case "add":
                 edit = edits.plan_add(request.drives)
             case "drain":
@@ -136,29 +139,31 @@ class DriveService:
                 edit = edits.reweight_by_size
             case _:
                 edit = edits.plan_replace(request.drives[0], request.new)
-        return await self._edit(edit, drives, dry_run=dry_run)
+        return await self._apply_map_edit(edit, drives, dry_run=dry_run)
 
-    async def _edit(self, edit: edits.Edit, drives: Sequence[DriveView], *, dry_run: bool) -> Plan:
+    async def _apply_map_edit(
+        self, edit: edits.Edit, drives: Sequence[DriveView], *, dry_run: bool
+    ) -> MapChangePlan:
         clients = self._clients
         records = {} if clients.member is None else dict(clients.member.view.drives)
         current = clients.topology.map
         try:
-            plan = await self._plan(lambda before: edit(before, drives, records), drives)
-            edits.require_room(current, plan, drives)
+            plan = await self._plan_map_edit(lambda before: edit(before, drives, records), drives)
+            edits.require_space_for_moves(current, plan, drives)
             if not dry_run:
                 await MapStore(clients.metastore).change(
                     lambda newest: edit(newest, drives, records)
                 )
         except MapChangeError as error:
-            moves = (await self._jobs()).moves
+            moves = (await self._read_job_statuses()).moves
             if current.open_epochs and moves and moves.waits_for:
-                raise edits.with_blocking_drives(error, drives, moves.waits_for) from None
+                raise edits.error_with_blocking_drives(error, drives, moves.waits_for) from None
             raise
         return plan
 
-    async def _plan(
+    async def _plan_map_edit(
         self, edit: Callable[[ClusterMap], ClusterMap], drives: Sequence[DriveView]
-    ) -> Plan:
+    ) -> MapChangePlan:
         current, placement = self._clients.topology.map, self._clients.topology.placement
         stored = await self._stored_bytes(drives)
         # Placing all partitions takes long enough to delay other requests.
@@ -168,16 +173,16 @@ class DriveService:
 
     async def _declare_out(
         self, names: Sequence[str], drives: Sequence[DriveView], *, dry_run: bool
-    ) -> Plan:
+    ) -> MapChangePlan:
         """Declare the named drives permanently lost, and release their paths for new drives."""
         lost = [drive.drive for drive in find_lost_drives(drives, names)]
         stored = await self._stored_bytes(drives)
-        plan = plan_out(self._clients.topology.map, drives, names, stored)
+        plan = plan_declaring_drives_lost(self._clients.topology.map, drives, names, stored)
         if not dry_run:
             maps = MapStore(self._clients.metastore)
             current, _ = await maps.current()
-            if current is not None and declare_out(current, lost) != current:
-                await maps.change(lambda newest: declare_out(newest, lost))
+            if current is not None and map_with_drives_out(current, lost) != current:
+                await maps.change(lambda newest: map_with_drives_out(newest, lost))
             await release_drive_paths(self._clients.metastore, lost)
         return plan
 
@@ -185,27 +190,35 @@ class DriveService:
         """Report the effect of one more machine (`grow`) or of losing drives (`lose`)."""
         current, placement = self._clients.topology.map, self._clients.topology.placement
         if request.change == "grow":
-            plan = await self._plan(self._grow, drives)
-            result = await self._result(plan, drives, done=False)
+            plan = await self._plan_map_edit(self._simulate_grown_map, drives)
+            result = await self._build_change_result(plan, drives, done=False)
         else:
             lost = frozenset(drive.drive for drive in find_drives(drives, request.drives))
-            plan = await self._plan(lambda before: mark_out(before, lost), drives)
+            plan = await self._plan_map_edit(lambda before: mark_out(before, lost), drives)
             share = unreadable_share_without(preferred_drives(placement), lost, current.scheme.m)
-            result = replace(await self._result(plan, drives, done=False), unreadable_share=share)
+            result = replace(
+                await self._build_change_result(plan, drives, done=False), unreadable_share=share
+            )
         known = {drive.drive_id for drive in current.drives}
         to_new = sum(share for drive, share in plan.received.items() if drive not in known)
         return replace(result, to_new_share=to_new)
 
-    async def _plan_refill(self, dead: DriveView, drives: Sequence[DriveView]) -> Plan:
+    async def _plan_replacement_rebuild(
+        self, dead: DriveView, drives: Sequence[DriveView]
+    ) -> MapChangePlan:
         """Return the plan for rebuilding a dead drive's shards on its successor."""
         current, placement = self._clients.topology.map, self._clients.topology.placement
-        share = shares_of(preferred_drives(placement)).get(dead.drive, 0.0)
+        share = shard_fraction_by_drive(preferred_drives(placement)).get(dead.drive, 0.0)
         stored = await self._stored_bytes(drives)
         used = sum(d.capacity_bytes - d.free_bytes for d in drives if d.slot is not None)
         moved = int(share * (used if stored is None else stored))
-        return Plan(share, moved, current, map_warnings(current), is_upper_bound=stored is None)
+        return MapChangePlan(
+            share, moved, current, redundancy_warnings(current), is_upper_bound=stored is None
+        )
 
-    async def _result(self, plan: Plan, drives: Sequence[DriveView], *, done: bool) -> ChangeResult:
+    async def _build_change_result(
+        self, plan: MapChangePlan, drives: Sequence[DriveView], *, done: bool
+    ) -> ChangeResult:
         shards = int(plan.moved_share * sum(drive.shards for drive in drives))
         result = ChangeResult(
             moved_share=plan.moved_share,
@@ -215,19 +228,19 @@ class DriveService:
             is_upper_bound=plan.is_upper_bound,
             warnings=[warning.message for warning in plan.warnings],
             notices=plan.warnings,
-            tolerance=await self._tolerance(drives),
+            tolerance=await self._drive_failure_tolerance(drives),
             shares={drive.hex(): share for drive, share in plan.shares.items()},
             epoch=plan.new.epoch,
             done=done,
         )
         return replace(result, result=movement_notice(result))
 
-    async def _tolerance(self, drives: Sequence[DriveView]) -> int:
+    async def _drive_failure_tolerance(self, drives: Sequence[DriveView]) -> int:
         jobs = JobStatuses()
         with contextlib.suppress(MetastoreUnavailable):  # the change may have been made already
-            jobs = await self._jobs()
+            jobs = await self._read_job_statuses()
         inputs = HealthInputs(
-            metadata=LocalMetadata() if self._clients.member is None else Etcd(),
+            metadata=LocalMetadata() if self._clients.member is None else ObservedEtcdState(),
             map=self._clients.topology.map,
             earlier_maps=self._clients.topology.earlier_maps,
             reports=[
@@ -240,31 +253,31 @@ class DriveService:
         return max((await asyncio.to_thread(assess, inputs)).tolerance.drives or 0, 0)
 
     async def _stored_bytes(self, drives: Sequence[DriveView]) -> int | None:
-        return await estimate_stored_bytes(self._clients, drives, await self._jobs())
+        return await estimate_stored_bytes(self._clients, drives, await self._read_job_statuses())
 
     # `ServeDriveService` overrides the following methods.
 
-    def _grow(self, current: ClusterMap) -> ClusterMap:
-        return with_another_machine(current)
+    def _simulate_grown_map(self, current: ClusterMap) -> ClusterMap:
+        return map_with_extra_machine(current)
 
-    async def _drives(self) -> list[DriveView]:
+    async def _read_drive_views(self) -> list[DriveView]:
         return await cluster_drives(self._clients)
 
-    async def _jobs(self) -> JobStatuses:
+    async def _read_job_statuses(self) -> JobStatuses:
         return await read_job_statuses(self._clients.metastore)
 
-    async def _adopt(self, dead: DriveView, *, no_mount: bool) -> None:
+    async def _replace_dead_drive(self, dead: DriveView, *, no_mount: bool) -> None:
         """Have the dead drive's node check the empty drive at the same path, and use it."""
         node = self._clients.live_nodes.get(dead.node)
         if not isinstance(node, NodeClient):
             message = f"node {dead.node} does not respond: start it first"
-            raise AdoptionError(message, "node_unreachable", node=dead.node)
+            raise DriveReplacementError(message, "node_unreachable", node=dead.node)
         try:
             rejection = await node.adopt(dead.drive, no_mount=no_mount)
         except PeerUnavailable as error:
-            raise AdoptionError(str(error), "node_unreachable", node=dead.node) from error
+            raise DriveReplacementError(str(error), "node_unreachable", node=dead.node) from error
         if rejection is not None:
-            raise AdoptionError(str(rejection), rejection.code, **rejection.values)
+            raise DriveReplacementError(str(rejection), rejection.code, **rejection.values)
 
 
 def movement_notice(result: ChangeResult) -> Notice:
@@ -288,8 +301,11 @@ def _removal_notice(*, done: bool) -> Notice:
     return notice("drives_removable", "nothing would move: the drive is empty")
 
 
-def _compute_layout(cluster: ClusterMap, placement: Placement) -> _Layout:
+def _compute_layout(cluster: ClusterMap, placement: Placement) -> _CachedMapLayout:
     homes = preferred_drives(placement)
-    return _Layout(
-        cluster, shares_of(homes), example_placements(homes), map_warnings(cluster, placement)
+    return _CachedMapLayout(
+        cluster,
+        shard_fraction_by_drive(homes),
+        example_placements(homes),
+        redundancy_warnings(cluster, placement),
     )

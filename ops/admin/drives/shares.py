@@ -20,7 +20,7 @@ def preferred_drives(placement: Placement) -> list[tuple[MapDrive, ...]]:
     return [placement.write_order_of(partition)[:width] for partition in partitions]
 
 
-def shares_of(placements: Sequence[Sequence[MapDrive]]) -> dict[DriveId, float]:
+def shard_fraction_by_drive(placements: Sequence[Sequence[MapDrive]]) -> dict[DriveId, float]:
     """Return the fraction of all shards that belongs on each drive."""
     held = Counter(drive.drive_id for order in placements for drive in order)
     total = held.total() or 1
@@ -41,7 +41,7 @@ def unreadable_share_without(
     return broken / max(len(placements), 1)
 
 
-def with_another_machine(current: ClusterMap) -> ClusterMap:
+def map_with_extra_machine(current: ClusterMap) -> ClusterMap:
     """Return the map with one more machine, whose drives match those of the median machine."""
     machines: dict[tuple[str, str], list[MapDrive]] = {}
     for drive in current.drives:
@@ -49,18 +49,20 @@ def with_another_machine(current: ClusterMap) -> ClusterMap:
     by_size = sorted(machines.values(), key=lambda drives: sum(drive.weight for drive in drives))
     zones = Counter(zone for zone, _ in machines)
     emptiest = min(zones, key=lambda zone: (zones[zone], zone))
-    return _with_drives_like(current, by_size[len(by_size) // 2], emptiest, "another machine")
+    return _map_with_similar_drives(
+        current, by_size[len(by_size) // 2], emptiest, "another machine"
+    )
 
 
-def with_another_drive(current: ClusterMap) -> ClusterMap:
+def map_with_extra_drive(current: ClusterMap) -> ClusterMap:
     """Return the map of a `serve` store with one more drive of the median size."""
     by_size = sorted(current.drives, key=lambda drive: drive.weight)
-    return _with_drives_like(
+    return _map_with_similar_drives(
         current, [by_size[len(by_size) // 2]], current.drives[0].zone, current.drives[0].host
     )
 
 
-def _with_drives_like(
+def _map_with_similar_drives(
     current: ClusterMap, models: Sequence[MapDrive], zone: str, host: str
 ) -> ClusterMap:
     records = [

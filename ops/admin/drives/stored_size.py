@@ -40,7 +40,10 @@ async def estimate_stored_bytes(
         return 0 if served else None
     chosen = holding[:: -(-len(holding) // SAMPLED_DRIVES)]
     samples = await asyncio.gather(
-        *(_sample(clients, drive, number / len(chosen)) for number, drive in enumerate(chosen))
+        *(
+            _sample_drive_shards(clients, drive, number / len(chosen))
+            for number, drive in enumerate(chosen)
+        )
     )
     sizes = [shard.length + len(shard.envelope) for sample in samples for shard in sample]
     if not sizes:
@@ -62,7 +65,9 @@ async def estimate_stored_bytes(
     return int(min(max(estimate * with_absent, counted), used * with_absent))
 
 
-async def _sample(clients: Clients, drive: DriveView, position: float) -> Sequence[ShardInfo]:
+async def _sample_drive_shards(
+    clients: Clients, drive: DriveView, position: float
+) -> Sequence[ShardInfo]:
     """List shards from `position` (0 to 1) of the index on, so that drives do not all list the same blobs."""
     node = clients.live_nodes.get(drive.node or NODE)
     if node is None:

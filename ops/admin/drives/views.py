@@ -74,12 +74,14 @@ class DriveView:
             reason=self.reason,
             mended=self.repairs,
             share=share,
-            reason_notice=_report_notice(self.reason) if self.reason else None,
-            repair_notices=[_report_notice(text) for text in self.repairs.split("; ") if text],
+            reason_notice=_notice_from_report_text(self.reason) if self.reason else None,
+            repair_notices=[
+                _notice_from_report_text(text) for text in self.repairs.split("; ") if text
+            ],
         )
 
 
-def _report_notice(text: str) -> Notice:
+def _notice_from_report_text(text: str) -> Notice:
     """Convert a message from a drive's report to a notice, adding its code if known."""
     return Notice(next((code for start, code in _NOTICE_CODES if text.startswith(start)), ""), text)
 
@@ -91,19 +93,20 @@ async def cluster_drives(clients: Clients) -> list[DriveView]:
     records = clients.member.view.drives
     entries = {entry.drive_id: entry for entry in clients.topology.map.drives}
     return [
-        _view(drive, entries.get(drive), records.get(drive), reports.get(drive))
+        _build_drive_view(drive, entries.get(drive), records.get(drive), reports.get(drive))
         for drive in (*entries, *sorted(records.keys() - entries.keys()))
     ]
 
 
-async def cluster_reports(clients: Clients) -> tuple[DriveReport, ...]:
+async def cluster_drive_reports(clients: Clients) -> tuple[DriveReport, ...]:
     """Return a report for every drive of a cluster's map, with NODE:PATH as its path.
 
     A drive that no node reports has the condition `missing`.
     """
     reports = await _node_reports(clients)
     return tuple(
-        _with_node(drive, reports.get(drive.drive_id)) for drive in clients.topology.map.drives
+        _report_with_node_path(drive, reports.get(drive.drive_id))
+        for drive in clients.topology.map.drives
     )
 
 
@@ -117,7 +120,7 @@ async def _node_reports(clients: Clients) -> dict[DriveId, DriveReport]:
     }
 
 
-def _with_node(drive: MapDrive, report: DriveReport | None) -> DriveReport:
+def _report_with_node_path(drive: MapDrive, report: DriveReport | None) -> DriveReport:
     if report is None:
         # The path is unknown, so the id keeps the names of a node's drives distinct.
         name = f"{drive.node}:{drive.drive_id.hex()[:12]}"
@@ -125,7 +128,7 @@ def _with_node(drive: MapDrive, report: DriveReport | None) -> DriveReport:
     return msgspec.structs.replace(report, path=f"{drive.node}:{report.path}")
 
 
-def _view(
+def _build_drive_view(
     drive: DriveId, entry: MapDrive | None, record: DriveRecord | None, report: DriveReport | None
 ) -> DriveView:
     if report is not None:

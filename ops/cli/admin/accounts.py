@@ -6,7 +6,7 @@ import typer
 
 from ops.admin.accounts import Account
 from ops.admin.master_keys import MasterKey
-from ops.cli.admin.options import AdminOptions, command, with_name
+from ops.cli.admin.options import AdminOptions, command, named_resource_path
 from ops.cli.admin.output import print_deleted, print_items, print_json, print_table, time_text
 
 _ACCOUNTS: Final = "/api/v1/accounts"
@@ -41,7 +41,7 @@ def list_accounts(options: AdminOptions) -> None:
 @command(account_app, "delete")
 def delete_account(options: AdminOptions, name: str) -> None:
     """Delete an account that owns no buckets."""
-    options.send("DELETE", with_name(_ACCOUNTS, name))
+    options.send("DELETE", named_resource_path(_ACCOUNTS, name))
     print_deleted(name, as_json=options.as_json)
 
 

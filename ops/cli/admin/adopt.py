@@ -16,13 +16,13 @@ import typer
 
 from ops.admin.drives.adoption import (
     ADOPTION_TIMEOUT_SECONDS,
-    AdoptionError,
     DeadDrive,
+    DriveReplacementError,
     Owner,
-    adoption_timeout_error,
     owner_of,
     owner_of_store,
-    prepare_successor,
+    prepare_replacement_drive,
+    replacement_timeout_error,
     slot_of,
 )
 from ops.admin.drives.views import DriveView, cluster_drives
@@ -37,7 +37,7 @@ from ops.config.process_settings import ClusterSettings
 from ops.store.clients import Clients
 from ops.store.directory import StoreDirectoryError, load_directory, write_marker
 from ops.store.drive_reports import USABLE_CONDITIONS
-from ops.store.file_owner import act_as_owner
+from ops.store.file_owner import switch_to_directory_owner
 from ops.store.session import cluster_session
 from placement.ids import DriveId
 from placement.membership.drive_paths import last_drive_at
@@ -71,7 +71,7 @@ def adopt(
             new = _adopt_in_store(options, folder, no_mount=no_mount)
     except ConfigError as error:
         raise exit_with_error(error) from None
-    except (AdoptionError, StoreDirectoryError) as error:
+    except (DriveReplacementError, StoreDirectoryError) as error:
         raise exit_with_error(error, status=1) from None
     except OSError as error:
         raise exit_with_error(f"{folder} cannot be used: {error.strerror}", status=1) from None
@@ -82,7 +82,7 @@ def adopt(
 
 
 def _adopt_in_store(options: AdminOptions, folder: Path, *, no_mount: bool) -> DriveId:
-    """Adopt a drive of `serve`. Raises ConfigError, StoreDirectoryError and AdoptionError."""
+    """Adopt a drive of `serve`. Raises ConfigError, StoreDirectoryError and DriveReplacementError."""
     store_directory = options.directory or find_admin_port(options.url, None).store
     if store_directory is None:
         raise ConfigError("give --dir DIR: this command needs the directory of `serve`")
@@ -101,13 +101,13 @@ def _adopt_in_store(options: AdminOptions, folder: Path, *, no_mount: bool) -> D
         store.cluster_id,
         owner_of_store(store.path),
     )
-    new = prepare_successor(folder, dead, no_mount=no_mount)
+    new = prepare_replacement_drive(folder, dead, no_mount=no_mount)
     end = time.monotonic() + ADOPTION_TIMEOUT_SECONDS
     while not ((now := current_status()).state in USABLE_CONDITIONS and now.id == new.hex()):
         if time.monotonic() > end:
-            raise adoption_timeout_error(now.reason)
+            raise replacement_timeout_error(now.reason)
         time.sleep(0.5)
-    act_as_owner(store.path)
+    switch_to_directory_owner(store.path)
     write_marker(load_directory(store.path))  # clears the mark of a drive declared out
     return new
 
@@ -119,31 +119,33 @@ async def adopt_in_cluster(settings: ClusterSettings, folder: Path, *, no_mount:
     """Replace a dead cluster drive with the empty drive at `folder`, and return its id once it is
     online.
 
-    Raises AdoptionError, OperationFailed and MetastoreUnavailable.
+    Raises DriveReplacementError, OperationFailed and MetastoreUnavailable.
     """
     async with cluster_session(settings) as clients:
-        new = prepare_successor(folder, await _dead_drive(clients, folder), no_mount=no_mount)
+        new = prepare_replacement_drive(
+            folder, await _find_dead_drive(clients, folder), no_mount=no_mount
+        )
         try:
             async with asyncio.timeout(ADOPTION_TIMEOUT_SECONDS):
-                while not await _is_in_use(clients, new):  # noqa: ASYNC110 - no event
+                while not await _is_new_drive_online(clients, new):  # noqa: ASYNC110 - no event
                     await asyncio.sleep(POLL_SECONDS)
         except TimeoutError:
             reasons = [drive.reason for drive in await _local_drives_at(clients, folder)]
-            raise adoption_timeout_error("; ".join(filter(None, reasons))) from None
+            raise replacement_timeout_error("; ".join(filter(None, reasons))) from None
         return new
 
 
-async def _dead_drive(clients: Clients, folder: Path) -> DeadDrive:
+async def _find_dead_drive(clients: Clients, folder: Path) -> DeadDrive:
     drives = await _local_drives_at(clients, folder)
     if not drives:
-        raise AdoptionError(
+        raise DriveReplacementError(
             f"no node that runs on this machine has the drive {folder}: run this on the drive's machine, with"
             " its node running"
         )
     old = drives[0]
     served = await last_drive_at(clients.metastore, old.node, old.path)
     if served is None or served.drive != old.drive:
-        raise AdoptionError(
+        raise DriveReplacementError(
             f"the drive at {folder} was already declared out: restart the node, and it will use "
             "the new drive"
         )
@@ -159,7 +161,9 @@ async def _local_drives_at(clients: Clients, folder: Path) -> list[DriveView]:
     assert clients.member is not None
     here = local_nodes(clients.member.view.nodes)
     drives = await cluster_drives(clients)
-    return [drive for drive in drives if drive.node in here and _is_at(drive.path, folder)]
+    return [
+        drive for drive in drives if drive.node in here and _is_same_directory(drive.path, folder)
+    ]
 
 
 def local_nodes(nodes: Mapping[str, NodeRecord]) -> set[str]:
@@ -176,7 +180,7 @@ def local_nodes(nodes: Mapping[str, NodeRecord]) -> set[str]:
     }
 
 
-def _is_at(path: str, folder: Path) -> bool:
+def _is_same_directory(path: str, folder: Path) -> bool:
     return bool(path) and os.path.realpath(path) == os.path.realpath(folder)
 
 
@@ -192,7 +196,7 @@ async def _owner_of_drives(clients: Clients, old: DriveView, folder: Path) -> Ow
     return owner_of(folder) if os.geteuid() == 0 else Owner(os.geteuid(), os.getegid())
 
 
-async def _is_in_use(clients: Clients, new: DriveId) -> bool:
+async def _is_new_drive_online(clients: Clients, new: DriveId) -> bool:
     """Return whether the new drive is online. Its node adds it to the map before it opens it."""
     return any(
         drive.drive == new and drive.condition in USABLE_CONDITIONS

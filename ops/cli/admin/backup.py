@@ -13,7 +13,7 @@ from ops.admin.metadata_copy import SnapshotPartData
 from ops.cli.admin.client import find_admin_port
 from ops.cli.admin.cluster_gateway import find_gateway
 from ops.cli.admin.direct import run, settings_of
-from ops.cli.admin.options import AdminOptions, Json, command, with_query
+from ops.cli.admin.options import AdminOptions, Json, command, path_with_query
 from ops.cli.admin.output import time_text
 from ops.cli.cluster import exit_with_error
 from ops.cli.cluster_options import ClusterOptions
@@ -29,7 +29,7 @@ from ops.rebuild.backup_file import (
     write_backup,
 )
 from ops.store.directory import StoreDirectoryError
-from ops.store.file_owner import act_as_owner
+from ops.store.file_owner import switch_to_directory_owner
 from ops.text.units import size_text
 from placement.errors import MetastoreUnavailable
 
@@ -64,7 +64,7 @@ def create(
         )
     try:
         store = find_admin_port(options.url, options.directory).store
-        secrets = _secrets_of(store, cluster_key_file, options.directory)
+        secrets = _read_secret_files(store, cluster_key_file, options.directory)
     except (ConfigError, OSError) as error:
         raise exit_with_error(error) from None
     about = options.request(BackupManifest, "GET", "/api/v1/metadata-copy")
@@ -72,7 +72,7 @@ def create(
     def parts() -> Iterator[bytes]:
         for part in about.parts:
             named = {"number": str(part.number), "part": str(part.part)}
-            path = with_query("/api/v1/metadata-copy-part", named)
+            path = path_with_query("/api/v1/metadata-copy-part", named)
             yield options.request(SnapshotPartData, "GET", path).data
 
     try:
@@ -132,7 +132,7 @@ def _restore_directory(file: Path, directory: Path) -> tuple[dict[str, object], 
     from ops.cli.admin.backup_restore import restore_directory
 
     with closing(BackupFile(file)) as backup:
-        act_as_owner(directory)
+        switch_to_directory_owner(directory)
         result = restore_directory(backup, directory)
     lines = []
     if result.former_key is not None:
@@ -167,7 +167,7 @@ def _restore_cluster(file: Path, cluster: ClusterOptions) -> int:
         backup.close()
 
 
-def _secrets_of(
+def _read_secret_files(
     store: Path | None, key_file: Path | None, directory: Path | None
 ) -> dict[str, bytes]:
     """Return the secret files to include in a backup, by name. Raises ConfigError and OSError."""

@@ -44,7 +44,7 @@ def restore_directory(backup: BackupFile, directory: Path) -> RestoreResult:
         metadata = directory / "metadata" / "metadata.sqlite"
         directory.mkdir(parents=True, exist_ok=True)
         metadata.parent.mkdir(mode=0o700, exist_ok=True)
-        is_restored, former = _put_key(directory / KEY_NAME, key)
+        is_restored, former = _write_cluster_key(directory / KEY_NAME, key)
         if CREDENTIALS_NAME in backup.names() and not (directory / CREDENTIALS_NAME).exists():
             write_durably(directory / CREDENTIALS_NAME, backup.read(CREDENTIALS_NAME))
         if is_restored and metadata.exists():
@@ -56,7 +56,7 @@ def _restore_machine_key(backup: BackupFile, key: bytes, directory: Path) -> Res
     settings = MachineDirectory(directory).settings()
     cluster_id = asyncio.run(read_cluster_id(settings.drives if settings else ()))
     _require_same_store(backup, key, directory, cluster_id or None)
-    is_restored, former = _put_key(directory / KEY_NAME, key)
+    is_restored, former = _write_cluster_key(directory / KEY_NAME, key)
     if not is_restored:
         raise OperationFailed(
             f"{directory} is a machine of a cluster, and its cluster key is intact. If the cluster's metadata is"
@@ -88,7 +88,7 @@ def _require_same_store(
         )
 
 
-def _put_key(file: Path, key: bytes) -> tuple[bool, Path | None]:
+def _write_cluster_key(file: Path, key: bytes) -> tuple[bool, Path | None]:
     """Write the cluster key unless the file already holds it.
 
     Return whether it was written, and the path to which the file's previous content was saved.

@@ -10,10 +10,10 @@ import typer
 
 from ops.admin import cluster as cluster_admin
 from ops.admin.drives.models import ChangeKind, DriveChange
-from ops.admin.drives.plans import map_warnings
+from ops.admin.drives.plans import redundancy_warnings
 from ops.admin.drives.views import DriveView, cluster_drives
 from ops.cli.admin.direct import run, settings_of
-from ops.cli.admin.drives import Drives, DryRun, change_drives, print_result, run_service
+from ops.cli.admin.drives import Drives, DryRun, call_drive_service, change_drives, print_result
 from ops.cli.admin.options import AdminOptions, Json, command
 from ops.cli.admin.output import print_json, print_table
 from ops.cli.cluster import exit_with_error
@@ -82,7 +82,7 @@ def init(
                 f"--partitions must be one of {', '.join(map(str, PARTITION_COUNTS))}"
             )
         if credentials_file is not None:
-            _check_new_file(credentials_file)
+            _require_creatable_file(credentials_file)
     except (ConfigError, ValueError) as error:
         raise exit_with_error(error) from None
     credentials = given or new_credentials(SystemRandomness())
@@ -97,7 +97,7 @@ def init(
             discard_data=discard_data,
         )
     )
-    notices = map_warnings(new)
+    notices = redundancy_warnings(new)
     warnings = [notice.message for notice in notices]
     root_keys = {"access_key": credentials.access_key, "secret_key": str(credentials.secret_key)}
     if credentials_file is not None:
@@ -123,7 +123,7 @@ def init(
         typer.echo(f"  secret key  {root_keys['secret_key']}")
 
 
-def _check_new_file(file: Path) -> None:
+def _require_creatable_file(file: Path) -> None:
     """Raise ConfigError if the file exists or cannot be created."""
     if file.exists():
         raise ConfigError(f"{file} exists already")
@@ -183,7 +183,7 @@ def show_map(cluster: ClusterOptions, as_json: Json = False) -> None:
             return clients.topology.map
 
     newest = run(work)
-    notices = map_warnings(newest)
+    notices = redundancy_warnings(newest)
     warnings = [notice.message for notice in notices]
     above, below = measure_imbalance(newest)
     if as_json:
@@ -241,7 +241,7 @@ def balance_map(cluster: ClusterOptions, dry_run: DryRun = False, as_json: Json 
 
     Run this only after all processes run a release that supports balanced maps.
     """
-    result = run_service(
+    result = call_drive_service(
         cluster, lambda service: service.edit_map(lambda now, *_: balance(now), dry_run=dry_run)
     )
     print_result(result, as_json=as_json)
@@ -284,7 +284,8 @@ def set_scheme(
         return with_scheme(now, wanted)
 
     print_result(
-        run_service(cluster, lambda service: service.edit_map(edit, dry_run=False)), as_json=as_json
+        call_drive_service(cluster, lambda service: service.edit_map(edit, dry_run=False)),
+        as_json=as_json,
     )
 
 
@@ -305,7 +306,7 @@ def add_checksums(cluster: ClusterOptions, as_json: Json = False) -> None:
     def report(rewritten: int) -> None:
         typer.echo(f"{rewritten} records so far", err=True)
 
-    rewritten = run(lambda: record_checksums.upgrade_cluster(settings, report))
+    rewritten = run(lambda: record_checksums.upgrade_cluster_to_checksums(settings, report))
     typer.echo(
         json.dumps({"rewritten": rewritten})
         if as_json

@@ -13,7 +13,7 @@ from ops.cli.cluster_options import ClusterOptions
 from ops.config.credentials import Credentials, Secret
 from ops.config.environment import CLUSTER_KEY_FILE, DIRECTORY, ETCD
 from ops.config.errors import ConfigError
-from ops.config.gateway import own_url
+from ops.config.gateway import local_client_url
 from ops.config.process_settings import ClusterSettings
 from ops.machine.directory import DIRECTORY_DEFAULT, MachineDirectory
 from ops.store.cluster_settings import open_cluster_store
@@ -49,7 +49,7 @@ def find_gateway(directory: Path | None) -> ClusterGateway | None:
     certificate = str(machine.s3.tls_cert or "")
 
     def url(port: int) -> str:
-        return own_url(machine.bind, port, secure=bool(certificate))
+        return local_client_url(machine.bind, port, secure=bool(certificate))
 
     return ClusterGateway(
         folder.cluster_settings(), url(machine.admin_port), url(machine.port), certificate

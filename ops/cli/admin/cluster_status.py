@@ -47,7 +47,7 @@ def read_status(settings: ClusterSettings) -> StatusResponse:
     """Return a cluster's status. Exit if etcd rejects the credentials or has no cluster."""
 
     async def work() -> StatusResponse:
-        if outage := await _outage(settings):
+        if outage := await _probe_etcd_outage(settings):
             return status_response(outage)
         async with cluster_session(settings) as clients:
             own = ProcessSettings(role="admin", cluster_key=settings.cluster_key, cluster=settings)
@@ -63,12 +63,12 @@ def read_status(settings: ClusterSettings) -> StatusResponse:
     return run(work)
 
 
-def read_outage(settings: ClusterSettings) -> Status | None:
+def read_status_if_etcd_down(settings: ClusterSettings) -> Status | None:
     """Return the cluster's status if etcd is unavailable, or None if etcd serves reads."""
-    return run(lambda: _outage(settings))
+    return run(lambda: _probe_etcd_outage(settings))
 
 
-async def _outage(settings: ClusterSettings) -> Status | None:
+async def _probe_etcd_outage(settings: ClusterSettings) -> Status | None:
     clock = SystemClock()
     store = EtcdMetastore(etcd_options(settings), clock=clock, randomness=SystemRandomness())
     deadline = clock.monotonic() + _QUORUM_TIMEOUT_SECONDS

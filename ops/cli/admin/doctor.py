@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import typer
 
 from ops.admin.doctor import CHECKS, DoctorReport, Finding, health_findings, runbook_path
-from ops.cli.admin.cluster_status import local_cluster, read_outage
+from ops.cli.admin.cluster_status import local_cluster, read_status_if_etcd_down
 from ops.cli.admin.options import AdminOptions
 from ops.cli.admin.output import escape_unprintable, print_json
 from placement.runtime.clock import SystemClock
@@ -19,9 +19,9 @@ def doctor(options: AdminOptions) -> None:
     Each finding names the page that says what to do. The exit status is 1 if there is a finding.
     """
     settings = local_cluster(options.url, options.directory)
-    if settings is not None and (outage := read_outage(settings)):
+    if settings is not None and (outage := read_status_if_etcd_down(settings)):
         # No other check can run: root's credentials are in etcd.
-        _print(health_findings(outage.health), ["etcd"], as_json=options.as_json)
+        _print_findings(health_findings(outage.health), ["etcd"], as_json=options.as_json)
         raise typer.Exit(1)
     report = options.request(DoctorReport, "GET", "/api/v1/doctor")
     findings = report.findings
@@ -29,12 +29,12 @@ def doctor(options: AdminOptions) -> None:
     if abs(ahead) > CLOCK_SECONDS_MAX:
         sentence = f"this machine's clock and the store's are {abs(ahead):.0f} s apart"
         findings.append(Finding("clocks", sentence, "sizing.md"))
-    _print(findings, CHECKS, as_json=options.as_json)
+    _print_findings(findings, CHECKS, as_json=options.as_json)
     if findings:
         raise typer.Exit(1)
 
 
-def _print(findings: list[Finding], checks: Sequence[str], *, as_json: bool) -> None:
+def _print_findings(findings: list[Finding], checks: Sequence[str], *, as_json: bool) -> None:
     if as_json:
         print_json(findings)
         return

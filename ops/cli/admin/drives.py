@@ -25,7 +25,7 @@ from ops.cli.cluster import exit_with_error
 from ops.cli.cluster_options import ClusterOptions
 from ops.errors import OperationFailed
 from ops.store.directory import StoreDirectoryError, open_directory, write_marker
-from ops.store.file_owner import act_as_owner
+from ops.store.file_owner import switch_to_directory_owner
 from ops.store.running_store import find_running_stores
 from ops.store.session import cluster_session
 from ops.text.units import size_text
@@ -50,7 +50,7 @@ def list_drives(options: AdminOptions, cluster: ClusterOptions) -> None:
             DriveList, "GET", "/api/v1/drives", None, CHANGE_TIMEOUT_SECONDS
         ).drives
     else:
-        drives = run_service(cluster, DriveService.list_drives).drives
+        drives = call_drive_service(cluster, DriveService.list_drives).drives
     if options.as_json:
         print_json(drives)
         return
@@ -157,11 +157,13 @@ def change_drives(
         result = options.request(ChangeResult, "POST", path, change, CHANGE_TIMEOUT_SECONDS)
         result = msgspec.structs.replace(result, done=not dry_run)  # earlier releases omit it
     else:
-        result = run_service(cluster, lambda service: service.apply(change, dry_run=dry_run))
+        result = call_drive_service(cluster, lambda service: service.apply(change, dry_run=dry_run))
     print_result(result, as_json=options.as_json, with_warnings=change.change != "remove")
 
 
-def run_service(cluster: ClusterOptions, action: Callable[[DriveService], Awaitable[T]]) -> T:
+def call_drive_service(
+    cluster: ClusterOptions, action: Callable[[DriveService], Awaitable[T]]
+) -> T:
     """Connect to a cluster's etcd and nodes, and call its drive service in this process."""
     settings = settings_of(cluster)
 
@@ -233,7 +235,7 @@ def _mark_lost_in_stopped_store(path: Path, wanted: Sequence[str], *, dry_run: b
     """Mark drives as lost in a stopped store's marker, and return the paths of all lost drives."""
     if not (path / "ostraka.json").exists():
         raise OperationFailed(f"{path} is not a store: it has no ostraka.json")
-    act_as_owner(path)
+    switch_to_directory_owner(path)
     try:
         directory = open_directory(path.absolute(), (), SystemRandomness())
     except StoreDirectoryError as error:

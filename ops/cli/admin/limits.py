@@ -14,7 +14,7 @@ from ops.admin.limits import (
     QuotaLimits,
     SettingsView,
 )
-from ops.cli.admin.options import AdminOptions, command, with_name, with_query
+from ops.cli.admin.options import AdminOptions, command, named_resource_path, path_with_query
 from ops.cli.admin.output import print_json, print_table, time_text
 from ops.cli.cluster import exit_with_error
 from ops.text.units import parse_size, size_text
@@ -38,7 +38,7 @@ MaxObjects = Annotated[
 ]
 
 
-class SetByDefault(TyperGroup):
+class DefaultToSetCommandGroup(TyperGroup):
     """A command group whose default command is `set`: `quota BUCKET` means `quota set BUCKET`."""
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
@@ -53,7 +53,7 @@ def list_buckets(options: AdminOptions) -> None:
     buckets: list[BucketView] = []
     more = True
     while more:
-        path = with_query(_BUCKETS, {"after": buckets[-1].name if buckets else ""})
+        path = path_with_query(_BUCKETS, {"after": buckets[-1].name if buckets else ""})
         page = options.request(BucketPage, "GET", path)
         buckets += page.buckets
         more = page.more
@@ -78,13 +78,17 @@ def list_buckets(options: AdminOptions) -> None:
 @command(bucket_app, "show")
 def show_bucket(options: AdminOptions, bucket: str) -> None:
     """Show a bucket's settings and usage."""
-    _print(options, options.request(BucketView, "GET", with_name(_BUCKETS, bucket)), _bucket_lines)
+    _print_response(
+        options,
+        options.request(BucketView, "GET", named_resource_path(_BUCKETS, bucket)),
+        _bucket_lines,
+    )
 
 
 @command(settings_app, "show")
 def show_settings(options: AdminOptions) -> None:
     """Show the store-wide settings."""
-    _print(options, options.request(SettingsView, "GET", _SETTINGS), _settings_lines)
+    _print_response(options, options.request(SettingsView, "GET", _SETTINGS), _settings_lines)
 
 
 @command(settings_app, "set")
@@ -116,10 +120,12 @@ def change_settings(
         raise exit_with_error(
             "give --default-encryption, --bucket-metrics or --orphan-retention-hours"
         )
-    _print(options, options.request(SettingsView, "PUT", _SETTINGS, body), _settings_lines)
+    _print_response(options, options.request(SettingsView, "PUT", _SETTINGS, body), _settings_lines)
 
 
-def _print(options: AdminOptions, response: T, lines: Callable[[T], Iterator[str]]) -> None:
+def _print_response(
+    options: AdminOptions, response: T, lines: Callable[[T], Iterator[str]]
+) -> None:
     if options.as_json:
         print_json(response)
     else:
@@ -171,18 +177,20 @@ def _quota_text(quota: QuotaLimits | None) -> str:
     return ", ".join(limits)
 
 
-def _quota_app(
+def _build_quota_commands(
     collection: str, metavar: str, subject: str, model: type[T], lines: Callable[[T], Iterator[str]]
 ) -> typer.Typer:
     """Return the `quota` commands for buckets or for accounts."""
-    app = typer.Typer(cls=SetByDefault, help=f"Limit the size of {subject}.", no_args_is_help=True)
+    app = typer.Typer(
+        cls=DefaultToSetCommandGroup, help=f"Limit the size of {subject}.", no_args_is_help=True
+    )
     Name = Annotated[str, typer.Argument(metavar=metavar)]  # noqa: N806 - a type
 
     def send(
         options: AdminOptions, method: str, name: str, quota: QuotaLimits | None = None
     ) -> None:
-        path = f"{with_name(collection, name)}/quota"
-        _print(options, options.request(model, method, path, quota), lines)
+        path = f"{named_resource_path(collection, name)}/quota"
+        _print_response(options, options.request(model, method, path, quota), lines)
 
     @command(app, "set", help=f"Set the quota of {subject}. A limit that is not given is removed.")
     def set_quota(
@@ -214,7 +222,7 @@ def _quota_app(
     return app
 
 
-bucket_quota_app = _quota_app(_BUCKETS, "BUCKET", "a bucket", BucketView, _bucket_lines)
-account_quota_app = _quota_app(
+bucket_quota_app = _build_quota_commands(_BUCKETS, "BUCKET", "a bucket", BucketView, _bucket_lines)
+account_quota_app = _build_quota_commands(
     "/api/v1/accounts", "NAME", "all buckets of an account together", AccountView, _account_lines
 )

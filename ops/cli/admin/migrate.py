@@ -86,7 +86,7 @@ def migrate(
 def _is_being_converted(path: Path) -> bool:
     """Return whether `ostraka up` has begun to turn the store into a cluster machine."""
     try:
-        return MachineDirectory(path).planned_settings() is not None
+        return MachineDirectory(path).read_conversion_settings() is not None
     except ConfigError as error:
         raise exit_with_error(error) from None
 

@@ -9,9 +9,9 @@ from typing import Annotated, TypeVar
 import typer
 from rich.console import Console
 
-from ops.admin.drives.views import cluster_reports
+from ops.admin.drives.views import cluster_drive_reports
 from ops.admin.errors import AdminError
-from ops.admin.lost_objects import LostObject, LostPage, UnreadableDrive
+from ops.admin.lost_objects import LostObject, LostObjectsPage, UnreadableDrive
 from ops.admin.object_locate import (
     PAGE_SECONDS,
     VERIFY_SECONDS,
@@ -21,7 +21,7 @@ from ops.admin.object_locate import (
 )
 from ops.cli.admin.client import TIMEOUT_SECONDS
 from ops.cli.admin.direct import run, settings_of
-from ops.cli.admin.options import AdminOptions, command, with_query
+from ops.cli.admin.options import AdminOptions, command, path_with_query
 from ops.cli.admin.output import print_json, print_table
 from ops.cli.cluster_options import ClusterOptions
 from ops.config.process_settings import ClusterSettings
@@ -30,7 +30,7 @@ from ops.store.session import cluster_session
 from ops.text.units import size_text
 
 app = typer.Typer(help="Locate shards and find unreadable objects.", no_args_is_help=True)
-Page = TypeVar("Page", ShardsPage, LostPage)
+Page = TypeVar("Page", ShardsPage, LostObjectsPage)
 
 
 @command(app, "locate")
@@ -83,7 +83,7 @@ def list_lost(
     This looks up the shards of every object on the nodes, so it can take a long time.
     """
     query = {"bucket": bucket, "prefix": prefix}
-    pages = _fetch_pages(options, LostPage, "/api/v1/lost-objects", query, TIMEOUT_SECONDS)
+    pages = _fetch_pages(options, LostObjectsPage, "/api/v1/lost-objects", query, TIMEOUT_SECONDS)
     (_print_lost_as_json if options.as_json else _print_lost)(pages)
 
 
@@ -96,7 +96,7 @@ def _fetch_pages(
 ) -> Iterator[Page]:
     after = ""
     while True:
-        target = with_query(path, query | {"after": after})
+        target = path_with_query(path, query | {"after": after})
         page = options.request(model, "GET", target, None, timeout_seconds)
         yield page
         if not (after := page.after):
@@ -105,7 +105,7 @@ def _fetch_pages(
 
 async def _locate_directly(settings: ClusterSettings, query: dict[str, str]) -> list[LocatedBlob]:
     async with cluster_session(settings) as clients:
-        shards = ShardLocator(clients, lambda: cluster_reports(clients))
+        shards = ShardLocator(clients, lambda: cluster_drive_reports(clients))
         blobs: list[LocatedBlob] = []
         after = ""
         while True:
@@ -118,7 +118,7 @@ async def _locate_directly(settings: ClusterSettings, query: dict[str, str]) -> 
                 return blobs
 
 
-def _print_lost_as_json(pages: Iterator[LostPage]) -> None:
+def _print_lost_as_json(pages: Iterator[LostObjectsPage]) -> None:
     """Print one JSON document piece by piece, because the list may be very long."""
     examined = count = 0
     silent: set[str] = set()
@@ -133,7 +133,7 @@ def _print_lost_as_json(pages: Iterator[LostPage]) -> None:
     typer.echo(f"{'' if count else opening}], {end[1:]}")
 
 
-def _print_lost(pages: Iterator[LostPage]) -> None:
+def _print_lost(pages: Iterator[LostObjectsPage]) -> None:
     examined = count = 0
     silent: set[str] = set()
     drives: dict[str, UnreadableDrive] = {}
@@ -141,7 +141,7 @@ def _print_lost(pages: Iterator[LostPage]) -> None:
     with Console(stderr=True).status("") as status:
         for page in pages:
             for each in page.objects:
-                typer.echo(_lost_line(each))
+                typer.echo(_format_lost_object(each))
                 drives |= {drive.id: drive for drive in each.drives}
                 objects_by_drive.update(drive.id for drive in each.drives)
                 count += 1
@@ -168,7 +168,7 @@ def _print_lost(pages: Iterator[LostPage]) -> None:
     typer.echo(f"{examined:,} objects and versions checked, {count:,} lost")
 
 
-def _lost_line(lost: LostObject) -> str:
+def _format_lost_object(lost: LostObject) -> str:
     """Describe a lost object in one line. A key with control characters is quoted."""
     name = f"{lost.bucket}/{lost.key}"
     is_multipart = lost.blobs_lost > 1

@@ -38,7 +38,7 @@ def read_text_file(file: Path) -> str:
         raise exit_with_error(f"{file} is not UTF-8 text: save it as UTF-8 and try again") from None
 
 
-def with_query(path: str, parameters: Mapping[str, str]) -> str:
+def path_with_query(path: str, parameters: Mapping[str, str]) -> str:
     """Append a query to a path, encoding spaces as %20 as the signature requires."""
     return f"{path}?{urlencode(parameters, quote_via=quote)}"
 
@@ -95,6 +95,6 @@ def command(
     return lambda function: app.command(name, **settings)(with_option_groups(function))
 
 
-def with_name(collection: str, name: str) -> str:
+def named_resource_path(collection: str, name: str) -> str:
     """Return the path of a named resource in a collection, with the name percent-encoded."""
     return f"{collection}/{quote(name, safe='')}"

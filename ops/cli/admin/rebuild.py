@@ -20,7 +20,7 @@ from ops.cli.option_groups import with_option_groups
 from ops.config.environment import DIRECTORY
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
-from ops.store.file_owner import act_as_owner
+from ops.store.file_owner import switch_to_directory_owner
 from ops.store.running_store import find_running_stores
 
 rebuild_app = typer.Typer(help="Rebuild lost metadata from the drives.", no_args_is_help=True)
@@ -65,9 +65,9 @@ def rebuild_directory(
     as_json: Json = False,
 ) -> None:
     """Rebuild DIR/metadata from the drives of a stopped store. Root runs this as DIR's owner."""
-    from ops.rebuild.targets import rebuild_directory as work
+    from ops.rebuild.targets import rebuild_directory_metadata as work
 
-    act_as_owner(directory)
+    switch_to_directory_owner(directory)
     _print_rebuild(
         run(lambda: work(directory.absolute(), missing, _print_progress)).to_json(), as_json=as_json
     )
@@ -158,7 +158,9 @@ def later(
     """List the objects on the drives that the rebuilt metadata lacks. --json prints one line for
     each.
     """
-    counts = list_or_restore(directory, cluster, restore=put_back, only=only or (), as_json=as_json)
+    counts = list_or_restore_orphans(
+        directory, cluster, restore=put_back, only=only or (), as_json=as_json
+    )
     if not as_json:
         message = f"{counts.found} found"
         if put_back:
@@ -177,7 +179,7 @@ class RestoreCounts:
     skipped: int = 0
 
 
-def list_or_restore(
+def list_or_restore_orphans(
     directory: Path | None,
     cluster: ClusterOptions,
     *,
@@ -277,7 +279,7 @@ def list_orphans(
     cluster: ClusterOptions, directory: RunningStoreDir = None, as_json: Json = False
 ) -> None:
     """Scan the drives and list the orphaned objects and parts. --json prints one line for each."""
-    counts = list_or_restore(directory, cluster, since_ms=0, as_json=as_json)
+    counts = list_or_restore_orphans(directory, cluster, since_ms=0, as_json=as_json)
     if not as_json:
         typer.echo(f"{counts.found} found")
 
@@ -298,7 +300,7 @@ def restore_orphans(
     Orphans include uploads that were never acknowledged, and small objects that were deleted while
     a drive was offline. Check the list first.
     """
-    counts = list_or_restore(
+    counts = list_or_restore_orphans(
         directory, cluster, since_ms=0, restore=True, only=only or (), as_json=as_json
     )
     if not as_json:

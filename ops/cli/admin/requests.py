@@ -15,7 +15,7 @@ from rich.table import Column, Table
 
 from gateway.http.request_watch import TracedRequest
 from ops.admin.request_trace import RequestTallies, RequestTally, TracedRequests
-from ops.cli.admin.options import AdminOptions, with_query
+from ops.cli.admin.options import AdminOptions, path_with_query
 from ops.cli.admin.output import escape_unprintable, print_json
 from ops.monitoring.metrics import DriveCounts
 from ops.text.units import size_text
@@ -38,7 +38,7 @@ class DriveActivity(msgspec.Struct, frozen=True):
     seconds: float
 
 
-class TopSample(msgspec.Struct, frozen=True):
+class TopScreenSample(msgspec.Struct, frozen=True):
     """One screen of `top`: the requests and the drives' I/O during `seconds`."""
 
     tallies: list[RequestTally] = msgspec.field(name="places")
@@ -69,7 +69,7 @@ def trace(
 
     def update(_: float) -> None:
         response = options.request(
-            TracedRequests, "GET", with_query("/api/v1/requests", parameters)
+            TracedRequests, "GET", path_with_query("/api/v1/requests", parameters)
         )
         for request in response.requests:
             typer.echo(
@@ -82,7 +82,7 @@ def trace(
                 f"ostraka: {response.lost} more requests were not shown: use a filter", err=True
             )
 
-    _repeat(update, TRACE_SECONDS, count)
+    _repeat_at_interval(update, TRACE_SECONDS, count)
 
 
 def top(
@@ -94,7 +94,7 @@ def top(
 
     In a cluster this covers the requests of one gateway.
     """
-    path = with_query("/api/v1/request-counts", {"watcher": SystemRandomness().token(8).hex()})
+    path = path_with_query("/api/v1/request-counts", {"watcher": SystemRandomness().token(8).hex()})
     before = options.request(RequestTallies, "GET", path).drives
 
     def update(seconds: float) -> None:
@@ -102,16 +102,16 @@ def top(
         if not seconds:
             return
         response = options.request(RequestTallies, "GET", path)
-        sample = TopSample(
-            response.tallies, drives_since(before, response.drives), round(seconds, 3)
+        sample = TopScreenSample(
+            response.tallies, drive_activity_between(before, response.drives), round(seconds, 3)
         )
         before = response.drives
         (print_json if options.as_json else show_top)(sample)
 
-    _repeat(update, min(max(every, 0.2), 5.0), count + 1 if count else 0)
+    _repeat_at_interval(update, min(max(every, 0.2), 5.0), count + 1 if count else 0)
 
 
-def _repeat(update: Callable[[float], None], every_seconds: float, count: int) -> None:
+def _repeat_at_interval(update: Callable[[float], None], every_seconds: float, count: int) -> None:
     """Call `update` with the seconds since its previous call, `count` times or until Ctrl-C."""
     done, before = 0, time.monotonic()
     try:
@@ -137,7 +137,9 @@ def request_line(request: TracedRequest) -> str:
     )
 
 
-def drives_since(before: Iterable[DriveCounts], now: Iterable[DriveCounts]) -> list[DriveActivity]:
+def drive_activity_between(
+    before: Iterable[DriveCounts], now: Iterable[DriveCounts]
+) -> list[DriveActivity]:
     """Return each drive's I/O between two samples of its counters."""
     earlier = {drive.drive: drive for drive in before}
     activity = []
@@ -154,14 +156,16 @@ def drives_since(before: Iterable[DriveCounts], now: Iterable[DriveCounts]) -> l
     return activity
 
 
-def show_top(sample: TopSample) -> None:
+def show_top(sample: TopScreenSample) -> None:
     console = Console(highlight=False)
     if console.is_terminal:
         typer.echo(_CLEAR, nl=False)
     seconds = sample.seconds
     for name in ("operation", "bucket"):
         rows = _sum_by(sample.tallies, name)
-        table = _table(name, "requests/s", "errors/s", "in/s", "out/s", "mean", "slowest")
+        table = _create_wrapping_table(
+            name, "requests/s", "errors/s", "in/s", "out/s", "mean", "slowest"
+        )
         for label, row in rows[:ROWS_MAX]:
             table.add_row(
                 escape(escape_unprintable(label or "-")),
@@ -173,7 +177,7 @@ def show_top(sample: TopSample) -> None:
                 f"{1000 * row.slowest_seconds:,.1f} ms",
             )
         console.print(table, "")
-    table = _table("drive", "operations/s", "bytes/s", "mean")
+    table = _create_wrapping_table("drive", "operations/s", "bytes/s", "mean")
     for drive in sorted(sample.drives, key=lambda one: -one.operations)[:ROWS_MAX]:
         table.add_row(
             escape(escape_unprintable(drive.drive)),
@@ -184,7 +188,7 @@ def show_top(sample: TopSample) -> None:
     console.print(table)
 
 
-def _table(name: str, *numbers: str) -> Table:
+def _create_wrapping_table(name: str, *numbers: str) -> Table:
     """Create a table whose first column wraps, because truncated bucket names can look alike."""
     columns = (Column(number, no_wrap=True) for number in numbers)
     return Table(Column(name, overflow="fold"), *columns, box=None, pad_edge=False)

@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from ops.admin.storage_schemes import BucketScheme, ClassSchemes
-from ops.cli.admin.options import AdminOptions, command, with_name
+from ops.cli.admin.options import AdminOptions, command, named_resource_path
 from ops.cli.admin.output import print_json, print_table
 
 DEFAULT = "default"
@@ -27,14 +27,14 @@ def set_class(
     options: AdminOptions, name: Class, scheme: Annotated[str, typer.Argument(metavar="K+M")]
 ) -> None:
     """Give a storage class a scheme. Stored objects keep theirs."""
-    path = with_name(_CLASSES, name)
+    path = named_resource_path(_CLASSES, name)
     _print_classes(options, options.request(ClassSchemes, "PUT", path, {"scheme": scheme}))
 
 
 @command(class_app, "unset")
 def unset_class(options: AdminOptions, name: Class) -> None:
     """Stop accepting new objects in a storage class. Stored objects are unchanged."""
-    path = with_name(_CLASSES, name)
+    path = named_resource_path(_CLASSES, name)
     _print_classes(options, options.request(ClassSchemes, "DELETE", path))
 
 
@@ -55,7 +55,7 @@ def bucket_scheme(
     ] = None,
 ) -> None:
     """Show or set the scheme of a bucket's new STANDARD objects. Stored objects keep theirs."""
-    path = with_name("/api/v1/bucket-schemes", name)
+    path = named_resource_path("/api/v1/bucket-schemes", name)
     if scheme is None:
         result = options.request(BucketScheme, "GET", path)
     else:

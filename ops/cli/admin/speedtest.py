@@ -83,7 +83,7 @@ class S3Client:
         self._connection.close()
 
 
-def measure(
+def measure_operation_speed(
     operation: str, clients: Sequence[S3Client], bucket: str, body: bytes, seconds: float
 ) -> SpeedtestStep:
     """Run all clients for `seconds`. All have stopped on return, even after Ctrl-C.
@@ -149,7 +149,7 @@ def speedtest(
                 if operation == "GET":
                     _write_test_objects(clients, bucket, body, range(stored, count))
                     stored = count
-                level = measure(operation, clients[:count], bucket, body, seconds)
+                level = measure_operation_speed(operation, clients[:count], bucket, body, seconds)
                 levels.append(level)
                 if level.requests_per_second < best * GAIN_MIN:
                     break

@@ -25,8 +25,8 @@ from ops.health.result import Health, Problem
 from ops.health.text import headline_of, message_of, tolerance_text
 from ops.keeper.job_status import (
     DamagedRecordsStatus,
+    JobRateStatus,
     JobStatus,
-    RatedStatus,
     RedundancyCount,
     RepairStatus,
     ScrubStatus,
@@ -59,7 +59,7 @@ def status(
                 response = options.request(StatusResponse, "GET", "/api/v1/status")
             else:  # this works without a gateway
                 response = read_status(cluster)
-            response = with_target(response, options.url, options.directory)
+            response = add_target_to_commands(response, options.url, options.directory)
             if options.as_json:
                 print_json(response)
             else:
@@ -74,7 +74,9 @@ def status(
         return
 
 
-def with_target(response: StatusResponse, url: str, directory: Path | None) -> StatusResponse:
+def add_target_to_commands(
+    response: StatusResponse, url: str, directory: Path | None
+) -> StatusResponse:
     """Add `--url` and `--dir` to the recommended commands, so that they reach the same cluster."""
     if response.health is UNSET:
         return response
@@ -142,13 +144,13 @@ def _job_lines(response: StatusResponse, now_seconds: float) -> Iterator[str]:
     jobs = response.jobs
     repair = jobs.repair or RepairStatus()
     if repair.stored:
-        yield stored_line(repair.stored, now_seconds)
+        yield blob_tolerance_line(repair.stored, now_seconds)
     if repair.damaged_records.count:
         yield _damaged_line(repair.damaged_records)
     if (former := repair.former_metadata) is not UNSET:
         yield (
             "the metadata was damaged or outdated, and was read from the drives"
-            f" {_ago(former.since_seconds, now_seconds)}. Unless you restored something, check its"
+            f" {_format_time_ago(former.since_seconds, now_seconds)}. Unless you restored something, check its"
             f" disk. To clear this note, remove {former.path}"
         )
     if repair.rebuilt_shards:
@@ -156,7 +158,7 @@ def _job_lines(response: StatusResponse, now_seconds: float) -> Iterator[str]:
     if jobs.sweep and jobs.sweep.disputed:
         yield f"shards of {', '.join(jobs.sweep.disputed)} name different owners: none of them is deleted"
     if response.moving:
-        yield moving_line(response.drives, jobs.moves.waits_for if jobs.moves else ())
+        yield shard_moves_line(response.drives, jobs.moves.waits_for if jobs.moves else ())
     if jobs.scrub:
         yield scrub_line(jobs.scrub)
     if jobs.snapshot:
@@ -177,7 +179,7 @@ def _drive_table(drives: Sequence[DriveStatus], now_seconds: float) -> Table:
     for drive in drives:
         last_seen = "now" if drive.state in USABLE_CONDITIONS else "unknown"
         if drive.last_seen_seconds:
-            last_seen = _ago(drive.last_seen_seconds, now_seconds)
+            last_seen = _format_time_ago(drive.last_seen_seconds, now_seconds)
         table.add_row(
             escape(escape_unprintable(drive.path)),
             state_text(drive),
@@ -189,18 +191,18 @@ def _drive_table(drives: Sequence[DriveStatus], now_seconds: float) -> Table:
     return table
 
 
-def _ago(then_seconds: float, now_seconds: float) -> str:
+def _format_time_ago(then_seconds: float, now_seconds: float) -> str:
     return f"{duration_text(max(now_seconds - then_seconds, 0))} ago"
 
 
-def stored_line(stored: RedundancyCount, now_seconds: float) -> str:
+def blob_tolerance_line(stored: RedundancyCount, now_seconds: float) -> str:
     """Describe the stored blobs by the number of drives that they can still lose, worst first."""
     amounts = "; ".join(
         f"{'unreadable now' if left == 'lost' else left}: {amount.blobs:,} blobs, {amount.bytes / 1e6:,.1f} MB"
         for left, amount in stored.by_tolerance.items()
         if amount.blobs
     )
-    age = _ago(stored.began_at_seconds, now_seconds)
+    age = _format_time_ago(stored.began_at_seconds, now_seconds)
     return f"stored by tolerance: {amounts or 'nothing'} (counted {age})"
 
 
@@ -215,7 +217,7 @@ def _damaged_line(damaged: DamagedRecordsStatus) -> str:
 
 def progress_line(name: str, job: JobStatus) -> str:
     """Describe a background job's rate and remaining work. Return "" if the job is idle."""
-    if not isinstance(job, RatedStatus) or not (job.per_second or job.left):
+    if not isinstance(job, JobRateStatus) or not (job.per_second or job.left):
         return ""
     parts = [f"{job.per_second:,.1f} {job.unit}/s"]
     if job.left is not None:
@@ -230,10 +232,10 @@ def failure_line(name: str, job: JobStatus, now_seconds: float) -> str:
     if job.last_error_seconds is None:
         return ""
     times = "once" if job.failures == 1 else f"{job.failures:,} times"
-    return f"{name}: failed {times}, last {_ago(job.last_error_seconds, now_seconds)}: {job.last_error}"
+    return f"{name}: failed {times}, last {_format_time_ago(job.last_error_seconds, now_seconds)}: {job.last_error}"
 
 
-def moving_line(drives: Sequence[DriveStatus], waits_for: Collection[str]) -> str:
+def shard_moves_line(drives: Sequence[DriveStatus], waits_for: Collection[str]) -> str:
     """Describe the shard moves after a drive change, and the offline drives that block them."""
     offline = [drive.path for drive in drives if drive.id in waits_for]
     line = "shards are moving to their new drives after the last change"

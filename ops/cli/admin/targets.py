@@ -8,7 +8,7 @@ import typer
 from gateway.metadata.settings.remotes import REGION_DEFAULT
 from ops.admin.destinations import DestinationView
 from ops.admin.remotes import RemoteView
-from ops.cli.admin.options import AdminOptions, command, read_text_file, with_name
+from ops.cli.admin.options import AdminOptions, command, named_resource_path, read_text_file
 from ops.cli.admin.output import print_deleted, print_items
 
 _DESTINATION_PATH = "/api/v1/destinations"
@@ -64,7 +64,7 @@ def list_destinations(options: AdminOptions) -> None:
 @command(destination_app, "delete")
 def delete_destination(options: AdminOptions, name: str) -> None:
     """Delete a destination with its waiting events. Rules that still name it send nothing."""
-    options.send("DELETE", with_name(_DESTINATION_PATH, name))
+    options.send("DELETE", named_resource_path(_DESTINATION_PATH, name))
     print_deleted(name, as_json=options.as_json)
 
 
@@ -129,5 +129,5 @@ def list_remotes(options: AdminOptions) -> None:
 @command(remote_app, "delete")
 def delete_remote(options: AdminOptions, name: str) -> None:
     """Delete a remote. Rules that still name it replicate nothing."""
-    options.send("DELETE", with_name(_REMOTE_PATH, name))
+    options.send("DELETE", named_resource_path(_REMOTE_PATH, name))
     print_deleted(name, as_json=options.as_json)

@@ -10,8 +10,15 @@ from fastapi.responses import JSONResponse, RedirectResponse, StreamingResponse
 
 from ops.console.access_grants import ACCESS_LEVELS, folder_prefix
 from ops.console.archive import stream_zip
-from ops.console.bulk import ACTIONS, BulkJob, StepResult, run_step
-from ops.console.forms import Form, form_value, is_script_request, read_form, redirect, with_note
+from ops.console.bulk import ACTIONS, BulkJob, StepResult, run_bulk_job_step
+from ops.console.forms import (
+    Form,
+    form_value,
+    is_script_request,
+    read_form,
+    redirect,
+    set_note_cookie,
+)
 from ops.console.handlers import Renderer, Routes, breadcrumbs
 from ops.console.permissions import can_list, probe_permissions, unlistable_parents
 from ops.console.responses import FolderPage
@@ -37,7 +44,7 @@ class BrowsePages:
         return (
             ("GET", "/objects", self._folder_page),
             ("POST", "/folders", self._create_folder),
-            ("POST", "/zip", self._download),
+            ("POST", "/zip", self._download_zip),
             ("POST", "/objects/{action}", self._run_bulk_action),
         )
 
@@ -106,7 +113,7 @@ class BrowsePages:
     ) -> tuple[FolderPage, SearchResult | None] | ConsoleError:
         """List or search a folder. If access is denied, return the error instead of raising it."""
         try:
-            if view.is_plain:
+            if view.is_plain_listing:
                 arguments = view.bucket, view.prefix, token
                 return await store.list_folder(*arguments, deleted=view.deleted), None
             search = await search_folder(store, self._clock, view, token)
@@ -133,7 +140,7 @@ class BrowsePages:
             "/objects", translate("created_name", name=name), bucket=bucket, prefix=folder
         )
 
-    async def _download(self, request: Request, store: StoreClient) -> Response:
+    async def _download_zip(self, request: Request, store: StoreClient) -> Response:
         """Stream the selected objects and folders as a ZIP file."""
         job = _parse_job("download", await read_form(request))
         if not job.keys and not job.folders:
@@ -163,15 +170,15 @@ class BrowsePages:
             raise ConsoleError(404, "", translate("error_page.not_found"))
         job = _parse_job(action, form)
         if (version or etag) and action == "delete":
-            return await self._delete_exact(store, job, version, etag)
+            return await self._delete_by_version_or_etag(store, job, version, etag)
         if is_script_request(request):
             return _step_response(
-                form, job, await run_step(store, job, unquote(form_value(form, "begins")))
+                form, job, await run_bulk_job_step(store, job, unquote(form_value(form, "begins")))
             )
-        result = await run_step(store, job, "")
+        result = await run_bulk_job_step(store, job, "")
         for _ in range(STEPS_WITHOUT_SCRIPT):
             if result.next_cursor:
-                result.merge(await run_step(store, job, result.next_cursor))
+                result.merge(await run_bulk_job_step(store, job, result.next_cursor))
         if first_error := result.first_error:
             if result.failed + result.done == 1:
                 raise first_error
@@ -186,7 +193,7 @@ class BrowsePages:
             form, job, completion_message(job, result.done, is_more=bool(result.next_cursor))
         )
 
-    async def _delete_exact(
+    async def _delete_by_version_or_etag(
         self, store: StoreClient, job: BulkJob, version: str, etag: str
     ) -> Response:
         """Delete a specific version, or the current object only if it still has the given ETag."""
@@ -251,7 +258,7 @@ def _step_response(form: Form, job: BulkJob, result: StepResult) -> Response:
     earlier_count = form_value(form, "done")
     if result.next_cursor or result.failed:
         return response
-    return with_note(
+    return set_note_cookie(
         response,
         completion_message(
             job, result.done + int(earlier_count if earlier_count.isdecimal() else 0)

@@ -41,15 +41,15 @@ class BucketPages:
 
     def routes(self) -> Routes:
         return (
-            ("GET", "/", self._list),
+            ("GET", "/", self._bucket_list_page),
             ("GET", "/buckets/facts", self._bucket_details),
-            ("GET", "/buckets/new", self._new_form),
+            ("GET", "/buckets/new", self._new_bucket_form),
             ("POST", "/buckets", self._create),
             ("POST", "/buckets/delete", self._delete),
             ("POST", "/buckets/count", self._enable_size_tracking),
         )
 
-    async def _list(self, request: Request, store: StoreClient) -> Response:
+    async def _bucket_list_page(self, request: Request, store: StoreClient) -> Response:
         """Render one page of bucket names. A script fills in the other columns afterward."""
         query = request.query_params
         prefix, token = query.get("prefix", ""), query.get("token", "")
@@ -135,7 +135,7 @@ class BucketPages:
         await store.admin_request("PUT", "v1/settings", {"bucket_metrics": 20})
         return redirect("/", translate("buckets.counting"))
 
-    async def _new_form(self, request: Request, store: StoreClient) -> Response:
+    async def _new_bucket_form(self, request: Request, store: StoreClient) -> Response:
         return self._render(request, "new_bucket", form={}, error="", field="")
 
     async def _create(self, request: Request, store: StoreClient) -> Response:

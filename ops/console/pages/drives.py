@@ -38,8 +38,8 @@ class DrivePages:
     def routes(self) -> Routes:
         return (
             ("GET", "/drives", self._drives_page),
-            ("GET", "/drives/plan", self._plan),
-            ("POST", "/drives/change", self._change),
+            ("GET", "/drives/plan", self._preview_drive_change),
+            ("POST", "/drives/change", self._apply_drive_change),
         )
 
     async def _drives_page(self, request: Request, store: StoreClient) -> Response:
@@ -69,7 +69,7 @@ class DrivePages:
             warning=shared_disk_warning(status),
         )
 
-    async def _plan(self, request: Request, store: StoreClient) -> Response:
+    async def _preview_drive_change(self, request: Request, store: StoreClient) -> Response:
         """Render a preview of a drive change, with a button that applies it."""
         query = request.query_params
         change = query.get("change", "")
@@ -107,7 +107,7 @@ class DrivePages:
             after=draw_ring(_with_planned_shares(machines, plan["shares"]), ()),
         )
 
-    async def _change(self, request: Request, store: StoreClient) -> Response:
+    async def _apply_drive_change(self, request: Request, store: StoreClient) -> Response:
         form = await read_form(request)
         change = form_value(form, "change")
         if change not in APPLICABLE_CHANGES:

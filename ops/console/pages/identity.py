@@ -6,11 +6,11 @@ from typing import Any, Final
 from fastapi import Request, Response
 
 from gateway.domain.policy.actions import S3_ACTIONS
-from ops.console.access_grants import ACCESS_LEVELS, folder_policy, folder_prefix, grant_name
+from ops.console.access_grants import ACCESS_LEVELS, folder_policy, folder_prefix, grant_policy_name
 from ops.console.forms import (
     Form,
     form_value,
-    gather_permitted,
+    gather_allowing_denials,
     read_form,
     redirect,
     require_unchanged,
@@ -22,8 +22,8 @@ from ops.console.pages.principals import (
     bucket_names,
     create_access_key,
     decode_policy,
+    list_from_iam_response,
     require_bucket,
-    result_list,
 )
 from ops.console.pages.roles import list_oidc_clients
 from ops.console.store import ConsoleError, StoreClient
@@ -52,17 +52,17 @@ class IdentityPages:
 
     def routes(self) -> Routes:
         return (
-            ("GET", "/identity", self._list),
+            ("GET", "/identity", self._iam_list_page),
             ("GET", "/identity/policy", self._show_policy),
-            ("GET", "/identity/try", self._simulator),
-            ("POST", "/identity/change", self._change),
+            ("GET", "/identity/try", self._policy_simulator_page),
+            ("POST", "/identity/change", self._run_iam_action),
             ("POST", "/identity/policy", self._save_policy),
             ("POST", "/identity/delete", self._delete),
-            ("GET", "/keys", self._own_keys),
+            ("GET", "/keys", self._own_access_keys_page),
             ("POST", "/keys", self._create_key),
         )
 
-    async def _list(self, request: Request, store: StoreClient) -> Response:
+    async def _iam_list_page(self, request: Request, store: StoreClient) -> Response:
         query = request.query_params
         kind = query.get("kind", "user")
         if kind not in PLURALS:
@@ -87,7 +87,7 @@ class IdentityPages:
         if not arn:
             return self._policy_page(request, buckets=await bucket_names(store))
         policy = (await store.iam("GetPolicy", PolicyArn=arn))["Policy"]
-        version, entities = await gather_permitted(
+        version, entities = await gather_allowing_denials(
             store.iam("GetPolicyVersion", PolicyArn=arn, VersionId=policy["DefaultVersionId"]),
             store.iam("ListEntitiesForPolicy", PolicyArn=arn),
         )
@@ -97,7 +97,7 @@ class IdentityPages:
         users = [
             (kind, each[f"{title}Name"])
             for kind, title in PRINCIPAL_KINDS.items()
-            for each in result_list(entities, f"Policy{title}s")
+            for each in list_from_iam_response(entities, f"Policy{title}s")
         ]
         return self._policy_page(
             request, name=policy["PolicyName"], policy=policy, text=text, users=users
@@ -127,7 +127,7 @@ class IdentityPages:
         try:
             if arn:
                 await require_unchanged(form, lambda: _default_version(store, arn))
-                await _save_version(store, arn, text)
+                await _save_default_policy_version(store, arn, text)
             else:
                 created = await store.iam("CreatePolicy", PolicyName=name, PolicyDocument=text)
                 arn = created["Policy"]["Arn"]
@@ -156,12 +156,12 @@ class IdentityPages:
         folder = folder_prefix(folder)
         return self._policy_page(
             request,
-            name=name or grant_name(bucket, folder, level),
+            name=name or grant_policy_name(bucket, folder, level),
             text=folder_policy(bucket, folder, level),
             grant=grant,
         )
 
-    async def _change(self, request: Request, store: StoreClient) -> Response:
+    async def _run_iam_action(self, request: Request, store: StoreClient) -> Response:
         """Run the IAM action that a form names. The store checks whether the user may do it."""
         form = await read_form(request)
         action = form_value(form, "action")
@@ -192,12 +192,12 @@ class IdentityPages:
 
     # Access keys
 
-    async def _own_keys(self, request: Request, store: StoreClient) -> Response:
+    async def _own_access_keys_page(self, request: Request, store: StoreClient) -> Response:
         """Render the signed-in user's access keys, or the role of an assumed-role session."""
         arn = str((await store.iam("GetCallerIdentity"))["Arn"])
         if ":assumed-role/" in arn:
             return self._render(request, "role_session", role=arn.split("/")[1])
-        keys = result_list(await store.iam("ListAccessKeys"), "AccessKeyMetadata")
+        keys = list_from_iam_response(await store.iam("ListAccessKeys"), "AccessKeyMetadata")
         return self._render(request, "keys", keys=keys, own=store.access_key)
 
     async def _create_key(self, request: Request, store: StoreClient) -> Response:
@@ -208,7 +208,7 @@ class IdentityPages:
 
     # Policy simulator
 
-    async def _simulator(self, request: Request, store: StoreClient) -> Response:
+    async def _policy_simulator_page(self, request: Request, store: StoreClient) -> Response:
         query = request.query_params
         kind, name = query.get("kind", "user"), query.get("name", "")
         action, bucket, key = query.get("action", ""), query.get("bucket", ""), query.get("key", "")
@@ -239,7 +239,7 @@ class IdentityPages:
 
 async def _simulator_suggestions(store: StoreClient) -> tuple[list[tuple[str, str]], list[str]]:
     """Return the principals, as (name, kind), and the buckets that the simulator suggests."""
-    buckets, *lists = await gather_permitted(
+    buckets, *lists = await gather_allowing_denials(
         bucket_names(store),
         *(
             store.iam(f"List{PLURALS[kind]}", MaxItems=str(SUGGESTIONS_MAX))
@@ -249,7 +249,7 @@ async def _simulator_suggestions(store: StoreClient) -> tuple[list[tuple[str, st
     principals = [
         (each[f"{title}Name"], kind)
         for (kind, title), response in zip(PRINCIPAL_KINDS.items(), lists, strict=True)
-        for each in result_list(response, PLURALS[kind])
+        for each in list_from_iam_response(response, PLURALS[kind])
     ]
     return principals, buckets
 
@@ -303,7 +303,7 @@ async def _default_version(store: StoreClient, arn: str) -> str:
     return str((await store.iam("GetPolicy", PolicyArn=arn))["Policy"]["DefaultVersionId"])
 
 
-async def _save_version(store: StoreClient, arn: str, text: str) -> None:
+async def _save_default_policy_version(store: StoreClient, arn: str, text: str) -> None:
     """Save a document as a policy's new default version.
 
     At the version limit, delete the oldest non-default version. That happens only after the store

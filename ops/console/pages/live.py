@@ -18,13 +18,16 @@ class LiveRequestPages:
         self._render = render
 
     def routes(self) -> Routes:
-        return (("GET", "/requests", self._page), ("GET", "/requests/new", self._poll))
+        return (
+            ("GET", "/requests", self._page),
+            ("GET", "/requests/new", self._poll_finished_requests),
+        )
 
     async def _page(self, request: Request, store: StoreClient) -> Response:
         filters = {name: request.query_params.get(name, "") for name in FILTERS}
         return self._render(request, "requests", filters=filters)
 
-    async def _poll(self, request: Request, store: StoreClient) -> Response:
+    async def _poll_finished_requests(self, request: Request, store: StoreClient) -> Response:
         """Return the requests that finished since this tab last polled, as JSON for live.js."""
         params = request.query_params
         query = tuple((name, params[name]) for name in ("watcher", *FILTERS) if params.get(name))

@@ -12,14 +12,14 @@ from ops.config.sign_in_settings import RETURN_PATH
 from ops.console.forms import (
     current_page_url,
     form_value,
-    local_path,
     read_form,
+    safe_redirect_path,
+    set_note_cookie,
     uses_tls,
-    with_note,
 )
 from ops.console.handlers import Renderer
 from ops.console.session import SESSION_SECONDS, SIGN_IN_SECONDS, Session, SessionCookies
-from ops.console.sign_in import SignIn
+from ops.console.sign_in import OidcSignInFlow
 from ops.console.store import ConsoleError, CredentialsInvalid, StoreClient, StoreEndpoints
 from ops.text.language import translate
 from placement.runtime.clock import Clock
@@ -43,7 +43,7 @@ class LoginPages:
         endpoints: StoreEndpoints,
         sessions: SessionCookies,
         clock: Clock,
-        sign_in: SignIn | None,
+        sign_in: OidcSignInFlow | None,
     ) -> None:
         self._render = render
         self._endpoints = endpoints
@@ -61,7 +61,7 @@ class LoginPages:
             app.add_api_route(RETURN_PATH, self._provider_callback, methods=["GET"])
 
     async def _login_page(self, request: Request) -> Response:
-        return self._render_form(request, local_path(request.query_params.get("back", "")))
+        return self._render_form(request, safe_redirect_path(request.query_params.get("back", "")))
 
     def _render_form(
         self,
@@ -85,7 +85,7 @@ class LoginPages:
         form = await read_form(request)
         fields = ("access_key", "secret_key", "token")
         access_key, secret_key, token = (form_value(form, name).strip() for name in fields)
-        next_page = local_path(form_value(form, "back"))
+        next_page = safe_redirect_path(form_value(form, "back"))
         try:
             if not (access_key + token).isascii() or not (access_key + token).isprintable():
                 raise ConsoleError(403, "", translate("login.no_such_key"))
@@ -159,7 +159,7 @@ class LoginPages:
 
     async def _redirect_to_provider(self, request: Request) -> Response:
         assert self._sign_in is not None
-        next_page = local_path(request.query_params.get("back", ""))
+        next_page = safe_redirect_path(request.query_params.get("back", ""))
         try:
             url, pending = await self._sign_in.begin(next_page)
         except ConsoleError as error:
@@ -167,7 +167,7 @@ class LoginPages:
         response = RedirectResponse(url, 303)
         response.set_cookie(
             SIGN_IN_COOKIE,
-            self._sessions.begin_sign_in(pending),
+            self._sessions.encrypt_pending_sign_in(pending),
             max_age=SIGN_IN_SECONDS,
             path=RETURN_PATH,
             secure=uses_tls(request),
@@ -183,7 +183,7 @@ class LoginPages:
         SameSite=Strict cookie in a navigation that another site started.
         """
         assert self._sign_in is not None
-        pending = self._sessions.find_sign_in(request.cookies.get(SIGN_IN_COOKIE, ""))
+        pending = self._sessions.decrypt_pending_sign_in(request.cookies.get(SIGN_IN_COOKIE, ""))
         next_page = "/" if pending is None else pending.back
         try:
             session = await self._sign_in.finish(pending, request.query_params)
@@ -203,7 +203,7 @@ class LoginPages:
         note = translate("login.signed_out")
         if session is not None and session.person and self._sign_in is not None:
             note = translate("sign_in.signed_out", name=self._sign_in.settings.name)
-        response = with_note(RedirectResponse("/login", 303), note)
+        response = set_note_cookie(RedirectResponse("/login", 303), note)
         response.delete_cookie(SESSION_COOKIE)
         return response
 

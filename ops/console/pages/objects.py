@@ -10,11 +10,11 @@ from fastapi import Request, Response
 from fastapi.responses import RedirectResponse
 
 from gateway.s3.xml import document, element
-from ops.console.copies import ObjectRef, copy_object, md5_header, move_object, restore_object
+from ops.console.copies import ObjectRef, copy_object, make_version_current, md5_header, move_object
 from ops.console.forms import (
     Form,
     form_value,
-    gather_permitted,
+    gather_allowing_denials,
     read_form,
     redirect,
     require_unchanged,
@@ -65,22 +65,22 @@ class ObjectPages:
 
     def routes(self) -> Routes:
         return (
-            ("GET", "/object", self._object),
-            ("GET", "/object/places", self._shards),
+            ("GET", "/object", self._show_object),
+            ("GET", "/object/places", self._shards_page),
             ("GET", "/download", self._download),
-            ("POST", "/link", self._link),
-            ("POST", "/object/transfer", self._transfer),
-            ("POST", "/object/restore", self._restore),
+            ("POST", "/link", self._create_share_link),
+            ("POST", "/object/transfer", self._copy_or_move_object),
+            ("POST", "/object/restore", self._restore_version),
             ("POST", "/object/tags", self._set_tags),
             ("POST", "/object/lock", self._set_lock),
         )
 
-    async def _object(self, request: Request, store: StoreClient) -> Response:
+    async def _show_object(self, request: Request, store: StoreClient) -> Response:
         params = request.query_params
         ref = ObjectRef(params.get("bucket", ""), params.get("key", ""), params.get("version", ""))
-        return await self._page(request, store, ref, params.get("after", ""))
+        return await self._render_object_page(request, store, ref, params.get("after", ""))
 
-    async def _page(
+    async def _render_object_page(
         self,
         request: Request,
         store: StoreClient,
@@ -91,7 +91,7 @@ class ObjectPages:
     ) -> Response:
         """Render the object page. If `after` is set, list the versions older than that version."""
         (headers, tags, versions, lock), permissions, unlistable = await asyncio.gather(
-            gather_permitted(
+            gather_allowing_denials(
                 store.head_object(*ref),
                 store.get_tags(*ref),
                 store.list_versions(ref.bucket, ref.key, after),
@@ -107,13 +107,13 @@ class ObjectPages:
         preview, preview_url, text = Preview(""), "", None
         context: dict[str, Any] = {}
         if not isinstance(headers, ConsoleError):
-            locked = lock_values(headers)
+            locked = object_lock_form_values(headers)
             context = {
                 "delete_prompt": delete_prompt(ref, headers),
-                "details": other_headers(headers),
-                "tags_state": object_state(headers, tags),
+                "details": headers_not_shown_elsewhere(headers),
+                "tags_state": object_fingerprint(headers, tags),
                 "locked": locked,
-                "lock_state": object_state(headers, locked),
+                "lock_state": object_fingerprint(headers, locked),
             }
             preview = choose_preview(ref.key, headers.get("content-type", ""))
             preview, preview_url, text = await self._load_preview(store, ref, preview)
@@ -165,7 +165,7 @@ class ObjectPages:
             pass
         return Preview(""), "", None
 
-    async def _shards(self, request: Request, store: StoreClient) -> Response:
+    async def _shards_page(self, request: Request, store: StoreClient) -> Response:
         """Render the drive and health of each of an object's shards, for operators."""
         params = request.query_params
         ref = ObjectRef(params.get("bucket", ""), params.get("key", ""), params.get("version", ""))
@@ -191,7 +191,7 @@ class ObjectPages:
         await store.head_object(*ref)  # Show our own error page if access is denied.
         return RedirectResponse(store.presign(*ref, 60, served_as="attachment"), 303)
 
-    async def _link(self, request: Request, store: StoreClient) -> Response:
+    async def _create_share_link(self, request: Request, store: StoreClient) -> Response:
         form = await read_form(request)
         ref = _object_ref(form)
         duration = form_value(form, "term")
@@ -210,7 +210,7 @@ class ObjectPages:
             is_temporary=store.is_temporary,
         )
 
-    async def _transfer(self, request: Request, store: StoreClient) -> Response:
+    async def _copy_or_move_object(self, request: Request, store: StoreClient) -> Response:
         form = await read_form(request)
         source = _object_ref(form)
         target = ObjectRef(
@@ -231,9 +231,9 @@ class ObjectPages:
         note = translate("object.copied" if is_copy else "object.moved", name=target.key)
         return redirect("/object", note, bucket=target.bucket, key=target.key)
 
-    async def _restore(self, request: Request, store: StoreClient) -> Response:
+    async def _restore_version(self, request: Request, store: StoreClient) -> Response:
         ref = _object_ref(await read_form(request))
-        await restore_object(store, *ref)
+        await make_version_current(store, *ref)
         note = translate("bulk.restore_one", name=ref.key)
         return redirect("/object", note, bucket=ref.bucket, key=ref.key)
 
@@ -245,7 +245,7 @@ class ObjectPages:
         tags = [tag for tag in tags if any(tag)]  # The store rejects invalid and duplicate tags.
 
         async def current_state() -> str:
-            return object_state(await store.head_object(*ref), await store.get_tags(*ref))
+            return object_fingerprint(await store.head_object(*ref), await store.get_tags(*ref))
 
         try:
             await require_unchanged(form, current_state)
@@ -269,7 +269,7 @@ class ObjectPages:
 
         async def current_state() -> str:
             headers = await store.head_object(*ref)
-            return object_state(headers, lock_values(headers))
+            return object_fingerprint(headers, object_lock_form_values(headers))
 
         try:
             await require_unchanged(form, current_state)
@@ -303,7 +303,7 @@ class ObjectPages:
         if error.status >= 500:
             raise error
         failed = RejectedForm(form, str(error), entered)
-        return await self._page(request, store, ref, "", failed, error.status)
+        return await self._render_object_page(request, store, ref, "", failed, error.status)
 
     def _redirect_to_object(self, ref: ObjectRef, note: str) -> Response:
         version = {"version": ref.version} if ref.version else {}
@@ -331,7 +331,7 @@ def delete_prompt(ref: ObjectRef, headers: dict[str, str]) -> str:
     )
 
 
-def other_headers(headers: dict[str, str]) -> list[tuple[str, str]]:
+def headers_not_shown_elsewhere(headers: dict[str, str]) -> list[tuple[str, str]]:
     """Return the object's headers that the page does not display elsewhere."""
     hidden = (*_HIDDEN_HEADERS, *_HEADERS_WITH_OWN_FIELD)
     return [(name, value) for name, value in sorted(headers.items()) if name not in hidden]
@@ -346,7 +346,7 @@ def csp_with_origin(origin: str) -> str:
     )
 
 
-def object_state(headers: Mapping[str, str], extra: object) -> str:
+def object_fingerprint(headers: Mapping[str, str], extra: object) -> str:
     """Return a string that changes whenever the object is overwritten or `extra` changes.
 
     It also works in unversioned buckets.
@@ -355,7 +355,7 @@ def object_state(headers: Mapping[str, str], extra: object) -> str:
     return repr(([headers.get(name) for name in names], extra))
 
 
-def lock_values(headers: Mapping[str, str]) -> dict[str, str]:
+def object_lock_form_values(headers: Mapping[str, str]) -> dict[str, str]:
     """Extract the lock form's values (retention mode, last day, legal hold) from object headers."""
     return {
         "mode": headers.get("x-amz-object-lock-mode", ""),

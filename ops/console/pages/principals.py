@@ -15,14 +15,14 @@ from ops.console.access_grants import (
     Grant,
     folder_policy,
     folder_prefix,
-    grant_name,
-    legacy_grant_name,
+    grant_policy_name,
+    legacy_grant_policy_name,
     parse_grant,
 )
 from ops.console.forms import (
     Form,
     form_value,
-    gather_permitted,
+    gather_allowing_denials,
     read_form,
     redirect,
     require_unchanged,
@@ -48,7 +48,7 @@ SUGGESTIONS_MAX: Final = 200
 """The maximum number of names that a form suggests."""
 
 
-class RejectedDocument(NamedTuple):
+class RejectedPolicyDocument(NamedTuple):
     """A rejected policy document as entered. `policy` is its name, or "" for a trust policy."""
 
     policy: str
@@ -65,24 +65,24 @@ class PrincipalPages:
 
     def routes(self) -> Routes:
         return (
-            ("GET", "/identity/user", self._user),
-            ("GET", "/identity/group", self._group),
-            ("GET", "/identity/role", self._role),
-            ("POST", "/identity/grant", self._grant),
+            ("GET", "/identity/user", self._user_page),
+            ("GET", "/identity/group", self._group_page),
+            ("GET", "/identity/role", self._role_page),
+            ("POST", "/identity/grant", self._grant_folder_access),
             ("POST", "/identity/document", self._save_document),
         )
 
-    async def _user(self, request: Request, store: StoreClient) -> Response:
+    async def _user_page(self, request: Request, store: StoreClient) -> Response:
         return await self._render_principal(
             request, store, "user", request.query_params.get("name", "")
         )
 
-    async def _group(self, request: Request, store: StoreClient) -> Response:
+    async def _group_page(self, request: Request, store: StoreClient) -> Response:
         return await self._render_principal(
             request, store, "group", request.query_params.get("name", "")
         )
 
-    async def _role(self, request: Request, store: StoreClient) -> Response:
+    async def _role_page(self, request: Request, store: StoreClient) -> Response:
         return await self._render_principal(
             request, store, "role", request.query_params.get("name", "")
         )
@@ -93,12 +93,12 @@ class PrincipalPages:
         store: StoreClient,
         kind: str,
         name: str,
-        failed: RejectedDocument | None = None,
+        failed: RejectedPolicyDocument | None = None,
         status: int = 200,
     ) -> Response:
         title = PRINCIPAL_KINDS[kind]
         principal = {f"{title}Name": name}
-        described, attached, inline, managed, buckets = await gather_permitted(
+        described, attached, inline, managed, buckets = await gather_allowing_denials(
             store.iam(f"Get{title}", **principal),
             store.iam(f"ListAttached{title}Policies", **principal),
             store.iam(f"List{title}Policies", **principal),
@@ -109,10 +109,10 @@ class PrincipalPages:
             raise described
         entity = described[title]
         documents, context = await asyncio.gather(
-            gather_permitted(
+            gather_allowing_denials(
                 *(
                     store.iam(f"Get{title}Policy", PolicyName=policy, **principal)
-                    for policy in result_list(inline, "PolicyNames")
+                    for policy in list_from_iam_response(inline, "PolicyNames")
                 )
             ),
             _CONTEXT_LOADERS[kind](store, name, entity, failed),
@@ -136,18 +136,18 @@ class PrincipalPages:
             title=title,
             name=name,
             entity=entity,
-            attached=result_list(attached, "AttachedPolicies"),
+            attached=list_from_iam_response(attached, "AttachedPolicies"),
             inline=inline_policies,
-            every_policy=result_list(managed, "Policies"),
+            every_policy=list_from_iam_response(managed, "Policies"),
             buckets=buckets,
             suggestions_max=SUGGESTIONS_MAX,
             today=self._date_in_days(),
             access_levels=tuple(ACCESS_LEVELS),
-            failed=failed or RejectedDocument("", "", ""),
+            failed=failed or RejectedPolicyDocument("", "", ""),
             **context,
         )
 
-    async def _grant(self, request: Request, store: StoreClient) -> Response:
+    async def _grant_folder_access(self, request: Request, store: StoreClient) -> Response:
         """Grant access to a folder by adding an inline policy to a principal.
 
         The form on a folder's page sends the field `new`. In that case, a user who does not exist
@@ -232,7 +232,7 @@ class PrincipalPages:
                     require_principal(trust)
                 await store.iam("UpdateAssumeRolePolicy", RoleName=name, PolicyDocument=text)
         except ConsoleError as error:
-            failed = RejectedDocument(policy, text, str(error))
+            failed = RejectedPolicyDocument(policy, text, str(error))
             return await self._render_principal(request, store, kind, name, failed, error.status)
         return redirect(f"/identity/{kind}", translate("identity.policy_saved"), name=name)
 
@@ -244,11 +244,11 @@ async def _policy_name_for(store: StoreClient, kind: str, name: str, grant: Gran
     that an earlier release created.
     """
     identity = (grant.bucket, grant.folder, grant.level)
-    legacy_name = legacy_grant_name(*identity)
+    legacy_name = legacy_grant_policy_name(*identity)
     if grant.grants_same_access(parse_grant(await _inline_policy(store, kind, name, legacy_name))):
         return legacy_name
     for number in itertools.count():  # The size limit on inline policies bounds this loop.
-        candidate = grant_name(*identity, number)
+        candidate = grant_policy_name(*identity, number)
         document = await _inline_policy(store, kind, name, candidate)
         if not document or grant.grants_same_access(parse_grant(document)):
             break
@@ -277,37 +277,39 @@ async def _displayed_policy(store: StoreClient, kind: str, name: str, policy: st
 
 
 async def _user_context(
-    store: StoreClient, name: str, entity: dict[str, Any], failed: RejectedDocument | None
+    store: StoreClient, name: str, entity: dict[str, Any], failed: RejectedPolicyDocument | None
 ) -> dict[str, Any]:
-    keys, groups, every_group = await gather_permitted(
+    keys, groups, every_group = await gather_allowing_denials(
         store.iam("ListAccessKeys", UserName=name),
         store.iam("ListGroupsForUser", UserName=name),
         store.iam("ListGroups", MaxItems="1000"),
     )
-    joined = result_list(groups, "Groups")
-    others = [each for each in result_list(every_group, "Groups") if each not in joined]
+    joined = list_from_iam_response(groups, "Groups")
+    others = [each for each in list_from_iam_response(every_group, "Groups") if each not in joined]
     return {
-        "keys": result_list(keys, "AccessKeyMetadata"),
+        "keys": list_from_iam_response(keys, "AccessKeyMetadata"),
         "groups": joined,
         "other_groups": others,
     }
 
 
 async def _group_context(
-    store: StoreClient, name: str, entity: dict[str, Any], failed: RejectedDocument | None
+    store: StoreClient, name: str, entity: dict[str, Any], failed: RejectedPolicyDocument | None
 ) -> dict[str, Any]:
-    group, users = await gather_permitted(
+    group, users = await gather_allowing_denials(
         store.iam("GetGroup", GroupName=name, MaxItems="1000"),
         store.iam("ListUsers", MaxItems="1000"),
     )
-    members = result_list(group, "Users")
+    members = list_from_iam_response(group, "Users")
     known = {each["UserName"] for each in members}
-    others = [each for each in result_list(users, "Users") if each["UserName"] not in known]
+    others = [
+        each for each in list_from_iam_response(users, "Users") if each["UserName"] not in known
+    ]
     return {"members": members, "other_users": others}
 
 
 async def _role_context(
-    store: StoreClient, name: str, entity: dict[str, Any], failed: RejectedDocument | None
+    store: StoreClient, name: str, entity: dict[str, Any], failed: RejectedPolicyDocument | None
 ) -> dict[str, Any]:
     text = decode_policy(entity["AssumeRolePolicyDocument"])
     typed = failed.text if failed is not None and not failed.policy else text
@@ -352,19 +354,19 @@ async def create_access_key(
 
 async def _user_grants(store: StoreClient, user: str) -> list[Grant]:
     """Return the folder grants in the inline policies of a user and of the user's groups."""
-    (groups,) = await gather_permitted(store.iam("ListGroupsForUser", UserName=user))
+    (groups,) = await gather_allowing_denials(store.iam("ListGroupsForUser", UserName=user))
     principals = [
         ("User", user),
-        *(("Group", each["GroupName"]) for each in result_list(groups, "Groups")),
+        *(("Group", each["GroupName"]) for each in list_from_iam_response(groups, "Groups")),
     ]
-    lists = await gather_permitted(
+    lists = await gather_allowing_denials(
         *(store.iam(f"List{title}Policies", **{f"{title}Name": name}) for title, name in principals)
     )
-    documents = await gather_permitted(
+    documents = await gather_allowing_denials(
         *(
             store.iam(f"Get{title}Policy", PolicyName=policy, **{f"{title}Name": name})
             for (title, name), names in zip(principals, lists, strict=True)
-            for policy in result_list(names, "PolicyNames")[:GRANTS_LISTED_MAX]
+            for policy in list_from_iam_response(names, "PolicyNames")[:GRANTS_LISTED_MAX]
         )
     )
     texts = [each["PolicyDocument"] for each in documents if not isinstance(each, ConsoleError)]
@@ -403,6 +405,6 @@ def _indent_json(document: str) -> str:
     return json.dumps(json.loads(document), indent=2, ensure_ascii=False)
 
 
-def result_list(response: dict[str, Any] | ConsoleError, name: str) -> list[Any]:
+def list_from_iam_response(response: dict[str, Any] | ConsoleError, name: str) -> list[Any]:
     """Return the named list from an IAM response, or an empty list if the request failed."""
     return [] if isinstance(response, ConsoleError) else response[name] or []

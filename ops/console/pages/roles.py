@@ -4,10 +4,10 @@ from typing import Final, NamedTuple
 
 from fastapi import Request, Response
 
-from ops.console.forms import Form, form_value, gather_permitted, read_form, redirect
+from ops.console.forms import Form, form_value, gather_allowing_denials, read_form, redirect
 from ops.console.handlers import Renderer, Routes
 from ops.console.store import ConsoleError, StoreClient
-from ops.console.trust import Trust, trust_policy
+from ops.console.trust import TrustedPrincipal, trust_policy
 from ops.text.language import translate
 
 SESSION_HOURS: Final = tuple(range(1, 13))
@@ -61,7 +61,7 @@ class RolePages:
             "new_role",
             status,
             name=form_value(form, "name"),
-            trust=trust_from_form(form) if form else Trust("account", account),
+            trust=trust_from_form(form) if form else TrustedPrincipal("account", account),
             trust_options=await load_trust_options(store, account),
             hours=SESSION_HOURS,
             seconds=form_value(form, "MaxSessionDuration"),
@@ -121,7 +121,7 @@ async def list_oidc_clients(store: StoreClient) -> list[OidcClient]:
             "OpenIDConnectProviderList"
         ] or []
         arns = [each["Arn"] for each in providers]
-        described = await gather_permitted(
+        described = await gather_allowing_denials(
             *(store.iam("GetOpenIDConnectProvider", OpenIDConnectProviderArn=arn) for arn in arns)
         )
     except ConsoleError as error:
@@ -137,23 +137,23 @@ async def list_oidc_clients(store: StoreClient) -> list[OidcClient]:
 
 
 async def load_trust_options(store: StoreClient, account: str) -> TrustOptions:
-    (users,) = await gather_permitted(store.iam("ListUsers", MaxItems="1000"))
+    (users,) = await gather_allowing_denials(store.iam("ListUsers", MaxItems="1000"))
     arns_by_name = {each["UserName"]: each["Arn"] for each in users["Users"] or []}
     return TrustOptions(account, arns_by_name, await list_oidc_clients(store))
 
 
-def trust_from_form(form: Form) -> Trust:
+def trust_from_form(form: Form) -> TrustedPrincipal:
     kind = form_value(form, "trust")
     if kind == "provider":
         arn, _, client = form_value(form, "program").partition(" ")
         claim, value = form_value(form, "claim").strip(), form_value(form, "value").strip()
-        return Trust(kind, arn, client, claim, value)
+        return TrustedPrincipal(kind, arn, client, claim, value)
     if kind == "person":
-        return Trust(kind, form_value(form, "person"))
-    return Trust("account", form_value(form, "account").strip())
+        return TrustedPrincipal(kind, form_value(form, "person"))
+    return TrustedPrincipal("account", form_value(form, "account").strip())
 
 
-def require_principal(trust: Trust) -> None:
+def require_principal(trust: TrustedPrincipal) -> None:
     """Raise ConsoleError for a missing principal, or a partial claim that admits everyone."""
     if not trust.principal:
         raise ConsoleError(400, "", translate("roles.principal_required"))

@@ -10,7 +10,7 @@ from ops.console.documents import FormSchema, FormValues, document_to_values, va
 from ops.console.forms import (
     fingerprint,
     form_value,
-    gather_permitted,
+    gather_allowing_denials,
     read_form,
     redirect,
     require_unchanged,
@@ -21,9 +21,9 @@ from ops.console.setting_forms import (
     AUDIENCES,
     CUSTOM_POLICY,
     FORM_SCHEMAS,
-    audience_policy,
+    access_preset_of_policy,
     find_error_field,
-    policy_audience,
+    policy_for_access_preset,
     values_from_form,
 )
 from ops.console.store import ConsoleError, StoreClient
@@ -34,7 +34,7 @@ _NOTHING: Final = FormValues({}, ())
 
 
 @dataclass(slots=True)
-class Setting:
+class BucketSettingView:
     """One bucket setting, prepared for display.
 
     `fields` is None if the form cannot represent the document. `error` appears at the field that
@@ -75,27 +75,29 @@ class SettingPages:
 
     def routes(self) -> Routes:
         return (
-            ("GET", "/settings", self._settings),
+            ("GET", "/settings", self._show_settings),
             ("POST", "/settings", self._save),
             ("POST", "/settings/quota", self._set_quota),
             ("POST", "/versioning", self._set_versioning),
         )
 
-    async def _settings(self, request: Request, store: StoreClient) -> Response:
-        return await self._page(request, store, request.query_params.get("bucket", ""))
+    async def _show_settings(self, request: Request, store: StoreClient) -> Response:
+        return await self._render_settings_page(
+            request, store, request.query_params.get("bucket", "")
+        )
 
-    async def _page(
+    async def _render_settings_page(
         self,
         request: Request,
         store: StoreClient,
         bucket: str,
-        failed: Setting | None = None,
+        failed: BucketSettingView | None = None,
         status: int = 200,
         quota: QuotaForm | None = None,
     ) -> Response:
         """Render the settings page, keeping the user's input for a setting that failed to save."""
         (versioning, *texts), limits = await asyncio.gather(
-            gather_permitted(
+            gather_allowing_denials(
                 store.get_versioning(bucket),
                 *(store.get_setting(bucket, name) for name in SETTINGS),
             ),
@@ -129,12 +131,12 @@ class SettingPages:
         bucket, name = form_value(form, "bucket"), form_value(form, "name")
         if name not in SETTINGS:
             raise ConsoleError(404, "", translate("error_page.not_found"))
-        setting = Setting(name, form_value(form, "text"), FORM_SCHEMAS.get(name))
+        setting = BucketSettingView(name, form_value(form, "text"), FORM_SCHEMAS.get(name))
         if "text" in form:
             setting.audience = CUSTOM_POLICY
         elif setting.schema is None:
             setting.audience = form_value(form, "audience")
-            setting.text = audience_policy(bucket, setting.audience)
+            setting.text = policy_for_access_preset(bucket, setting.audience)
         else:
             setting.fields = values_from_form(form, setting.schema)
             setting.text = values_to_document(setting.fields, setting.schema)
@@ -145,8 +147,8 @@ class SettingPages:
             if error.status in (403, 404, 502, 503):
                 raise
             setting.error = f"{error} ({error.code})" if error.code else str(error)
-            _locate_error(setting, error.store_message)
-            return await self._page(request, store, bucket, setting, error.status)
+            _set_error_field(setting, error.store_message)
+            return await self._render_settings_page(request, store, bucket, setting, error.status)
         return redirect("/settings", translate("setting.saved", name=setting.title), bucket=bucket)
 
     async def _set_quota(self, request: Request, store: StoreClient) -> Response:
@@ -155,7 +157,7 @@ class SettingPages:
         path = f"v1/buckets/{bucket}/quota"
         quota, limits = parse_quota_form(form)
         if quota.error:
-            return await self._page(request, store, bucket, None, 400, quota)
+            return await self._render_settings_page(request, store, bucket, None, 400, quota)
         if any(value is not None for value in limits.values()):
             await store.admin_request("PUT", path, limits)
         else:
@@ -180,16 +182,16 @@ async def _quota_limits(store: StoreClient, bucket: str) -> dict[str, Any] | Non
     return response["quota"] or {}
 
 
-def _parse_setting(bucket: str, name: str, text: str) -> Setting:
-    setting = Setting(name, text, FORM_SCHEMAS.get(name))
+def _parse_setting(bucket: str, name: str, text: str) -> BucketSettingView:
+    setting = BucketSettingView(name, text, FORM_SCHEMAS.get(name))
     if setting.schema is None:
-        setting.audience = policy_audience(bucket, text)
+        setting.audience = access_preset_of_policy(bucket, text)
     else:
         setting.fields = document_to_values(text, setting.schema)
     return setting
 
 
-def _locate_error(setting: Setting, message: str) -> None:
+def _set_error_field(setting: BucketSettingView, message: str) -> None:
     """Set `setting.error_field` to the field that the store's error message refers to, if any."""
     if setting.schema is None or setting.fields is None:
         return

@@ -26,14 +26,14 @@ class OperatorPages:
 
     def routes(self) -> Routes:
         return (
-            ("GET", "/store", self._home),
-            ("GET", "/runbook", self._runbook),
-            ("GET", "/accounts", self._accounts),
+            ("GET", "/store", self._overview_page),
+            ("GET", "/runbook", self._runbook_page),
+            ("GET", "/accounts", self._accounts_page),
             ("POST", "/accounts", self._create_account),
             ("POST", "/accounts/delete", self._delete_account),
         )
 
-    async def _home(self, request: Request, store: StoreClient) -> Response:
+    async def _overview_page(self, request: Request, store: StoreClient) -> Response:
         """Render the overview, or with the `part` parameter only what home.js refreshes."""
         requested_span = request.query_params.get("span")
         span = requested_span if requested_span in SPANS else SPANS[0]
@@ -60,14 +60,14 @@ class OperatorPages:
             height=HEIGHT,
         )
 
-    async def _runbook(self, request: Request, store: StoreClient) -> Response:
+    async def _runbook_page(self, request: Request, store: StoreClient) -> Response:
         name = request.query_params.get("name", "")
         text = runbook(name)
         if not text:
             raise ConsoleError(404, "", translate("error_page.not_found"))
         return self._render(request, "runbook", name=name, text=text)
 
-    async def _accounts(self, request: Request, store: StoreClient) -> Response:
+    async def _accounts_page(self, request: Request, store: StoreClient) -> Response:
         accounts = await store.admin_request("GET", "v1/accounts")
         return self._render(request, "accounts", accounts=accounts)
 

@@ -21,7 +21,7 @@ class UploadPages:
     def routes(self) -> Routes:
         return (
             ("PUT", "/objects", self._put),
-            ("POST", "/uploads", self._begin),
+            ("POST", "/uploads", self._start_multipart_upload),
             ("GET", "/uploads", self._list_parts),
             ("PUT", "/uploads", self._put_part),
             ("POST", "/uploads/complete", self._complete),
@@ -35,7 +35,7 @@ class UploadPages:
         await store.upload(bucket, key, headers, request.stream(), _content_length(request))
         return Response(status_code=204)
 
-    async def _begin(self, request: Request, store: StoreClient) -> Response:
+    async def _start_multipart_upload(self, request: Request, store: StoreClient) -> Response:
         """Start a multipart upload and return its ID. With If-None-Match, the key must be new."""
         bucket, key, _ = _upload_parameters(request)
         headers = _forwarded_headers(request)

@@ -83,7 +83,7 @@ def group_by_machine(
     status_by_id = {status.id: status for status in statuses}
     by_host: dict[tuple[str, str], list[DriveInfo]] = {}
     for drive in drive_list.drives:
-        completed = _with_last_known(drive, status_by_id.get(drive.id))
+        completed = _fill_in_last_known_info(drive, status_by_id.get(drive.id))
         by_host.setdefault((drive.zone, drive.host), []).append(completed)
     lost = [
         drive
@@ -105,7 +105,7 @@ def group_by_machine(
     ]
 
 
-def _with_last_known(drive: DriveInfo, status: DriveStatus | None) -> DriveInfo:
+def _fill_in_last_known_info(drive: DriveInfo, status: DriveStatus | None) -> DriveInfo:
     """Fill in the path and shard count that an offline drive cannot report itself."""
     path = drive.path or (status.path.rpartition(":")[2] if status else "") or drive.id[:12]
     if drive.condition not in _LOST_CONDITIONS:

@@ -4,7 +4,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from ops.text.language import has_text, translate
+from ops.text.language import has_translation, translate
 
 _ALL_ACTIONS = ("*", "s3:*")
 
@@ -37,7 +37,7 @@ def _describe_action(name: str) -> str:
     if name in _ALL_ACTIONS:
         return translate("policies.everything")
     key = f"simulator.{name.removeprefix('s3:')}"
-    return translate(key) if has_text(key) and name.startswith("s3:") else name
+    return translate(key) if has_translation(key) and name.startswith("s3:") else name
 
 
 def _describe_resource(resource: str) -> str:

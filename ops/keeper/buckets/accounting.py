@@ -25,7 +25,7 @@ from placement.metastore.interface import (
     WatchBatch,
     prefix_end,
 )
-from placement.metastore.pages import all_under
+from placement.metastore.pages import iter_keys_with_prefix
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.supervised_tasks import cancel_and_wait
 
@@ -77,17 +77,17 @@ class BucketAccounting:
             (keys.BUCKETS,),
             clock=clock,
             randomness=randomness,
-            changed=lambda _: self._list_changed(),
-            lost=self._list_changed,
+            changed=lambda _: self._mark_bucket_list_changed(),
+            lost=self._mark_bucket_list_changed,
         )
         self._watches_buckets = False
         self.progress = AccountingProgress()
 
-    def _list_changed(self) -> None:
+    def _mark_bucket_list_changed(self) -> None:
         self._buckets_changed = True
 
     async def close(self) -> None:
-        await self._stop()
+        await self._stop_watch()
         if self._watches_buckets:
             await self._watcher.close()
             self._watches_buckets = False
@@ -100,7 +100,7 @@ class BucketAccounting:
             return False
         await self._select_buckets()
         if not self._counts:
-            await self._stop()
+            await self._stop_watch()
             return False
         if self._following is None or self._following.done():
             await self._restart_watch()
@@ -159,7 +159,9 @@ class BucketAccounting:
                     if kv is not None:
                         self._add_bucket(wanted, name, kv.value)
             return {each: wanted[each] for each in wanted if each in quotas.buckets}
-        async for kv in all_under(self._metastore, keys.BUCKETS, page_keys=_PAGE_RECORDS):
+        async for kv in iter_keys_with_prefix(
+            self._metastore, keys.BUCKETS, page_keys=_PAGE_RECORDS
+        ):
             self._add_bucket(wanted, kv.key[len(keys.BUCKETS) :].decode(), kv.value)
         if quotas.settings.bucket_metrics:
             return wanted
@@ -186,26 +188,26 @@ class BucketAccounting:
 
     async def _restart_watch(self) -> None:
         """Restart the watch and recount every bucket, because changes may have been missed."""
-        await self._stop()
+        await self._stop_watch()
         if self._revision:
             self.progress.recounts += len(self._counts)
             self._revision = 0  # the store may have been replaced by an older one
         for bucket_id in list(self._counts):
             self._recount(bucket_id)
-        self._following = asyncio.create_task(self._follow(), name="accounting")
+        self._following = asyncio.create_task(self._watch_metadata_changes(), name="accounting")
 
     def _recount(self, bucket_id: bytes) -> None:
         old = self._counts[bucket_id]
         old.forget()
         self._counts[bucket_id] = BucketCount(bucket_id, old.name, old.owner, self._uploads)
 
-    async def _stop(self) -> None:
+    async def _stop_watch(self) -> None:
         self._is_watch_live = False
         if self._following is not None:
             await cancel_and_wait(self._following)
             self._following = None
 
-    async def _follow(self) -> None:
+    async def _watch_metadata_changes(self) -> None:
         start, end = _WATCHED_RANGE
         try:
             async for batch in self._metastore.watch(start, end, previous=True):
@@ -220,7 +222,7 @@ class BucketAccounting:
 
     def _apply_batch(self, batch: WatchBatch) -> None:
         for event in batch.events:
-            count = self._count_of(event)
+            count = self._bucket_count_for_event(event)
             if count is None:
                 continue
             try:
@@ -234,7 +236,7 @@ class BucketAccounting:
         for count in self._counts.values():
             count.settle(batch.revision)
 
-    def _count_of(self, event: Event) -> BucketCount | None:
+    def _bucket_count_for_event(self, event: Event) -> BucketCount | None:
         key = event.kv.key
         if key.startswith(keys.PARTS):
             return self._uploads.get(key[2:18])
@@ -268,9 +270,9 @@ class BucketAccounting:
     async def _publish(self) -> None:
         due = [count for count in self._counts.values() if count.is_changed and count.is_whole]
         for start in range(0, len(due), _BUCKETS_PER_TXN):
-            await self._publish_some(due[start : start + _BUCKETS_PER_TXN])
+            await self._publish_due_counts(due[start : start + _BUCKETS_PER_TXN])
 
-    async def _publish_some(self, due: Sequence[BucketCount]) -> None:
+    async def _publish_due_counts(self, due: Sequence[BucketCount]) -> None:
         now_ms = self._clock.now_ms()
         known = await self._metastore.get_many([keys.usage(count.bucket_id) for count in due])
         included: list[BucketCount] = []

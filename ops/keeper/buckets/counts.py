@@ -20,7 +20,7 @@ from gateway.metadata.records import (
     RecordError,
     UploadRecord,
     decode,
-    decode_listed,
+    decode_listed_objects,
     decode_versions,
 )
 from placement.metastore.interface import Event, KeyValue, Range, RangeResult, prefix_end
@@ -175,7 +175,7 @@ class BucketCount:
             add((kv.value,), sign)
 
     def _add_objects(self, values: Sequence[bytes], sign: int) -> None:
-        heads = self._decode_all(decode_listed, values)
+        heads = self._decode_all(decode_listed_objects, values)
         self.objects += sign * len(heads)
         self.size_bytes += sign * sum(head.size_bytes for head in heads)
 

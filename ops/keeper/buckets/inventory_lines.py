@@ -11,15 +11,15 @@ from urllib.parse import quote
 import msgspec
 
 from gateway.domain.acl import GROUPS, effective_grants
-from gateway.domain.bucket_inventory import InventoryRule, columns_of
+from gateway.domain.bucket_inventory import InventoryRule, report_column_names
 from gateway.domain.encryption import EncryptionKind
 from gateway.domain.lifecycle import LifecycleRules, current_expiry
-from gateway.domain.versions import version_text
+from gateway.domain.versions import format_version_id
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry, etag_text
 from gateway.metadata.records import ObjectRecord
 from gateway.operations.objects.encryption import decode_envelope
-from gateway.s3.headers import format_iso8601, format_modified
+from gateway.s3.headers import format_iso8601, format_modified_time
 
 _KEY_SAFE: Final = "/-_.~!*'()"
 _ENCRYPTION: Final = {
@@ -50,7 +50,7 @@ def _encryption_status(item: InventoryItem) -> str:
     return "NOT-SSE" if envelope is None else _ENCRYPTION.get(envelope.kind, "NOT-SSE")
 
 
-def _bucket_key(item: InventoryItem) -> str:
+def _bucket_key_status(item: InventoryItem) -> str:
     envelope = decode_envelope(item.record.encryption)
     if envelope is None or envelope.kind != EncryptionKind.SSE_KMS.value:
         return ""
@@ -87,23 +87,23 @@ def _expiration(item: InventoryItem) -> str:
     return "" if due is None else format_iso8601(due.at_ms)
 
 
-def _boolean(value: object) -> str:
+def _format_boolean(value: object) -> str:
     return "true" if value else "false"
 
 
 _COMMON_COLUMNS: Final[Mapping[str, Callable[[InventoryItem], str]]] = {
     "Key": lambda item: quote(item.key, safe=_KEY_SAFE),
-    "VersionId": lambda item: version_text(item.record.version_id),
-    "IsLatest": lambda item: _boolean(item.is_latest),
-    "IsDeleteMarker": lambda item: _boolean(item.record.delete_marker),
-    "LastModifiedDate": lambda item: format_modified(item.record.modified_ms),
+    "VersionId": lambda item: format_version_id(item.record.version_id),
+    "IsLatest": lambda item: _format_boolean(item.is_latest),
+    "IsDeleteMarker": lambda item: _format_boolean(item.record.delete_marker),
+    "LastModifiedDate": lambda item: format_modified_time(item.record.modified_ms),
     "ObjectOwner": lambda item: item.owner,
 }
 _OBJECT_COLUMNS: Final[Mapping[str, Callable[[InventoryItem], str]]] = {
     "Size": lambda item: str(item.record.size_bytes),
     "ETag": lambda item: etag_text(item.record),
     "StorageClass": lambda item: item.record.storage_class or "STANDARD",
-    "IsMultipartUploaded": lambda item: _boolean(item.record.etag_parts),
+    "IsMultipartUploaded": lambda item: _format_boolean(item.record.etag_parts),
     "ReplicationStatus": lambda item: item.record.replication,
     "EncryptionStatus": _encryption_status,
     "ObjectLockRetainUntilDate": lambda item: (
@@ -114,7 +114,7 @@ _OBJECT_COLUMNS: Final[Mapping[str, Callable[[InventoryItem], str]]] = {
     "IntelligentTieringAccessTier": lambda item: (
         "FREQUENT" if item.record.storage_class == "INTELLIGENT_TIERING" else ""
     ),
-    "BucketKeyStatus": _bucket_key,
+    "BucketKeyStatus": _bucket_key_status,
     "ChecksumAlgorithm": lambda item: (
         item.record.checksum.algorithm if item.record.checksum else ""
     ),
@@ -130,14 +130,14 @@ class InventoryFormatter:
     def __init__(self, source: str, rule: InventoryRule, lifecycle: LifecycleRules) -> None:
         self._source = source
         self._lifecycle = lifecycle
-        self._columns = columns_of(rule)[1:]
+        self._columns = report_column_names(rule)[1:]
 
     def format_lines(
         self, entries: Sequence[ObjectEntry], canonical_ids: Mapping[str, str]
     ) -> bytes:
         """Return the CSV lines for `entries`. `canonical_ids` maps account ids to canonical ids."""
         return "".join(
-            self._line(
+            self._format_line(
                 InventoryItem(
                     entry.key,
                     entry.record,
@@ -150,7 +150,7 @@ class InventoryFormatter:
             for entry in entries
         ).encode()
 
-    def _line(self, item: InventoryItem) -> str:
+    def _format_line(self, item: InventoryItem) -> str:
         return f'"{self._source}",{",".join(self._cells(item))}\n'
 
     def _cells(self, item: InventoryItem) -> Iterable[str]:

@@ -18,20 +18,27 @@ from gateway.context import Context
 from gateway.domain.acl import GROUPS
 from gateway.domain.bucket_inventory import (
     InventoryRule,
-    columns_of,
     format_hive_time,
     format_manifest_time,
+    report_column_names,
     reports_prefix,
 )
 from gateway.domain.encryption import EncryptionKind, EncryptionSpec
 from gateway.metadata import keys
-from gateway.metadata.buckets.inventories import ReportFile, ReportRecord
-from gateway.metadata.entries import BucketEntry, ObjectEntry, object_entry
+from gateway.metadata.buckets.inventories import InventoryReportFile, InventoryReportRecord
+from gateway.metadata.entries import BucketEntry, ObjectEntry, decode_object_entry
 from gateway.metadata.records import RecordError, encode
 from gateway.operations.objects.service_objects import put_service_object
 from ops.keeper.buckets.inventory_lines import InventoryFormatter
-from placement.errors import Compacted
-from placement.metastore.interface import KeyValue, Put, Range, Txn, prefix_end, unchanged
+from placement.errors import RevisionCompacted
+from placement.metastore.interface import (
+    KeyValue,
+    Put,
+    Range,
+    Txn,
+    key_unchanged_condition,
+    prefix_end,
+)
 
 FILE_SIZE_BYTES: Final = 8 << 20
 """The minimum compressed size of each report file except the last."""
@@ -58,13 +65,13 @@ class _GzipBuffer:
 
     def add(self, lines: bytes) -> None:
         self.is_empty = self.is_empty and not lines
-        self._take(self._compressor.compress(lines))
+        self._append_compressed(self._compressor.compress(lines))
 
     def finish(self) -> bytes:
-        self._take(self._compressor.flush())
+        self._append_compressed(self._compressor.flush())
         return b"".join(self._pieces)
 
-    def _take(self, piece: bytes) -> None:
+    def _append_compressed(self, piece: bytes) -> None:
         self._pieces.append(piece)
         self.size_bytes += len(piece)
 
@@ -78,7 +85,7 @@ class InventoryReportWriter:
         source: BucketEntry,
         target: BucketEntry,
         rule: InventoryRule,
-        record: ReportRecord,
+        record: InventoryReportRecord,
         revision: int,
     ) -> None:
         self._context = context
@@ -96,25 +103,27 @@ class InventoryReportWriter:
         """
         lines = InventoryFormatter(self._source.name, self._rule, self._source.lifecycle)
         file, last = _GzipBuffer(), b""
-        async for page in self._pages(self._record.after):
+        async for page in self._scan_object_pages(self._record.after):
             file.add(lines.format_lines(page, await self._canonical_ids(page)))
             last = page[-1].record_key
             if file.size_bytes >= FILE_SIZE_BYTES:
-                await self._store(file, last)
+                await self._store_report_file(file, last)
                 file = _GzipBuffer()
             yield len(page)
         if not file.is_empty:
-            await self._store(file, last)
-        await self._publish()
-        await self._save_progress(ReportRecord(started_ms=self._record.started_ms, is_done=True))
+            await self._store_report_file(file, last)
+        await self._write_manifest()
+        await self._save_progress(
+            InventoryReportRecord(started_ms=self._record.started_ms, is_done=True)
+        )
 
-    async def _pages(self, after: bytes) -> AsyncIterator[list[ObjectEntry]]:
+    async def _scan_object_pages(self, after: bytes) -> AsyncIterator[list[ObjectEntry]]:
         """Yield pages of current objects and, if requested, delete markers and old versions."""
         key_prefix = keys.escape((self._rule.filter or "").encode())
-        objects = keys.objects_of(self._source.bucket_id) + key_prefix
+        objects = keys.current_objects_prefix(self._source.bucket_id) + key_prefix
         families = [objects]
         if self._rule.all_versions:
-            families += [keys.marker(objects), keys.versions_of(objects)]
+            families += [keys.marker(objects), keys.noncurrent_versions_prefix(objects)]
         revision = 0
         for family in families:
             start, end = family, prefix_end(family)
@@ -126,7 +135,7 @@ class InventoryReportWriter:
                 try:
                     request = Range(start, end, limit=PAGE_RECORDS, revision=revision)
                     found = await self._context.metadata.metastore.range(request)
-                except Compacted:
+                except RevisionCompacted:
                     revision = 0
                     continue
                 revision = revision or found.revision
@@ -149,17 +158,17 @@ class InventoryReportWriter:
                 found[account_id] = account.canonical_id
         return found
 
-    async def _store(self, file: _GzipBuffer, last: bytes) -> None:
+    async def _store_report_file(self, file: _GzipBuffer, last: bytes) -> None:
         """Store a report file and save the progress. `last` is the key of its last record."""
         data = file.finish()
         name = UUID(bytes=self._context.randomness.token(16), version=4)
         key = f"{self._prefix}/data/{name}.csv.gz"
         await self._put(key, data, "application/x-gzip")
-        stored = ReportFile(key=key, size_bytes=len(data), md5=_md5(data).digest())
+        stored = InventoryReportFile(key=key, size_bytes=len(data), md5=_md5(data).digest())
         files = (*self._record.files, stored)
         await self._save_progress(msgspec.structs.replace(self._record, files=files, after=last))
 
-    async def _publish(self) -> None:
+    async def _write_manifest(self) -> None:
         """Write the manifest after the files that it lists, and then its checksum."""
         rule, files, at_ms = self._rule, self._record.files, self._record.started_ms
         manifest = {
@@ -168,7 +177,7 @@ class InventoryReportWriter:
             "version": _FORMAT_VERSION,
             "creationTimestamp": str(at_ms),
             "fileFormat": "CSV",
-            "fileSchema": ", ".join(columns_of(rule)),
+            "fileSchema": ", ".join(report_column_names(rule)),
             "files": [
                 {"key": file.key, "size": file.size_bytes, "MD5checksum": file.md5.hex()}
                 for file in files
@@ -194,9 +203,9 @@ class InventoryReportWriter:
             self._context, self._target, key, data, content_type=content_type, encryption=wanted
         )
 
-    async def _save_progress(self, record: ReportRecord) -> None:
+    async def _save_progress(self, record: InventoryReportRecord) -> None:
         key = keys.report(self._source.bucket_id, self._rule.id)
-        txn = Txn((unchanged(key, self._revision),), (Put(key, encode(record)),))
+        txn = Txn((key_unchanged_condition(key, self._revision),), (Put(key, encode(record)),))
         result = await self._context.metadata.metastore.txn(txn)
         if not result.succeeded:
             raise ReportTakenOver
@@ -205,7 +214,7 @@ class InventoryReportWriter:
 
 def _try_decode(kv: KeyValue) -> ObjectEntry | None:
     try:
-        return object_entry(kv.key, kv)
+        return decode_object_entry(kv.key, kv)
     except RecordError as error:
         log.warning("%r is omitted from an inventory report: %s", kv.key, error)
         return None

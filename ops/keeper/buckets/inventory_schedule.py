@@ -5,21 +5,25 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from gateway.context import Context
-from gateway.domain.bucket_inventory import InventoryRule, due_ms
+from gateway.domain.bucket_inventory import InventoryRule, next_report_due_ms
 from gateway.domain.encryption import EncryptionError
 from gateway.kms.interface import KeyServiceError
 from gateway.metadata import keys
-from gateway.metadata.buckets.inventories import ReportRecord, pack_inventories, unpack_inventories
+from gateway.metadata.buckets.inventories import (
+    InventoryReportRecord,
+    pack_inventories,
+    unpack_inventories,
+)
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import MetadataError, NoSuchBucket
 from gateway.metadata.records import BucketRecord, RecordError, decode
 from gateway.objects.errors import ObjectsError
 from gateway.s3.errors import S3Error
 from ops.keeper.buckets.inventory_report import InventoryReportWriter, ReportTakenOver
-from ops.keeper.buckets.lifecycle import day_seconds
+from ops.keeper.buckets.lifecycle import lifecycle_day_seconds
 from placement.errors import PlacementError
-from placement.metastore.interface import DeleteRange, KeyValue, Txn, unchanged
-from placement.metastore.pages import all_under
+from placement.metastore.interface import DeleteRange, KeyValue, Txn, key_unchanged_condition
+from placement.metastore.pages import iter_keys_with_prefix
 
 PAGE_BUCKETS: Final = 500
 _EVERY_SECONDS_MAX: Final = 600.0
@@ -37,7 +41,7 @@ class InventoryReports:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._metastore = context.metadata.metastore
-        self._day_ms = int(day_seconds() * 1000)
+        self._day_ms = int(lifecycle_day_seconds() * 1000)
         self._steps: AsyncIterator[None] | None = None
         self.every_seconds = min(_EVERY_SECONDS_MAX, self._day_ms / 1000 / 5)
         self.listed = 0
@@ -45,18 +49,22 @@ class InventoryReports:
 
     async def work(self) -> bool:
         """Process one page, and return whether the pass continues."""
-        steps, self._steps = self._steps or self._pass(), None
+        steps, self._steps = self._steps or self._run_inventory_pass(), None
         async for _ in steps:
             self._steps = steps
             return True
         return False
 
-    async def _pass(self) -> AsyncIterator[None]:
+    async def _run_inventory_pass(self) -> AsyncIterator[None]:
         known = {
             kv.key: kv
-            async for kv in all_under(self._metastore, keys.REPORTS, page_keys=PAGE_BUCKETS)
+            async for kv in iter_keys_with_prefix(
+                self._metastore, keys.REPORTS, page_keys=PAGE_BUCKETS
+            )
         }
-        async for kv in all_under(self._metastore, keys.BUCKETS, page_keys=PAGE_BUCKETS):
+        async for kv in iter_keys_with_prefix(
+            self._metastore, keys.BUCKETS, page_keys=PAGE_BUCKETS
+        ):
             if (entry := await self._bucket(kv)) is None:
                 continue
             for rule in unpack_inventories(entry.record.inventories, entry.name):
@@ -64,7 +72,7 @@ class InventoryReports:
                 if not rule.is_enabled:
                     continue
                 try:
-                    async for _ in self._report(entry, rule, last):
+                    async for _ in self._write_report_if_due(entry, rule, last):
                         yield
                 except ReportTakenOver:
                     return
@@ -72,7 +80,7 @@ class InventoryReports:
                     message = "inventory report %s of bucket %s was not written: %s"
                     log.warning(message, rule.id, entry.name, error)
         for kv in known.values():  # progress records of deleted configurations and buckets
-            compares = (unchanged(kv.key, kv.mod_revision),)
+            compares = (key_unchanged_condition(kv.key, kv.mod_revision),)
             await self._metastore.txn(Txn(compares, (DeleteRange(kv.key),)))
 
     async def _bucket(self, kv: KeyValue) -> BucketEntry | None:
@@ -85,7 +93,7 @@ class InventoryReports:
             log.warning("bucket %s is skipped for inventory reports: %s", name, error)
         return None
 
-    async def _report(
+    async def _write_report_if_due(
         self, source: BucketEntry, rule: InventoryRule, last: KeyValue | None
     ) -> AsyncIterator[None]:
         """Write a report if one is due, or resume one with the same rule and target."""
@@ -93,11 +101,11 @@ class InventoryReports:
         before = _decode_progress(last)
         if before is not None and before.is_done:
             is_ahead = before.started_ms > now_ms + self._day_ms  # the clock was wrong
-            if now_ms < due_ms(rule, before.started_ms, self._day_ms) and not is_ahead:
+            if now_ms < next_report_due_ms(rule, before.started_ms, self._day_ms) and not is_ahead:
                 return
             before = None
         target, packed = await self._target(source, rule), pack_inventories((rule,))
-        record = ReportRecord(started_ms=now_ms, rule=packed, target=target.bucket_id)
+        record = InventoryReportRecord(started_ms=now_ms, rule=packed, target=target.bucket_id)
         if before is not None and (before.rule, before.target) == (record.rule, record.target):
             record = before
         revision = 0 if last is None else last.mod_revision
@@ -114,12 +122,12 @@ class InventoryReports:
         return target
 
 
-def _decode_progress(last: KeyValue | None) -> ReportRecord | None:
+def _decode_progress(last: KeyValue | None) -> InventoryReportRecord | None:
     """Decode a report's progress, or return None if it is missing or damaged."""
     if last is None:
         return None
     try:
-        return decode(ReportRecord, last.value)
+        return decode(InventoryReportRecord, last.value)
     except RecordError as error:
         log.warning("%r: %s", last.key, error)
         return None

@@ -23,7 +23,7 @@ from gateway.domain.lifecycle import (
 )
 from gateway.domain.notifications import SERVICE, EventCause
 from gateway.domain.object_lock import ObjectLock, is_locked
-from gateway.domain.storage_classes import ClassNotMapped
+from gateway.domain.storage_classes import StorageClassHasNoScheme
 from gateway.domain.transitions import (
     current_transition_target,
     has_transitions,
@@ -31,7 +31,7 @@ from gateway.domain.transitions import (
 )
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import is_unreplicated, queue_new_version
-from gateway.metadata.entries import BucketEntry, ObjectEntry, object_entry
+from gateway.metadata.entries import BucketEntry, ObjectEntry, decode_object_entry
 from gateway.metadata.errors import GarbageBacklogged, MetadataError
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.objects import event_queue, versions
@@ -50,7 +50,7 @@ from gateway.metadata.transactions import blob_groups
 from gateway.objects.errors import ObjectsError
 from ops.config.environment import LIFECYCLE_DAY_SECONDS
 from ops.keeper.intervals import seconds_from_environment
-from ops.keeper.repair.scheme_change import SchemeChange
+from ops.keeper.repair.scheme_change import ObjectReencoder
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import (
     DeleteRange,
@@ -58,8 +58,8 @@ from placement.metastore.interface import (
     Put,
     Range,
     Txn,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
 from placement.runtime.clock import Clock
 
@@ -74,7 +74,7 @@ _EVERY_SECONDS_MAX = 3600.0
 log = logging.getLogger("ostraka.keeper.lifecycle")
 
 
-def day_seconds() -> float:
+def lifecycle_day_seconds() -> float:
     """Return the length of a lifecycle day, which tests shorten through the environment."""
     return seconds_from_environment(LIFECYCLE_DAY_SECONDS, DAY_SECONDS, 0.1, DAY_SECONDS)
 
@@ -99,7 +99,7 @@ class LifecycleProgress:
     unreadable: int = 0
 
     @property
-    def acted_on(self) -> int:
+    def processed_record_count(self) -> int:
         """The number of records that were expired, aborted or transitioned."""
         ended = self.expired + self.noncurrent + self.markers + self.uploads
         return ended + self.transitioned + self.transitioned_noncurrent
@@ -131,11 +131,11 @@ class _Page(NamedTuple):
 class Lifecycle:
     """The background job that applies lifecycle rules, one page per call."""
 
-    def __init__(self, metadata: Metadata, clock: Clock, scheme_change: SchemeChange) -> None:
+    def __init__(self, metadata: Metadata, clock: Clock, scheme_change: ObjectReencoder) -> None:
         self._metadata = metadata
         self._clock = clock
         self._scheme_change = scheme_change
-        self._day_ms = int(day_seconds() * 1000)
+        self._day_ms = int(lifecycle_day_seconds() * 1000)
         self._steps: AsyncIterator[None] | None = None
         self._resume_key = b""
         """The key at which an interrupted pass resumes. Cleared once the pass reaches it."""
@@ -145,14 +145,14 @@ class Lifecycle:
 
     async def work(self) -> bool:
         """Process one page, and return whether the pass continues."""
-        steps, self._steps = self._steps or self._pass(), None
+        steps, self._steps = self._steps or self._run_lifecycle_pass(), None
         async for _ in steps:
             self._steps = steps
             return True
         self.progress.passes += 1
         return False
 
-    async def _pass(self) -> AsyncIterator[None]:
+    async def _run_lifecycle_pass(self) -> AsyncIterator[None]:
         start, end = await self._load_checkpoint(), prefix_end(keys.BUCKETS)
         while True:
             page = await self._metadata.metastore.range(Range(start, end, limit=PAGE_RECORDS))
@@ -202,7 +202,7 @@ class Lifecycle:
         await self._metadata.metastore.txn(Txn((), (Put(keys.LIFECYCLE, encode(position)),)))
         self._checkpoint_at = now
 
-    def _start_of(self, family: bytes) -> bytes | None:
+    def _first_key_to_process(self, family: bytes) -> bytes | None:
         """Return the first key to process under `family`, or None if the pass is past it."""
         begun = self._resume_key
         if begun[2:10] != family[2:10]:  # the saved position is in another bucket
@@ -214,26 +214,28 @@ class Lifecycle:
 
     async def _process_bucket(self, name: str) -> AsyncIterator[None]:
         entry = await self._metadata.buckets.read_unchecked(name)
-        objects = keys.objects_of(entry.bucket_id)
-        async for page in self._pages(entry, objects):
+        objects = keys.current_objects_prefix(entry.bucket_id)
+        async for page in self._scan_record_pages(entry, objects):
             staying = await self._expire_current(page)
             yield
             if has_transitions(page.rules):
                 async for _ in self._transition_current(page, staying):
                     yield
         if entry.record.versioning:
-            async for _ in self._process_versions(entry, keys.versions_of(objects)):
+            async for _ in self._process_versions(entry, keys.noncurrent_versions_prefix(objects)):
                 yield
-            async for page in self._pages(entry, keys.marker(objects)):
+            async for page in self._scan_record_pages(entry, keys.marker(objects)):
                 await self._expire_markers(page)
                 yield
-        async for page in self._pages(entry, keys.uploads_of(entry.bucket_id)):
+        async for page in self._scan_record_pages(
+            entry, keys.bucket_uploads_prefix(entry.bucket_id)
+        ):
             await self._abort_uploads(page)
             yield
 
-    async def _pages(self, entry: BucketEntry, family: bytes) -> AsyncIterator[_Page]:
+    async def _scan_record_pages(self, entry: BucketEntry, family: bytes) -> AsyncIterator[_Page]:
         """Yield pages of the records under `family`, while the bucket and its rules exist."""
-        start, end = self._start_of(family), prefix_end(family)
+        start, end = self._first_key_to_process(family), prefix_end(family)
         if start is None:
             return
         position = start
@@ -242,7 +244,7 @@ class Lifecycle:
             bucket, version = await self._metadata.metastore.read(
                 (Range(entry.key), Range(start, end, limit=PAGE_RECORDS))
             )
-            entry = self._metadata.buckets.require_same(
+            entry = self._metadata.buckets.require_same_bucket(
                 entry, bucket.kvs[0] if bucket.kvs else None
             )
             if not entry.lifecycle or not version.kvs:
@@ -254,12 +256,12 @@ class Lifecycle:
             position = start = last + b"\x00"
             # a version's expiry depends on the newer versions of its key
             if last.startswith(keys.VERSIONS):
-                position = keys.versions_of(keys.object_of(last))
+                position = keys.noncurrent_versions_prefix(keys.current_key_of_version(last))
 
     def _read(self, kv: KeyValue) -> ObjectEntry | None:
         """Decode an object record. If it is damaged, log and count that, and return None."""
         try:
-            return object_entry(kv.key, kv)
+            return decode_object_entry(kv.key, kv)
         except RecordError as error:
             self._count_unreadable(kv, error)
             return None
@@ -297,7 +299,7 @@ class Lifecycle:
             txn = blob_groups.delete_txn(
                 page.entry.unchanged, (ending,), self._clock.now_ms(), events
             )
-            self.progress.expired += await self._run(txn)
+            self.progress.expired += await self._run_transaction(txn)
         return staying
 
     async def _transition_current(
@@ -352,7 +354,7 @@ class Lifecycle:
             moved = fits and await self._scheme_change.swap(
                 version, wanted, (entry.unchanged,), events
             )
-        except ClassNotMapped:
+        except StorageClassHasNoScheme:
             moved = False  # the class has lost its scheme since the rule was created
         except (ObjectsError, OutcomeUnknown) as error:
             log.warning("%r was not transitioned to %s: %s", version.record_key, target, error)
@@ -370,36 +372,41 @@ class Lifecycle:
         if slot.object_revision != version.mod_revision:
             self.progress.skipped += 1
             return False
-        marker = commits.with_new_stamp(entry, commits.new_marker(entry), above=slot.order)
+        marker = commits.with_new_version_id_and_order(
+            entry, commits.new_delete_marker(entry), above=slot.order
+        )
         marker, _ = queue_new_version(entry, version.record_key, marker, EXPIRATION)
-        writes = versions.make_current(slot, marker, encode(marker), now_ms)
+        writes = versions.make_current_writes(slot, marker, encode(marker), now_ms)
         events = queue_event(
             entry, EXPIRATION, version.record_key, marker, now_ms, kind=MARKER_CREATED
         )
         compares = (entry.unchanged, *slot.compares, *null_version_compares(slot))
-        return await self._run(Txn(compares, writes.operations(events)))
+        return await self._run_transaction(Txn(compares, writes.operations(events)))
 
     async def _process_versions(self, entry: BucketEntry, family: bytes) -> AsyncIterator[None]:
         """Expire and transition noncurrent versions. Those of a key are listed newest first."""
         key, succeeded_ms, newer = b"", 0, 0
-        async for page in self._pages(entry, family):
+        async for page in self._scan_record_pages(entry, family):
             staying: list[_NoncurrentVersion] = []
             for kv in page.kvs:
                 version = self._read(kv)
-                object_key = keys.object_of(kv.key)
+                object_key = keys.current_key_of_version(kv.key)
                 if object_key != key:
                     key, newer = object_key, 0
-                    succeeded_ms = await self._current_since(object_key)
+                    succeeded_ms = await self._current_version_created_ms(object_key)
                 if version is None:
                     newer += 1  # keep `succeeded_ms`, which is an upper bound for the next version
                     continue
                 waits = is_unreplicated(page.entry, version.record)
                 if not waits and self._is_expired(page.rules, version, succeeded_ms, newer):
-                    compares = (page.entry.unchanged, unchanged(kv.key, kv.mod_revision))
+                    compares = (
+                        page.entry.unchanged,
+                        key_unchanged_condition(kv.key, kv.mod_revision),
+                    )
                     writes = versions.remove(version, self._clock.now_ms())
                     events = self._event_writes(page.entry, EXPIRATION, version, DELETED)
                     txn = Txn(compares, writes.operations(events))
-                    self.progress.noncurrent += await self._run(txn)
+                    self.progress.noncurrent += await self._run_transaction(txn)
                 elif not waits and not version.record.delete_marker:
                     staying.append(_NoncurrentVersion(version, succeeded_ms, newer))
                 succeeded_ms, newer = _became_current_ms(version.record), newer + 1
@@ -425,7 +432,7 @@ class Lifecycle:
             day_ms=self._day_ms,
         )
 
-    async def _current_since(self, object_key: bytes) -> int:
+    async def _current_version_created_ms(self, object_key: bytes) -> int:
         """Return when the current version was created. Without one, return the present time."""
         version = await self._metadata.metastore.get_many((object_key, keys.marker(object_key)))
         for kv in version:
@@ -444,7 +451,7 @@ class Lifecycle:
                 page.rules, version.key, modified_ms=modified_ms, now_ms=now_ms, day_ms=self._day_ms
             ):
                 continue
-            behind = keys.versions_of(keys.object_of(kv.key))
+            behind = keys.noncurrent_versions_prefix(keys.current_key_of_version(kv.key))
             others = await self._metadata.metastore.range(
                 Range(behind, prefix_end(behind), limit=1, keys_only=True)
             )
@@ -452,22 +459,24 @@ class Lifecycle:
                 continue
             # Compare the marker's revision, not its id, which a new object in a suspended bucket
             # would share.
-            slot = versions.KeyState(keys.object_of(kv.key), 0, kv.mod_revision, version)
+            slot = versions.KeyState(
+                keys.current_key_of_version(kv.key), 0, kv.mod_revision, version
+            )
             writes = versions.promote(slot, None, reduced_width=False, now_ms=now_ms)
             events = self._event_writes(page.entry, EXPIRATION, version, DELETED)
             txn = Txn((page.entry.unchanged, *slot.compares), writes.operations(events))
-            self.progress.markers += await self._run(txn)
+            self.progress.markers += await self._run_transaction(txn)
 
     async def _abort_uploads(self, page: _Page) -> None:
         for kv in page.kvs:
             try:
-                upload = uploads.upload_entry(kv)
+                upload = uploads.decode_upload_entry(kv)
             except RecordError as error:
                 self._count_unreadable(kv, error)
                 continue
             assert upload is not None
             record, now_ms = upload.record, self._clock.now_ms()
-            key = keys.key_of_object(keys.object_of_upload(kv.key)).decode()
+            key = keys.s3_key_of_record_key(keys.object_key_of_upload(kv.key)).decode()
             due = upload_expiry(page.rules, key, begun_ms=record.created_ms, day_ms=self._day_ms)
             if due is not None and due.at_ms <= now_ms and record.state == "open":
                 try:
@@ -484,7 +493,7 @@ class Lifecycle:
             entry, cause, version.record_key, version.record, self._clock.now_ms(), kind=kind
         )
 
-    async def _run(self, txn: Txn) -> bool:
+    async def _run_transaction(self, txn: Txn) -> bool:
         try:
             done = (await self._metadata.transactions.run(txn)).succeeded
         except (GarbageBacklogged, OutcomeUnknown):

@@ -6,11 +6,17 @@ from typing import Final
 from gateway.metadata import keys
 from gateway.metadata.records import encode
 from gateway.metadata.store import Metadata
-from ops.history.sizes import SizeHistory, SizeSample, decode_samples, is_due, thin_samples
+from ops.history.sizes import (
+    SizeHistory,
+    SizeSample,
+    decode_samples,
+    downsample_size_history,
+    is_size_sample_due,
+)
 from ops.store.drive_reports import collect_drive_reports
 from placement.ids import DriveId
 from placement.metastore.interface import DeleteRange, Operation, Put, Txn
-from placement.metastore.pages import all_under
+from placement.metastore.pages import iter_keys_with_prefix
 from placement.runtime.clock import Clock
 from storage_node.interface import LOST, NodeInterface
 
@@ -49,11 +55,14 @@ class SizeSamples:
             if not self._left:
                 await self._sample_drives(now)
             return bool(self._left)
-        if not is_due(self._begun_at, now) or not self._metadata.quotas.mirror.is_loaded:
+        if (
+            not is_size_sample_due(self._begun_at, now)
+            or not self._metadata.quotas.mirror.is_loaded
+        ):
             return False
         (found,) = await self._metastore.get_many([keys.SPACE])
         self._begun_at = now
-        if (known := decode_samples(found)) and not is_due(known[-1].at_seconds, now):
+        if (known := decode_samples(found)) and not is_size_sample_due(known[-1].at_seconds, now):
             return False
         self._left = list(self._metadata.quotas.usage)
         await self._delete_other_histories(self._left)
@@ -72,7 +81,9 @@ class SizeSamples:
             if usage is None or (known and known[-1].size_bytes == usage.amount.size_bytes):
                 continue
             new = SizeSample(at_seconds=now, size_bytes=usage.amount.size_bytes)
-            changes.append(Put(name, encode(SizeHistory(samples=thin_samples((*known, new), now)))))
+            changes.append(
+                Put(name, encode(SizeHistory(samples=downsample_size_history((*known, new), now))))
+            )
         if changes:
             await self._metastore.txn(Txn((), tuple(changes)))
 
@@ -81,7 +92,7 @@ class SizeSamples:
         counted = {keys.size_history(bucket) for bucket in buckets}
         deletions = [
             DeleteRange(kv.key)
-            async for kv in all_under(self._metastore, keys.SIZES, page_keys=PAGE_KEYS)
+            async for kv in iter_keys_with_prefix(self._metastore, keys.SIZES, page_keys=PAGE_KEYS)
             if kv.key not in counted
         ]
         for start in range(0, len(deletions), BUCKETS_PER_TXN):
@@ -101,5 +112,5 @@ class SizeSamples:
         free = sum(report.free_bytes for report in reports)
         (found,) = await self._metastore.get_many([keys.SPACE])
         new = SizeSample(at_seconds=now, size_bytes=capacity - free, capacity_bytes=capacity)
-        history = SizeHistory(samples=thin_samples((*decode_samples(found), new), now))
+        history = SizeHistory(samples=downsample_size_history((*decode_samples(found), new), now))
         await self._metastore.txn(Txn((), (Put(keys.SPACE, encode(history)),)))

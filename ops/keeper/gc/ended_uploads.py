@@ -10,7 +10,7 @@ from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
 
 
-class EndedUploads:
+class CompletedUploadCleanup:
     """The background job that tidies completed uploads. It keeps one timestamp for each of them."""
 
     def __init__(self, metastore: Metastore, clock: Clock) -> None:
@@ -27,5 +27,5 @@ class EndedUploads:
             since = seen[revision_key] = self._seen.get(revision_key, now)
             return int((now - since) * 1000)
 
-        await uploads.clean_up_stale(self._metastore, age_ms)
+        await uploads.clean_up_stale_uploads(self._metastore, age_ms)
         self._seen = seen  # drops uploads that changed or were deleted

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from gateway.metadata import keys
 from gateway.metadata.multipart.uploads import delete_part_records, remaining_parts
 from gateway.metadata.records import BlobRef, GarbageRecord, RecordError, decode
-from gateway.metadata.transactions.blob_groups import claim, confirm_claims
+from gateway.metadata.transactions.blob_groups import claim, confirm_garbage_claims
 from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
 from gateway.objects.manifest import decode_parts
@@ -29,10 +29,10 @@ from placement.metastore.interface import (
     Metastore,
     Range,
     Txn,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
-from placement.metastore.pages import pages_under
+from placement.metastore.pages import iter_pages_with_prefix
 from placement.runtime.clock import Clock
 from storage_node.interface import NodeInterface, ShardId
 
@@ -99,7 +99,7 @@ class GarbageCollector:
                     entry = GarbageEntryState(self._clock.monotonic(), kv.mod_revision)
                 seen[kv.key] = entry
             entries = [(kv, seen[kv.key]) for kv in page.kvs]
-            busy = await self._advance(entries, kept) or busy
+            busy = await self._process_queue_entries(entries, kept) or busy
             pending += sum(not entry.done for _, entry in entries)
             waiting = waiting or any(entry.done for _, entry in entries)
             await self.waiting.update(self._done)
@@ -113,7 +113,7 @@ class GarbageCollector:
             await self._windows.advance()
         return busy
 
-    async def _advance(
+    async def _process_queue_entries(
         self, entries: Sequence[tuple[KeyValue, GarbageEntryState]], kept: dict[bytes, int]
     ) -> bool:
         """Delete the shards of due entries and drop expired entries. Return True if any were
@@ -132,7 +132,9 @@ class GarbageCollector:
             elif age >= RETENTION_SECONDS and self._windows.closed_since(kv.mod_revision):
                 over.append(kv)
         for start in range(0, len(over), ENTRIES_AT_ONCE):
-            await asyncio.gather(*map(self._drop, over[start : start + ENTRIES_AT_ONCE]))
+            await asyncio.gather(
+                *map(self._drop_queue_entry, over[start : start + ENTRIES_AT_ONCE])
+            )
         if due:
             # Check after the grace period, by which time every long read has registered itself.
             read = await self._groups_being_read()
@@ -146,7 +148,9 @@ class GarbageCollector:
     async def _groups_being_read(self) -> dict[bytes, int]:
         """Return the sizes of the groups that long reads are using, by garbage queue key."""
         sizes: dict[bytes, int] = {}
-        async for page in pages_under(self._metastore, keys.LONG_READS, page_keys=PAGE_ENTRIES):
+        async for page in iter_pages_with_prefix(
+            self._metastore, keys.LONG_READS, page_keys=PAGE_ENTRIES
+        ):
             for kv in page.kvs:
                 sizes[keys.garbage(keys.group_of_long_read(kv.key))] = int.from_bytes(
                     kv.value, "big"
@@ -161,7 +165,7 @@ class GarbageCollector:
         blobs: list[BlobRef] = []
         claimed: list[GarbageEntryState] = []
         failed: BaseException | None = None
-        await confirm_claims(
+        await confirm_garbage_claims(
             self._metastore,
             [
                 kv.key
@@ -254,9 +258,9 @@ class GarbageCollector:
         if found:
             await delete_part_records(self._metastore, upload_id)
 
-    async def _drop(self, kv: KeyValue) -> None:
+    async def _drop_queue_entry(self, kv: KeyValue) -> None:
         dropped = await self._metastore.txn(
-            Txn((unchanged(kv.key, kv.mod_revision),), (DeleteRange(kv.key),))
+            Txn((key_unchanged_condition(kv.key, kv.mod_revision),), (DeleteRange(kv.key),))
         )
         if dropped.succeeded:
             self._done -= 1

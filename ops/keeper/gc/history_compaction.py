@@ -8,7 +8,7 @@ import contextlib
 from collections import deque
 
 from gateway.metadata import keys
-from placement.errors import Compacted
+from placement.errors import RevisionCompacted
 from placement.metastore.interface import Metastore, Range
 from placement.runtime.clock import Clock
 
@@ -41,6 +41,6 @@ class HistoryCompaction:
             revision = self._seen.popleft()[1]
         if revision > self._compacted:
             # The previous leader may have compacted further.
-            with contextlib.suppress(Compacted):
+            with contextlib.suppress(RevisionCompacted):
                 await self._metastore.compact(revision)
             self._compacted = revision

@@ -25,9 +25,9 @@ from placement.metastore.interface import (
     Operation,
     Put,
     Txn,
-    unchanged,
+    key_unchanged_condition,
 )
-from placement.metastore.pages import all_under
+from placement.metastore.pages import iter_keys_with_prefix
 
 PAGE_ENTRIES = 1000
 
@@ -85,7 +85,7 @@ async def read_sweep_state(metastore: Metastore) -> tuple[SweepState, int]:
 async def write_sweep_state(metastore: Metastore, state: SweepState, revision: int) -> int | None:
     """Replace the state read at `revision`. Return the new revision, or None if it has changed."""
     result = await metastore.txn(
-        Txn((unchanged(keys.SWEEP, revision),), (Put(keys.SWEEP, encode(state)),))
+        Txn((key_unchanged_condition(keys.SWEEP, revision),), (Put(keys.SWEEP, encode(state)),))
     )
     return result.revision if result.succeeded else None
 
@@ -97,7 +97,7 @@ async def read_ledger(metastore: Metastore) -> OrphanLedger:
     settings = StoreSettings() if found is None else decode(StoreSettings, found.value)
     quarantined: dict[BlobId, float] = {}
     invalid: list[BlobId] = []
-    async for kv in all_under(metastore, keys.QUARANTINE, page_keys=PAGE_ENTRIES):
+    async for kv in iter_keys_with_prefix(metastore, keys.QUARANTINE, page_keys=PAGE_ENTRIES):
         blob, at_seconds = BlobId(kv.key.removeprefix(keys.QUARANTINE)), _quarantined_at(kv)
         if at_seconds is None or at_seconds > state.clock_seconds:
             invalid.append(blob)

@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Mapping
 
-from ops.keeper.blob_usage import ref_of
+from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes
 from ops.keeper.repair.placement_view import PlacementView, choose_destination
 from ops.keeper.repair.shard_rebuild import (
@@ -35,7 +35,7 @@ async def move_off_leaving_drives(
     a blob that is unreadable already cannot be rebuilt, and are deleted.
     """
     leaving = leaving_drives(view)
-    ref = ref_of(orphan.shards[0].envelope)
+    ref = blob_ref_from_envelope(orphan.shards[0].envelope)
     sources = {s.shard.index: RebuildSource(s.node, s.drive, s.shard.index) for s in orphan.shards}
     staying = {held.shard.index for held in orphan.shards if held.drive not in leaving}
     taken = {held.drive for held in orphan.shards}

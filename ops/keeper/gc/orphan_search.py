@@ -13,11 +13,16 @@ from gateway.metadata import keys
 from gateway.metadata.multipart import uploads
 from gateway.metadata.records import ObjectRecord, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart
-from gateway.metadata.transactions.blob_groups import blobs_of, claim, confirm_claims
+from gateway.metadata.transactions.blob_groups import blobs_of, claim, confirm_garbage_claims
 from gateway.objects.interface import Objects
-from ops.keeper.blob_usage import BlobUsage, claim_snapshot_part, ref_of, usage_of
+from ops.keeper.blob_usage import (
+    BlobUsage,
+    blob_ref_from_envelope,
+    claim_snapshot_part,
+    look_up_blob_usage,
+)
 from ops.keeper.gc.garbage import delete_blobs
-from ops.keeper.part_tables import PartTables
+from ops.keeper.part_tables import PartTableCache
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes, correct_envelopes, read_blob_envelopes
 from ops.keeper.repair.shard_rebuild import ShardRebuildError
 from placement.ids import BlobId
@@ -60,7 +65,7 @@ class OrphanSearch:
     ) -> None:
         """Without `objects`, part tables are not read and all their parts count as used."""
         self._metastore = metastore
-        self._tables = None if objects is None else PartTables(objects)
+        self._tables = None if objects is None else PartTableCache(objects)
         self._nodes = nodes
         self._clock = clock
         self._claimed: set[bytes] = set()
@@ -105,7 +110,7 @@ class OrphanSearch:
         if BlobUsage.QUEUED in usages:
             return NotOrphanReason.SETTLED
         if len(usages) > 1:
-            await self._correct(found, usages)
+            await self._correct_minority_envelopes(found, usages)
             return NotOrphanReason.UNDECIDED
         if BlobUsage.USED in usages:
             return NotOrphanReason.SETTLED
@@ -122,7 +127,7 @@ class OrphanSearch:
         """Claim an orphan and delete its shards. Return their number, or 0 if the claim failed."""
         if not await self._claim(envelope):
             return 0
-        deleted = await delete_blobs(self._nodes, [ref_of(envelope)])
+        deleted = await delete_blobs(self._nodes, [blob_ref_from_envelope(envelope)])
         log.info("orphan blob %s removed", envelope.blob.hex())
         return deleted
 
@@ -130,16 +135,16 @@ class OrphanSearch:
         if envelope.owner_key.startswith(keys.SNAPSHOT_PARTS):
             return await claim_snapshot_part(self._metastore, envelope)
         if envelope.owner_key.startswith(keys.UPLOADS):
-            claimed = await uploads.claim_blob(
+            claimed = await uploads.claim_blob_for_deletion(
                 self._metastore,
                 envelope.owner_key,
                 envelope.blob,
                 now_ms=self._clock.now_ms(),
                 record=envelope.record,
-                table_names=self._table_names,
+                table_names=self._part_table_check,
             )
             if claimed:
-                await confirm_claims(self._metastore, [keys.garbage(envelope.blob)])
+                await confirm_garbage_claims(self._metastore, [keys.garbage(envelope.blob)])
             return claimed
         if envelope.group not in self._claimed:
             txn = await claim(
@@ -147,11 +152,13 @@ class OrphanSearch:
             )
             if txn is None or not (await self._metastore.txn(txn)).succeeded:
                 return False
-            await confirm_claims(self._metastore, [keys.garbage(envelope.group)])
+            await confirm_garbage_claims(self._metastore, [keys.garbage(envelope.group)])
             self._claimed.add(envelope.group)
         return True
 
-    async def _correct(self, found: BlobEnvelopes, usages: Sequence[BlobUsage]) -> None:
+    async def _correct_minority_envelopes(
+        self, found: BlobEnvelopes, usages: Sequence[BlobUsage]
+    ) -> None:
         """Rewrite shards that disagree with the majority, preferring owners that use the blob."""
         groups = found.by_owner
         used = [
@@ -227,16 +234,19 @@ class OrphanSearch:
         """Look up whether the owner named in the envelope uses the blob."""
         if envelope.group in self._claimed:
             return BlobUsage.ORPHAN
-        return await usage_of(
-            self._metastore, envelope, now_ms=self._clock.now_ms(), table_names=self._table_names
+        return await look_up_blob_usage(
+            self._metastore,
+            envelope,
+            now_ms=self._clock.now_ms(),
+            table_names=self._part_table_check,
         )
 
     @property
-    def _table_names(self) -> uploads.PartTableCheck | None:
+    def _part_table_check(self) -> uploads.PartTableCheck | None:
         return None if self._tables is None else self._tables.lists_blob
 
 
 def _likely_owner_key(envelope: ShardEnvelope) -> bytes:
     """Return the key of the record that most likely refers to the envelope's blob."""
     owner_key = envelope.owner_key
-    return keys.object_of_upload(owner_key) if owner_key.startswith(keys.UPLOADS) else owner_key
+    return keys.object_key_of_upload(owner_key) if owner_key.startswith(keys.UPLOADS) else owner_key

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from gateway.objects.interface import Objects
-from ops.keeper.blob_usage import BlobUsage, ref_of
+from ops.keeper.blob_usage import BlobUsage, blob_ref_from_envelope
 from ops.keeper.gc import orphan_rules
 from ops.keeper.gc.orphan_ledger import (
     OrphanLedger,
@@ -79,7 +79,7 @@ class SweepProgress:
 
 
 @dataclass(slots=True)
-class _Scan:
+class _SweepPassState:
     """The state of one sweep pass. Its size is bounded by the size of the ledger."""
 
     ledger: OrphanLedger
@@ -160,7 +160,7 @@ class Sweep:
         began, began_ms = self._clock.monotonic(), self._clock.now_ms()
         self._swept_epoch = self._view().placement.map.epoch
         ledger = await read_ledger(self._metastore)
-        scan = _Scan(
+        scan = _SweepPassState(
             ledger,
             OrphanSearch(self._metastore, self._nodes, self._clock, self._objects),
             OrphanCount(len(self._view().placement.map.drives), ledger.state.previous_pass_ms),
@@ -188,7 +188,9 @@ class Sweep:
             if report.condition not in LOST
         ]
 
-    async def _scan_drive(self, scan: _Scan, node: NodeInterface, report: DriveReport) -> None:
+    async def _scan_drive(
+        self, scan: _SweepPassState, node: NodeInterface, report: DriveReport
+    ) -> None:
         after: ShardId | None = None
         is_low, is_leaving = is_low_on_space(report), report.drive in leaving_drives(self._view())
         while not scan.must_halt and (page := await node.list(report.drive, after, PAGE_SHARDS)):
@@ -207,19 +209,21 @@ class Sweep:
                 self.progress.left = max(self.progress.left - len(page), 0)
             after = page[-1].shard
 
-    async def _classify(self, scan: _Scan, suspect: SuspectShard) -> bool:
+    async def _classify(self, scan: _SweepPassState, suspect: SuspectShard) -> bool:
         """Classify a suspect shard. Return whether its blob belongs in the ledger."""
         blob, envelope = suspect.info.shard.blob, suspect.envelope
         if blob in scan.orphans or blob in scan.undecided:
             return blob in scan.orphans
         if envelope is not None and blob in scan.ledger.quarantined:
             return await scan.search.usage(envelope) is BlobUsage.ORPHAN
-        unseen = self._unseen_drives()
-        orphan = await self._examine(scan, blob)
+        unseen = self._count_unlistable_drives()
+        orphan = await self._examine_suspect_blob(scan, blob)
         if orphan is None:
             return False
         envelope, shards = orphan.shards[0].envelope, len({s.shard.index for s in orphan.shards})
-        if is_unreadable_remnant(ref_of(envelope), shards, max(unseen, self._unseen_drives())):
+        if is_unreadable_remnant(
+            blob_ref_from_envelope(envelope), shards, max(unseen, self._count_unlistable_drives())
+        ):
             self.progress.removed += await scan.search.delete(envelope)
             return False
         if not scan.ledger.state.resumed:
@@ -230,7 +234,9 @@ class Sweep:
         scan.new.add(blob)
         return True
 
-    async def _examine(self, scan: _Scan, blob: BlobId) -> BlobEnvelopes | None:
+    async def _examine_suspect_blob(
+        self, scan: _SweepPassState, blob: BlobId
+    ) -> BlobEnvelopes | None:
         # Shards from before a node's start have no known age, so this process's uptime counts too.
         is_starting = self._clock.monotonic() - self._started < GRACE_SECONDS
         found = await scan.search.examine(blob, GRACE_SECONDS)
@@ -241,7 +247,7 @@ class Sweep:
             return None
         return None if isinstance(found, NotOrphanReason) else found
 
-    def _unseen_drives(self) -> int:
+    def _count_unlistable_drives(self) -> int:
         """Return how many drives may hold shards that cannot be listed now."""
         view = self._view()
         return sum(
@@ -249,7 +255,7 @@ class Sweep:
             for drive in view.placement.map.drives
         )
 
-    async def _halt(self, scan: _Scan) -> None:
+    async def _halt(self, scan: _SweepPassState) -> None:
         """Record that the pass stopped. The ledger's clock is paused until a pass completes."""
         log.error(
             "the sweep is halted: it found at least %d objects on the drives that no record refers"
@@ -262,10 +268,10 @@ class Sweep:
         if state != scan.ledger.state:
             await write_sweep_state(self._metastore, state, scan.ledger.revision)
 
-    async def _finish(self, scan: _Scan, began: float, began_ms: int) -> None:
+    async def _finish(self, scan: _SweepPassState, began: float, began_ms: int) -> None:
         """Update the ledger, delete expired orphans, and move the rest off leaving drives."""
         ledger = scan.ledger
-        if not await self._advance_clock(scan, began, began_ms):
+        if not await self._advance_ledger_clock(scan, began, began_ms):
             return
         now = ledger.state.clock_seconds
         await remove_entries(
@@ -284,7 +290,7 @@ class Sweep:
         await remove_entries(self._metastore, sorted(deleted - scan.new))
         await add_entries(self._metastore, sorted(scan.new - deleted), now)
         for blob in sorted(scan.on_leaving_drives - deleted):
-            if (orphan := await self._examine(scan, blob)) is not None:
+            if (orphan := await self._examine_suspect_blob(scan, blob)) is not None:
                 await move_off_leaving_drives(orphan, self._view(), self._nodes)
         kept = [size for blob, size in scan.orphans.items() if blob not in deleted]
         self._drives_with_orphans = scan.drives if kept or scan.overflow else set()
@@ -293,7 +299,9 @@ class Sweep:
         self.progress.halted_orphans = 0
         self.progress.reclaimed_early_blobs = ledger.state.reclaimed_early_blobs
 
-    async def _advance_clock(self, scan: _Scan, began: float, began_ms: int) -> bool:
+    async def _advance_ledger_clock(
+        self, scan: _SweepPassState, began: float, began_ms: int
+    ) -> bool:
         """Save the state after a complete scan. Return False if another process changed it."""
         ledger, old = scan.ledger, scan.ledger.state
         is_idle = not (
@@ -332,11 +340,11 @@ class Sweep:
         self._last_save = (revision, saved_at)
         return True
 
-    async def _delete(self, scan: _Scan, blobs: set[BlobId]) -> set[BlobId]:
+    async def _delete(self, scan: _SweepPassState, blobs: set[BlobId]) -> set[BlobId]:
         """Delete the blobs that are still orphans now, and return them."""
         deleted: set[BlobId] = set()
         for blob in sorted(blobs):
-            orphan = await self._examine(scan, blob)
+            orphan = await self._examine_suspect_blob(scan, blob)
             if orphan is not None and (
                 shards := await scan.search.delete(orphan.shards[0].envelope)
             ):

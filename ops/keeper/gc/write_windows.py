@@ -10,8 +10,8 @@ from placement.metastore.interface import (
     Range,
     Txn,
     absent,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
 from placement.runtime.clock import Clock
 
@@ -53,7 +53,7 @@ class WriteWindowTracker:
         if self._open:
             newest = self._open[-1]
             number = keys.window_number(newest.key) + 1
-            preconditions = (unchanged(newest.key, newest.mod_revision),)
+            preconditions = (key_unchanged_condition(newest.key, newest.mod_revision),)
         closing = tuple(DeleteRange(kv.key) for kv in self._open[:-1])
         opening = [Put(keys.window(number), b"\x01")]
         if number == 1:

@@ -17,10 +17,10 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import asdict, dataclass
 from typing import Any, Final, NamedTuple
 
-from gateway.domain.broker_addresses import system_of
+from gateway.domain.broker_addresses import broker_system_for_url
 from gateway.http_client.webhook import DeliveryFailed
 from gateway.metadata import keys
-from gateway.metadata.errors import UnsealFailed
+from gateway.metadata.errors import SecretDecryptionFailed
 from gateway.metadata.objects.event_queue import EventRecord
 from gateway.metadata.records import RecordError, decode
 from gateway.metadata.settings.destinations import DestinationRecord
@@ -38,7 +38,7 @@ from placement.metastore.interface import (
     Txn,
     prefix_end,
 )
-from placement.metastore.pages import groups_under
+from placement.metastore.pages import list_key_groups_with_prefix
 from placement.runtime.clock import Clock
 
 ROUND_EVENTS: Final = 100
@@ -113,7 +113,7 @@ class EventDelivery:
         waiting = await self._destinations_with_events()
         for name in self.deliveries.keys() - waiting:
             self.deliveries[name].waiting = 0
-        idle = [name for name in waiting if self._rounds.may_begin(name)]
+        idle = [name for name in waiting if self._rounds.can_start_round(name)]
         if idle:
             (cluster,) = await self._metadata.metastore.get_many([CLUSTER])
             if cluster is not None:
@@ -121,7 +121,7 @@ class EventDelivery:
                 # the incarnation.
                 self._incarnation = decode_membership(ClusterRecord, cluster.value).incarnation
             for name in idle:
-                self._rounds.begin(name, self._round(name))
+                self._rounds.begin(name, self._run_delivery_round(name))
         return await self._rounds.wait()
 
     async def close(self) -> None:
@@ -129,14 +129,14 @@ class EventDelivery:
         await self._rounds.close()
 
     async def _destinations_with_events(self) -> list[str]:
-        queues = await groups_under(
+        queues = await list_key_groups_with_prefix(
             self._metadata.metastore, keys.EVENTS, keys.queue_of_event, page_keys=_PAGE_KEYS
         )
         return [queue[len(keys.EVENTS) : -1].decode() for queue in queues]
 
-    async def _round(self, name: str) -> bool:
+    async def _run_delivery_round(self, name: str) -> bool:
         delivery = self.deliveries.setdefault(name, DestinationProgress())
-        events = keys.events_of(name)
+        events = keys.event_queue_prefix(name)
         try:
             destination = await self._metadata.destinations.read(name)
         # the events are delivered once an operator replaces the destination
@@ -147,11 +147,11 @@ class EventDelivery:
             delivery.dropped += await self._delete(events, prefix_end(events))
             self._rejected.pop(name, None)
             return False
-        queued, done, is_more = await self._page(name)
+        queued, done, is_more = await self._read_event_page(name)
         accepted, rejected, failure = await self._deliver(destination, queued)
         # Drop old events only after an attempt: with a clock that is ahead, every event looks too
         # old.
-        expired = [key for key in rejected if key < self._oldest_kept(name)]
+        expired = [key for key in rejected if key < self._expiry_cutoff_key(name)]
         done += accepted + expired
         for start in range(0, len(done), ROUND_EVENTS):
             ends = tuple(DeleteRange(key) for key in done[start : start + ROUND_EVENTS])
@@ -175,14 +175,14 @@ class EventDelivery:
             )
         return False
 
-    async def _page(self, name: str) -> tuple[list[_QueuedEvent], list[bytes], bool]:
+    async def _read_event_page(self, name: str) -> tuple[list[_QueuedEvent], list[bytes], bool]:
         """Return the next events, the keys of undecodable events, and whether more are queued.
 
         Reading continues past pages that hold only objects with rejected events. Those objects are
         sorted last.
         """
         rejected = self._rejected.setdefault(name, {})
-        start, end = keys.events_of(name), prefix_end(keys.events_of(name))
+        start, end = keys.event_queue_prefix(name), prefix_end(keys.event_queue_prefix(name))
         found: list[_QueuedEvent] = []
         damaged: list[bytes] = []
         while True:
@@ -215,11 +215,11 @@ class EventDelivery:
     ) -> tuple[list[bytes], list[bytes], str | None]:
         """Send events. Return the accepted keys, the rejected keys, and the last error."""
         try:
-            authorization = self._metadata.destinations.authorization_of(destination)
-        except UnsealFailed as error:
+            authorization = self._metadata.destinations.decrypt_credentials(destination)
+        except SecretDecryptionFailed as error:
             return [], [], str(error)
         target = EventTarget(destination.url, authorization)
-        to_broker = bool(system_of(destination.url))
+        to_broker = bool(broker_system_for_url(destination.url))
         size = BROKER_CONCURRENCY if to_broker else WEBHOOK_CONCURRENCY
         rejected = self._rejected[destination.name]
         accepted: list[bytes] = []
@@ -228,7 +228,7 @@ class EventDelivery:
         held: set[str] = set()
         for start in range(0, len(events), size):
             group = [each for each in events[start : start + size] if each.object_name not in held]
-            by_object = _by_object(group)
+            by_object = _group_events_by_object(group)
             outcomes = await asyncio.gather(
                 *(self._send_in_order(target, each, stops=to_broker) for each in by_object.values())
             )
@@ -271,16 +271,16 @@ class EventDelivery:
                 accepted.append(each)
         return accepted, rejected, failure
 
-    def _oldest_kept(self, name: str) -> bytes:
+    def _expiry_cutoff_key(self, name: str) -> bytes:
         """Return the queue key before which events are older than `AGE_SECONDS_MAX`."""
         oldest_ms = self._clock.now_ms() - AGE_SECONDS_MAX * 1000
-        return keys.events_of(name) + max(oldest_ms, 0).to_bytes(8, "big")
+        return keys.event_queue_prefix(name) + max(oldest_ms, 0).to_bytes(8, "big")
 
     async def _drop_excess(
         self, name: str, delivery: DestinationProgress, dropped: int = 0
     ) -> None:
         """Drop the oldest events of a full queue. `dropped` counts those dropped for age."""
-        events = keys.events_of(name)
+        events = keys.event_queue_prefix(name)
         waiting = await self._metadata.metastore.range(
             Range(events, prefix_end(events), count_only=True)
         )
@@ -321,7 +321,7 @@ def _decode_events(queued: Iterable[KeyValue]) -> tuple[list[_QueuedEvent], list
     return found, damaged
 
 
-def _by_object(events: list[_QueuedEvent]) -> dict[str, list[_QueuedEvent]]:
+def _group_events_by_object(events: list[_QueuedEvent]) -> dict[str, list[_QueuedEvent]]:
     found: dict[str, list[_QueuedEvent]] = {}
     for each in events:
         found.setdefault(each.object_name, []).append(each)

@@ -45,12 +45,12 @@ def encode_event_message(event: EventRecord, order: int) -> bytes:
         fields = {
             "EventName": f"s3:{event.event}",
             "Key": f"{event.bucket}/{event.key}",
-            "Records": [_record(event, order)],
+            "Records": [_build_event_record(event, order)],
         }
     return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode()
 
 
-def _record(event: EventRecord, order: int) -> dict[str, Any]:
+def _build_event_record(event: EventRecord, order: int) -> dict[str, Any]:
     return {
         "eventVersion": _VERSIONS.get(event.event.partition(":")[0], "2.1"),
         "eventSource": "aws:s3",
@@ -68,13 +68,13 @@ def _record(event: EventRecord, order: int) -> dict[str, Any]:
                 "ownerIdentity": {"principalId": event.owner},
                 "arn": f"arn:aws:s3:::{event.bucket}",
             },
-            "object": _object(event, order),
+            "object": _build_object_field(event, order),
         },
-        **_family_fields(event),
+        **_event_type_extra_fields(event),
     }
 
 
-def _family_fields(event: EventRecord) -> dict[str, Any]:
+def _event_type_extra_fields(event: EventRecord) -> dict[str, Any]:
     """Return the extra fields of lifecycle transition and replication events."""
     if event.event == TRANSITION:
         moved = {"destinationStorageClass": event.storage_class or "STANDARD"}
@@ -92,7 +92,7 @@ def _family_fields(event: EventRecord) -> dict[str, Any]:
     return {"replicationEventData": fields}
 
 
-def _object(event: EventRecord, order: int) -> dict[str, Any]:
+def _build_object_field(event: EventRecord, order: int) -> dict[str, Any]:
     """Return the `object` field. The key is form-encoded, and only writes report a size."""
     fields: dict[str, Any] = {"key": quote_plus(event.key, safe="/*")}
     family, _, kind = event.event.partition(":")

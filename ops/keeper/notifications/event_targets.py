@@ -1,13 +1,13 @@
 """Routes each event to its destination, which is a webhook or a message broker."""
 
-from gateway.domain.broker_addresses import system_of
+from gateway.domain.broker_addresses import broker_system_for_url
 from gateway.http_client.webhook import Webhook, WebhookClient
 from ops.keeper.notifications.brokers.connections import BrokerConnections
 from ops.keeper.notifications.brokers.interface import EventTarget
 from placement.runtime.clock import Clock
 
 
-class EventTargets:
+class EventSender:
     """Sends event messages to webhooks and brokers, and owns the process's connections to them."""
 
     def __init__(self, clock: Clock) -> None:
@@ -19,7 +19,7 @@ class EventTargets:
 
         `key` is the object's name, by which some brokers order messages.
         """
-        if system_of(target.url):
+        if broker_system_for_url(target.url):
             await self._brokers.publish(target, key, message)
         else:
             await self._webhooks.post(Webhook(target.url, target.authorization), message)

@@ -52,7 +52,7 @@ class DriveStateTimer:
         self._seen_at = now
         self._seconds = {drive: self._seconds.get(drive, -step) + step for drive in drives}
 
-    def longer_than(self, seconds: float) -> frozenset[DriveId]:
+    def drives_in_state_for(self, seconds: float) -> frozenset[DriveId]:
         """Return the drives that have been in the tracked state for at least `seconds`."""
         return frozenset(drive for drive, elapsed in self._seconds.items() if elapsed >= seconds)
 
@@ -61,7 +61,7 @@ class DriveStateTimer:
         return dict(self._seconds)
 
 
-class OfflineDrives:
+class OfflineDriveMonitor:
     """The background job that marks long-offline drives out, and marks returned drives back in."""
 
     def __init__(
@@ -123,13 +123,15 @@ class OfflineDrives:
         self._returns.observe(seen_at, _returned_drives(cluster_map, online))
         if not decides:
             return
-        if back := self._returns.longer_than(self._settled_seconds):
+        if back := self._returns.drives_in_state_for(self._settled_seconds):
             await self._mark_in(cluster_map, back)
-        if lost := self._absences.longer_than(self._grace_seconds):
+        if lost := self._absences.drives_in_state_for(self._grace_seconds):
             await self._mark_out(cluster_map, lost)
 
     async def _mark_in(self, cluster_map: ClusterMap, back: frozenset[DriveId]) -> None:
-        new = await self._change(cluster_map, lambda: return_to_service(cluster_map, back))
+        new = await self._publish_map_change(
+            cluster_map, lambda: return_to_service(cluster_map, back)
+        )
         if new is not None:
             self.taken_back += len(back)
             log.warning(
@@ -153,7 +155,7 @@ class OfflineDrives:
         if self._clock.monotonic() - self._held_back_at < self._settled_seconds:
             return
         used = {drive.drive_id for drive in cluster_map.drives if drive.state is DriveState.UP}
-        new = await self._change(
+        new = await self._publish_map_change(
             cluster_map, lambda: mark_out(cluster_map, lost, auto_out=lost & used)
         )
         if new is not None:
@@ -165,7 +167,7 @@ class OfflineDrives:
                 _format_ids(lost),
             )
 
-    async def _change(
+    async def _publish_map_change(
         self, cluster_map: ClusterMap, build: Callable[[], ClusterMap]
     ) -> ClusterMap | None:
         """Publish the map that `build` returns, or return None if `cluster_map` is outdated."""

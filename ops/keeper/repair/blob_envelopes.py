@@ -11,11 +11,11 @@ from dataclasses import dataclass
 import msgspec
 
 from gateway.metadata.records import BlobRef
-from ops.keeper.blob_usage import ref_of
+from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.repair.shard_rebuild import RebuildDestination, RebuildSource, rebuild_shard
 from placement.ids import BlobId, DriveId
 from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_envelope
-from storage_node.interface import NodeInterface, Outcome, ShardId, ShardInfo
+from storage_node.interface import NodeInterface, ShardId, ShardInfo, ShardOutcome
 
 log = logging.getLogger("ostraka.keeper.envelopes")
 
@@ -44,7 +44,9 @@ class StoredShard:
 
     def belongs_to(self, ref: BlobRef) -> bool:
         """Return whether the envelope describes this shard of the blob `ref`."""
-        return self.envelope.index == self.shard.index and ref_of(self.envelope) == ref
+        return (
+            self.envelope.index == self.shard.index and blob_ref_from_envelope(self.envelope) == ref
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,16 +99,16 @@ async def read_stored_shard(
 
 
 async def _decode_stat(
-    node: NodeInterface, drive: DriveId, shard: ShardId, result: ShardInfo | Outcome
+    node: NodeInterface, drive: DriveId, shard: ShardId, result: ShardInfo | ShardOutcome
 ) -> StoredShard | None:
-    if result is Outcome.MISSING or result is Outcome.DRIVE_FAILED:
+    if result is ShardOutcome.MISSING or result is ShardOutcome.DRIVE_FAILED:
         return None
     try:
-        envelope = decode_envelope(b"" if isinstance(result, Outcome) else result.envelope)
+        envelope = decode_envelope(b"" if isinstance(result, ShardOutcome) else result.envelope)
     except ValueError:
         await node.report_damage(drive, shard)
         return None
-    age_seconds = 0.0 if isinstance(result, Outcome) else result.age_seconds
+    age_seconds = 0.0 if isinstance(result, ShardOutcome) else result.age_seconds
     return StoredShard(node, drive, shard, envelope, age_seconds)
 
 
@@ -131,6 +133,6 @@ async def correct_envelopes(right: ShardEnvelope, all_shards: Sequence[StoredSha
         destination = RebuildDestination(
             held.node, held.drive, held.shard.index, encode_envelope(wanted)
         )
-        await rebuild_shard(ref_of(right), sources, destination)
+        await rebuild_shard(blob_ref_from_envelope(right), sources, destination)
         corrected += 1
     return corrected

@@ -31,8 +31,15 @@ from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
-from placement.metastore.interface import KeyValue, Metastore, Operation, Put, Txn, unchanged
-from placement.metastore.pages import pages_under
+from placement.metastore.interface import (
+    KeyValue,
+    Metastore,
+    Operation,
+    Put,
+    Txn,
+    key_unchanged_condition,
+)
+from placement.metastore.pages import iter_pages_with_prefix
 from storage_node.formats.shard import ShardEnvelope, decode_envelope
 from storage_node.interface import NodeInterface, ShardInfo
 
@@ -69,7 +76,7 @@ log = logging.getLogger("ostraka.keeper.records")
 
 
 @dataclass(slots=True)
-class DamagedRecords:
+class DamagedRecordRepair:
     """Collects the damaged metadata records that a shard scan finds, and repairs them afterward.
 
     `count` is the number that remained damaged after the last scan, and `left` names some of them.
@@ -101,7 +108,9 @@ class DamagedRecords:
         Return True if any record was repaired, in which case its blobs have yet to be scanned.
         """
         for family in _UNSCANNED_FAMILIES:
-            async for page in pages_under(self.metastore, family, page_keys=PAGE_RECORDS):
+            async for page in iter_pages_with_prefix(
+                self.metastore, family, page_keys=PAGE_RECORDS
+            ):
                 for kv in page.kvs:
                     if _try_decode(kv.key, kv.value) is None:
                         self.note(kv)
@@ -148,14 +157,18 @@ class DamagedRecords:
             record = msgspec.structs.replace(record, group_owner=owner_key)
             writes.append(Put(keys.reference(record.group, kv.key), b""))
         writes.append(Put(kv.key, encode(record)))
-        done = await self.metastore.txn(Txn((unchanged(kv.key, kv.mod_revision),), tuple(writes)))
+        done = await self.metastore.txn(
+            Txn((key_unchanged_condition(kv.key, kv.mod_revision),), tuple(writes))
+        )
         return done.succeeded
 
     async def _read_from_snapshots(self, found: Sequence[KeyValue]) -> dict[bytes, Record]:
         """Return the newest matching record in the metadata snapshots for each damaged key."""
         wanted = {kv.key: kv for kv in found}
         parts: list[SnapshotPart] = []
-        async for page in pages_under(self.metastore, keys.SNAPSHOT_PARTS, page_keys=1000):
+        async for page in iter_pages_with_prefix(
+            self.metastore, keys.SNAPSHOT_PARTS, page_keys=1000
+        ):
             for kv in page.kvs:
                 try:
                     parts.append(decode(SnapshotPart, kv.value))
@@ -256,6 +269,6 @@ def _may_be_original(record: Record, damaged: bytes) -> bool:
 
 def format_record_key(key: bytes) -> str:
     if key.startswith((keys.OBJECTS, keys.MARKERS, keys.VERSIONS)):
-        plain = keys.key_of_object(keys.object_of(key)).decode(errors="replace")
+        plain = keys.s3_key_of_record_key(keys.current_key_of_version(key)).decode(errors="replace")
         return f"{plain} in bucket {key[2:10].hex()}"
     return key.decode(errors="replace") if key.startswith(_UNSCANNED_FAMILIES) else repr(key)

@@ -12,7 +12,7 @@ from placement.codec import codec_for
 from placement.ids import BlobId
 from placement.runtime.clock import Randomness
 from storage_node.formats.shard import ShardEnvelope
-from storage_node.interface import GetShard, Outcome, ShardId
+from storage_node.interface import GetShardRequest, ShardId, ShardOutcome
 
 STRIPES_PER_STEP = 4
 
@@ -111,8 +111,8 @@ async def _decode(
     for index in {index for some in chosen for index in some}:
         source = sources[index]
         shard = ShardId(BlobId(ref.blob), index)
-        (body,) = await source.node.get([GetShard(source.drive, shard, start, length)])
-        if isinstance(body, Outcome):
+        (body,) = await source.node.get([GetShardRequest(source.drive, shard, start, length)])
+        if isinstance(body, ShardOutcome):
             raise _ShardUnreadable
         fragments = verified_fragments(geometry, body, first, last, shard)
         if fragments is None:

@@ -25,7 +25,7 @@ from ops.keeper.repair.repair import RepairProgress
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId
-from placement.map_changes import MapChangeError, close_epochs
+from placement.map_changes import MapChangeError, close_earlier_epochs
 from placement.membership.records import DRIVES, DriveRecord, decode
 from placement.metastore.interface import Compare, Metastore, Range, prefix_end
 from storage_node.interface import LOST, DriveCondition, NodeInterface
@@ -44,7 +44,7 @@ ReadDriveConditions = Callable[[], Awaitable[Mapping[DriveId, str]]]
 """Returns the current condition of each drive that reports one."""
 
 
-def registered_conditions(metastore: Metastore) -> ReadDriveConditions:
+def cluster_drive_conditions_reader(metastore: Metastore) -> ReadDriveConditions:
     """Return a function that reads the drive conditions that a cluster's nodes have registered."""
 
     async def read() -> dict[DriveId, str]:
@@ -55,7 +55,7 @@ def registered_conditions(metastore: Metastore) -> ReadDriveConditions:
     return read
 
 
-def reported_conditions(node: NodeInterface) -> ReadDriveConditions:
+def local_drive_conditions_reader(node: NodeInterface) -> ReadDriveConditions:
     """Return a function that reads the drive conditions from the single node of `serve`.
 
     `serve` never marks a drive out automatically, so a lost drive counts as offline until it
@@ -71,7 +71,7 @@ def reported_conditions(node: NodeInterface) -> ReadDriveConditions:
     return read
 
 
-def uncovered_drives(
+def incompletely_scanned_drives(
     cluster: ClusterMap, conditions: Mapping[DriveId, str], covered: Collection[DriveId]
 ) -> frozenset[DriveId]:
     """Return the drives that are not out and that a shard scan missed or saw only in part.
@@ -121,7 +121,7 @@ class EpochClosing:
         cluster_map, _ = await self._maps.current()
         if cluster_map is None or not cluster_map.open_epochs:
             return
-        unseen = progress.unseen | uncovered_drives(
+        unseen = progress.unseen | incompletely_scanned_drives(
             cluster_map, await self._conditions(), progress.covered
         )
         if unseen:
@@ -132,7 +132,7 @@ class EpochClosing:
         def edit(cluster_map: ClusterMap) -> ClusterMap:
             if cluster_map.epoch != verified or not cluster_map.open_epochs:
                 raise MapChangeError("no epoch is open, or the cluster map changed")
-            return close_epochs(cluster_map)
+            return close_earlier_epochs(cluster_map)
 
         try:
             new = await self._maps.change(edit, self._leadership_compares())

@@ -25,7 +25,7 @@ class PlacementView:
     lost: frozenset[DriveId] = frozenset()
 
     @property
-    def writable_count(self) -> int:
+    def writable_drive_count(self) -> int:
         """The number of online drives that receive new shards, excluding draining and out
         drives.
         """

@@ -17,9 +17,9 @@ import msgspec
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
 from gateway.objects.interface import Objects
-from ops.keeper.blob_usage import BlobUsage, ref_of, usage_of
+from ops.keeper.blob_usage import BlobUsage, blob_ref_from_envelope, look_up_blob_usage
 from ops.keeper.repair.blob_envelopes import StoredShard, read_blob_envelopes, read_stored_shard
-from ops.keeper.repair.damaged_records import DamagedRecords
+from ops.keeper.repair.damaged_records import DamagedRecordRepair
 from ops.keeper.repair.placement_view import (
     PlacementView,
     choose_destination,
@@ -42,7 +42,14 @@ from placement.cluster_map import MapDrive
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
 from placement.membership.leadership import NO_TERM
-from placement.metastore.interface import DeleteRange, Metastore, Range, Txn, prefix_end, unchanged
+from placement.metastore.interface import (
+    DeleteRange,
+    Metastore,
+    Range,
+    Txn,
+    key_unchanged_condition,
+    prefix_end,
+)
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import gather_all
 from storage_node.formats.shard import ShardEnvelope, encode_envelope
@@ -128,7 +135,7 @@ class RepairProgress:
         known = max(self.missing, self.reported)
         return max(known, 1) if self.due else known
 
-    def pending_with(self, live: frozenset[DriveId]) -> int:
+    def pending_shard_count(self, live: frozenset[DriveId]) -> int:
         """Return the number of missing shards, but at least 1 if a `live` drive has not been
         scanned.
 
@@ -167,7 +174,7 @@ class Repair:
         self.progress = RepairProgress()
         self.redundancy = ToleranceCounts(metastore, objects, nodes, lambda: view().awaited, clock)
         """Receives the redundancy count of every complete scan."""
-        self.damaged_records = DamagedRecords(metastore, objects, nodes)
+        self.damaged_records = DamagedRecordRepair(metastore, objects, nodes)
         self._fenced_nodes: set[str] = set()
         self._moved_some = False
         self._needs_retry = False
@@ -227,17 +234,17 @@ class Repair:
         Marks of drives that are waited for, and of the slots in `ignored_slots`, are ignored.
         """
         start, end = keys.DAMAGE, prefix_end(keys.DAMAGE)
-        ignored_slots |= self._awaited_slots()
+        ignored_slots |= self._temporarily_offline_slots()
         limit = MARKS_PER_PAGE if ignored_slots else 1
         while True:
             found = await self._metastore.range(Range(start, end, limit=limit, keys_only=True))
-            if any(keys.marked_slot(kv.key) not in ignored_slots for kv in found.kvs):
+            if any(keys.slot_of_damage_mark(kv.key) not in ignored_slots for kv in found.kvs):
                 return True
             if not found.more:
                 return False
             start = found.kvs[-1].key + b"\x00"
 
-    def _awaited_slots(self) -> frozenset[bytes]:
+    def _temporarily_offline_slots(self) -> frozenset[bytes]:
         """Return the encoded map slots of the offline drives that are expected to come back."""
         view = self._view()
         return encode_slots(view, view.awaited)
@@ -261,16 +268,18 @@ class Repair:
         scan.
         """
         start, end = keys.DAMAGE, prefix_end(keys.DAMAGE)
-        waited_for = self._awaited_slots()
+        waited_for = self._temporarily_offline_slots()
         while True:
             page = await self._metastore.range(Range(start, end, limit=MARKS_PER_TXN))
             if not page.kvs:
                 return
-            marks = [kv for kv in page.kvs if keys.marked_slot(kv.key) not in waited_for]
+            marks = [kv for kv in page.kvs if keys.slot_of_damage_mark(kv.key) not in waited_for]
             if marks:
                 await self._metastore.txn(
                     Txn(
-                        compares=tuple(unchanged(kv.key, kv.mod_revision) for kv in marks),
+                        compares=tuple(
+                            key_unchanged_condition(kv.key, kv.mod_revision) for kv in marks
+                        ),
                         success=tuple(DeleteRange(kv.key) for kv in marks),
                     )
                 )
@@ -306,13 +315,15 @@ class Repair:
             found.sort(key=lambda blob: blob.tolerance)  # least remaining tolerance first
             view, settled, others = self._observe_view(), list[LocatedBlob](), list[LocatedBlob]()
             for blob in found:
-                (settled if blob.is_settled(drive_order(view, blob)) else others).append(blob)
+                (settled if blob.is_correctly_placed(drive_order(view, blob)) else others).append(
+                    blob
+                )
             for some in (settled, *_concurrent_batches(others)):
                 if some is not settled:
                     await gather_all(map(self._repair_blob, some))
                     misplaced += sum([self._count_misplaced(blob) for blob in some])
                 for blob in some:
-                    counter.add(self._with_awaited(blob, awaited))
+                    counter.add(self._include_offline_locations(blob, awaited))
                     self.progress.examined += 1
                     self.progress.walked += 1
                     left = blob.tolerance
@@ -385,7 +396,7 @@ class Repair:
         """Rebuild a blob's missing shards, and move misplaced shards to their preferred drives."""
         view = self._observe_view()
         order = drive_order(view, blob)
-        if blob.is_settled(order):
+        if blob.is_correctly_placed(order):
             return
         for index in blob.missing:
             if index >= len(order) or order[index].drive_id not in view.awaited:
@@ -401,7 +412,9 @@ class Repair:
             ):
                 await self._try_rebuild(blob, index)
 
-    def _with_awaited(self, blob: LocatedBlob, awaited: frozenset[DriveId]) -> LocatedBlob:
+    def _include_offline_locations(
+        self, blob: LocatedBlob, awaited: frozenset[DriveId]
+    ) -> LocatedBlob:
         """Return the blob's locations as if the offline drives in `awaited` still held their
         shards.
         """
@@ -466,7 +479,7 @@ class Repair:
         """Count the shards that are on an excluded drive or could move to their preferred one."""
         view = self._view()
         order = drive_order(view, blob)
-        if blob.is_settled(order):
+        if blob.is_correctly_placed(order):
             return 0
         takers = {drive.drive_id for drive in order}
         moving = movable_targets(blob, target_drives(view, blob, order))
@@ -481,7 +494,7 @@ class Repair:
         """Rebuild a shard on a drive without shards of the blob, then delete its other copies."""
         is_moved = bool(blob.shards.get(index))
         try:
-            drive = self._free_drive(blob, index)
+            drive = self._choose_rebuild_drive(blob, index)
             size_bytes = await self._rebuild(blob, index, drive)
             if is_moved:
                 self._count_move(size_bytes)
@@ -492,7 +505,7 @@ class Repair:
             self._needs_retry = True
             log.debug("shard %d of %s was not rebuilt: %s", index, blob.ref.blob.hex(), error)
 
-    def _free_drive(self, blob: LocatedBlob, index: int) -> MapDrive:
+    def _choose_rebuild_drive(self, blob: LocatedBlob, index: int) -> MapDrive:
         drive = choose_destination(self._view(), blob.ref, index, blob.drives)
         if drive is None:
             raise ShardRebuildError("no drive is available for the shard")
@@ -509,7 +522,7 @@ class Repair:
             raise ShardRebuildError(
                 f"only {len(sources)} of the {blob.ref.k} required shards are left"
             )
-        envelope = await self._envelope(blob.ref, list(sources.values()), index)
+        envelope = await self._build_shard_envelope(blob.ref, list(sources.values()), index)
         node = (await self._fence_nodes()).get(drive.node)
         if node is None:
             raise ShardRebuildError(f"node {drive.node} has just gone offline")
@@ -519,7 +532,9 @@ class Repair:
         blob.shards.setdefault(index, []).append(ShardLocation(drive.node, drive.drive_id))
         return size_bytes
 
-    async def _envelope(self, ref: BlobRef, sources: Sequence[RebuildSource], index: int) -> bytes:
+    async def _build_shard_envelope(
+        self, ref: BlobRef, sources: Sequence[RebuildSource], index: int
+    ) -> bytes:
         """Build the envelope of a rebuilt shard from those of the source shards.
 
         Two sources that agree, or a single remaining one, are enough. Otherwise all shards and the
@@ -537,7 +552,7 @@ class Repair:
                 break
             first = held
         envelope = await self._find_used_envelope(blob) if first is None else first.envelope
-        if envelope is None or ref_of(envelope) != ref:
+        if envelope is None or blob_ref_from_envelope(envelope) != ref:
             raise ShardRebuildError("the blob has no trustworthy envelope")
         return encode_envelope(msgspec.structs.replace(envelope, index=index))
 
@@ -587,13 +602,17 @@ class Repair:
         if envelope is None:
             self.unrepairable.discard(shard.blob)
         else:
-            (blob,) = await locate_blobs([ref_of(envelope)], await self._fence_nodes())
+            (blob,) = await locate_blobs(
+                [blob_ref_from_envelope(envelope)], await self._fence_nodes()
+            )
             if blob.tolerance >= 0:
                 self.unrepairable.discard(shard.blob)
             elif len(self.unrepairable) < SKIPPED_MAX:
                 self.unrepairable.add(shard.blob)
             if shard.index in blob.missing:
-                await self._rebuild(blob, shard.index, self._free_drive(blob, shard.index))
+                await self._rebuild(
+                    blob, shard.index, self._choose_rebuild_drive(blob, shard.index)
+                )
                 self.progress.rebuilt += 1
             else:  # a returning drive may have brought a duplicate, and no scan is due for that
                 await self._repair_blob(blob)
@@ -609,8 +628,8 @@ class Repair:
         now_ms = self._clock.now_ms()
         for group in (await read_blob_envelopes(self._nodes, blob)).by_owner:
             envelope = group[0].envelope
-            if group[0].belongs_to(ref_of(envelope)) and (
-                await usage_of(self._metastore, envelope, now_ms=now_ms) is BlobUsage.USED
+            if group[0].belongs_to(blob_ref_from_envelope(envelope)) and (
+                await look_up_blob_usage(self._metastore, envelope, now_ms=now_ms) is BlobUsage.USED
             ):
                 return envelope
         return None

@@ -23,9 +23,12 @@ from gateway.domain.storage_classes import (
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef, encode
-from gateway.metadata.transactions.blob_groups import first_commit_compare, release_writes
+from gateway.metadata.transactions.blob_groups import (
+    group_unclaimed_compare,
+    release_blob_group_writes,
+)
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from gateway.metadata.transactions.write_windows import is_window
+from gateway.metadata.transactions.write_windows import is_window_compare
 from gateway.objects.bodies import StreamBody
 from gateway.objects.hashing import NoHashing
 from gateway.objects.interface import Objects, StagedWrite
@@ -40,7 +43,7 @@ from placement.metastore.interface import (
     Put,
     Txn,
     exists,
-    unchanged,
+    key_unchanged_condition,
 )
 from placement.runtime.clock import Clock, Randomness
 from placement.schemes import Scheme
@@ -69,7 +72,7 @@ class _GroupCopy:
     stored: list[StoredBlob] = field(default_factory=list)
 
 
-class SchemeChange:
+class ObjectReencoder:
     """Re-encodes objects. `live_drives` returns the number of drives that accept writes."""
 
     def __init__(
@@ -97,7 +100,7 @@ class SchemeChange:
     def with_storage_class(
         self, record: ObjectRecord, storage_class: str, bucket_scheme: RecordedScheme | None
     ) -> ObjectRecord:
-        """Return the record in another storage class, blobs unchanged. Raises ClassNotMapped."""
+        """Return the record in another storage class, blobs unchanged. Raises StorageClassHasNoScheme."""
         kept = choose_storage(storage_class, bucket_scheme, self._objects.schemes)
         return msgspec.structs.replace(
             record, storage_class=kept.storage_class, scheme=kept.recorded_scheme
@@ -116,10 +119,13 @@ class SchemeChange:
         record changed, a compare failed, or too few drives were online. Raises ObjectsError and
         MetastoreUnavailable.
         """
-        if await self._stays_put(found.record, wanted):
-            preconditions = (*compares, unchanged(found.record_key, found.mod_revision))
+        if await self._can_skip_reencoding(found.record, wanted):
+            preconditions = (
+                *compares,
+                key_unchanged_condition(found.record_key, found.mod_revision),
+            )
             change = Put(found.record_key, encode(wanted))
-            return await self._run(Txn(preconditions, (change, *others)), wanted)
+            return await self._run_transaction(Txn(preconditions, (change, *others)), wanted)
         return await self.reencode_and_swap(found, wanted, compares, others)
 
     async def reencode_and_swap(
@@ -144,28 +150,28 @@ class SchemeChange:
         txn = Txn(
             compares=(
                 *compares,
-                unchanged(found.record_key, found.mod_revision),
-                first_commit_compare(copy.group),
+                key_unchanged_condition(found.record_key, found.mod_revision),
+                group_unclaimed_compare(copy.group),
                 *self._preconditions(copy, found),
             ),
             success=(
                 Put(found.record_key, encode(renewed)),
-                *release_writes(found.record_key, found.record, now_ms),
-                DeleteRange(keys.reduced_width(found.record_key)),
+                *release_blob_group_writes(found.record_key, found.record, now_ms),
+                DeleteRange(keys.reencode_marker_key(found.record_key)),
                 *((DeleteRange(reference),) if copy.lease else ()),
                 *dict.fromkeys(put for one in copy.stored for put in one.puts),
                 *others,
             ),
         )
         try:
-            done = await self._run(txn, renewed)
+            done = await self._run_transaction(txn, renewed)
         except OutcomeUnknown:
-            await self._release(copy)
+            await self._revoke_reference_lease(copy)
             raise  # the swap may still be applied, so leave the copy to the sweep
         if not done:
             await self._discard(copy)
         else:
-            await self._release(copy)
+            await self._revoke_reference_lease(copy)
         return done
 
     def _preconditions(self, copy: _GroupCopy, found: ObjectEntry) -> Sequence[Compare]:
@@ -179,9 +185,9 @@ class SchemeChange:
         if not copy.lease:
             return tuple(preconditions)
         reference = exists(keys.reference(copy.group, found.record_key))
-        return (reference, *(c for c in preconditions if not is_window(c)))
+        return (reference, *(c for c in preconditions if not is_window_compare(c)))
 
-    async def _run(self, txn: Txn, wanted: ObjectRecord) -> bool:
+    async def _run_transaction(self, txn: Txn, wanted: ObjectRecord) -> bool:
         """Return whether the transaction was applied. After a lost response, read the record."""
         try:
             return (await self._metastore.txn(txn)).succeeded
@@ -194,7 +200,7 @@ class SchemeChange:
                 raise
             return True
 
-    async def _stays_put(self, record: ObjectRecord, wanted: ObjectRecord) -> bool:
+    async def _can_skip_reencoding(self, record: ObjectRecord, wanted: ObjectRecord) -> bool:
         if not record.size_bytes:
             return True
         kept = StorageChoice(wanted.storage_class, scheme_from_record(wanted.scheme))
@@ -217,7 +223,7 @@ class SchemeChange:
             return await self._commit(
                 copy, staged, record_key, lambda ref: replace(renewed, data=ref)
             )
-        await self._claim(copy, record_key)
+        await self._create_leased_reference(copy, record_key)
         renewed = replace(renewed, parts=(), manifest=None)
         parts: list[PartRef] = []
         for part in await parts_of(record, self._objects):
@@ -256,7 +262,7 @@ class SchemeChange:
         copy.stored.append(await self._objects.commit(staged, record_key, encode(record)))
         return record
 
-    async def _claim(self, copy: _GroupCopy, record_key: bytes) -> None:
+    async def _create_leased_reference(self, copy: _GroupCopy, record_key: bytes) -> None:
         copy.lease = await self._metastore.lease_grant(LEASE_SECONDS)
         copy.renewed_at = self._clock.monotonic()
         reference = keys.reference(copy.group, record_key)
@@ -270,7 +276,7 @@ class SchemeChange:
                 await self._metastore.lease_keep_alive(copy.lease)
             copy.renewed_at = now
 
-    async def _release(self, copy: _GroupCopy) -> None:
+    async def _revoke_reference_lease(self, copy: _GroupCopy) -> None:
         """Revoke the lease, which deletes the reference. If that fails, the lease expires."""
         if copy.lease:
             with contextlib.suppress(LeaseNotFound, MetastoreUnavailable):
@@ -279,7 +285,7 @@ class SchemeChange:
     async def _discard(self, copy: _GroupCopy) -> None:
         for one in copy.staged:
             await self._objects.discard(one)
-        await self._release(copy)
+        await self._revoke_reference_lease(copy)
 
 
 def _with_part(record: ObjectRecord, part: PartRef, ref: BlobRef) -> ObjectRecord:
@@ -294,7 +300,7 @@ def _limit_compares(compares: Iterable[Compare]) -> list[Compare]:
     one exists, the next scan is yet to come and will see the copy.
     """
     each = list(dict.fromkeys(compares))
-    marks = {compare: keys.marked_slot(compare.key) for compare in each}
+    marks = {compare: keys.slot_of_damage_mark(compare.key) for compare in each}
     if sum(map(bool, marks.values())) <= MARKS_COMPARED_MAX:
         return each
     kept: dict[Compare | bytes, Compare] = {}

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
 from ops.config.environment import SCRUB_PASS_SECONDS
-from ops.keeper.blob_usage import ref_of
+from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.intervals import seconds_from_environment
 from ops.keeper.repair import scrub_plan
 from ops.keeper.repair.decode_check import DecodeResult, decode_and_compare, expected_md5
@@ -27,17 +27,17 @@ from ops.keeper.repair.shard_rebuild import (
 from ops.keeper.repair.shard_scan import locate_blobs
 from placement.errors import PeerUnavailable
 from placement.ids import DriveId
-from placement.metastore.interface import Metastore, Put, Range, Txn, unchanged
+from placement.metastore.interface import Metastore, Put, Range, Txn, key_unchanged_condition
 from placement.runtime.clock import Clock, Randomness
 from storage_node.formats.shard import ShardEnvelope, decode_envelope
 from storage_node.interface import (
     READABLE,
     DriveCondition,
-    GetShard,
+    GetShardRequest,
     NodeInterface,
-    Outcome,
     ShardId,
     ShardInfo,
+    ShardOutcome,
 )
 
 UNIT_SIZE_BYTES = 32 << 20
@@ -53,7 +53,7 @@ _EVERY_SECONDS_MAX = 60.0
 log = logging.getLogger("ostraka.keeper.scrub")
 
 
-def pass_seconds() -> float:
+def scrub_pass_seconds() -> float:
     """Return the duration of a scrub pass: 14 days, unless the environment overrides it."""
     return seconds_from_environment(SCRUB_PASS_SECONDS, PASS_SECONDS, 1.0, 366 * 24 * 60 * 60)
 
@@ -97,7 +97,7 @@ class Scrub:
         self._clock = clock
         self._randomness = randomness
         self._decode_every = decode_every
-        self._pass_seconds = pass_seconds()
+        self._pass_seconds = scrub_pass_seconds()
         self._pace = ScrubThrottle()
         self._rate_bytes = float(scrub_plan.RATE_MIN_BYTES)
         self._state: ScrubRecord | None = None
@@ -125,19 +125,19 @@ class Scrub:
 
     async def work(self) -> bool:
         """Do one unit of work. Return True if more is due immediately."""
-        state, revision, is_stored = await self._load()
+        state, revision, is_stored = await self._load_state()
         planned = scrub_plan.next_batch(state, self._clock.now_ms(), self._pass_seconds)
         if planned.until > planned.partition:
             planned = await self._scrub_unit(planned)
         if planned == state and is_stored:
             return False
-        if not await self._save(planned, revision):
+        if not await self._save_state(planned, revision):
             log.info("another keeper is also scrubbing: using its progress")
             return False
         self._publish_progress(planned)
         return True
 
-    async def _load(self) -> tuple[ScrubRecord, int, bool]:
+    async def _load_state(self) -> tuple[ScrubRecord, int, bool]:
         """Return the scrub's state, the revision of its key, and whether that state is stored.
 
         If no usable state is stored, a first pass begins.
@@ -153,13 +153,13 @@ class Scrub:
                 log.warning("the scrub's progress cannot be read, starting a new pass: %s", error)
         is_stored = state is not None and state.partitions == count
         if state is None or not is_stored:
-            state = scrub_plan.first_pass(self._clock.now_ms(), count)
+            state = scrub_plan.first_pass_state(self._clock.now_ms(), count)
         self._publish_progress(state)
         return state, revision, is_stored
 
-    async def _save(self, state: ScrubRecord, revision: int) -> bool:
+    async def _save_state(self, state: ScrubRecord, revision: int) -> bool:
         done = await self._metastore.txn(
-            Txn((unchanged(keys.SCRUB, revision),), (Put(keys.SCRUB, encode(state)),))
+            Txn((key_unchanged_condition(keys.SCRUB, revision),), (Put(keys.SCRUB, encode(state)),))
         )
         return done.succeeded
 
@@ -173,7 +173,7 @@ class Scrub:
 
     async def _scrub_unit(self, state: ScrubRecord) -> ScrubRecord:
         """Verify up to one unit of the current batch, and return the new state."""
-        drives = await self._drives()
+        drives = await self._refresh_drives_and_rate()
         if not drives:
             return state
         size_bytes = shards = 0
@@ -196,7 +196,7 @@ class Scrub:
                 state = scrub_plan.finish_drive(state, position.drive)
         return state
 
-    async def _drives(self) -> dict[DriveId, NodeInterface]:
+    async def _refresh_drives_and_rate(self) -> dict[DriveId, NodeInterface]:
         """Return the readable drives with their nodes, and update the scrub rate from their usage.
 
         Return no drives while one is rebuilding its index, because its unlisted shards would count
@@ -211,7 +211,7 @@ class Scrub:
                 if report.condition in READABLE:
                     drives[report.drive] = node
                     used_bytes += report.capacity_bytes - report.free_bytes
-        self._rate_bytes = scrub_plan.rate_bytes(used_bytes, self._pass_seconds)
+        self._rate_bytes = scrub_plan.scrub_bytes_per_second(used_bytes, self._pass_seconds)
         return drives
 
     async def _throttle(self, size_bytes: int, began: float) -> None:
@@ -241,14 +241,14 @@ class Scrub:
         await self._throttle(sum(info.length for info in call), began)
 
     async def _record_result(
-        self, node: NodeInterface, info: ShardInfo, result: ShardInfo | Outcome
+        self, node: NodeInterface, info: ShardInfo, result: ShardInfo | ShardOutcome
     ) -> None:
-        if result is Outcome.DRIVE_FAILED:
+        if result is ShardOutcome.DRIVE_FAILED:
             self.progress.skipped += 1  # repair handles failed drives
             return
         self.progress.shards += 1
         self.progress.bytes += info.length
-        if not isinstance(result, Outcome):
+        if not isinstance(result, ShardOutcome):
             return
         (held,) = await node.locate([info.shard.blob])
         if any(one.drive == info.drive and one.shard == info.shard for one in held):
@@ -260,21 +260,21 @@ class Scrub:
     async def _verify_in_steps(self, node: NodeInterface, info: ShardInfo) -> None:
         """Verify a large shard a few stripes at a time, throttling between the steps."""
         try:
-            geometry = geometry_of(ref_of(decode_envelope(info.envelope)))
+            geometry = geometry_of(blob_ref_from_envelope(decode_envelope(info.envelope)))
         except ValueError:
-            await self._record_result(node, info, Outcome.DAMAGED)
+            await self._record_result(node, info, ShardOutcome.DAMAGED)
             return
         for first in range(0, geometry.stripes, STRIPES_PER_STEP):
             last = min(first + STRIPES_PER_STEP, geometry.stripes)
             began = self._clock.monotonic()
             start = geometry.shard_offset(first)
             length = geometry.shard_offset(last) - start
-            (body,) = await node.get([GetShard(info.drive, info.shard, start, length)])
-            if isinstance(body, Outcome):
+            (body,) = await node.get([GetShardRequest(info.drive, info.shard, start, length)])
+            if isinstance(body, ShardOutcome):
                 await self._record_result(node, info, body)
                 return
             if verified_fragments(geometry, body, first, last, info.shard) is None:
-                await self._record_result(node, info, Outcome.DAMAGED)
+                await self._record_result(node, info, ShardOutcome.DAMAGED)
                 return
             await self._throttle(length, began)
         # This verifies the envelope and the footer.
@@ -301,7 +301,7 @@ class Scrub:
                     log.info("blob %s was not decoded: %s", info.shard.blob.hex(), error)
 
     async def _decode(self, envelope: ShardEnvelope) -> None:
-        ref = ref_of(envelope)
+        ref = blob_ref_from_envelope(envelope)
         (blob,) = await locate_blobs([ref], self._nodes)
         sources = {
             index: RebuildSource(self._nodes[held[0].node], held[0].drive, index)

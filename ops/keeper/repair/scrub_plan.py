@@ -59,7 +59,7 @@ class ScrubPosition(NamedTuple):
     after: ShardId | None
 
 
-def first_pass(now_ms: int, partitions: int) -> ScrubRecord:
+def first_pass_state(now_ms: int, partitions: int) -> ScrubRecord:
     """Return the state of a first pass, for a new store or a changed partition count."""
     sectors = (0,) * min(SECTORS, partitions)
     return ScrubRecord(
@@ -161,7 +161,7 @@ class ScrubThrottle:
     usual: float = 0.0
 
     def pause_seconds(self, size_bytes: int, took_seconds: float, rate_bytes: float) -> float:
-        """Return the pause after a call. `rate_bytes` is the limit in bytes per second."""
+        """Return the pause after a call. `scrub_bytes_per_second` is the limit in bytes per second."""
         cost = took_seconds / (size_bytes + _CALL_COST_BYTES)
         self.usual = min(cost, self.usual * _USUAL_GROWTH) if self.usual else cost
         slower = cost / self.usual if self.usual else 1.0
@@ -170,6 +170,6 @@ class ScrubThrottle:
         return min(max(yielding, spread), REST_SECONDS_MAX)
 
 
-def rate_bytes(used_bytes: int, pass_seconds: float) -> float:
+def scrub_bytes_per_second(used_bytes: int, pass_seconds: float) -> float:
     """Return the scrub's rate limit in bytes per second, for drives that hold `used_bytes`."""
     return max(RATE_FACTOR * used_bytes / pass_seconds, RATE_MIN_BYTES)

@@ -7,16 +7,16 @@ from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, StripeGeometry
 from gateway.metadata.records import BlobRef
 from placement.buffer import Buffer
 from placement.codec import checksum_bytes, codec_for
-from placement.fragment_binding import matches_checksum, shard_seed, stripe_seed
+from placement.fragment_binding import matches_checksum, shard_checksum_seed, stripe_checksum_seed
 from placement.ids import BlobId, DriveId
 from storage_node.interface import (
     SEGMENT_SHARD_SIZE_BYTES_MAX,
-    CommitShard,
-    GetShard,
+    CommitShardRequest,
+    GetShardRequest,
     NodeInterface,
-    Outcome,
-    PutShard,
+    PutShardRequest,
     ShardId,
+    ShardOutcome,
     StagedShard,
 )
 
@@ -65,15 +65,15 @@ async def rebuild_shard(
         raise ShardRebuildError(f"only {len(usable)} of the {ref.k} required shards are left")
     if geometry.shard_size_bytes <= SEGMENT_SHARD_SIZE_BYTES_MAX:
         body = await _rebuild_stripes(ref, geometry, usable, destination.index, 0, geometry.stripes)
-        return await _put(ref, destination, body)
+        return await _put_rebuilt_shard(ref, destination, body)
     return await _write_file(ref, geometry, usable, destination)
 
 
-async def _put(ref: BlobRef, destination: RebuildDestination, body: bytes) -> int:
+async def _put_rebuilt_shard(ref: BlobRef, destination: RebuildDestination, body: bytes) -> int:
     blob, index = BlobId(ref.blob), destination.index
-    put = PutShard(destination.drive, blob, index, destination.envelope, 0, len(body))
+    put = PutShardRequest(destination.drive, blob, index, destination.envelope, 0, len(body))
     (outcome,) = await destination.node.put([put], [body], background=True)
-    if outcome is not Outcome.STORED:
+    if outcome is not ShardOutcome.STORED:
         raise ShardRebuildError(f"the drive returned {outcome.name}")
     return len(body)
 
@@ -94,15 +94,15 @@ async def _write_file(
             last = min(first + STRIPES_PER_STEP, geometry.stripes)
             body = await _rebuild_stripes(ref, geometry, sources, destination.index, first, last)
             outcome = await node.append(destination.drive, staged.token, [body])
-            if outcome is not Outcome.DONE and outcome is not Outcome.STORED:
+            if outcome is not ShardOutcome.DONE and outcome is not ShardOutcome.STORED:
                 raise ShardRebuildError(f"the drive returned {outcome.name}")
             length += len(body)
-        commit = CommitShard(destination.drive, staged.token, destination.envelope, length)
+        commit = CommitShardRequest(destination.drive, staged.token, destination.envelope, length)
         (outcome,) = await node.commit([commit])
     except BaseException:
         await node.abort([(destination.drive, staged.token)])
         raise
-    if outcome is not Outcome.STORED:
+    if outcome is not ShardOutcome.STORED:
         raise ShardRebuildError(f"the drive returned {outcome.name}")
     return length
 
@@ -126,17 +126,17 @@ async def _rebuild_stripes(
     for index in sorted(sources, key=lambda index: (index != wanted, index)):
         source = sources[index]
         shard = ShardId(BlobId(ref.blob), index)
-        (body,) = await source.node.get([GetShard(source.drive, shard, start, length)])
+        (body,) = await source.node.get([GetShardRequest(source.drive, shard, start, length)])
         fragments = (
             None
-            if isinstance(body, Outcome)
+            if isinstance(body, ShardOutcome)
             else verified_fragments(geometry, body, first, last, shard)
         )
         if fragments is None:
             del sources[index]  # do not use it for later stripes
             await source.node.report_damage(source.drive, shard)
             return await _rebuild_stripes(ref, geometry, sources, wanted, first, last)
-        assert not isinstance(body, Outcome)
+        assert not isinstance(body, ShardOutcome)
         if index == wanted:
             return bytes(body)
         good[index] = fragments
@@ -152,7 +152,9 @@ async def _rebuild_stripes(
     for number, stripe in enumerate(range(first, last)):
         have: dict[int, Buffer] = {index: views[number] for index, views in good.items()}
         rebuilt = codec.reconstruct(have, [wanted], geometry.stripe_bytes(stripe))[wanted]
-        seed = stripe_seed(shard_seed(ref.blob, wanted, ref.k) if is_placed else None, stripe)
+        seed = stripe_checksum_seed(
+            shard_checksum_seed(ref.blob, wanted, ref.k) if is_placed else None, stripe
+        )
         pieces += (checksum_bytes(rebuilt, seed), rebuilt)
     return b"".join(pieces)
 
@@ -161,7 +163,7 @@ def verified_fragments(
     geometry: StripeGeometry, body: Buffer, first: int, last: int, shard: ShardId
 ) -> list[memoryview] | None:
     """Return the fragments of stripes [first, last), or None if one fails its checksum."""
-    place, of_many = shard_seed(shard.blob, shard.index, geometry.k), geometry.stripes > 1
+    place, of_many = shard_checksum_seed(shard.blob, shard.index, geometry.k), geometry.stripes > 1
     view = memoryview(body)
     fragments = []
     position = 0

@@ -20,7 +20,7 @@ from gateway.objects.manifest import parts_of
 from placement.cluster_map import MapDrive
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
-from placement.metastore.pages import pages_under
+from placement.metastore.pages import iter_pages_with_prefix
 from placement.runtime.supervised_tasks import gather_all
 from storage_node.interface import NodeInterface, ShardHolder
 
@@ -78,7 +78,7 @@ class LocatedBlob:
         indexes = sum(1 for held in self.shards.values() if held)
         return min(indexes, len(self.drives)) - self.ref.k
 
-    def is_settled(self, order: Sequence[MapDrive]) -> bool:
+    def is_correctly_placed(self, order: Sequence[MapDrive]) -> bool:
         """Return whether every shard exists exactly once, on its preferred drive in `order`."""
         width = self.ref.k + self.ref.m
         if len(order) < width:
@@ -113,7 +113,7 @@ async def scan_blobs(
         _records(metastore, keys.PARTS, PartRecord, damaged),
         _records(metastore, keys.UPLOADS, UploadRecord, damaged),
         _decode_pages(_all_versions(metastore), damaged),
-        _decode_pages(_referencing_objects(metastore), damaged),
+        _decode_pages(_scan_objects_sharing_blobs(metastore), damaged),
         _records(metastore, keys.SNAPSHOT_PARTS, SnapshotPart, damaged),
     )
     for family in families:
@@ -135,7 +135,7 @@ async def scan_blobs(
 async def _records(
     metastore: Metastore, prefix: bytes, kind: type[Record], damaged: OnDamagedRecord
 ) -> AsyncIterator[list[Record]]:
-    async for page in pages_under(metastore, prefix, page_keys=PAGE_RECORDS):
+    async for page in iter_pages_with_prefix(metastore, prefix, page_keys=PAGE_RECORDS):
         yield list(_decode_records(kind, page.kvs, damaged))
 
 
@@ -184,7 +184,7 @@ async def scan_versions(
         last = min(cuts, key=lambda key: key[2:])
         # The last key's versions may be incomplete. Read it again in the next page, unless it is
         # the only key.
-        whole = keys.object_of(last)[2:]
+        whole = keys.current_key_of_version(last)[2:]
         before = [kv for kv in kvs if kv.key[2:] < whole]
         if before:
             yield before
@@ -204,14 +204,14 @@ async def _all_versions(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
     while start is not None:
         pages, start = scan_versions(metastore, start=start), None
         async for kvs in pages:
-            some = _bounded_prefix(kvs)
+            some = _take_objects_within_part_limit(kvs)
             yield some
             if len(some) < len(kvs):
                 start = kvs[len(some)].key[2:]
                 break
 
 
-def _bounded_prefix(kvs: list[KeyValue]) -> list[KeyValue]:
+def _take_objects_within_part_limit(kvs: list[KeyValue]) -> list[KeyValue]:
     """Return the leading objects that have at most `PAGE_BLOBS` parts in total, but at least one.
 
     The versions of a key stay together, unless they alone exceed the limit.
@@ -220,8 +220,8 @@ def _bounded_prefix(kvs: list[KeyValue]) -> list[KeyValue]:
     for number, kv in enumerate(kvs):
         count += _part_count(kv)
         if number and count > PAGE_BLOBS:
-            whole = keys.object_of(kv.key)
-            same = sum(keys.object_of(other.key) == whole for other in kvs[:number])
+            whole = keys.current_key_of_version(kv.key)
+            same = sum(keys.current_key_of_version(other.key) == whole for other in kvs[:number])
             return kvs[: (number - same) or number]
     return kvs
 
@@ -236,19 +236,21 @@ def _part_count(kv: KeyValue) -> int:
     return record.manifest.size_bytes // _PART_SIZE_BYTES
 
 
-async def _referencing_objects(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
+async def _scan_objects_sharing_blobs(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
     """Yield pages of the current objects that share another object's blobs.
 
     This finds an object that was copied or renamed to a key that the scan had already passed, and
     whose source was deleted.
     """
-    pages = pages_under(metastore, keys.REFERENCES, page_keys=PAGE_REFERENCES, keys_only=True)
+    pages = iter_pages_with_prefix(
+        metastore, keys.REFERENCES, page_keys=PAGE_REFERENCES, keys_only=True
+    )
     async for page in pages:
-        named = [keys.record_of_reference(kv.key) for kv in page.kvs]
+        named = [keys.record_key_of_reference(kv.key) for kv in page.kvs]
         current = [key for key in named if key.startswith(keys.OBJECTS)]
         while current:
             found = [kv for kv in await metastore.get_many(current) if kv is not None]
-            some = _bounded_prefix(found)
+            some = _take_objects_within_part_limit(found)
             yield some
             current = [kv.key for kv in found[len(some) :]]
 
@@ -276,11 +278,13 @@ async def locate_blobs(
     unique = dict(sorted({ref.blob: ref for ref in refs}.items()))
     wanted = [BlobId(blob) for blob in unique]
     names = sorted(nodes)
-    responses = await gather_all([_holders(nodes[name], wanted) for name in names])
+    responses = await gather_all([_query_shard_holders(nodes[name], wanted) for name in names])
     return merge_locations(tuple(unique.values()), dict(zip(names, responses, strict=True)))
 
 
-async def _holders(node: NodeInterface, wanted: Sequence[BlobId]) -> list[Sequence[ShardHolder]]:
+async def _query_shard_holders(
+    node: NodeInterface, wanted: Sequence[BlobId]
+) -> list[Sequence[ShardHolder]]:
     response: list[Sequence[ShardHolder]] = []
     for start in range(0, len(wanted), BLOBS_PER_CALL):
         response += await node.holders(wanted[start : start + BLOBS_PER_CALL])

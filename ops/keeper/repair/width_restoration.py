@@ -11,15 +11,15 @@ from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import ObjectRecord, RecordError, decode
 from gateway.objects.errors import NotEnoughDrives, ObjectsError
-from ops.keeper.repair.scheme_change import SchemeChange
+from ops.keeper.repair.scheme_change import ObjectReencoder
 from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
     Metastore,
     Range,
     Txn,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
 from placement.runtime.clock import Clock
 
@@ -58,7 +58,7 @@ class _QueuePass:
 class WidthRestoration:
     """The background job that re-encodes reduced-width objects at their full width."""
 
-    def __init__(self, metastore: Metastore, scheme_change: SchemeChange, clock: Clock) -> None:
+    def __init__(self, metastore: Metastore, scheme_change: ObjectReencoder, clock: Clock) -> None:
         self._metastore = metastore
         self._scheme_change = scheme_change
         self._clock = clock
@@ -77,7 +77,7 @@ class WidthRestoration:
         page = await self._metastore.range(Range(walk.after, end, limit=PAGE_ENTRIES))
         if self._walk is None:
             self.progress.pending = page.count
-            if self._is_futile(walk.live):
+            if self._recently_found_too_few_drives(walk.live):
                 return False
             self._walk = walk
         for entry in page.kvs:
@@ -97,7 +97,7 @@ class WidthRestoration:
         self._futile_since = self._clock.monotonic()
         return False
 
-    def _is_futile(self, live: int) -> bool:
+    def _recently_found_too_few_drives(self, live: int) -> bool:
         """Return whether a recent pass found that no object fits on `live` drives."""
         age = self._clock.monotonic() - self._futile_since
         return self._futile_with == live and age < FUTILE_SECONDS
@@ -105,7 +105,7 @@ class WidthRestoration:
     async def _reencode(self, entry: KeyValue, walk: _QueuePass) -> None:
         record_key = entry.key[len(keys.REDUCED_WIDTH) :]
         (current,) = await self._metastore.get_many([record_key])
-        settle = (unchanged(entry.key, entry.mod_revision),)
+        settle = (key_unchanged_condition(entry.key, entry.mod_revision),)
         record = None if current is None else decode(ObjectRecord, current.value)
         if current is None or record is None or record.delete_marker:
             await self._metastore.txn(Txn(settle, (DeleteRange(entry.key),)))

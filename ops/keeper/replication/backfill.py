@@ -22,8 +22,8 @@ from placement.metastore.interface import (
     Put,
     Range,
     Txn,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
 
 PAGE_RECORDS: Final = 60
@@ -34,7 +34,7 @@ each.
 log = logging.getLogger("ostraka.keeper.replication")
 
 
-async def queue_existing(
+async def queue_existing_objects(
     metastore: Metastore, entry: BucketEntry, cursor: KeyValue, *, keeps_ids: bool
 ) -> None:
     """Queue the next page of existing objects for replication, and advance or delete the cursor.
@@ -42,10 +42,10 @@ async def queue_existing(
     `keeps_ids` is whether the remote store preserves version ids.
     """
     destination = keys.destination_of_queue(keys.queue_of_backfill(cursor.key))
-    objects = keys.objects_of(entry.bucket_id)
+    objects = keys.current_objects_prefix(entry.bucket_id)
     families = [objects]
     if keeps_ids:
-        families += [keys.marker(objects), keys.versions_of(objects), objects]
+        families += [keys.marker(objects), keys.noncurrent_versions_prefix(objects), objects]
     position = decode(BackfillRecord, cursor.value)
     for number in range(position.family, len(families)):
         family = families[number]
@@ -55,7 +55,7 @@ async def queue_existing(
         if page.kvs:
             advanced = BackfillRecord(bucket=position.bucket, family=number, after=page.kvs[-1].key)
             behind = (
-                await _versions_behind(metastore, page.kvs)
+                await _versions_behind_delete_markers(metastore, page.kvs)
                 if family.startswith(keys.MARKERS)
                 else ()
             )
@@ -68,13 +68,17 @@ async def queue_existing(
     log.info("the existing objects of bucket %s are queued for replication to %s", entry.name, name)
 
 
-async def _versions_behind(metastore: Metastore, markers: tuple[KeyValue, ...]) -> list[KeyValue]:
+async def _versions_behind_delete_markers(
+    metastore: Metastore, markers: tuple[KeyValue, ...]
+) -> list[KeyValue]:
     """Return the newest version behind each delete marker.
 
     That version is sent first. Otherwise the remote bucket's lifecycle rules could remove the lone
     marker, and the object would reappear.
     """
-    versions = [keys.versions_of(keys.object_of(kv.key)) for kv in markers]
+    versions = [
+        keys.noncurrent_versions_prefix(keys.current_key_of_version(kv.key)) for kv in markers
+    ]
     found = await metastore.read([Range(each, prefix_end(each), limit=1) for each in versions])
     return [kv for each in found for kv in each.kvs]
 
@@ -83,7 +87,7 @@ async def _commit_page(
     metastore: Metastore, cursor: KeyValue, writes: tuple[Operation, ...]
 ) -> None:
     """Apply the writes, unless the backfill was restarted concurrently."""
-    await metastore.txn(Txn((unchanged(cursor.key, cursor.mod_revision),), writes))
+    await metastore.txn(Txn((key_unchanged_condition(cursor.key, cursor.mod_revision),), writes))
 
 
 def _task_writes(

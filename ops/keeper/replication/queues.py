@@ -24,7 +24,11 @@ from placement.metastore.interface import (
     Txn,
     prefix_end,
 )
-from placement.metastore.pages import all_under, groups_under, pages_under
+from placement.metastore.pages import (
+    iter_keys_with_prefix,
+    iter_pages_with_prefix,
+    list_key_groups_with_prefix,
+)
 
 _PAGE_BUCKETS: Final = 500
 _PAGE_TASKS: Final = 1000
@@ -52,16 +56,20 @@ async def pending_queues(metastore: Metastore) -> list[bytes]:
 
     For a bucket with tasks in the old format, only the prefix of those tasks is returned.
     """
-    cursors = all_under(metastore, keys.BACKFILLS, page_keys=_PAGE_TASKS, keys_only=True)
+    cursors = iter_keys_with_prefix(
+        metastore, keys.BACKFILLS, page_keys=_PAGE_TASKS, keys_only=True
+    )
     found = {keys.queue_of_backfill(kv.key): None async for kv in cursors}
     found |= dict.fromkeys(
-        await groups_under(metastore, keys.REPLICATIONS, keys.queue_of, page_keys=_PAGE_TASKS)
+        await list_key_groups_with_prefix(
+            metastore, keys.REPLICATIONS, keys.queue_prefix_of_task, page_keys=_PAGE_TASKS
+        )
     )
     return [
         queue
         for queue in found
         if not keys.destination_of_queue(queue)
-        or keys.replications_of(keys.bucket_of_queue(queue)) not in found
+        or keys.replication_tasks_prefix(keys.bucket_of_queue(queue)) not in found
     ]
 
 
@@ -86,14 +94,14 @@ async def repair_queue(metastore: Metastore, queue: bytes) -> None:
         Put(existing, encode(BackfillRecord(bucket=bucket))) if bucket else DeleteRange(existing)
     )
     await metastore.txn(Txn((), (backfill,)))
-    async for page in pages_under(metastore, queue, page_keys=OPERATIONS_MAX):
+    async for page in iter_pages_with_prefix(metastore, queue, page_keys=OPERATIONS_MAX):
         ends = tuple(DeleteRange(kv.key) for kv in page.kvs if not _is_readable(kv))
         if ends:
             await metastore.txn(Txn((), ends))
 
 
 async def _bucket_name(metastore: Metastore, bucket_id: BucketId) -> str:
-    async for kv in all_under(metastore, keys.BUCKETS, page_keys=_PAGE_BUCKETS):
+    async for kv in iter_keys_with_prefix(metastore, keys.BUCKETS, page_keys=_PAGE_BUCKETS):
         with contextlib.suppress(RecordError):
             if decode(BucketRecord, kv.value).bucket_id == bucket_id:
                 return kv.key[len(keys.BUCKETS) :].decode()
@@ -108,15 +116,17 @@ def _is_readable(task: KeyValue) -> bool:
     return True
 
 
-async def move_tasks(metastore: Metastore, bucket: bytes, destinations: Collection[bytes]) -> None:
+async def migrate_legacy_tasks(
+    metastore: Metastore, bucket: bytes, destinations: Collection[bytes]
+) -> None:
     """Move a page of old-format tasks under the prefix `bucket` into all `destinations`."""
     destinations = destinations or (_NOWHERE,)
     limit = OPERATIONS_MAX // (1 + len(destinations))
     cursors, waiting, rejected = await metastore.read(
         (
             Range(keys.backfill(bucket)),
-            Range(bucket, keys.queues_of(bucket), limit=limit),
-            Range(keys.failed_replications(bucket), prefix_end(bucket), limit=limit),
+            Range(bucket, keys.replication_queues_prefix(bucket), limit=limit),
+            Range(keys.failed_replications_prefix(bucket), prefix_end(bucket), limit=limit),
         )
     )
     writes: list[Operation] = []

@@ -34,7 +34,7 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.replication import (
     BackfillRecord,
     ReplicationTask,
-    rules_of_version,
+    matching_replication_rules,
     statuses_by_destination,
     with_replication_status,
 )
@@ -47,11 +47,11 @@ from gateway.metadata.unreadable import require_readable
 from gateway.objects.errors import BlobDamaged, BlobUnavailable, ObjectsError
 from gateway.s3.errors import S3Error
 from gateway.s3.signing import SigningCredentials
-from ops.keeper.replication.backfill import queue_existing
+from ops.keeper.replication.backfill import queue_existing_objects
 from ops.keeper.replication.queues import (
     QueuedTask,
     decode_tasks,
-    move_tasks,
+    migrate_legacy_tasks,
     pending_queues,
     read_cursor_and_bucket,
     repair_queue,
@@ -68,8 +68,8 @@ from placement.metastore.interface import (
     Put,
     Range,
     Txn,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
 from placement.runtime.clock import Clock
 
@@ -184,8 +184,8 @@ class Replicator:
         """Start due rounds. Return whether a round is running or more tasks are ready."""
         for queue in await pending_queues(self._metastore):
             name = queue.hex()
-            if self._rounds.may_begin(name):
-                self._rounds.begin(name, self._limited_round(queue))
+            if self._rounds.can_start_round(name):
+                self._rounds.begin(name, self._run_round_within_limit(queue))
         return await self._rounds.wait()
 
     async def close(self) -> None:
@@ -195,15 +195,15 @@ class Replicator:
             store.close()
         self._stores.clear()
 
-    async def _limited_round(self, queue: bytes) -> bool:
+    async def _run_round_within_limit(self, queue: bytes) -> bool:
         """Run a round as soon as the remote store's concurrency limit allows it."""
-        turns = self._turns[await self._store_of(queue)]
+        turns = self._turns[await self._remote_store_for_queue(queue)]
         with contextlib.ExitStack() as turn:
             await turns.acquire()
             turn.callback(turns.release)
-            return await self._round(queue, turn)
+            return await self._run_replication_round(queue, turn)
 
-    async def _store_of(self, queue: bytes) -> str:
+    async def _remote_store_for_queue(self, queue: bytes) -> str:
         """Return the name of the queue's remote store, or "" if it is unknown."""
         if queue in self._queue_names:
             return _store_name(self._queue_names[queue][1])
@@ -215,14 +215,14 @@ class Replicator:
                 return _store_name(destinations.get(keys.destination_of_queue(queue), ""))
         return ""
 
-    async def _round(self, queue: bytes, turn: contextlib.ExitStack) -> bool:
+    async def _run_replication_round(self, queue: bytes, turn: contextlib.ExitStack) -> bool:
         """Send one page of a queue, and return whether more is ready.
 
         `turn` holds the remote store's concurrency slot, and is closed early to release it.
         """
         destination = keys.destination_of_queue(queue)
         try:
-            tasks, is_more = await self._page(queue) if destination else ([], True)
+            tasks, is_more = await self._read_task_page(queue) if destination else ([], True)
             cursor, bucket = await read_cursor_and_bucket(self._metastore, queue)
         except RecordError as error:
             log.warning("a replication queue has a damaged entry, rescanning its bucket: %s", error)
@@ -232,7 +232,7 @@ class Replicator:
         replication = None if entry is None else entry.replication
         destinations = {} if replication is None else replication.destinations
         if not destination:
-            await move_tasks(self._metastore, queue, destinations)
+            await migrate_legacy_tasks(self._metastore, queue, destinations)
             return True
         if entry is None or destination not in destinations:  # the bucket or the rule was deleted
             self._failed_keys.pop(queue, None)
@@ -247,23 +247,23 @@ class Replicator:
         counts = self.counts.setdefault(names, QueueProgress())
         if not tasks and cursor is None and queue in self._in_flight:
             turn.close()
-            await self._count(entry, queue, counts, is_more=is_more)
+            await self._update_queue_counts(entry, queue, counts, is_more=is_more)
             await self._context.clock.sleep(WAIT_SECONDS)
             return False
         sent_before, failure = counts.sent, None
         try:
-            sender = await self._sender(entry, destinations[destination])
+            sender = await self._sender_for_destination(entry, destinations[destination])
             failure = await self._send_all(entry, sender, queue, tasks, counts, turn)
             # Continue the backfill even if some versions failed: it only needs a store that
             # responds.
             if cursor is not None and not is_more:
-                keeps_ids = await sender.keeps_ids()
-                await queue_existing(self._metastore, entry, cursor, keeps_ids=keeps_ids)
+                keeps_ids = await sender.preserves_version_ids()
+                await queue_existing_objects(self._metastore, entry, cursor, keeps_ids=keeps_ids)
         except NoSuchBucket:
             return True  # the next round discards the queue
         except (RemoteRequestError, *_UNREADABLE) as error:
             failure = str(error)
-        await self._count(entry, queue, counts, is_more=is_more)
+        await self._update_queue_counts(entry, queue, counts, is_more=is_more)
         name = queue.hex()
         if failure is None:
             self._rounds.reset_backoff(name)
@@ -281,13 +281,15 @@ class Replicator:
         """Discard the tasks and the backfill of a deleted bucket or a removed destination."""
         if entry is not None:
             for each in tasks:
-                await self._finish_task(entry, each, await self._version(entry, each.task), "")
+                await self._finish_task(
+                    entry, each, await self._read_task_version(entry, each.task), ""
+                )
         ends = [each.kv.key for each in tasks] + ([cursor.key] if cursor is not None else [])
         for start in range(0, len(ends), OPERATIONS_MAX):
             some = ends[start : start + OPERATIONS_MAX]
             await self._metastore.txn(Txn((), tuple(DeleteRange(key) for key in some)))
 
-    async def _page(self, queue: bytes) -> tuple[list[QueuedTask], bool]:
+    async def _read_task_page(self, queue: bytes) -> tuple[list[QueuedTask], bool]:
         """Return the next tasks to send, and whether more are queued.
 
         Reading continues past pages whose keys have all failed before or are being sent. Rejected
@@ -295,7 +297,7 @@ class Replicator:
         """
         # must be taken before the queue is read
         sent_now = frozenset(self._in_flight.get(queue, ()))
-        rejected = keys.failed_replications(queue)
+        rejected = keys.failed_replications_prefix(queue)
         now_ms, pause_ms = self._context.clock.now_ms(), int(REJECTED_RETRY_SECONDS * 1000)
         due = rejected + max(now_ms - pause_ms, 0).to_bytes(8, "big")
         # written by a clock that was ahead
@@ -322,13 +324,13 @@ class Replicator:
             tasks += left((*again.kvs, *early.kvs))
         return tasks, waiting.more or again.more or early.more
 
-    async def _count(
+    async def _update_queue_counts(
         self, entry: BucketEntry, queue: bytes, counts: QueueProgress, *, is_more: bool
     ) -> None:
         now = self._context.clock.monotonic()
         if is_more and now - self._counted_at.get(queue, -math.inf) < _COUNT_SECONDS:
             return
-        rejected = keys.failed_replications(queue)
+        rejected = keys.failed_replications_prefix(queue)
         waiting, failed = await self._metastore.read(
             (
                 Range(queue, rejected, count_only=True),
@@ -342,9 +344,9 @@ class Replicator:
             self._counted_at.pop(queue, None)
         # Loop, because more than one batch can accumulate during the longest back-off.
         for _ in range(WAITING_MAX, waiting.count, _DEFERRED_AT_ONCE):
-            await self._defer_oldest(entry, queue)
+            await self._defer_oldest_tasks(entry, queue)
 
-    async def _defer_oldest(self, entry: BucketEntry, queue: bytes) -> None:
+    async def _defer_oldest_tasks(self, entry: BucketEntry, queue: bytes) -> None:
         """Drop the oldest tasks of a full queue, and start a backfill to requeue them later."""
         first = await self._metastore.range(
             Range(queue, prefix_end(queue), limit=_DEFERRED_AT_ONCE, keys_only=True)
@@ -366,7 +368,7 @@ class Replicator:
             return None
         return entry if entry.bucket_id == keys.bucket_of_queue(queue) else None
 
-    async def _sender(self, entry: BucketEntry, destination: str) -> ReplicaSender:
+    async def _sender_for_destination(self, entry: BucketEntry, destination: str) -> ReplicaSender:
         """Return a sender for the destination. Raises RemoteRequestError for an unknown store."""
         remote = await self._metadata.remotes.read(_store_name(destination))
         if remote is None or not remote.allows_account(entry.record.owner):
@@ -375,7 +377,7 @@ class Replicator:
         if known is None or known[0] != remote:
             if known is not None:
                 known[1].close()
-            secret = self._metadata.remotes.secret_of(remote)
+            secret = self._metadata.remotes.decrypt_secret_key(remote)
             known = self._stores[remote.name] = remote, self._dial(remote, secret)
         return ReplicaSender(self._context, known[1], destination.rpartition("/")[2])
 
@@ -457,21 +459,21 @@ class Replicator:
         """
         task = waiting.task
         if task.upload_id:
-            key = keys.key_of_object(task.object_key).decode()
+            key = keys.s3_key_of_record_key(task.object_key).decode()
             await sender.abort_upload(key, task.upload_id)
-        version = await self._version(entry, task)
-        rule = None if version is None else _rule_of(entry, waiting, version)
+        version = await self._read_task_version(entry, task)
+        rule = None if version is None else _matching_replication_rule(entry, waiting, version)
         if version is None or rule is None:
             await self._finish_task(entry, waiting, version, "")
             return
-        if _is_redundant(waiting, _status_of(entry, waiting, version)):
+        if _is_redundant(waiting, _version_replication_status(entry, waiting, version)):
             await self._finish_task(entry, waiting, None, "")
             return
         is_current = not version.record_key.startswith(keys.VERSIONS)
         if (
             keys.is_failed_replication(waiting.kv.key)
             and not is_current
-            and not await sender.keeps_ids()
+            and not await sender.preserves_version_ids()
         ):
             # Newer versions were sent since, and this one would supersede them.
             await self._finish_task(entry, waiting, None, "")
@@ -505,7 +507,7 @@ class Replicator:
 
         Raises `reason` if it is only a transient read error.
         """
-        current = await self._version(entry, waiting.task)
+        current = await self._read_task_version(entry, waiting.task)
         if current is None:
             await self._finish_task(entry, waiting, None, "")
             return
@@ -529,10 +531,14 @@ class Replicator:
     async def _save_upload_id(self, waiting: QueuedTask, upload_id: str) -> None:
         task = msgspec.structs.replace(waiting.task, upload_id=upload_id)
         key, revision = waiting.kv.key, waiting.kv.mod_revision
-        await self._metastore.txn(Txn((unchanged(key, revision),), (Put(key, encode(task)),)))
+        await self._metastore.txn(
+            Txn((key_unchanged_condition(key, revision),), (Put(key, encode(task)),))
+        )
 
-    async def _version(self, entry: BucketEntry, task: ReplicationTask) -> ObjectEntry | None:
-        key = keys.key_of_object(task.object_key).decode()
+    async def _read_task_version(
+        self, entry: BucketEntry, task: ReplicationTask
+    ) -> ObjectEntry | None:
+        key = keys.s3_key_of_record_key(task.object_key).decode()
         version = await self._metadata.versions.find(entry, key, task.version_id)
         if version is not None:
             require_readable(version)
@@ -556,7 +562,7 @@ class Replicator:
         done: tuple[Operation, ...] = (DeleteRange(waiting.kv.key),)
         if sent is not None and status == ReplicationStatus.FAILED:
             now_ms = self._context.clock.now_ms()
-            key = keys.failed_replication(waiting.kv.key, now_ms)
+            key = keys.failed_replication_key(waiting.kv.key, now_ms)
             done = (*done, Put(key, waiting.kv.value))
             if not keys.is_failed_replication(waiting.kv.key):
                 events = queue_event(
@@ -564,7 +570,7 @@ class Replicator:
                 )
                 done = (*done, *events)
         for _ in range(_ATTEMPTS_MAX):
-            current = None if sent is None else await self._version(entry, waiting.task)
+            current = None if sent is None else await self._read_task_version(entry, waiting.task)
             is_amended = (
                 status != ReplicationStatus.FAILED
                 and current is not None
@@ -575,7 +581,7 @@ class Replicator:
                 is_amended
                 and status
                 and current is not None
-                and not _status_of(entry, waiting, current)
+                and not _version_replication_status(entry, waiting, current)
             ):
                 return
             if current is None or sent is None or is_amended:
@@ -584,7 +590,7 @@ class Replicator:
             destination = keys.destination_of_queue(waiting.kv.key)
             record = with_replication_status(entry, current.record, destination, status)
             txn = Txn(
-                (unchanged(current.record_key, current.mod_revision),),
+                (key_unchanged_condition(current.record_key, current.mod_revision),),
                 (*done, Put(current.record_key, encode(record))),
             )
             if (await self._metadata.transactions.run(txn)).succeeded:
@@ -612,16 +618,18 @@ def _is_redundant(waiting: QueuedTask, status: str) -> bool:
     return not waiting.task.is_new and status == ReplicationStatus.FAILED
 
 
-def _status_of(entry: BucketEntry, waiting: QueuedTask, version: ObjectEntry) -> str:
+def _version_replication_status(
+    entry: BucketEntry, waiting: QueuedTask, version: ObjectEntry
+) -> str:
     """Return the version's replication status for the task's destination."""
     assert entry.replication is not None
     statuses = statuses_by_destination(entry.replication, version.record)
     return statuses.get(keys.destination_of_queue(waiting.kv.key), "")
 
 
-def _rule_of(
+def _matching_replication_rule(
     entry: BucketEntry, waiting: QueuedTask, version: ObjectEntry
 ) -> ReplicationRule | None:
     """Return the rule that replicates the version to the task's destination, or None."""
-    rules = rules_of_version(entry, waiting.task.object_key, version.record)
+    rules = matching_replication_rules(entry, waiting.task.object_key, version.record)
     return rules.get(keys.destination_of_queue(waiting.kv.key))

@@ -15,9 +15,14 @@ import msgspec
 from gateway.domain.encryption import EncryptionKind
 from gateway.domain.multipart import etag_of_parts
 from gateway.domain.object_lock import GOVERNANCE, Retention, may_change_retention
-from gateway.domain.replication import REPLICA_HEADER, Replica, ReplicationRule, replica_text
+from gateway.domain.replication import (
+    REPLICA_HEADER,
+    ReplicationRule,
+    ReplicaVersionStamp,
+    format_replica_header,
+)
 from gateway.domain.tags import Tags
-from gateway.domain.versions import ENABLED, RANDOM_SIZE_BYTES, new_stamp
+from gateway.domain.versions import ENABLED, RANDOM_SIZE_BYTES, new_version_stamp
 from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.operations.objects.encryption import decode_envelope
 from gateway.operations.objects.lock_headers import HOLD, MODE, UNTIL, format_legal_hold
@@ -59,12 +64,16 @@ def replica_version_id(record: ObjectRecord) -> bytes:
         return record.version_id
     order = record.order or record.modified_ms * 10**6
     random = sha256(record.etag + order.to_bytes(8, "big")).digest()[:RANDOM_SIZE_BYTES]
-    return new_stamp(ENABLED, above=-1, now_ns=order, random=random).version_id
+    return new_version_stamp(ENABLED, above=-1, now_ns=order, random=random).version_id
 
 
 def replica_header(record: ObjectRecord) -> dict[str, str]:
     """Return the header with the version's id and time. Stores that ignore it assign new ones."""
-    return {REPLICA_HEADER: replica_text(Replica(replica_version_id(record), record.modified_ms))}
+    return {
+        REPLICA_HEADER: format_replica_header(
+            ReplicaVersionStamp(replica_version_id(record), record.modified_ms)
+        )
+    }
 
 
 def headers_of_object(record: ObjectRecord, rule: ReplicationRule) -> dict[str, str]:
@@ -93,7 +102,7 @@ def has_long_tags(record: ObjectRecord) -> bool:
     return len(urlencode(record.tags)) > _TAGGING_SIZE_MAX
 
 
-def headers_of_body(record: ObjectRecord) -> dict[str, str]:
+def single_part_checksum_headers(record: ObjectRecord) -> dict[str, str]:
     """Return the checksum headers with which the remote store verifies a single-part object."""
     headers = {"content-md5": b64encode(record.etag).decode()}
     checksum = record.checksum
@@ -103,7 +112,9 @@ def headers_of_body(record: ObjectRecord) -> dict[str, str]:
     return headers
 
 
-def headers_of_upload(record: ObjectRecord, *, force_checksums: bool = False) -> dict[str, str]:
+def multipart_checksum_headers(
+    record: ObjectRecord, *, force_checksums: bool = False
+) -> dict[str, str]:
     """Return the checksum headers for CreateMultipartUpload."""
     checksum = _checksum_of_parts(record, force_checksums=force_checksums)
     if checksum is None:

@@ -10,13 +10,13 @@ from typing import Final, Protocol
 
 from gateway.context import Context
 from gateway.domain.replication import REPLICA_HEADER, ReplicationRule
-from gateway.domain.versions import version_text
+from gateway.domain.versions import format_version_id
 from gateway.http.response_head import SERVER_NAME
 from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import ObjectRecord, PartRef
 from gateway.objects.manifest import parts_of
-from gateway.operations.objects.encryption import source_data_key
+from gateway.operations.objects.encryption import data_key_for_copy_source
 from gateway.operations.objects.lock_headers import BYPASS
 from gateway.operations.objects.ranges import stream_range
 from gateway.s3.elements import name_of, parse_document
@@ -107,7 +107,7 @@ class ReplicaSender:
         `on_upload` gets the id of a new multipart upload, so that another keeper can abort it.
         Raises ReplicaRejected, RemoteRequestError if the store is unhealthy, and read errors.
         """
-        record, key = self._record(version), version.key
+        record, key = self._record_to_replicate(version), version.key
         with contextlib.suppress(_AlreadyReplicated):
             if record.delete_marker:
                 done = await self._request("DELETE", key, headers=requests.replica_header(record))
@@ -118,7 +118,7 @@ class ReplicaSender:
             else:
                 headers = {
                     **requests.headers_of_object(record, rule),
-                    **requests.headers_of_body(record),
+                    **requests.single_part_checksum_headers(record),
                     **requests.replica_header(record),
                 }
                 await self._send_bytes(record, key, (), headers, 0, record.size_bytes)
@@ -130,7 +130,7 @@ class ReplicaSender:
         query = (("uploadId", upload_id),)
         _require_healthy(await self._store.request("DELETE", self._bucket, key, query))
 
-    async def keeps_ids(self) -> bool:
+    async def preserves_version_ids(self) -> bool:
         """Return whether the remote store preserves version ids. Raises RemoteRequestError."""
         response = await self._store.request("HEAD", self._bucket)
         _require_healthy(response)
@@ -148,10 +148,10 @@ class ReplicaSender:
         `may_end_retention` allows shortening the remote retention, which may have come from here.
         Otherwise it is the remote bucket's own, and stays. Raises the same errors as `send`.
         """
-        record, key = self._record(version), version.key
-        query: Query = (("versionId", version_text(requests.replica_version_id(record))),)
+        record, key = self._record_to_replicate(version), version.key
+        query: Query = (("versionId", format_version_id(requests.replica_version_id(record))),)
         found = await self._head(key, query)
-        if found.status >= 300 and not await self.keeps_ids():
+        if found.status >= 300 and not await self.preserves_version_ids():
             if not is_current:
                 return
             query = ()
@@ -192,7 +192,7 @@ class ReplicaSender:
                 "PUT", key, (("legal-hold", ""), *query), requests.legal_hold_body(record)
             )
 
-    def _record(self, version: ObjectEntry) -> ObjectRecord:
+    def _record_to_replicate(self, version: ObjectEntry) -> ObjectRecord:
         return requests.without_past_retention(version.record, self._context.clock.now_ms())
 
     async def _send_parts(
@@ -221,7 +221,7 @@ class ReplicaSender:
         """Send the object as one multipart upload, optionally with checksums on all parts."""
         headers = {
             **requests.headers_of_object(record, rule),
-            **requests.headers_of_upload(record, force_checksums=force_checksums),
+            **requests.multipart_checksum_headers(record, force_checksums=force_checksums),
         }
         begun = await self._request("POST", key, (("uploads", ""),), headers=headers)
         upload_id = _element_text(begun, "InitiateMultipartUploadResult", "UploadId")
@@ -280,7 +280,7 @@ class ReplicaSender:
         offset: int,
         size_bytes: int,
     ) -> RemoteResponse:
-        data_key = await source_data_key(self._context, record.encryption, None)
+        data_key = await data_key_for_copy_source(self._context, record.encryption, None)
         stream = await stream_range(self._context, record, offset, size_bytes, data_key)
 
         async def pieces() -> AsyncIterator[Buffer]:

@@ -84,12 +84,12 @@ async def compare_members(
     # If the cluster is idle, `target` may be its compaction revision, which etcd hashes only as revision 0.
     is_idle = all(before.get(member) == current[member] == target for member in caught_up)
     result = decide_by_majority(
-        await _hashes(maintenance, caught_up, 0 if is_idle else target), voter_count
+        await _fetch_member_hashes(maintenance, caught_up, 0 if is_idle else target), voter_count
     )
     if result.majority and len(caught_up) < len(addresses):
         # A damaged member may never catch up. An older revision can prove it damaged, but not intact.
         older = decide_by_majority(
-            await _hashes(maintenance, addresses, min(current.values())), voter_count
+            await _fetch_member_hashes(maintenance, addresses, min(current.values())), voter_count
         )
         result = result._replace(outliers=result.outliers | (older.outliers - result.majority))
     covered = {member for member, revision in before.items() if revision <= target}
@@ -100,7 +100,7 @@ def _revisions(members: Sequence[MemberStatus]) -> dict[int, int]:
     return {member.id: member.revision for member in voting_members(members) if member.has_leader}
 
 
-async def _hashes(
+async def _fetch_member_hashes(
     maintenance: Maintenance, addresses: Mapping[int, str], revision: int
 ) -> dict[int, KeyValueHash]:
     """Fetch the members' hashes concurrently, so that a compaction between them is unlikely."""

@@ -71,7 +71,7 @@ def record_exit(previous: CrashRecord, reason: str) -> CrashRecord:
 def read_crashes(directory: MachineDirectory) -> CrashRecord:
     """Read the etcd member's crash record. A missing or damaged file yields an empty record."""
     try:
-        return msgspec.json.decode(_path(directory).read_bytes(), type=CrashRecord)
+        return msgspec.json.decode(_crash_record_path(directory).read_bytes(), type=CrashRecord)
     except (OSError, ValueError):
         return CrashRecord()
 
@@ -79,10 +79,10 @@ def read_crashes(directory: MachineDirectory) -> CrashRecord:
 def write_crashes(directory: MachineDirectory, record: CrashRecord) -> None:
     """Store the etcd member's crash record, or delete the file if it is empty. Raises OSError."""
     if record == CrashRecord():
-        _path(directory).unlink(missing_ok=True)
+        _crash_record_path(directory).unlink(missing_ok=True)
     else:
-        write_durably(_path(directory), msgspec.json.encode(record) + b"\n")
+        write_durably(_crash_record_path(directory), msgspec.json.encode(record) + b"\n")
 
 
-def _path(directory: MachineDirectory) -> Path:
+def _crash_record_path(directory: MachineDirectory) -> Path:
     return directory.etcd_data / "member" / "last-crash.json"

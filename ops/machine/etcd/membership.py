@@ -43,7 +43,7 @@ def target_member_count(machines: int, members_max: int) -> int:
     return count if count % 2 else count - 1
 
 
-def next_step(
+def plan_membership_step(
     own: MachineRecord,
     *,
     runs: bool,
@@ -99,7 +99,7 @@ def _plan_lost_member_removal(
     return _NOTHING
 
 
-def next_removal(
+def next_member_to_remove(
     own: MachineRecord,
     *,
     members: Sequence[EtcdMember],
@@ -122,7 +122,7 @@ def next_removal(
     return removed[0].id if removed else 0
 
 
-def initial_cluster(own: MachineRecord, members: Sequence[EtcdMember]) -> str:
+def initial_cluster_option(own: MachineRecord, members: Sequence[EtcdMember]) -> str:
     """Return the `--initial-cluster` value for a new member. etcd merges entries that have the same name."""
 
     def name_of(member: EtcdMember) -> str:

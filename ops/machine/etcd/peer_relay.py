@@ -42,7 +42,7 @@ class _Member(msgspec.Struct, frozen=True):
     name: str = ""
 
 
-class _Version(msgspec.Struct, frozen=True):
+class _EtcdVersionResponse(msgspec.Struct, frozen=True):
     etcdserver: str
 
 
@@ -108,7 +108,9 @@ class _Relay:
                 return
             if f"https://{format_address(self._host, self._port)}" in sender.peer_urls:
                 return
-            version = msgspec.json.decode(_get(local, "/version", {}).read(), type=_Version)
+            version = msgspec.json.decode(
+                _get(local, "/version", {}).read(), type=_EtcdVersionResponse
+            )
             common = {
                 "X-Etcd-Cluster-ID": listing.getheader("X-Etcd-Cluster-ID", ""),
                 "X-Server-Version": version.etcdserver,

@@ -20,7 +20,7 @@ from placement.metastore.etcd.versions import (
     OLDEST_MINOR,
     RECOMMENDED_VERSIONS,
     can_join,
-    minor_of,
+    parse_major_minor,
     worst_known_bug,
 )
 
@@ -43,9 +43,11 @@ def find_etcd(given: str, *, accept_faulty: bool) -> str:
         raise ConfigError(f"{problem}: {_how_to_install()}")
     version = read_etcd_version(program)
     fault = worst_known_bug(version)
-    if fault and (not accept_faulty or minor_of(version) < OLDEST_MINOR):
+    if fault and (not accept_faulty or parse_major_minor(version) < OLDEST_MINOR):
         # Existing data can only be upgraded by one minor version.
-        advice = _how_to_install(_RECOMMENDED_3_5 if minor_of(version) == (3, 4) else _RECOMMENDED)
+        advice = _how_to_install(
+            _RECOMMENDED_3_5 if parse_major_minor(version) == (3, 4) else _RECOMMENDED
+        )
         raise ConfigError(f"{program} is etcd {version}, which {fault}: {advice}")
     return os.path.abspath(program)
 
@@ -71,16 +73,18 @@ def read_etcd_version(program: str) -> str:
 
 def cluster_version(members: Iterable[MemberStatus]) -> str:
     """Return the oldest minor version among the members that respond, or "" if none does."""
-    return min((member.version for member in members if member.version), key=minor_of, default="")
+    return min(
+        (member.version for member in members if member.version), key=parse_major_minor, default=""
+    )
 
 
-def describe_mismatch(version: str, of_cluster: str) -> str:
+def describe_version_mismatch(version: str, of_cluster: str) -> str:
     """Return an error message if etcd `version` cannot run in the cluster, or "" if it can."""
     if not version or not of_cluster or can_join(version, of_cluster):
         return ""
     wanted = of_cluster
     if worst_known_bug(of_cluster):
-        wanted = _RECOMMENDED_3_5 if minor_of(of_cluster) <= (3, 5) else _RECOMMENDED
+        wanted = _RECOMMENDED_3_5 if parse_major_minor(of_cluster) <= (3, 5) else _RECOMMENDED
     return (
         f"this machine has etcd {version}, which cannot join a cluster that runs etcd {of_cluster}. Install etcd"
         f" {wanted} with\n{install_steps(wanted)}"
@@ -93,7 +97,7 @@ async def require_compatible_program(program: str, members: Iterable[MemberStatu
         version = await asyncio.to_thread(read_etcd_version, program)
     except ConfigError as error:
         raise OperationFailed(str(error)) from error
-    if mismatch := describe_mismatch(version, cluster_version(members)):
+    if mismatch := describe_version_mismatch(version, cluster_version(members)):
         raise OperationFailed(mismatch)
 
 

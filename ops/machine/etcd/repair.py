@@ -79,7 +79,7 @@ class MemberRepair:
         crashes = read_crashes(self._directory)
         self._crashes_seen = min(self._crashes_seen, crashes.count)
         if own is not None and not own.reachable:
-            await self._check_offline(own, members, crashes)
+            await self._remove_member_if_crash_looping(own, members, crashes)
             return
         if own is None or own.learner or is_stale:
             return
@@ -112,7 +112,7 @@ class MemberRepair:
                     await self._etcd.maintenance.disarm(alarm)
             print_status("etcd's members hold the same data: the CORRUPT alarm is cleared")
 
-    async def _check_offline(
+    async def _remove_member_if_crash_looping(
         self, own: MemberStatus, members: Sequence[MemberStatus], crashes: CrashRecord
     ) -> None:
         """Remove this machine's etcd member if it keeps crashing and fresh data would fix that."""

@@ -26,7 +26,7 @@ from ops.machine.etcd.program import read_etcd_version, run_etcd
 from ops.processes.forks import fork
 from ops.processes.output import is_json_log, print_error
 from ops.processes.sockets import listening_socket
-from placement.metastore.etcd.versions import minor_of
+from placement.metastore.etcd.versions import parse_major_minor
 from placement.rpc.handshake import format_address
 from placement.runtime.clock import SystemClock
 
@@ -50,7 +50,7 @@ def run_member(directory: MachineDirectory, settings: MachineSettings, state: Ma
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     clock, crashes = SystemClock(), read_crashes(directory)
     try:
-        command = _prepare(directory, settings, state, crashes)
+        command = _prepare_member_start(directory, settings, state, crashes)
     except (ConfigError, OSError, ValueError) as error:
         print_error(f"etcd cannot be started: {error}")
         return 1
@@ -76,7 +76,7 @@ def run_member(directory: MachineDirectory, settings: MachineSettings, state: Ma
     return status if status >= 0 else 128 - status
 
 
-def _prepare(
+def _prepare_member_start(
     directory: MachineDirectory,
     settings: MachineSettings,
     state: MachineState,
@@ -95,14 +95,14 @@ def _prepare(
     # starting. After such a failure the member starts behind the gate, and the majority decides.
     return [
         *etcd_command(directory, settings, state, client_port_certificate=gate.path),
-        *version_options(version, initial_check=crashes.cause is not ExitCause.MISMATCH),
+        *version_specific_options(version, initial_check=crashes.cause is not ExitCause.MISMATCH),
         *_metrics_options(settings),
     ]
 
 
-def version_options(version: str, *, initial_check: bool) -> list[str]:
+def version_specific_options(version: str, *, initial_check: bool) -> list[str]:
     """Return the options whose names changed in etcd 3.6."""
-    is_old = minor_of(version) < (3, 6)
+    is_old = parse_major_minor(version) < (3, 6)
     prefix = "--experimental-" if is_old else "--"
     options = [
         f"{prefix}corrupt-check-time={CORRUPTION_CHECK_SECONDS:g}s",

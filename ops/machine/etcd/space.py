@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 
 from ops.errors import OperationFailed
 from ops.processes.output import print_status
-from placement.errors import Compacted
+from placement.errors import RevisionCompacted
 from placement.metastore.etcd import AlarmKind, EtcdMetastore, MemberStatus
-from placement.metastore.etcd.write_limit import reserve_bytes, write_limit_bytes
+from placement.metastore.etcd.write_limit import bytes_reserved_for_deletes, write_limit_bytes
 from placement.runtime.clock import Clock
 
 REPACK_SECONDS = 60.0
@@ -30,9 +30,12 @@ _FULL: Final = (
 )
 
 
-def is_in_emergency(member: MemberStatus) -> bool:
+def needs_emergency_compaction(member: MemberStatus) -> bool:
     """Return whether an etcd member is so near its quota that recent history must be compacted."""
-    return member.in_use_bytes >= member.quota_bytes - reserve_bytes(member.quota_bytes) // 2
+    return (
+        member.in_use_bytes
+        >= member.quota_bytes - bytes_reserved_for_deletes(member.quota_bytes) // 2
+    )
 
 
 def needs_defragmentation(member: MemberStatus, *, may_repack: bool) -> bool:
@@ -43,16 +46,18 @@ def needs_defragmentation(member: MemberStatus, *, may_repack: bool) -> bool:
     """
     free_bytes = member.size_bytes - member.in_use_bytes
     if member.size_bytes >= write_limit_bytes(member.quota_bytes):
-        return may_repack or free_bytes >= reserve_bytes(member.quota_bytes) // 2
+        return may_repack or free_bytes >= bytes_reserved_for_deletes(member.quota_bytes) // 2
     return free_bytes >= max(member.size_bytes // 2, member.quota_bytes // 16)
 
 
-def has_room(member: MemberStatus) -> bool:
+def has_space_for_writes(member: MemberStatus) -> bool:
     """Return whether the member could accept writes for a while if its NOSPACE alarm were cleared."""
-    return member.size_bytes < member.quota_bytes - reserve_bytes(member.quota_bytes) // 8
+    return (
+        member.size_bytes < member.quota_bytes - bytes_reserved_for_deletes(member.quota_bytes) // 8
+    )
 
 
-class _Schedule(NamedTuple):
+class _DefragmentationSchedule(NamedTuple):
     """The earliest times at which a member may be defragmented with, and without, free pages."""
 
     defragment_at: float = 0.0
@@ -66,7 +71,7 @@ class SpaceMaintenance:
         self._name = name
         self._etcd = etcd
         self._clock = clock
-        self._schedules: dict[int, _Schedule] = {}
+        self._schedules: dict[int, _DefragmentationSchedule] = {}
         self._compact_at = 0.0
         self._previous_revision = 0
 
@@ -81,12 +86,14 @@ class SpaceMaintenance:
             return
         online = [m for m in members if m.has_leader and m.quota_bytes and not m.learner]
         is_full = bool(own.alarms)
-        if is_full and online and all(map(has_room, online)):
+        if is_full and online and all(map(has_space_for_writes, online)):
             for alarm in own.alarms:
                 await self._etcd.maintenance.disarm(alarm)
             print_status("etcd has room again: the NOSPACE alarm is cleared")
             return
-        if (is_full or any(map(is_in_emergency, online))) and await self._compact(previous):
+        if (is_full or any(map(needs_emergency_compaction, online))) and await self._compact(
+            previous
+        ):
             return  # etcd frees the pages in the background
         # While a member is offline, pausing another one would stall requests. A full etcd has less to lose.
         if (is_full or len(online) == len(members)) and await self._defragment_one(online):
@@ -101,7 +108,7 @@ class SpaceMaintenance:
         if self._clock.monotonic() < self._compact_at:
             return False
         self._compact_at = self._clock.monotonic() + _COMPACT_SECONDS
-        with contextlib.suppress(Compacted):
+        with contextlib.suppress(RevisionCompacted):
             await self._etcd.compact(revision)
             return True
         return False
@@ -110,15 +117,17 @@ class SpaceMaintenance:
         """Defragment the first member that needs it, the leader last. Return whether there was one."""
         started = self._clock.monotonic()
         for member in sorted(online, key=lambda member: member.leader):
-            schedule = self._schedules.get(member.id, _Schedule())
+            schedule = self._schedules.get(member.id, _DefragmentationSchedule())
             if started < schedule.defragment_at or not needs_defragmentation(
                 member, may_repack=started >= schedule.repack_at
             ):
                 continue
-            self._schedules[member.id] = _Schedule(started + _FAILED_DEFRAGMENT_SECONDS)
+            self._schedules[member.id] = _DefragmentationSchedule(
+                started + _FAILED_DEFRAGMENT_SECONDS
+            )
             await self._etcd.maintenance.defragment(member.address)
             now = self._clock.monotonic()
-            self._schedules[member.id] = _Schedule(
+            self._schedules[member.id] = _DefragmentationSchedule(
                 now + _DEFRAGMENT_SECONDS_MIN,
                 now + max(REPACK_SECONDS, (now - started) * _REPACK_DURATIONS),
             )

@@ -5,7 +5,12 @@ import os
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from ops.admin.drives.adoption import AdoptionError, DeadDrive, Owner, prepare_successor
+from ops.admin.drives.adoption import (
+    DeadDrive,
+    DriveReplacementError,
+    Owner,
+    prepare_replacement_drive,
+)
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
 from placement.membership.drive_paths import last_drive_at
@@ -18,7 +23,7 @@ from storage_node.rpc.wire import MessageDecoder
 _read: MessageDecoder[tuple[bytes, bool]] = MessageDecoder(tuple[bytes, bool])
 
 
-def adopt_handler(
+def build_adopt_drive_handler(
     node: Node, metastore: Metastore, name: str, cluster_id: bytes
 ) -> Callable[[Request], Awaitable[None]]:
     """Return the handler of `NodeVerb.ADOPT`, which makes a new drive replace a dead one.
@@ -30,10 +35,10 @@ def adopt_handler(
     async def adopt(dead: DriveId, *, no_mount: bool) -> None:
         drive_report = next((report for report in node.reports() if report.drive == dead), None)
         if drive_report is None:
-            raise AdoptionError("the node no longer has this drive", "drive_not_on_node")
+            raise DriveReplacementError("the node no longer has this drive", "drive_not_on_node")
         served = await last_drive_at(metastore, name, drive_report.path)
         if served is None or served.drive != dead:
-            raise AdoptionError(
+            raise DriveReplacementError(
                 f"the drive at {drive_report.path} has already been marked out. Restart the node to use "
                 "the new drive",
                 "drive_path_released",
@@ -47,14 +52,14 @@ def adopt_handler(
             Owner(os.geteuid(), os.getegid()),
         )
         await asyncio.to_thread(
-            prepare_successor, Path(drive_report.path), dead_drive, no_mount=no_mount
+            prepare_replacement_drive, Path(drive_report.path), dead_drive, no_mount=no_mount
         )
 
     async def handle(request: Request) -> None:
         drive, no_mount = _read(request.header)
         try:
             await adopt(DriveId(drive), no_mount=no_mount)
-        except AdoptionError as error:
+        except DriveReplacementError as error:
             request.reply(wire.encode(str(error)), [wire.encode((error.code, error.values))])
         except MetastoreUnavailable as error:
             request.reply(wire.encode(str(error)))

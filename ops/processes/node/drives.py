@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ops.errors import OperationFailed
-from ops.store.drive_matching import DriveMismatch, require_distinct
+from ops.store.drive_matching import DriveMismatch, require_distinct_directories
 from ops.store.drive_probe import DriveDirectoryProbe, probe_drives, run_on_drives
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
@@ -18,7 +18,7 @@ from placement.map_changes import replace
 from placement.membership.drive_paths import ServedDrive, expected_drives
 from placement.membership.records import DriveRecord, MembershipError
 from placement.metastore.interface import Metastore
-from storage_node.drive.lock import in_use_message, is_in_use
+from storage_node.drive.lock import in_use_message, is_drive_locked
 from storage_node.drive.supervisor import DriveConfig
 from storage_node.formats.identity import (
     DriveIdentity,
@@ -26,7 +26,7 @@ from storage_node.formats.identity import (
     IdentityDamaged,
     read_identity,
 )
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 
 RETRY_SECONDS = 1.0
 UNASSIGNED_SLOT = Slot(0xFFFF_FFFF)
@@ -118,7 +118,9 @@ async def configure_drives(
     probes = await asyncio.to_thread(probe_drives, paths)
     _require_no_duplicates(probes)
     responsive = [path for path, probe in probes.items() if probe.is_responsive]
-    for path, is_used in (await asyncio.to_thread(run_on_drives, is_in_use, responsive)).items():
+    for path, is_used in (
+        await asyncio.to_thread(run_on_drives, is_drive_locked, responsive)
+    ).items():
         if is_used:
             raise OperationFailed(in_use_message(path))
     identities: dict[str, DriveIdentity | None] = {}
@@ -144,7 +146,7 @@ async def configure_drives(
 def _require_no_duplicates(probes: Mapping[str, DriveDirectoryProbe]) -> None:
     """Raise OperationFailed if one drive is given twice, or together with a copy of it."""
     try:
-        require_distinct(list(probes), probes)
+        require_distinct_directories(list(probes), probes)
     except DriveMismatch as error:
         raise OperationFailed(str(error)) from error
     paths_by_id: dict[DriveId, str] = {}
@@ -187,7 +189,7 @@ def _read_drive_identity(path: str, probe: DriveDirectoryProbe) -> DriveIdentity
     try:
         if not Path(path).is_dir():
             raise _DriveUnreadable(f"drive {path} is not a directory")
-        return read_identity(RealFiles(), path)
+        return read_identity(OsFileLayer(), path)
     except IdentityDamaged as error:  # the drive's segments may still identify it
         raise _DriveUnreadable(str(error)) from error
     except OSError as error:

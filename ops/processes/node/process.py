@@ -11,23 +11,23 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from ops.admin.api.app import health_app
-from ops.admin.api.server import AdminPort
+from ops.admin.api.app import build_health_app
+from ops.admin.api.server import AdminPortServer
 from ops.config.errors import ConfigError
-from ops.config.gateway import require_key_pair
+from ops.config.gateway import require_certificate_with_key
 from ops.config.mistyped_paths import expand_ranges
 from ops.config.process_settings import ClusterSettings
 from ops.config.serve import DRIVES_MAX
 from ops.errors import OperationFailed
 from ops.monitoring.node_health import NodeHealth
-from ops.processes.node.adoption import adopt_handler
+from ops.processes.node.adoption import build_adopt_drive_handler
 from ops.processes.node.drives import (
     DriveReplacer,
     configure_drives,
     read_cluster_id,
     read_previous_drives,
 )
-from ops.processes.node.stats import stats_handler
+from ops.processes.node.stats import build_stats_handler
 from ops.processes.output import print_status
 from ops.runtime.process_metrics import ProcessWatch
 from ops.store.cluster_settings import open_cluster
@@ -37,20 +37,20 @@ from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
 from placement.membership.drive_paths import ServedDrive, record_drive_path
 from placement.membership.records import ClusterRecord, DriveRecord, MembershipError, NodeRecord
-from placement.membership.registrar import Registrar
+from placement.membership.registrar import NodeRegistrar
 from placement.metastore.interface import Metastore
 from placement.rpc.handshake import ClusterKey, format_address
 from placement.rpc.server import RpcServer
 from placement.runtime.clock import SystemClock, SystemRandomness
-from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 from placement.runtime.tls import server_context
 from storage_node.drive.recovery import read_boot_id
 from storage_node.drive.supervisor import DriveConfig, NodeConfig, OnAdopted
 from storage_node.formats.identity import DriveRejected
 from storage_node.interface import LOST, DriveCondition, DriveReport
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from storage_node.node import Node
-from storage_node.rpc.server import serve_node
+from storage_node.rpc.server import build_node_rpc_handlers
 from storage_node.rpc.wire import NodeVerb
 
 REPORT_SECONDS = 1.0
@@ -85,22 +85,24 @@ async def run_node(options: NodeOptions, stop: asyncio.Event, ready: Callable[[]
     health = NodeHealth(watch)
     port = await _open_health_port(options.admin_listener, health)
     try:
-        await _serve(options, health, stop, ready)
+        await _serve_node(options, health, stop, ready)
     finally:
         watch.stop()
         if port is not None:
             await port.stop()
 
 
-async def _open_health_port(listener: socket.socket | None, health: NodeHealth) -> AdminPort | None:
+async def _open_health_port(
+    listener: socket.socket | None, health: NodeHealth
+) -> AdminPortServer | None:
     if listener is None:
         return None
-    port = AdminPort(listener, health_app(health.why_unready, health.metrics))
+    port = AdminPortServer(listener, build_health_app(health.why_unready, health.metrics))
     await port.start()
     return port
 
 
-async def _serve(
+async def _serve_node(
     options: NodeOptions, health: NodeHealth, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
     clock, randomness = SystemClock(), SystemRandomness()
@@ -112,7 +114,7 @@ async def _serve(
         raise OperationFailed(str(error)) from error
     node: Node | None = None
     server: RpcServer | None = None
-    registrar: Registrar | None = None
+    registrar: NodeRegistrar | None = None
     recording_paths: asyncio.Task[None] | None = None
     age: RollbackDetector | None = None
     try:
@@ -122,8 +124,12 @@ async def _serve(
         replacer = DriveReplacer(metastore, name, options.host, options.zone)
         node = await _open_node(drives, cluster, clock, randomness, replacer.replace_drive)
         _reject_duplicate_drives(node.reports())
-        adopting = adopt_handler(node, metastore, name, cluster.cluster_id)
-        verbs = {**serve_node(node), NodeVerb.ADOPT: adopting, NodeVerb.STATS: stats_handler(node)}
+        adopting = build_adopt_drive_handler(node, metastore, name, cluster.cluster_id)
+        verbs = {
+            **build_node_rpc_handlers(node),
+            NodeVerb.ADOPT: adopting,
+            NodeVerb.STATS: build_stats_handler(node),
+        }
         server = RpcServer(verbs, name="node")
         node.yielding.calls = lambda: server.calls
         try:
@@ -152,11 +158,11 @@ async def _serve(
         health.node, health.name = node, record.name
         age = RollbackDetector(metastore, cluster.cluster_id, node.reports, node.is_in_place, clock)
         await _retry_age_check(age.check)
-        registrar = await _register(metastore, record, node, clock, cluster.cluster_id)
+        registrar = await _register_node(metastore, record, node, clock, cluster.cluster_id)
         health.registered = True
         ready()
         print_status(f"ready node {record.name}")
-        recording_paths = start_supervised(
+        recording_paths = start_restarting_task(
             partial(_record_drive_paths, metastore, name, node, drives),
             clock,
             "recording the drives' paths",
@@ -191,14 +197,14 @@ async def _retry_age_check(work: Callable[[], Awaitable[None]]) -> None:
             await asyncio.sleep(REPORT_SECONDS)
 
 
-async def _register(
+async def _register_node(
     metastore: Metastore,
     record: NodeRecord,
     node: Node,
     clock: SystemClock,
     cluster_id: bytes = b"",
-) -> Registrar:
-    registrar = Registrar(metastore, record, clock, cluster_id=cluster_id)
+) -> NodeRegistrar:
+    registrar = NodeRegistrar(metastore, record, clock, cluster_id=cluster_id)
     while True:
         try:
             await registrar.start(_drive_records(record, node.reports(), {}))
@@ -211,7 +217,7 @@ async def _register(
 
 
 async def _publish_drives_until(
-    stop: asyncio.Event, registrar: Registrar, record: NodeRecord, node: Node
+    stop: asyncio.Event, registrar: NodeRegistrar, record: NodeRecord, node: Node
 ) -> None:
     """Keep the drives' records in etcd up to date until `stop` is set. Raises OperationFailed."""
     known: dict[bytes, DriveRecord] = {}
@@ -288,7 +294,7 @@ async def _open_node(
         cluster.cluster_id, cluster.incarnation, drives, optional_drives=len(drives) - 1
     )
     try:
-        return await Node.open(config, RealFiles(), clock, randomness, on_adopted=on_adopted)
+        return await Node.open(config, OsFileLayer(), clock, randomness, on_adopted=on_adopted)
     except DriveRejected as error:
         raise OperationFailed(str(error)) from error
 
@@ -304,9 +310,9 @@ def _reject_duplicate_drives(reports: Sequence[DriveReport]) -> None:
         paths_by_id[report.drive] = report.path
 
 
-def server_tls(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
+def build_server_tls_context(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
     """Return the TLS context for a node's port, or None without a certificate."""
-    require_key_pair(certificate, key)
+    require_certificate_with_key(certificate, key)
     if certificate is None or key is None:
         return None
     try:
@@ -315,7 +321,7 @@ def server_tls(certificate: Path | None, key: Path | None) -> ssl.SSLContext | N
         raise ConfigError(f"{certificate} and {key} cannot be used for TLS: {error}") from error
 
 
-def absolute_drives(paths: Sequence[str]) -> tuple[str, ...]:
+def expand_drive_paths(paths: Sequence[str]) -> tuple[str, ...]:
     """Expand ranges like `/mnt/d{1...6}` to absolute paths. Duplicates raise ValueError."""
     named = [one for path in paths for one in expand_ranges(path, DRIVES_MAX)]
     absolute = [os.path.abspath(path) for path in named]

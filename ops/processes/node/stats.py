@@ -4,8 +4,8 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from ops.build import build_id, parse_client_name
-from ops.store.empty_directories import EmptyDirectories
+from ops.build import build_id, parse_process_name
+from ops.store.empty_directories import EmptyDirectoryFinder
 from placement.rpc.server import Request
 from storage_node.node import Node
 from storage_node.rpc import wire
@@ -14,17 +14,17 @@ _COMMAND_ROLE = "admin"
 """The role of `ostraka admin` commands, which are not part of the cluster."""
 
 
-def stats_handler(node: Node) -> Callable[[Request], Awaitable[None]]:
+def build_stats_handler(node: Node) -> Callable[[Request], Awaitable[None]]:
     """Return the `STATS` handler. It also reports the builds of connected gateways, which are not
     registered anywhere else.
     """
-    build, directories = build_id(), EmptyDirectories()
+    build, directories = build_id(), EmptyDirectoryFinder()
 
     async def handle(request: Request) -> None:
         empty = await directories.find(node.reports())
         clients = set()
         for connection in request.connection.server.connections:
-            role, client_build = parse_client_name(connection.peer_name)
+            role, client_build = parse_process_name(connection.peer_name)
             if role and role != _COMMAND_ROLE:
                 kind = "keeper" if role.startswith("keeper") else "gateway"
                 clients.add((f"{kind} at {connection.protocol.peer_host}", client_build))

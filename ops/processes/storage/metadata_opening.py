@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, encode
-from gateway.metadata.snapshots import RebuiltRecord, is_included
+from gateway.metadata.snapshots import MetadataRebuiltRecord, is_included_in_snapshot
 from ops.config.process_settings import NODE, DriveEntry, ProcessSettings
 from ops.errors import OperationFailed
 from ops.processes.storage.metadata_recovery import (
@@ -27,9 +27,9 @@ from ops.processes.storage.metadata_recovery import (
     require_log_drives,
     temporary_node,
 )
-from ops.processes.storage.store_drives import unneeded_slots
-from ops.store.directory import key_remedy
-from ops.store.metadata_age import hold_if_older, read_metadata_state
+from ops.processes.storage.store_drives import out_or_drained_slots
+from ops.store.directory import cluster_key_recovery_advice
+from ops.store.metadata_age import hold_deletion_if_rolled_back, read_metadata_state
 from ops.store.survey import StoreSurvey
 from placement.errors import MetastoreUnavailable
 from placement.membership.records import (
@@ -52,8 +52,8 @@ from storage_node.drive.identification import repair_identity
 from storage_node.formats.identity import ALLOWED_IN_EMPTY_DRIVE, DriveIdentity
 from storage_node.formats.metadata_mark import MetadataMark, read_newest_mark
 from storage_node.interface import LOST, READABLE, DriveReport
-from storage_node.io.files import RealFiles
-from storage_node.metadata_log.recovery import apply_log_to_metadata_file, fill_from_log
+from storage_node.io.files import OsFileLayer
+from storage_node.metadata_log.recovery import apply_log_to_draft, apply_log_to_metadata_file
 
 log = logging.getLogger("ostraka.metadata")
 
@@ -71,7 +71,7 @@ class OpenedMetadata(NamedTuple):
 
     owner: SqliteOwner
     incarnation: int
-    held: RebuiltRecord | None
+    held: MetadataRebuiltRecord | None
 
 
 class _StalePosition(NamedTuple):
@@ -161,7 +161,7 @@ def _is_missing(path: str) -> bool:
 
 
 async def _open(
-    settings: ProcessSettings, files: RealFiles, path: str, clock: Clock, randomness: Randomness
+    settings: ProcessSettings, files: OsFileLayer, path: str, clock: Clock, randomness: Randomness
 ) -> tuple[OpenedMetadata, _StalePosition | None]:
     """Open the metadata file. If the drives may hold newer metadata, also return its position."""
     owner = SqliteOwner(
@@ -183,14 +183,14 @@ async def _open(
             )
         (current,) = await owner.get_many([keys.MAP_CURRENT])
         readable = [drive.path for drive in settings.drives if not drive.is_withheld]
-        drives_mark = read_newest_mark(RealFiles(), readable, settings.cluster_id)
+        drives_mark = read_newest_mark(OsFileLayer(), readable, settings.cluster_id)
         if drives_mark is not None and drives_mark.incarnation > record.incarnation:
             return OpenedMetadata(owner, record.incarnation, None), _StalePosition(
                 record.incarnation, owner.revision
             )
         if current is not None:
-            await hold_if_older(
-                owner, drives_mark, is_cut=owner.has_lost_commits and not owner.keeps_log
+            await hold_deletion_if_rolled_back(
+                owner, drives_mark, is_cut=owner.has_lost_commits and not owner.uses_drive_log
             )
         current_state = await read_metadata_state(owner)
         assert current_state is not None
@@ -204,7 +204,7 @@ async def _open(
         await owner.close()
         key = Path(settings.directory, "cluster.key")
         raise OperationFailed(
-            f"{key} is damaged or belongs to another store: {key_remedy(settings.directory)}"
+            f"{key} is damaged or belongs to another store: {cluster_key_recovery_advice(settings.directory)}"
         ) from error
     except MembershipError as error:
         await owner.close()
@@ -220,8 +220,8 @@ async def _restore_from_drives(
     """Replace the metadata with the copy on the drives, if that copy is newer."""
     # Imported here because few starts need these modules.
     from ops.rebuild.drive_contents import UnreadableBlob
-    from ops.rebuild.from_drives import fill_draft
-    from ops.rebuild.restore import find_newest_on_node
+    from ops.rebuild.from_drives import apply_snapshot_to_draft
+    from ops.rebuild.restore import find_newest_snapshot_on_node
     from ops.rebuild.served_node import wait_for_recovery
 
     report_progress = progress_reporter(settings)
@@ -230,8 +230,8 @@ async def _restore_from_drives(
     for root, identity in drives:
         # opening a drive needs its identity, and no map exists yet
         with contextlib.suppress(OSError):
-            repair_identity(RealFiles(), root, identity)
-    drives_mark = read_newest_mark(RealFiles(), [path for path, _ in drives], settings.cluster_id)
+            repair_identity(OsFileLayer(), root, identity)
+    drives_mark = read_newest_mark(OsFileLayer(), [path for path, _ in drives], settings.cluster_id)
     # Drives that an operator takes over may hold shards that are needed to read the chosen drives'
     # copy.
     taken_over = [replace(d, is_withheld=False) for d in survey.rejected if survey.is_chosen]
@@ -241,7 +241,7 @@ async def _restore_from_drives(
         await wait_for_recovery(nodes, report_progress)
         reports = {report.path: report for report in node.reports()}
         try:
-            newest = await find_newest_on_node(
+            newest = await find_newest_snapshot_on_node(
                 next(iter(nodes)), node, nodes, settings.cluster_id, report_progress, trusted
             )
         except OperationFailed as error:
@@ -259,13 +259,15 @@ async def _restore_from_drives(
         since = LogPosition(end.last_revision, TermId(end.incarnation, 0))
         draft = MetadataDraft(path, settings.cluster_id)
         try:
-            copied = await fill_draft(draft, newest, nodes, settings.cluster_key, report_progress)
+            copied = await apply_snapshot_to_draft(
+                draft, newest, nodes, settings.cluster_key, report_progress
+            )
             if any(drive.node != NODE for drive in copied.map.drives):
                 raise OperationFailed(
                     "the drives belong to newer metadata, because this store was "
                     "moved to a cluster. Start the cluster instead of `ostraka serve`"
                 )
-            unneeded = unneeded_slots(copied.map)
+            unneeded = out_or_drained_slots(copied.map)
             offline = [
                 drive.path
                 for drive in settings.drives
@@ -289,7 +291,7 @@ async def _restore_from_drives(
             highest_revision = max(
                 end.last_revision, older.revision, drives_mark.revision if drives_mark else 0
             )
-            held = RebuiltRecord(
+            held = MetadataRebuiltRecord(
                 running=False,
                 incarnation=later,
                 number=newest.plan.parts[0].number,
@@ -351,7 +353,7 @@ def _is_restored_key(kv: KeyValue) -> bool:
 
     The snapshot's progress is included, so that the keeper does not consider the metadata stale.
     """
-    return is_included(kv.key) or kv.key == keys.SNAPSHOT
+    return is_included_in_snapshot(kv.key) or kv.key == keys.SNAPSHOT
 
 
 async def _replay_log(
@@ -363,7 +365,7 @@ async def _replay_log(
     """Apply the drives' log to a new metadata file, and return whether no change is missing."""
     assert since.place is not None
     drives_log = await asyncio.to_thread(read_drives_log, settings, since)
-    revision = fill_from_log(draft, drives_log, since, _is_restored_key)
+    revision = apply_log_to_draft(draft, drives_log, since, _is_restored_key)
     if revision is None:
         return False
     newest = MetadataMark(settings.cluster_id, since.place.incarnation, revision)

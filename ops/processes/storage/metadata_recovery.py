@@ -12,12 +12,18 @@ from pathlib import Path
 
 from gateway.metadata import keys
 from gateway.metadata.errors import MetadataError
-from gateway.metadata.records import AccessKeyRecord, AccountRecord, MapCurrent, RecordError, decode
+from gateway.metadata.records import (
+    AccessKeyRecord,
+    AccountRecord,
+    CurrentMapEpochRecord,
+    RecordError,
+    decode,
+)
 from gateway.metadata.snapshots import SnapshotState
 from ops.config.process_settings import BUSY, NODE, ProcessSettings
 from ops.errors import OperationFailed
 from placement.cluster_map import ClusterMap
-from placement.errors import MetastoreUnavailable, NewerFormat, PlacementError
+from placement.errors import MetadataFormatTooNew, MetastoreUnavailable, PlacementError
 from placement.ids import Epoch, Slot
 from placement.membership.records import CLUSTER, ClusterRecord, MembershipError
 from placement.membership.records import decode as decode_membership
@@ -40,7 +46,7 @@ from storage_node.formats.metadata_mark import (
     usable_drives_by_path,
 )
 from storage_node.interface import NodeInterface
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from storage_node.metadata_log.log import derive_log_secret
 from storage_node.metadata_log.recovery import LogTail, read_log, read_log_incarnation
 from storage_node.node import Node
@@ -51,7 +57,7 @@ log = logging.getLogger("ostraka.metadata")
 
 
 async def repair_vital_records(
-    settings: ProcessSettings, owner: Metastore, files: RealFiles
+    settings: ProcessSettings, owner: Metastore, files: OsFileLayer
 ) -> None:
     """Repair the metadata records without which the store cannot start. Raises OperationFailed."""
     if await _are_vital_records_intact(owner, settings.root_access_key):
@@ -89,11 +95,11 @@ async def _are_vital_records_intact(owner: Metastore, access_key: str) -> bool:
         if key_record is not None:
             decode(AccessKeyRecord, key_record.value)
         if current is not None:
-            epoch = Epoch(decode(MapCurrent, current.value).epoch)
-            (found,) = await owner.get_many([keys.map_epoch(epoch)])
+            epoch = Epoch(decode(CurrentMapEpochRecord, current.value).epoch)
+            (found,) = await owner.get_many([keys.map_epoch_key(epoch)])
             if found is not None:
                 ClusterMap.decode(found.value)
-    except NewerFormat:
+    except MetadataFormatTooNew:
         return True  # reported later, by the code that reads the record
     except (MembershipError, RecordError, ValueError):
         return False
@@ -105,7 +111,7 @@ def read_drive_identities(settings: ProcessSettings) -> list[tuple[str, DriveIde
 
     If an identity file is damaged or missing, the identity is inferred from the drive's contents.
     """
-    found, files = [], RealFiles()
+    found, files = [], OsFileLayer()
     for drive in settings.drives:
         if drive.is_withheld:
             continue
@@ -131,10 +137,10 @@ def read_drive_identities(settings: ProcessSettings) -> list[tuple[str, DriveIde
 
 @asynccontextmanager
 async def temporary_node(
-    settings: ProcessSettings, drives: Sequence[tuple[str, DriveIdentity]], files: RealFiles
+    settings: ProcessSettings, drives: Sequence[tuple[str, DriveIdentity]], files: OsFileLayer
 ) -> AsyncIterator[tuple[Node, Mapping[str, NodeInterface]]]:
     """Serve the drives temporarily, without a cluster map, to read metadata from them."""
-    from ops.rebuild.served_node import serve_privately
+    from ops.rebuild.served_node import serve_node_on_private_socket
 
     config = NodeConfig(
         settings.cluster_id,
@@ -152,7 +158,7 @@ async def temporary_node(
     except DriveRejected as error:
         raise OperationFailed(str(error)) from error
     try:
-        async with serve_privately(node, Path(settings.run)) as client:
+        async with serve_node_on_private_socket(node, Path(settings.run)) as client:
             yield node, {NODE: client}
     finally:
         await node.close()
@@ -192,7 +198,7 @@ async def recover_recent_objects(settings: ProcessSettings) -> None:
 def read_drives_log(settings: ProcessSettings, since: LogPosition) -> LogTail:
     paths = [drive.path for drive in settings.drives]
     here = [path for path, _ in read_drive_identities(settings)]
-    found = read_log(RealFiles(), paths, here, derive_log_secret(settings.cluster_key), since)
+    found = read_log(OsFileLayer(), paths, here, derive_log_secret(settings.cluster_key), since)
     return replace(found, slots={drive.path: drive.slot for drive in settings.drives})
 
 
@@ -201,7 +207,7 @@ def has_drives_log(settings: ProcessSettings, path: str) -> bool:
     metadata.
     """
     here = [path for path, _ in read_drive_identities(settings)]
-    newest = read_log_incarnation(RealFiles(), here, derive_log_secret(settings.cluster_key))
+    newest = read_log_incarnation(OsFileLayer(), here, derive_log_secret(settings.cluster_key))
     if not newest:
         return False
     with closing(sqlite3.connect(f"{Path(path).as_uri()}?immutable=1", uri=True)) as connection:
@@ -258,7 +264,7 @@ class MetadataMarkTask:
         self._incarnation = incarnation
         self._owner = owner
         self._node = node
-        self._writer = MetadataMarkWriter(RealFiles(), node.is_in_place)
+        self._writer = MetadataMarkWriter(OsFileLayer(), node.is_in_place)
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -268,7 +274,9 @@ class MetadataMarkTask:
         while True:
             self._owner.stop_if_damaged()
             await self._advance_log_floor()
-            self._writer.write(self._mark(), usable_drives_by_path(self._node.reports()))
+            self._writer.write(
+                self._current_metadata_mark(), usable_drives_by_path(self._node.reports())
+            )
             await asyncio.sleep(MARK_SECONDS)
 
     async def _advance_log_floor(self) -> None:
@@ -281,12 +289,12 @@ class MetadataMarkTask:
                 floor.covered = max(floor.covered or 0, state.told)
                 await self._owner.trim_backlog(floor.covered)
 
-    def _mark(self) -> MetadataMark:
+    def _current_metadata_mark(self) -> MetadataMark:
         return MetadataMark(self._cluster_id, self._incarnation, self._owner.revision)
 
     async def finish(self) -> None:
         """Stop the background task and record the final revision. Call this at a clean shutdown."""
         if self._task is not None:
             self._task.cancel()
-            mark, roots = self._mark(), usable_drives_by_path(self._node.reports())
+            mark, roots = self._current_metadata_mark(), usable_drives_by_path(self._node.reports())
             await asyncio.to_thread(self._writer.finish, mark, roots)

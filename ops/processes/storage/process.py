@@ -26,11 +26,11 @@ from ops.processes.storage.store_drives import (
     StoreDrives,
     drive_sizes,
     exclude_removed_drives,
-    log_copies,
+    out_or_drained_slots,
     read_drive_list,
-    unneeded_slots,
+    required_log_copy_count,
 )
-from ops.processes.storage.store_run import begin_run, clear_history_choice
+from ops.processes.storage.store_run import clear_history_choice, record_store_start
 from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessWatch
 from ops.runtime.verbs import StorageVerb
 from ops.store.directory import StoreDirectoryError, upgrade_marker_format
@@ -46,16 +46,16 @@ from placement.metastore.rpc_handlers import serve_metastore
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.rpc.server import RpcServer
 from placement.runtime.clock import SystemClock, SystemRandomness
-from placement.runtime.cpu_pressure import RunQueueDelay
+from placement.runtime.cpu_pressure import CpuPressureMeter
 from placement.schemes import Scheme
 from storage_node.drive.supervisor import DriveAdmission, DriveConfig, NodeConfig
 from storage_node.formats.identity import DriveRejected
 from storage_node.interface import LOST, DriveCondition, DriveReport
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from storage_node.metadata_log.log import MetadataLog, derive_log_secret
 from storage_node.node import Node
-from storage_node.rpc.put_and_commit_server import serve_put_and_commit
-from storage_node.rpc.server import serve_node
+from storage_node.rpc.put_and_commit_server import build_put_and_commit_handlers
+from storage_node.rpc.server import build_node_rpc_handlers
 
 log = logging.getLogger("ostraka.storage")
 
@@ -80,7 +80,9 @@ async def run_storage(
         settings = msgspec.structs.replace(
             settings, drives=exclude_removed_drives(settings, cluster_map)
         )
-        incarnation, admission = await begin_run(settings, survey, owner, incarnation, randomness)
+        incarnation, admission = await record_store_start(
+            settings, survey, owner, incarnation, randomness
+        )
         node = await _open_node(settings, incarnation, cluster_map, maps, survey.files, admission)
         survey.files.release()
         drives = StoreDrives(settings, owner, node, clock)
@@ -100,7 +102,7 @@ async def run_storage(
             if new is not None:
                 replaced = await maps.replace(new, revision)
                 assert replaced, "no other client can change the map before this process is ready"
-            await _ensure_root(settings, owner)
+            await _ensure_root_account(settings, owner)
             await drives.start()
             drives.metadata_log = await _start_metadata_log(
                 settings,
@@ -115,9 +117,9 @@ async def run_storage(
             watch = ProcessWatch("storage").start()
             server = RpcServer(
                 {
-                    **serve_node(node),
+                    **build_node_rpc_handlers(node),
                     **serve_metastore(owner),
-                    **serve_put_and_commit(node, owner),
+                    **build_put_and_commit_handlers(node, owner),
                     StorageVerb.PROCESS_STATS: watch.handler(
                         lambda: {"metadata": _commit_stats(owner)}, lambda: _metadata_stats(owner)
                     ),
@@ -168,7 +170,7 @@ async def _start_metadata_log(
 ) -> MetadataLog:
     """Start writing the metadata log to the drives. Raises OperationFailed."""
     assert cluster_map is not None
-    copies = log_copies(cluster_map)
+    copies = required_log_copy_count(cluster_map)
     try:
         await asyncio.to_thread(upgrade_marker_format, Path(settings.directory))
         unsure = owner.unconfirmed_blobs()
@@ -178,7 +180,7 @@ async def _start_metadata_log(
         # Mark them before the last batch is logged again. Afterwards no start would know these
         # blobs.
         await _request_repair(owner, cluster_map, unsure)
-        await owner.use_log(metadata_log, place, RunQueueDelay())
+        await owner.use_log(metadata_log, place, CpuPressureMeter())
         return metadata_log
     except (MetastoreUnavailable, StoreDirectoryError, OSError) as error:
         raise OperationFailed(f"cannot start the metadata log on the drives: {error}") from error
@@ -210,7 +212,7 @@ async def _open_node(
     incarnation: int,
     cluster_map: ClusterMap | None,
     maps: ServeMapStore,
-    files: RealFiles,
+    files: OsFileLayer,
     admission: DriveAdmission,
 ) -> Node:
     expected = {drive.slot: drive.drive_id for drive in cluster_map.drives} if cluster_map else {}
@@ -226,7 +228,7 @@ async def _open_node(
             )
             for drive in settings.drives
         ),
-        optional_drives=cluster_map.scheme.m + len(unneeded_slots(cluster_map))
+        optional_drives=cluster_map.scheme.m + len(out_or_drained_slots(cluster_map))
         if cluster_map
         else 0,
         admission=admission,
@@ -275,7 +277,7 @@ def _require_enough_drives(
     cluster_map: ClusterMap | None, reports: tuple[DriveReport, ...], settings: ProcessSettings
 ) -> None:
     assert cluster_map is not None
-    unneeded = unneeded_slots(cluster_map)
+    unneeded = out_or_drained_slots(cluster_map)
     out = {drive.drive_id for drive in cluster_map.drives if drive.slot in unneeded}
     offline = [r.path for r in reports if r.condition in LOST and r.drive not in out]
     if (needed := len(offline) - cluster_map.scheme.m) > 0:
@@ -283,7 +285,7 @@ def _require_enough_drives(
         fail_unless_drives_marked_lost(settings, offline, needed, tolerated)
 
 
-async def _ensure_root(settings: ProcessSettings, owner: Metastore) -> None:
+async def _ensure_root_account(settings: ProcessSettings, owner: Metastore) -> None:
     metadata = Metadata(
         owner,
         clock=SystemClock(),

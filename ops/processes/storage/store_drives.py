@@ -19,13 +19,13 @@ from ops.store.directory import StoreDirectoryError, load_directory
 from ops.store.map_store import ATTEMPTS_MAX, MapStore
 from ops.store.serve_map import DriveSize, next_map
 from placement.cluster_map import ClusterMap, DriveState
-from placement.errors import Compacted, MetastoreUnavailable
+from placement.errors import MetastoreUnavailable, RevisionCompacted
 from placement.ids import DriveId, Slot
 from placement.map_changes import replace_in_slot
 from placement.metastore.interface import Metastore
 from placement.rpc.server import Request
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 from storage_node.drive.supervisor import DriveConfig
 from storage_node.metadata_log.log import MetadataLog
 from storage_node.node import Node
@@ -84,13 +84,13 @@ def drive_sizes(node: Node) -> dict[DriveId, DriveSize]:
     return {r.drive: DriveSize(r.capacity_bytes, r.device) for r in node.reports()}
 
 
-def unneeded_slots(cluster_map: ClusterMap) -> frozenset[Slot]:
+def out_or_drained_slots(cluster_map: ClusterMap) -> frozenset[Slot]:
     """Return the slots of the drives that startup does not wait for: those out or fully drained."""
     states = {DriveState.OUT} if cluster_map.open_epochs else {DriveState.OUT, DriveState.DRAINING}
     return frozenset(drive.slot for drive in cluster_map.drives if drive.state in states)
 
 
-def log_copies(cluster_map: ClusterMap) -> int:
+def required_log_copy_count(cluster_map: ClusterMap) -> int:
     """Return how many copies a metadata log record needs to be as redundant as an object."""
     return min(cluster_map.scheme.m + 1, len(cluster_map.drives))
 
@@ -113,7 +113,9 @@ class StoreDrives:
     async def start(self) -> None:
         """Start watching the map, so that the metadata log avoids draining drives."""
         await self._configure_log()
-        self._following = start_supervised(self._watch_map, self._clock, "watching the cluster map")
+        self._following = start_restarting_task(
+            self._watch_map, self._clock, "watching the cluster map"
+        )
 
     async def close(self) -> None:
         if self._following is not None:
@@ -124,7 +126,7 @@ class StoreDrives:
         drives = () if cluster_map is None else cluster_map.drives
         self._node.leaving = frozenset(d.drive_id for d in drives if d.state is not DriveState.UP)
         if cluster_map is not None and self.metadata_log is not None:
-            self.metadata_log.copies = log_copies(cluster_map)
+            self.metadata_log.copies = required_log_copy_count(cluster_map)
 
     async def _watch_map(self) -> None:
         while True:
@@ -132,7 +134,7 @@ class StoreDrives:
                 # the first event arrives at once
                 async for _ in self._metastore.watch(keys.MAP_CURRENT):
                     await self._configure_log()
-            except (Compacted, MetastoreUnavailable) as error:
+            except (RevisionCompacted, MetastoreUnavailable) as error:
                 log.info("the watch of the cluster map ended: %s", error)
             await self._clock.sleep(1.0)
 
@@ -153,13 +155,13 @@ class StoreDrives:
                 config = DriveConfig(Slot(drive.slot), drive.path, may_adopt=drive.may_adopt)
                 if reason := await self._node.add_drive(config):
                     return reason
-        if not await self._change_map(removed):
+        if not await self._update_cluster_map(removed):
             return "the cluster map kept changing during the update. Try again"
         for slot in removed & self._node.slots.keys():
             await self._node.remove_drive(slot)
         return ""
 
-    async def _change_map(self, removed: Collection[Slot]) -> bool:
+    async def _update_cluster_map(self, removed: Collection[Slot]) -> bool:
         for _ in range(ATTEMPTS_MAX):
             cluster_map, revision = await self._maps.current()
             # Balancing takes a while, and must not block client requests.

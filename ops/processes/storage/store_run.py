@@ -6,7 +6,7 @@ from gateway.metadata import keys
 from ops.config.process_settings import ProcessSettings
 from ops.errors import OperationFailed
 from ops.processes.storage.metadata_recovery import progress_reporter
-from ops.store.history_choice import rejection_reason, remove_choice
+from ops.store.history_choice import describe_outvoted_drive, remove_choice
 from ops.store.metadata_age import supersede_incarnations
 from ops.store.survey import StoreSurvey
 from placement.errors import MetastoreUnavailable
@@ -14,20 +14,20 @@ from placement.metastore.interface import Put, Txn
 from placement.metastore.lineage import HistoryPosition, encode_lineage
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import Randomness
-from storage_node.io.files import RealFiles
-from storage_node.metadata_log.drive_lineage import LineageAdmission
+from storage_node.io.files import OsFileLayer
+from storage_node.metadata_log.drive_lineage import DivergedDriveGuard
 from storage_node.metadata_log.log import derive_log_secret
 
 RUN_ID_SIZE_BYTES = 8
 
 
-async def begin_run(
+async def record_store_start(
     settings: ProcessSettings,
     survey: StoreSurvey,
     owner: SqliteOwner,
     incarnation: int,
     randomness: Randomness,
-) -> tuple[int, LineageAdmission]:
+) -> tuple[int, DivergedDriveGuard]:
     """Record this start of the store in the metadata. Raises OperationFailed.
 
     Returns the metadata's incarnation, and a check that rejects drives with a diverged history.
@@ -43,13 +43,13 @@ async def begin_run(
         await owner.txn(Txn((), (Put(keys.LINEAGE, encode_lineage(runs, settings.cluster_id)),)))
     except MetastoreUnavailable as error:
         raise OperationFailed(f"cannot record this start in the metadata: {error}") from error
-    return incarnation, LineageAdmission(
-        RealFiles(),
+    return incarnation, DivergedDriveGuard(
+        OsFileLayer(),
         settings.cluster_id,
         derive_log_secret(settings.cluster_key),
         runs,
         rejected=() if survey.is_chosen else survey.agreement.rejected,
-        reason=rejection_reason(Path(settings.directory)),
+        reason=describe_outvoted_drive(Path(settings.directory)),
     )
 
 

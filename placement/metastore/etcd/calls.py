@@ -141,7 +141,7 @@ class _Connection(asyncio.Protocol):
             frames.SETTINGS: self._on_settings,
             frames.PING: self._on_ping,
             frames.GOAWAY: self._on_goaway,
-            frames.WINDOW_UPDATE: self._on_window,
+            frames.WINDOW_UPDATE: self._on_window_update,
         }
 
     # --- sending ---
@@ -172,7 +172,7 @@ class _Connection(asyncio.Protocol):
         try:
             return await call.future
         except asyncio.CancelledError:
-            self._abandon(call)
+            self._reset_stream_if_unsent(call)
             raise
         finally:
             timer.cancel()
@@ -185,10 +185,10 @@ class _Connection(asyncio.Protocol):
 
     async def close(self) -> None:
         """Fail all pending calls, and close once etcd has finished them or after a timeout."""
-        self._retire("closed", _CLOSE_SECONDS)
+        self._fail_calls_and_close_later("closed", _CLOSE_SECONDS)
         await asyncio.shield(self._closed)
 
-    def _retire(self, reason: str, seconds: float) -> None:
+    def _fail_calls_and_close_later(self, reason: str, seconds: float) -> None:
         """Fail all calls, and close the connection after etcd's last response or after
         `seconds`.
         """
@@ -198,7 +198,7 @@ class _Connection(asyncio.Protocol):
             if not call.future.done():
                 call.future.set_exception(CallFailed(grpc.StatusCode.UNAVAILABLE, reason))
         for call in tuple(self._unsent):
-            self._abandon(call)
+            self._reset_stream_if_unsent(call)
         self._loop.call_later(seconds, self.abort, reason)
         self._close_if_done()
 
@@ -212,12 +212,12 @@ class _Connection(asyncio.Protocol):
         call.future.set_exception(
             CallFailed(grpc.StatusCode.DEADLINE_EXCEEDED, "the request timed out")
         )
-        self._abandon(call)
+        self._reset_stream_if_unsent(call)
         # Nothing has arrived since the call started, so the peer may be dead.
         if self._read_count == call.reads_at_start:
-            self._retire("the connection is silent", _LINGER_SECONDS)
+            self._fail_calls_and_close_later("the connection is silent", _LINGER_SECONDS)
 
-    def _abandon(self, call: _Call) -> None:
+    def _reset_stream_if_unsent(self, call: _Call) -> None:
         """Reset a call's stream, unless its request has already been sent completely."""
         if call in self._unsent:
             self._unsent.remove(call)
@@ -328,7 +328,9 @@ class _Connection(asyncio.Protocol):
         self._close_if_done()
 
     def _complete(self, call: _Call, trailers: dict[str, str]) -> None:
-        code, details = frames.status_of({**call.headers, **trailers} if call.headers else trailers)
+        code, details = frames.parse_grpc_status(
+            {**call.headers, **trailers} if call.headers else trailers
+        )
         if code:
             call.future.set_exception(CallFailed(status_code(code), details))
             return
@@ -344,7 +346,7 @@ class _Connection(asyncio.Protocol):
             return
         with contextlib.suppress(ValueError):
             self._unsent.remove(call)
-        reason = frames.read_number(frame.payload)
+        reason = frames.read_uint31(frame.payload)
         details = f"{NOT_SENT}; refused" if reason == frames.REFUSED_STREAM else f"reset, {reason}"
         if not call.future.done():
             call.future.set_exception(CallFailed(grpc.StatusCode.UNAVAILABLE, details))
@@ -388,7 +390,7 @@ class _Connection(asyncio.Protocol):
     def _on_goaway(self, frame: Frame) -> None:
         """Accept no new calls, and fail those that the peer has not started as safe to retry."""
         self.usable = False
-        last = frames.read_number(frame.payload)
+        last = frames.read_uint31(frame.payload)
         for stream_id in [stream_id for stream_id in self._calls if stream_id > last]:
             call = self._calls.pop(stream_id)
             if not call.future.done():
@@ -402,8 +404,8 @@ class _Connection(asyncio.Protocol):
         if not self._calls and self._transport is not None:
             self._transport.close()
 
-    def _on_window(self, frame: Frame) -> None:
-        increment = frames.read_number(frame.payload)
+    def _on_window_update(self, frame: Frame) -> None:
+        increment = frames.read_uint31(frame.payload)
         if not frame.stream:
             self._window += increment
             if self._window > frames.WINDOW_MAX:

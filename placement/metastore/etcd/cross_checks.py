@@ -15,7 +15,7 @@ from placement.metastore.interface import Range, RangeResult
 log = logging.getLogger("ostraka.etcd")
 
 
-async def read_intact(
+async def reread_from_intact_member(
     members: EtcdConnections, requests: Sequence[Range], mismatch: ChecksumMismatch
 ) -> tuple[RangeResult, ...]:
     """Repeat a read that returned a damaged record, and switch to a member with an intact copy.
@@ -26,7 +26,7 @@ async def read_intact(
     log.error("%s on etcd member %s; trying the other members", mismatch, members.preferred.address)
     damaged = None
     async with contextlib.aclosing(
-        members.read_each(UnaryMethod.TXN, _encode(requests))
+        members.read_from_every_member(UnaryMethod.TXN, _encode(requests))
     ) as responses:
         async for member, response in responses:
             try:
@@ -50,7 +50,9 @@ async def read_by_majority(
     """
     votes: Counter[tuple[bytes | None, ...]] = Counter()
     request = _encode([Range(key) for key in keys])
-    async with contextlib.aclosing(members.read_each(UnaryMethod.TXN, request)) as responses:
+    async with contextlib.aclosing(
+        members.read_from_every_member(UnaryMethod.TXN, request)
+    ) as responses:
         async for _, response in responses:
             results = _decode(response, strict=False)
             values = tuple(result.kvs[0].value if result.kvs else None for result in results)

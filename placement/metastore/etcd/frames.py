@@ -97,7 +97,7 @@ def encode_window_update(stream: int, increment: int) -> bytes:
     return encode_frame(WINDOW_UPDATE, 0, stream, increment.to_bytes(4))
 
 
-def read_number(payload: bytes) -> int:
+def read_uint31(payload: bytes) -> int:
     """Return the 31-bit integer at the start of a frame's payload, or raise FrameError."""
     if len(payload) < 4:
         raise FrameError("a frame is truncated")
@@ -189,7 +189,7 @@ def decode_message(body: bytes) -> bytes:
     return body[5:]
 
 
-def status_of(headers: dict[str, str]) -> tuple[int, str]:
+def parse_grpc_status(headers: dict[str, str]) -> tuple[int, str]:
     """Return the gRPC status code and message in a response's headers. The default is UNKNOWN."""
     status = headers.get("grpc-status")
     if status is None or not status.isdigit():

@@ -204,7 +204,7 @@ class Maintenance:
     def _configured_addresses(self) -> tuple[str, ...]:
         if self._options.endpoints_file:
             with contextlib.suppress(OSError, ValueError):  # fall back to the list read at start-up
-                return self._options.newest_addresses()
+                return self._options.read_current_addresses()
         return self._options.addresses
 
     async def _probe(self, address: str, timeout_seconds: float) -> MemberStatus:
@@ -295,18 +295,18 @@ class Maintenance:
     async def _send(
         self, connection: UnaryGrpcClient, path: str, request: bytes, timeout_seconds: float
     ) -> bytes:
-        address, metadata = connection.address, await self._token()
+        address, metadata = connection.address, await self._auth_call_metadata()
         try:
             return await connection.call(
                 path, request, timeout_seconds=timeout_seconds, metadata=metadata
             )
         except CallFailed as error:
             if classify_failure(error) is FailureKind.INVALID_TOKEN:
-                self._members.forget_token(metadata)
+                self._members.invalidate_auth_token(metadata)
             self._quotas.pop(address, None)  # the member may restart with another quota
             raise MemberCallFailed(address, error) from error
 
-    async def _token(self) -> Metadata:
+    async def _auth_call_metadata(self) -> Metadata:
         """Return call metadata without `hasleader`, so that a member without a leader responds."""
         try:
             return tuple(pair for pair in await self._members.metadata() if pair[0] == "token")

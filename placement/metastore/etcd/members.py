@@ -28,7 +28,7 @@ from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.supervised_tasks import is_being_cancelled
 from placement.runtime.tls import (
-    FileReloader,
+    FileBackedValueCache,
     TlsFiles,
     client_context,
     system_ca_bundle,
@@ -101,7 +101,7 @@ class StreamChannel:
     """The gRPC channel for streams to one etcd member, replaced when certificates change."""
 
     def __init__(
-        self, address: str, credentials: FileReloader[grpc.ChannelCredentials] | None
+        self, address: str, credentials: FileBackedValueCache[grpc.ChannelCredentials] | None
     ) -> None:
         self._address = address
         self._credentials = credentials
@@ -114,7 +114,7 @@ class StreamChannel:
             newest = self._credentials.get()
             if newest is not self._used:
                 self._used = newest
-                self._retire()
+                self._switch_to_new_channel()
         path, parser = call.value
         begin: Callable[..., Any] = self._channel.stream_stream(
             path, response_deserializer=parser.FromString
@@ -126,7 +126,7 @@ class StreamChannel:
             if channel is not None:
                 await channel.close(None)
 
-    def _retire(self) -> None:
+    def _switch_to_new_channel(self) -> None:
         """Switch to a new channel. The old one keeps its streams until the next certificate
         change.
         """
@@ -159,7 +159,7 @@ class EtcdConnections:
         self._tls = client_context(options.files, alpn=["h2"]) if options.tls else None
         self._credentials = _credentials(options.files) if options.tls else None
         self._endpoints_file = (
-            FileReloader([options.endpoints_file], options.newest_addresses)
+            FileBackedValueCache([options.endpoints_file], options.read_current_addresses)
             if options.endpoints_file
             else None
         )
@@ -192,7 +192,7 @@ class EtcdConnections:
         if member is self.preferred:
             self._preferred = (self._preferred + 1) % len(self._members)
         if self._endpoints_file is not None and not self._closed:
-            self._replace(self._endpoints_file.get())
+            self._replace_member_addresses(self._endpoints_file.get())
 
     async def read(self, call: UnaryMethod, request: bytes) -> Any:
         """Send a request that is safe to retry, and return the response.
@@ -202,7 +202,7 @@ class EtcdConnections:
         """
         return await self._call(call, request, repeatable=True)
 
-    async def read_each(
+    async def read_from_every_member(
         self, call: UnaryMethod, request: bytes
     ) -> AsyncGenerator[tuple[MemberConnection, Any], None]:
         """Send a read to every member at once and yield the responses as they arrive.
@@ -210,18 +210,18 @@ class EtcdConnections:
         Members that fail or time out are skipped.
         """
         if self._endpoints_file is not None and not self._closed:
-            self._replace(self._endpoints_file.get())
+            self._replace_member_addresses(self._endpoints_file.get())
         metadata = await self.metadata()
         deadline = self._clock.monotonic() + self._options.timeout_seconds
 
         async def read_from(member: MemberConnection) -> tuple[MemberConnection, Any] | None:
             try:
                 return member, await self._attempt_once(
-                    _unary(call, request), member, metadata, deadline
+                    _build_unary_attempt(call, request), member, metadata, deadline
                 )
             except CallFailed as error:
                 if classify_failure(error) is FailureKind.INVALID_TOKEN:
-                    self.forget_token(metadata)
+                    self.invalidate_auth_token(metadata)
                 return None
 
         reads = [asyncio.ensure_future(read_from(member)) for member in self._members]
@@ -250,7 +250,7 @@ class EtcdConnections:
             await self._renew_token()
         return (*_LEADER, ("token", self._token or ""))
 
-    def forget_token(self, metadata: Metadata) -> None:
+    def invalidate_auth_token(self, metadata: Metadata) -> None:
         if ("token", self._token) in metadata:
             self._token = None
 
@@ -284,7 +284,7 @@ class EtcdConnections:
             address, StreamChannel(address, self._credentials), UnaryGrpcClient(address, self._tls)
         )
 
-    def _replace(self, addresses: Sequence[str]) -> None:
+    def _replace_member_addresses(self, addresses: Sequence[str]) -> None:
         former = {member.address: member for member in self._members}
         if list(addresses) == list(former):
             return
@@ -321,7 +321,7 @@ class EtcdConnections:
         self, call: UnaryMethod, request: bytes, *, repeatable: bool, anonymous: bool = False
     ) -> Any:
         return await self._call_with_failover(
-            _unary(call, request), repeatable=repeatable, anonymous=anonymous
+            _build_unary_attempt(call, request), repeatable=repeatable, anonymous=anonymous
         )
 
     async def _call_with_failover(
@@ -339,19 +339,19 @@ class EtcdConnections:
                 kind = classify_failure(error)
                 if kind is FailureKind.INVALID_TOKEN and tokens < _TOKENS_PER_CALL:
                     tokens += 1
-                    self.forget_token(metadata)
+                    self.invalidate_auth_token(metadata)
                     continue
                 self._raise_unless_retryable(kind, error, member, repeatable=repeatable)
                 failure = error
             self.avoid(member)
             tries += 1
-            pause = self._pause_seconds(tries)
+            pause = self._retry_delay_seconds(tries)
             if self._closed or self._clock.monotonic() + pause >= deadline:
                 raise MetastoreUnavailable(f"etcd does not respond: {failure}") from failure
             if pause:
                 await self._clock.sleep(pause)
 
-    def _pause_seconds(self, tries: int) -> float:
+    def _retry_delay_seconds(self, tries: int) -> float:
         """Return the delay before a retry: zero until all members were tried, and growing after
         that.
         """
@@ -421,7 +421,7 @@ class EtcdConnections:
             self._token = str(response.token)
 
 
-def _unary(call: UnaryMethod, request: bytes) -> Attempt:
+def _build_unary_attempt(call: UnaryMethod, request: bytes) -> Attempt:
     path, parser = call.value
 
     async def attempt(member: MemberConnection, metadata: Metadata, timeout_seconds: float) -> Any:
@@ -438,7 +438,7 @@ async def _close(member: MemberConnection) -> None:
     await member.channel.close()
 
 
-def _credentials(files: TlsFiles) -> FileReloader[grpc.ChannelCredentials]:
+def _credentials(files: TlsFiles) -> FileBackedValueCache[grpc.ChannelCredentials]:
     """Return reloading gRPC credentials that default to the system's CAs, not grpcio's."""
 
     def read() -> grpc.ChannelCredentials:
@@ -450,7 +450,7 @@ def _credentials(files: TlsFiles) -> FileReloader[grpc.ChannelCredentials]:
             _read_optional(files.certificate),
         )
 
-    return FileReloader(watched_paths(files), read)
+    return FileBackedValueCache(watched_paths(files), read)
 
 
 def _read_optional(path: str) -> bytes | None:

@@ -11,6 +11,8 @@ from typing import Any
 from placement.metastore.etcd.checksums import MAGIC, ChecksumMismatch, add_checksum, verified_value
 from placement.metastore.interface import (
     Compare,
+    ComparedKeyProperty,
+    CompareOperator,
     DeleteRange,
     DeleteResult,
     Event,
@@ -20,9 +22,7 @@ from placement.metastore.interface import (
     PutResult,
     Range,
     RangeResult,
-    Relation,
     Result,
-    Target,
     Txn,
     TxnResult,
 )
@@ -38,28 +38,28 @@ _LIMIT, _REVISION, _KEYS_ONLY, _COUNT_ONLY = b"\x18", b"\x20", b"\x40\x01", b"\x
 _LEASE = b"\x18"  # PutRequest
 _COMPARE_KEY, _COMPARE_RANGE_END = b"\x1a", b"\x82\x04"
 _OPERAND = {  # Compare: tag of the operand
-    Target.VERSION: b"\x20",
-    Target.CREATE_REVISION: b"\x28",
-    Target.MOD_REVISION: b"\x30",
-    Target.VALUE: b"\x3a",
-    Target.LEASE: b"\x40",
+    ComparedKeyProperty.VERSION: b"\x20",
+    ComparedKeyProperty.CREATE_REVISION: b"\x28",
+    ComparedKeyProperty.MOD_REVISION: b"\x30",
+    ComparedKeyProperty.VALUE: b"\x3a",
+    ComparedKeyProperty.LEASE: b"\x40",
 }
-_MOD_REVISION = Target.MOD_REVISION
-_VALUE = Target.VALUE
-_EQUAL = Relation.EQUAL
+_MOD_REVISION = ComparedKeyProperty.MOD_REVISION
+_VALUE = ComparedKeyProperty.VALUE
+_EQUAL = CompareOperator.EQUAL
 
 
 # --- requests ---
 
 
 def encode_key(key: bytes) -> bytes:
-    return _field(_KEY, key)
+    return _encode_protobuf_field(_KEY, key)
 
 
 def encode_range(request: Range) -> bytes:
-    message = _field(_KEY, request.key)
+    message = _encode_protobuf_field(_KEY, request.key)
     if request.range_end:
-        message += _field(_RANGE_END, request.range_end)
+        message += _encode_protobuf_field(_RANGE_END, request.range_end)
     if request.limit:
         message += _LIMIT + _varint(request.limit)
     if request.revision:
@@ -71,22 +71,30 @@ def encode_range(request: Range) -> bytes:
     return message
 
 
-def at_revision(message: bytes, revision: int) -> bytes:
+def add_revision_to_range(message: bytes, revision: int) -> bytes:
     """Add a revision to an encoded RangeRequest that has none."""
     return message + _REVISION + _varint(revision)
 
 
 def encode_reads(ranges: Iterable[bytes]) -> bytes:
-    return b"".join([_field(_SUCCESS, _field(_RANGE, one)) for one in ranges])
+    return b"".join(
+        [_encode_protobuf_field(_SUCCESS, _encode_protobuf_field(_RANGE, one)) for one in ranges]
+    )
 
 
 def encode_txn(txn: Txn, *, checksums: bool = False) -> bytes:
     """Encode a TxnRequest. With `checksums`, every value that it puts gets a checksum."""
     if checksums and any(compare.target is _VALUE for compare in txn.compares):
         raise ValueError("values cannot be compared once they have checksums: compare revisions")
-    fields = [_field(_COMPARE, _compare(compare)) for compare in txn.compares]
-    fields += [_field(_SUCCESS, _operation(operation, checksums)) for operation in txn.success]
-    fields += [_field(_FAILURE, _operation(operation, checksums)) for operation in txn.failure]
+    fields = [_encode_protobuf_field(_COMPARE, _compare(compare)) for compare in txn.compares]
+    fields += [
+        _encode_protobuf_field(_SUCCESS, _encode_operation(operation, checksums))
+        for operation in txn.success
+    ]
+    fields += [
+        _encode_protobuf_field(_FAILURE, _encode_operation(operation, checksums))
+        for operation in txn.failure
+    ]
     return b"".join(fields)
 
 
@@ -98,12 +106,18 @@ def encode_batch(members: Iterable[bytes], any_key: bytes) -> bytes:
     failure branch, which never runs, therefore contains a put of `any_key`. The user must have
     permission to write that key.
     """
-    fields = [_field(_SUCCESS, _field(_TXN, one)) for one in members]
-    fields.append(_field(_FAILURE, _field(_PUT, _field(_KEY, any_key))))
+    fields = [
+        _encode_protobuf_field(_SUCCESS, _encode_protobuf_field(_TXN, one)) for one in members
+    ]
+    fields.append(
+        _encode_protobuf_field(
+            _FAILURE, _encode_protobuf_field(_PUT, _encode_protobuf_field(_KEY, any_key))
+        )
+    )
     return b"".join(fields)
 
 
-def _field(tag: bytes, content: bytes) -> bytes:
+def _encode_protobuf_field(tag: bytes, content: bytes) -> bytes:
     size = len(content)
     if size < 128:
         return b"%b%c%b" % (tag, size, content)
@@ -127,36 +141,36 @@ def _varint(value: int) -> bytes:
 def _compare(compare: Compare) -> bytes:
     key, operand = compare.key, compare.operand
     if isinstance(operand, bytes):
-        tail = _field(_OPERAND[compare.target], operand)
+        tail = _encode_protobuf_field(_OPERAND[compare.target], operand)
     elif compare.target is _MOD_REVISION:
         tail = b"\x30" + _varint(operand)
         if compare.relation is _EQUAL and compare.range_end is None:  # the common case
-            return b"\x10\x02" + _field(_COMPARE_KEY, key) + tail
+            return b"\x10\x02" + _encode_protobuf_field(_COMPARE_KEY, key) + tail
     else:
         tail = _OPERAND[compare.target] + _varint(operand)
     if compare.range_end:
-        tail += _field(_COMPARE_RANGE_END, compare.range_end)
+        tail += _encode_protobuf_field(_COMPARE_RANGE_END, compare.range_end)
     head = b"\x08%c\x10%c" % (compare.relation.value, compare.target.value)
-    return head + _field(_COMPARE_KEY, key) + tail
+    return head + _encode_protobuf_field(_COMPARE_KEY, key) + tail
 
 
-def _operation(operation: Operation, checksums: bool) -> bytes:
+def _encode_operation(operation: Operation, checksums: bool) -> bytes:
     if isinstance(operation, Put):
         key, value = operation.key, operation.value
-        message = _field(_KEY, key) + _field(
+        message = _encode_protobuf_field(_KEY, key) + _encode_protobuf_field(
             _RANGE_END, add_checksum(key, value) if checksums else value
         )
         if operation.lease:
             message += _LEASE + _varint(operation.lease)
-        return _field(_PUT, message)
+        return _encode_protobuf_field(_PUT, message)
     if isinstance(operation, Range):
-        return _field(_RANGE, encode_range(operation))
+        return _encode_protobuf_field(_RANGE, encode_range(operation))
     if isinstance(operation, DeleteRange):
-        message = _field(_KEY, operation.key)
+        message = _encode_protobuf_field(_KEY, operation.key)
         if operation.range_end:
-            message += _field(_RANGE_END, operation.range_end)
-        return _field(_DELETE, message)
-    return _field(_TXN, encode_txn(operation, checksums=checksums))
+            message += _encode_protobuf_field(_RANGE_END, operation.range_end)
+        return _encode_protobuf_field(_DELETE, message)
+    return _encode_protobuf_field(_TXN, encode_txn(operation, checksums=checksums))
 
 
 # --- responses ---
@@ -188,7 +202,9 @@ def decode_txn(txn: Txn, response: Any, revision: int) -> TxnResult:
     """Decode the TxnResponse for `txn`. `revision` is the revision after the whole batch."""
     succeeded = response.succeeded
     operations = txn.success if succeeded else txn.failure
-    return TxnResult(succeeded, revision, _results(operations, response.responses, revision))
+    return TxnResult(
+        succeeded, revision, _decode_operation_results(operations, response.responses, revision)
+    )
 
 
 def decode_event(event: Any) -> Event:
@@ -196,7 +212,7 @@ def decode_event(event: Any) -> Event:
     return Event(decode_key_value(event.kv), event.type == _DELETED, previous)
 
 
-def _results(
+def _decode_operation_results(
     operations: Sequence[Operation], responses: Iterable[Any], revision: int
 ) -> tuple[Result, ...]:
     results: list[Result] = []

@@ -38,7 +38,7 @@ class SpaceAlarm:
         self.active = True
         self._checked_at = self._clock.monotonic()
 
-    async def reject_puts(self, txn: Txn) -> None:
+    async def reject_puts_if_full(self, txn: Txn) -> None:
         """Raise MetastoreFull if the transaction contains a put and the alarm is still active."""
         if not _contains_put(txn):
             return

@@ -39,7 +39,7 @@ class EtcdOptions:
     def __post_init__(self) -> None:
         if not self.endpoints:
             raise ValueError("no etcd endpoint is given")
-        schemes = {_split(url)[0] for url in self.endpoints}
+        schemes = {_parse_endpoint_url(url)[0] for url in self.endpoints}
         if len(schemes) > 1:
             raise ValueError("the etcd endpoints must be all http or all https")
         if schemes == {"http"} and any(self.files):
@@ -54,13 +54,13 @@ class EtcdOptions:
 
     @property
     def tls(self) -> bool:
-        return _split(self.endpoints[0])[0] == "https"
+        return _parse_endpoint_url(self.endpoints[0])[0] == "https"
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        return tuple(_split(url)[1] for url in self.endpoints)
+        return tuple(_parse_endpoint_url(url)[1] for url in self.endpoints)
 
-    def newest_addresses(self) -> tuple[str, ...]:
+    def read_current_addresses(self) -> tuple[str, ...]:
         """Read the current addresses from `endpoints_file`. Raises OSError or ValueError."""
         return replace(self, endpoints=read_endpoints_file(self.endpoints_file)).addresses
 
@@ -70,7 +70,7 @@ def read_endpoints_file(path: str) -> tuple[str, ...]:
     return tuple(Path(path).read_text().split())
 
 
-def _split(url: str) -> tuple[str, str]:
+def _parse_endpoint_url(url: str) -> tuple[str, str]:
     """Validate an endpoint URL and return its scheme and `host:port`."""
     parts = urlsplit(url)
     try:

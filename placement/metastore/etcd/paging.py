@@ -25,7 +25,7 @@ _RANGES_MAX = 1024
 _DIGITS = 8
 
 
-class _Density(NamedTuple):
+class _KeyDensity(NamedTuple):
     """The key density of a page: its keys share `depth` leading bytes, and the following bytes
     differ by `spread` per key on average."""
 
@@ -37,7 +37,7 @@ class PageEstimator:
     """Estimates where a page of keys ends from the key density of recently read ranges."""
 
     def __init__(self) -> None:
-        self._known: dict[bytes, _Density] = {}
+        self._known: dict[bytes, _KeyDensity] = {}
 
     def estimate_ends(self, request: Range) -> tuple[bytes, ...]:
         """Return estimates of the key at which the requested page ends, in ascending order, if
@@ -82,7 +82,7 @@ class PageEstimator:
         self._known.pop(end, None)
         if len(self._known) >= _RANGES_MAX:
             del self._known[next(iter(self._known))]
-        self._known[end] = _Density(depth, spread)
+        self._known[end] = _KeyDensity(depth, spread)
 
 
 def _number(key: bytes) -> int:

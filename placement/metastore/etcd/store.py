@@ -7,24 +7,24 @@ from typing import Any, NamedTuple
 import msgspec
 
 from placement.errors import (
-    Compacted,
     DuplicateKey,
     LeaseNotFound,
     MetastoreFull,
     MetastoreUnavailable,
     OutcomeUnknown,
     RequestTooLarge,
+    RevisionCompacted,
 )
 from placement.metastore.coalesce import (
-    Coalescer,
     QueuedRead,
     QueuedWrite,
-    take_reads,
-    take_writes,
+    RequestCoalescer,
+    pop_read_batch,
+    pop_write_batch,
 )
 from placement.metastore.etcd import watch
 from placement.metastore.etcd.checksums import ChecksumMismatch, has_checksum
-from placement.metastore.etcd.cross_checks import read_by_majority, read_intact
+from placement.metastore.etcd.cross_checks import read_by_majority, reread_from_intact_member
 from placement.metastore.etcd.maintenance import Maintenance
 from placement.metastore.etcd.member_api import MemberApi
 from placement.metastore.etcd.members import (
@@ -35,7 +35,7 @@ from placement.metastore.etcd.members import (
     UnaryMethod,
 )
 from placement.metastore.etcd.messages import (
-    at_revision,
+    add_revision_to_range,
     decode_key_value,
     decode_range,
     decode_txn,
@@ -62,7 +62,7 @@ from placement.metastore.interface import (
 from placement.metastore.leases import clamp_ttl
 from placement.metastore.transactions import check_txn
 from placement.runtime.clock import Clock, Randomness, SystemClock, SystemRandomness
-from placement.runtime.cpu_pressure import RunQueueDelay
+from placement.runtime.cpu_pressure import CpuPressureMeter
 
 SHARED_READ_KEYS_MAX = 16
 """Reads that may return more keys are not batched, so that they do not delay small reads."""
@@ -114,15 +114,15 @@ class EtcdMetastore:
         on when this client reads a value that has one.
         """
         self._pages = PageEstimator()
-        self._reads: Coalescer[QueuedRead] = Coalescer(
-            take_reads, self._send_reads, in_flight_max=options.reads_in_flight
+        self._reads: RequestCoalescer[QueuedRead] = RequestCoalescer(
+            pop_read_batch, self._send_reads, in_flight_max=options.reads_in_flight
         )
-        self._writes: Coalescer[QueuedWrite] = Coalescer(
-            take_writes,
+        self._writes: RequestCoalescer[QueuedWrite] = RequestCoalescer(
+            pop_write_batch,
             self._send_writes,
             in_flight_max=options.writes_in_flight,
             batch_delay=True,
-            cpu_pressure=RunQueueDelay(),
+            cpu_pressure=CpuPressureMeter(),
         )
 
     @property
@@ -153,7 +153,9 @@ class EtcdMetastore:
                 [decode_key_value(one.kvs[0], True) if one.kvs else None for one in responses]
             )
         except ChecksumMismatch as mismatch:
-            results = await read_intact(self._members, [Range(key) for key in keys], mismatch)
+            results = await reread_from_intact_member(
+                self._members, [Range(key) for key in keys], mismatch
+            )
             return tuple(result.kvs[0] if result.kvs else None for result in results)
 
     async def get_by_majority(self, keys: Sequence[bytes]) -> tuple[bytes | None, ...]:
@@ -176,10 +178,10 @@ class EtcdMetastore:
         try:
             return await self._read_verified(requests)
         except ChecksumMismatch as mismatch:
-            return await read_intact(self._members, requests, mismatch)
+            return await reread_from_intact_member(self._members, requests, mismatch)
 
     async def _read_verified(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
-        if all(map(_is_small, requests)):
+        if all(map(_can_batch_read, requests)):
             responses, revision = await self._reads.submit(
                 QueuedRead(list(map(encode_range, requests)))
             )
@@ -190,7 +192,7 @@ class EtcdMetastore:
         try:
             return await self._read_with_estimates(requests, guesses)
         # Retry in one request, in case the compaction happened between the parts.
-        except Compacted:
+        except RevisionCompacted:
             return await self._read_pages(requests, requests)
 
     async def txn(self, txn: Txn) -> TxnResult:
@@ -198,7 +200,7 @@ class EtcdMetastore:
         check_txn(txn)
         self._limit.admit(txn)
         if self._alarm.active:
-            await self._alarm.reject_puts(txn)
+            await self._alarm.reject_puts_if_full(txn)
         message = encode_txn(txn, checksums=self.writes_checksums)
         result: TxnResult = await self._writes.submit(QueuedWrite(txn, message))
         return result
@@ -359,7 +361,9 @@ class EtcdMetastore:
         first = await self._read(UnaryMethod.RANGE, messages[0])
         revision = first.header.revision
         remainder = [
-            self._read(UnaryMethod.RANGE, message if own else at_revision(message, revision))
+            self._read(
+                UnaryMethod.RANGE, message if own else add_revision_to_range(message, revision)
+            )
             for message, own in zip(messages[1:], pinned[1:], strict=True)
         ]
         return [first, *await asyncio.gather(*remainder)], revision
@@ -424,7 +428,7 @@ class EtcdMetastore:
         return decode_txn(item.txn, response, response.header.revision)
 
 
-def _is_small(request: Range) -> bool:
+def _can_batch_read(request: Range) -> bool:
     if request.revision:
         return False
     return request.range_end is None or 0 < request.limit <= SHARED_READ_KEYS_MAX

@@ -54,7 +54,7 @@ def worst_known_bug(version: str) -> str:
     return ""
 
 
-def minor_of(version: str) -> tuple[int, int]:
+def parse_major_minor(version: str) -> tuple[int, int]:
     """Return the major and minor number of a version such as "3.6.18". Raises ValueError."""
     major, minor, *_ = version.split(".")
     return int(major), int(minor)
@@ -66,5 +66,5 @@ def can_join(version: str, cluster_version: str) -> bool:
     etcd rejects a member that is older than its cluster, and supports upgrades by one minor version
     at a time.
     """
-    major, minor = minor_of(cluster_version)
-    return minor_of(version) in ((major, minor), (major, minor + 1))
+    major, minor = parse_major_minor(cluster_version)
+    return parse_major_minor(version) in ((major, minor), (major, minor + 1))

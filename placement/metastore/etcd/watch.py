@@ -1,7 +1,7 @@
 """A watch that resumes on another etcd member, without missing changes, when its stream breaks.
 
 The watch tracks the next revision to deliver and starts each new stream there. It raises
-`Compacted` if etcd no longer has that revision. It raises `MetastoreUnavailable` if no member is
+`RevisionCompacted` if etcd no longer has that revision. It raises `MetastoreUnavailable` if no member is
 reachable for `watch_resume_seconds`, because callers must know when their data may be stale.
 """
 
@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import grpc
 import grpc.aio
 
-from placement.errors import Compacted, MetastoreDenied, MetastoreUnavailable
+from placement.errors import MetastoreDenied, MetastoreUnavailable, RevisionCompacted
 from placement.metastore.etcd.errors import (
     CallFailed,
     FailureKind,
@@ -61,14 +61,14 @@ async def watch(
     changes: WatchRange,
     start_revision: int,
 ) -> AsyncIterator[WatchBatch]:
-    """Yield every change to a range, reconnecting as needed. Raise Compacted or
+    """Yield every change to a range, reconnecting as needed. Raise RevisionCompacted or
     MetastoreUnavailable if the watch cannot continue."""
     position = start_revision
     first = True
     lost_at: float | None = None
     pause = _PAUSE_SECONDS
     while True:
-        stream = _follow(members, options, changes, position)
+        stream = _stream_watch_batches(members, options, changes, position)
         try:
             async for batch in stream:
                 lost_at, pause = None, _PAUSE_SECONDS
@@ -90,20 +90,20 @@ async def watch(
 
 async def compacted_error(
     members: EtcdConnections, options: EtcdOptions, error: RevisionUnavailable
-) -> Compacted:
+) -> RevisionCompacted:
     """Return a Compacted error that carries a revision etcd can still serve. Raise
     MetastoreUnavailable if etcd cannot be queried."""
     # The revision is from another incarnation of the store, so report the current one.
     if error.future:
         request = pb.RangeRequest(key=_SOME_KEY, count_only=True)
         response = await members.read(UnaryMethod.RANGE, request.SerializeToString())
-        return Compacted(response.header.revision)
-    stream = _follow(members, options, WatchRange(_SOME_KEY), 1)
+        return RevisionCompacted(response.header.revision)
+    stream = _stream_watch_batches(members, options, WatchRange(_SOME_KEY), 1)
     try:
         async with asyncio.timeout(options.timeout_seconds):
             async for _ in stream:
                 pass  # etcd reveals its compaction revision only by rejecting a watch.
-    except Compacted as compacted:
+    except RevisionCompacted as compacted:
         return compacted
     except (_StreamLost, TimeoutError) as lost:
         raise MetastoreUnavailable(f"etcd did not report its compaction revision: {lost}") from lost
@@ -113,7 +113,7 @@ async def compacted_error(
 
 
 async def _require_revision(members: EtcdConnections, options: EtcdOptions, position: int) -> None:
-    """Raise Compacted unless etcd still has all changes from revision `position` onward."""
+    """Raise RevisionCompacted unless etcd still has all changes from revision `position` onward."""
     request = pb.RangeRequest(key=_SOME_KEY, count_only=True, revision=position - 1)
     try:
         await members.read(UnaryMethod.RANGE, request.SerializeToString())
@@ -125,7 +125,7 @@ async def _require_revision(members: EtcdConnections, options: EtcdOptions, posi
         raise _StreamLost(str(error)) from error
 
 
-async def _follow(
+async def _stream_watch_batches(
     members: EtcdConnections, options: EtcdOptions, changes: WatchRange, position: int
 ) -> Any:
     """Yield the batches of one watch stream, starting with an empty one. Raise _StreamLost if it
@@ -151,7 +151,7 @@ async def _follow(
         stream = member.channel.stream(StreamMethod.WATCH)(metadata=metadata)
         async with asyncio.timeout(options.attempt_seconds):
             await stream.write(request.SerializeToString())
-            response = await _next(stream)
+            response = await _read_next_response(stream)
         revision = response.header.revision
         _check_canceled(response)
         if position > 1:  # etcd would report the compaction only later.
@@ -159,7 +159,7 @@ async def _follow(
         yield WatchBatch(position - 1 if position else revision, ())
         held: list[Event] = []
         while True:
-            response = await _next(stream)
+            response = await _read_next_response(stream)
             _check_canceled(response)
             batch = _make_batch(held, response, position)
             if batch is not None:
@@ -169,7 +169,7 @@ async def _follow(
         kind = classify_failure(failure)
         members.avoid(member)
         if kind is FailureKind.INVALID_TOKEN:
-            members.forget_token(metadata)
+            members.invalidate_auth_token(metadata)
         elif kind is FailureKind.REJECTED:
             raise rejection_error(failure.details) from error
         raise _StreamLost(f"{member.address}: {failure}") from error
@@ -188,7 +188,7 @@ async def _follow(
             stream.cancel()
 
 
-async def _next(stream: Any) -> Any:
+async def _read_next_response(stream: Any) -> Any:
     response = await stream.read()
     if response is grpc.aio.EOF:
         raise stream_end_error(await stream.code(), await stream.details())
@@ -200,7 +200,7 @@ def _check_canceled(response: Any) -> None:
     if not response.canceled:
         return
     if response.compact_revision:
-        raise Compacted(response.compact_revision)
+        raise RevisionCompacted(response.compact_revision)
     reason = response.cancel_reason
     if "permission denied" in reason:
         raise MetastoreDenied(f"etcd denied the watch: {reason}")

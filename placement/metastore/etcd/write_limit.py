@@ -26,7 +26,7 @@ _GROWTH_BYTES_PER_SECOND: Final = 20 << 20
 _log = logging.getLogger("ostraka.etcd")
 
 
-def reserve_bytes(quota_bytes: int) -> int:
+def bytes_reserved_for_deletes(quota_bytes: int) -> int:
     """Return the part of etcd's quota kept for deletes: a tenth, or up to a quarter if it is
     small.
     """
@@ -35,7 +35,7 @@ def reserve_bytes(quota_bytes: int) -> int:
 
 def write_limit_bytes(quota_bytes: int) -> int:
     """Return the number of bytes in use at which new data is rejected."""
-    return quota_bytes - reserve_bytes(quota_bytes)
+    return quota_bytes - bytes_reserved_for_deletes(quota_bytes)
 
 
 def headroom_bytes(members: Iterable[MemberStatus]) -> int | None:
@@ -82,7 +82,7 @@ class WriteLimit:
             and self._checking is None
             and self._clock.monotonic() >= self._next_check
         ):
-            self._checking = asyncio.ensure_future(self._check())
+            self._checking = asyncio.ensure_future(self._poll_until_below_limit())
         if self.reached and adds_data(txn, self._prefixes):
             raise MetastoreFull("etcd is nearly at its quota: the rest is reserved for deletes")
 
@@ -92,13 +92,13 @@ class WriteLimit:
             with contextlib.suppress(asyncio.CancelledError):
                 await self._checking
 
-    async def _check(self) -> None:
+    async def _poll_until_below_limit(self) -> None:
         """Check etcd's size. At the limit, keep polling until there is room again."""
         try:
-            headroom = await self._update()
+            headroom = await self._refresh_headroom()
             while self.reached:
                 await self._clock.sleep(_FULL_CHECK_SECONDS)
-                headroom = await self._update()
+                headroom = await self._refresh_headroom()
             seconds = (
                 _CHECK_SECONDS_MAX if headroom is None else headroom / _GROWTH_BYTES_PER_SECOND
             )
@@ -107,7 +107,7 @@ class WriteLimit:
         finally:
             self._checking = None
 
-    async def _update(self) -> int | None:
+    async def _refresh_headroom(self) -> int | None:
         members = await self._maintenance.statuses(_STATUS_TIMEOUT_SECONDS)
         if not any(member.reachable for member in members):
             return 0  # nothing was learned: keep the state and check again soon

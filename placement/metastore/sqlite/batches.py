@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from placement.metastore.commit_log import AttachedShards
-from placement.metastore.history import Change
+from placement.metastore.history import KeyChangeStates
 from placement.metastore.interface import Txn
 
 BATCH_MAX = 512
@@ -16,7 +16,7 @@ The limit rises to twice the number of client transactions, because each client 
 background ones. Each transaction delays clients by about 0.1 ms.
 """
 
-BatchWork = Callable[[int], tuple[object, list[Change]]]
+BatchWork = Callable[[int], tuple[object, list[KeyChangeStates]]]
 
 
 class QueuedTxn(NamedTuple):
@@ -37,7 +37,7 @@ class AppliedTxn(NamedTuple):
 
 
 @dataclass(slots=True)
-class Batch:
+class CommitBatch:
     """The transactions that are committed together, and the progress of their commit."""
 
     txns: list[QueuedTxn]
@@ -89,9 +89,9 @@ class TxnQueue:
         """Return the transactions whose callers are still waiting, and release the others."""
         active = [txn for txn in txns if not txn.promise.done()]
         if len(active) < len(txns):
-            self.release_cargo([txn for txn in txns if txn.promise.done()])
+            self.release_attached_shards([txn for txn in txns if txn.promise.done()])
         return active
 
-    def release_cargo(self, txns: list[QueuedTxn]) -> None:
+    def release_attached_shards(self, txns: list[QueuedTxn]) -> None:
         """Subtract the shards attached to finished transactions from the queue's memory use."""
         self.cargo_bytes -= sum([txn.cargo.size_bytes for txn in txns if txn.cargo is not None])

@@ -10,13 +10,13 @@ import sqlite3
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 
-from placement.metastore.history import Change
+from placement.metastore.history import KeyChangeStates
 from placement.metastore.sqlite.rows import (
+    RowChecksumTotals,
     RowDamaged,
-    RowSums,
     Sums,
-    add_change,
-    add_rows,
+    add_change_to_sums,
+    add_rows_to_sums,
     decode_sums,
     verify_rows,
 )
@@ -41,7 +41,7 @@ _OFFLINE_BATCH_ROWS = 4096
 _PAUSE_SECONDS = 0.001
 
 
-class RowCheck:
+class IncrementalRowScan:
     """One incremental scan of all rows, which tolerates concurrent commits."""
 
     def __init__(self) -> None:
@@ -56,17 +56,17 @@ class RowCheck:
             keys, _ = verify_rows(page)
             if keys[-1] < self._next:
                 raise RowDamaged("rows are out of order")
-            add_rows(self.sums, keys, [row[3] for row in page])
+            add_rows_to_sums(self.sums, keys, [row[3] for row in page])
             self._next = keys[-1] + b"\x00"
         return len(page) == rows
 
-    def apply(self, changes: Iterable[Change]) -> None:
+    def apply(self, changes: Iterable[KeyChangeStates]) -> None:
         """Account for changes that were committed to already verified rows."""
         for change in changes:
             if change.key < self._next:
-                add_change(self.sums, change)
+                add_change_to_sums(self.sums, change)
 
-    def require_sums(self, sums: Sums) -> None:
+    def require_matching_checksums(self, sums: Sums) -> None:
         """Raise RowDamaged unless the checksums of the finished scan add up to `sums`."""
         for kind in self.sums.keys() | sums.keys():
             if self.sums.get(kind, 0) != sums.get(kind, 0):
@@ -83,15 +83,15 @@ class RowVerifier:
         """Start from the sums in `header`. `revision` returns the committed revision."""
         self._path = path
         self._header = header
-        self._sums = RowSums(header.sums)
-        self._changes: list[Change] = []
+        self._sums = RowChecksumTotals(header.sums)
+        self._changes: list[KeyChangeStates] = []
         """The changes of the open SQLite transaction."""
         self._revision = revision
-        self._running: RowCheck | None = None
+        self._running: IncrementalRowScan | None = None
         self._lock = asyncio.Lock()
         self._valid_until = float("-inf")
 
-    def apply(self, changes: Sequence[Change]) -> None:
+    def apply(self, changes: Sequence[KeyChangeStates]) -> None:
         self._changes += changes
 
     def write(self, connection: sqlite3.Connection, revision: int) -> None:
@@ -119,7 +119,7 @@ class RowVerifier:
             began = loop.time()
             if began < self._valid_until and not afresh:
                 return
-            check = self._running = RowCheck()
+            check = self._running = IncrementalRowScan()
             try:
                 # Use a new connection, because an existing one would serve pages from its cache.
                 with closing(connect_to_read(self._path, cache_size_kib=64)) as connection:
@@ -131,13 +131,13 @@ class RowVerifier:
                         elapsed = loop.time() - at
                         pause = elapsed * (1 / share - 1) if more else _PAUSE_SECONDS
                         await asyncio.sleep(pause)
-                check.require_sums(self._sums.committed)
+                check.require_matching_checksums(self._sums.committed)
             finally:
                 self._running = None
             now = loop.time()
             self._valid_until = now + max(VALID_SECONDS, VALID_FACTOR * (now - began))
 
-    def _check_next(self, check: RowCheck, connection: sqlite3.Connection) -> bool | None:
+    def _check_next(self, check: IncrementalRowScan, connection: sqlite3.Connection) -> bool | None:
         """Verify the next rows, and return whether more may follow.
 
         Returns None if the file contains a commit that the owner has not processed yet.
@@ -154,12 +154,12 @@ class RowVerifier:
             connection.execute("ROLLBACK")
 
 
-def read_sums(connection: sqlite3.Connection) -> Sums:
+def sum_stored_checksums(connection: sqlite3.Connection) -> Sums:
     """Add up the stored checksums of all rows, without verifying them."""
     sums: Sums = {}
     rows = connection.execute("SELECT key, checksum FROM kv")
     while page := rows.fetchmany(_OFFLINE_BATCH_ROWS):
-        add_rows(sums, *zip(*page, strict=True))
+        add_rows_to_sums(sums, *zip(*page, strict=True))
     return sums
 
 
@@ -170,7 +170,7 @@ def check_rows(connection: sqlite3.Connection) -> None:
     """
     header = read_header(connection)
     if header is not None and header.sums:
-        check = RowCheck()
+        check = IncrementalRowScan()
         while check.check_next(connection, _OFFLINE_BATCH_ROWS):
             pass
-        check.require_sums(decode_sums(header.sums))
+        check.require_matching_checksums(decode_sums(header.sums))

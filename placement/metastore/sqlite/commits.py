@@ -4,7 +4,7 @@ Transactions that arrive during a commit are queued, and then applied, flushed a
 together as one batch (decisions 0041 and 0058). A batch passes through these steps:
 
 1. Gather. Wait one event loop iteration, and briefly for the clients of recent batches.
-2. Apply. Evaluate the transactions in order inside one SQLite transaction (`WorkingState`).
+2. Apply. Evaluate the transactions in order inside one SQLite transaction (`TentativeBatchState`).
 3. Log. Append the batch's record and its attached shards to the drives, under one flush. While the
    drives flush, write the rows to SQLite.
 4. Commit. If the log is current, COMMIT needs no flush and runs on the event loop. Otherwise the
@@ -49,23 +49,27 @@ from placement.metastore.commit_log import (
     LogRecord,
     TermId,
 )
-from placement.metastore.history import Change
+from placement.metastore.history import KeyChangeStates
 from placement.metastore.interface import Txn
 from placement.metastore.leases import Leases
 from placement.metastore.sqlite.batches import (
-    Batch,
     BatchWork,
+    CommitBatch,
     QueuedTxn,
     TxnQueue,
     count_client_txns,
 )
 from placement.metastore.sqlite.checkpoints import Checkpointer
-from placement.metastore.sqlite.damage import note_damage
+from placement.metastore.sqlite.damage import mark_damaged_if_corrupt
 from placement.metastore.sqlite.database import OwnedDatabase
 from placement.metastore.sqlite.file import capture_error, commit, fail_promise
-from placement.metastore.sqlite.log_writer import TOO_FEW_DRIVES, DriveLogWriter, LogMode
-from placement.metastore.sqlite.working_state import WorkingState
-from placement.runtime.batch_delay import BatchDelay
+from placement.metastore.sqlite.log_writer import (
+    TOO_FEW_DRIVES,
+    CommitDurabilityMode,
+    DriveLogWriter,
+)
+from placement.metastore.sqlite.working_state import TentativeBatchState
+from placement.runtime.batch_delay import BatchSendTimer
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 from placement.runtime.sqlite_errors import is_out_of_space
 
@@ -98,11 +102,11 @@ class GroupCommit:
     def __init__(self, database: OwnedDatabase, leases: Leases) -> None:
         self._loop = asyncio.get_running_loop()
         self._database = database
-        self._state = WorkingState(database, leases)
+        self._state = TentativeBatchState(database, leases)
         self._queue = TxnQueue()
         self._log_writer = DriveLogWriter(database, self._stop)
         self._checkpointer = Checkpointer(database.path, self._loop, self._on_checkpoint)
-        self._delay = BatchDelay(self._start_batch)
+        self._delay = BatchSendTimer(self._start_batch)
         self._stage = _IDLE
         self._stop_reason: str | None = None
         self.broken = asyncio.Event()
@@ -125,7 +129,7 @@ class GroupCommit:
 
     # -- Gather --
 
-    def _run(self, work: BatchWork) -> "asyncio.Future[object]":
+    def _run_in_batch(self, work: BatchWork) -> "asyncio.Future[object]":
         """Run `work` as part of a batch, and return a future that resolves after the commit."""
         future: asyncio.Future[object] = self._loop.create_future()
         self._enqueue(work, future)
@@ -145,15 +149,15 @@ class GroupCommit:
             return
         self._queue.add(QueuedTxn(work, promise, cargo, is_background))
         if self._stage is _IDLE:
-            self._schedule()
+            self._schedule_batch()
 
-    def _schedule(self) -> None:
+    def _schedule_batch(self) -> None:
         """Start a batch in the next loop iteration, so that more transactions can join it."""
         if self._stage is _IDLE:
             self._stage = CommitStage.SCHEDULED
-            self._loop.call_soon(self._on_gathered)
+            self._loop.call_soon(self._start_or_delay_batch)
 
-    def _on_gathered(self) -> None:
+    def _start_or_delay_batch(self) -> None:
         if self._stage is not CommitStage.SCHEDULED:
             return  # a checkpoint or catch-up took over, and schedules again when it ends
         self._stage = _IDLE
@@ -172,11 +176,11 @@ class GroupCommit:
         if clients := count_client_txns(txns):
             self._delay.record_sent(clients)
         is_log_available = writer.is_available
-        if is_log_available and writer.mode is LogMode.BEHIND:
+        if is_log_available and writer.mode is CommitDurabilityMode.BEHIND:
             queue.put_back(txns)
-            self._catch_up()
+            self._catch_up_drive_log()
             return
-        batch = Batch(queue.drop_abandoned(txns))
+        batch = CommitBatch(queue.drop_abandoned(txns))
         try:
             record = self._apply(batch, is_log_available=is_log_available)
         except Exception as error:  # even a bug in one transaction must not leave the batch open
@@ -191,11 +195,11 @@ class GroupCommit:
         else:
             self._commit(batch)
 
-    def _apply(self, batch: Batch, *, is_log_available: bool) -> LogRecord | None:
+    def _apply(self, batch: CommitBatch, *, is_log_available: bool) -> LogRecord | None:
         """Apply a batch and return its log record, if it needs one."""
         state, writer, log_state = self._state, self._log_writer, self._database.log_state
-        if not is_log_available and writer.mode is LogMode.CURRENT:
-            writer.fall_behind()
+        if not is_log_available and writer.mode is CommitDurabilityMode.CURRENT:
+            writer.fall_back_to_sqlite_flushes()
         self._queue.put_back(state.apply(batch))
         record = None
         if state.has_changes and log_state.has_log:
@@ -213,38 +217,38 @@ class GroupCommit:
                 log_state.add_to_backlog(record)
         return record
 
-    def _write_rows(self, batch: Batch) -> None:
+    def _write_rows(self, batch: CommitBatch) -> None:
         """Write a batch's rows to SQLite. An error is reported only after the drives respond."""
         if batch.needs_write:
             batch.write_error = capture_error(partial(self._state.write, batch))
 
-    def _on_logged(self, batch: Batch, is_logged: bool) -> None:
-        is_durable = is_logged or self._log_writer.mode is LogMode.BEHIND
+    def _on_logged(self, batch: CommitBatch, is_logged: bool) -> None:
+        is_durable = is_logged or self._log_writer.mode is CommitDurabilityMode.BEHIND
         if is_durable and all(shards.is_stored for shards in batch.required_shards()):
             self._loop.call_soon(self._commit, batch)
             return
         if batch.has_record and not is_logged:
             self._log_writer.back_off()
-        self._void(batch, partial(self._retry_without_failed_shards, batch))
+        self._invalidate_log_record(batch, partial(self._retry_without_failed_shards, batch))
 
     # -- Commit and publish --
 
-    def _commit(self, batch: Batch) -> None:
+    def _commit(self, batch: CommitBatch) -> None:
         self._stage = CommitStage.COMMITTING
         self._write_rows(batch)
         run_commit = partial(commit, self._database.connection)
         if batch.write_error is not None:
-            self._void(batch, partial(self._reject, batch, batch.write_error))
-        elif self._log_writer.mode is LogMode.CURRENT:
+            self._invalidate_log_record(batch, partial(self._reject, batch, batch.write_error))
+        elif self._log_writer.mode is CommitDurabilityMode.CURRENT:
             self._on_committed(batch, capture_error(run_commit))
         else:
             self._database.disk_thread.run(run_commit, partial(self._on_committed, batch))
 
-    def _on_committed(self, batch: Batch, error: BaseException | None) -> None:
+    def _on_committed(self, batch: CommitBatch, error: BaseException | None) -> None:
         database, state = self._database, self._state
         if error is not None and is_out_of_space(error, database.path):
             # The commit frame was not written, so the batch has no effect on the file.
-            self._void(batch, partial(self._reject, batch, error))
+            self._invalidate_log_record(batch, partial(self._reject, batch, error))
             return
         self._stage = _IDLE
         if error is not None:
@@ -259,7 +263,7 @@ class GroupCommit:
         self.transactions += len(batch.txns)
         self.commit_seconds += self._loop.time() - batch.started_at
         state.publish(batch)
-        self._queue.release_cargo(batch.txns)
+        self._queue.release_attached_shards(batch.txns)
         for (_, promise, cargo, _), result, _ in batch.applied:
             if promise.done():
                 continue
@@ -278,7 +282,7 @@ class GroupCommit:
         ):
             self._stage = CommitStage.CHECKPOINTING
         elif self._queue.waiting:
-            self._schedule()
+            self._schedule_batch()
 
     def _on_checkpoint(self, error: BaseException | None, has_blocked_commits: bool) -> None:
         if has_blocked_commits:
@@ -290,11 +294,11 @@ class GroupCommit:
             _logger.critical("the metadata checkpoint failed", exc_info=error)
             self._stop(f"a checkpoint failed and the store must be opened again: {error}")
         elif self._queue.waiting:
-            self._schedule()
+            self._schedule_batch()
 
     # -- Failures --
 
-    def _void(self, batch: Batch, then: Callable[[], None]) -> None:
+    def _invalidate_log_record(self, batch: CommitBatch, then: Callable[[], None]) -> None:
         """Invalidate a failed batch's log record if it was sent to the drives, then call `then`."""
         if batch.has_record and self._log_writer.log is not None:
             self._stage = CommitStage.VOIDING
@@ -302,9 +306,9 @@ class GroupCommit:
         else:
             then()
 
-    def _retry_without_failed_shards(self, batch: Batch) -> None:
+    def _retry_without_failed_shards(self, batch: CommitBatch) -> None:
         """Undo a batch, fail the transactions whose shards were not stored and requeue the rest."""
-        self._queue.release_cargo(batch.txns)
+        self._queue.release_attached_shards(batch.txns)
         retries: list[QueuedTxn] = []
         for txn in batch.txns:
             if txn.cargo is None or txn.cargo.is_stored:
@@ -313,10 +317,10 @@ class GroupCommit:
                 fail_promise(txn.promise, AttachedShardsLost(_SHARD_NOT_STORED))
         self._stage = _IDLE
         self._queue.put_back(retries)
-        if self._discard(batch):
-            self._schedule()
+        if self._roll_back_batch(batch):
+            self._schedule_batch()
 
-    def _reject(self, batch: Batch, error: BaseException) -> None:
+    def _reject(self, batch: CommitBatch, error: BaseException) -> None:
         """Undo a batch that SQLite did not accept, and fail all its transactions."""
         self._stage = _IDLE
         path = self._database.path
@@ -325,14 +329,14 @@ class GroupCommit:
             self._database.disk_space.mark_full(error)
         else:
             _logger.error("a metadata batch was not applied", exc_info=error)
-            note_damage(path, error)
-        self._queue.release_cargo(batch.txns)
+            mark_damaged_if_corrupt(path, error)
+        self._queue.release_attached_shards(batch.txns)
         for txn in batch.txns:
             fail_promise(txn.promise, kind(f"not applied: {error}"))
-        if self._discard(batch) and self._queue.waiting:
-            self._schedule()
+        if self._roll_back_batch(batch) and self._queue.waiting:
+            self._schedule_batch()
 
-    def _discard(self, batch: Batch) -> bool:
+    def _roll_back_batch(self, batch: CommitBatch) -> bool:
         """Roll a batch back, and return whether the store is still usable."""
         try:
             self._state.discard(batch)
@@ -364,11 +368,11 @@ class GroupCommit:
         writer = self._log_writer
         await poll_while(lambda: self._has_work)
         writer.attach(log, term, self.revision)
-        self._delay = BatchDelay(self._start_batch, cpu_pressure)
+        self._delay = BatchSendTimer(self._start_batch, cpu_pressure)
         if writer.is_available:
-            self._catch_up()
+            self._catch_up_drive_log()
         await poll_while(lambda: self._is_busy)
-        if writer.mode is LogMode.BEHIND:
+        if writer.mode is CommitDurabilityMode.BEHIND:
             _logger.error(TOO_FEW_DRIVES)
             # The online drives receive later records, which are useless without the backlog.
             self._stage = CommitStage.CATCHING_UP
@@ -376,9 +380,9 @@ class GroupCommit:
             writer.send_backlog(self.revision, sent.set_result, is_short=True)
             await sent
             self._stage = _IDLE
-            self._schedule()
+            self._schedule_batch()
 
-    def _catch_up(self) -> None:
+    def _catch_up_drive_log(self) -> None:
         self._stage = CommitStage.CATCHING_UP
         self._log_writer.send_backlog(self.revision, self._on_backlog_sent)
 
@@ -390,7 +394,7 @@ class GroupCommit:
             self._log_writer.finish_catching_up()
         else:
             self._log_writer.back_off()
-        self._schedule()
+        self._schedule_batch()
 
     async def trim_backlog(self, revision: int) -> None:
         """Delete the unsent log records that a snapshot up to `revision` has made obsolete.
@@ -399,13 +403,15 @@ class GroupCommit:
         """
         log_state = self._database.log_state
 
-        def trim(_: int) -> tuple[None, list[Change]]:
-            if log_state.count_covered(revision) >= COVERED_MIN:
-                log_state.drop_covered(revision)
+        def trim(_: int) -> tuple[None, list[KeyChangeStates]]:
+            if log_state.count_backlog_up_to(revision) >= COVERED_MIN:
+                log_state.delete_backlog_up_to(revision)
             return None, []
 
-        if self._log_writer.mode is LogMode.BEHIND:
-            await self._run(trim)  # even the count must wait: a thread may be using the connection
+        if self._log_writer.mode is CommitDurabilityMode.BEHIND:
+            await self._run_in_batch(
+                trim
+            )  # even the count must wait: a thread may be using the connection
 
 
 async def poll_while(condition: Callable[[], bool]) -> None:

@@ -36,7 +36,7 @@ def is_corruption_error(error: BaseException | None) -> bool:
     return code is not None and code & 0xFF in _CORRUPTION_CODES
 
 
-def note_damage(path: str, error: BaseException) -> None:
+def mark_damaged_if_corrupt(path: str, error: BaseException) -> None:
     """Create the damage marker for the database at `path` if `error` indicates corruption."""
     marker = Path(path + DAMAGE_MARKER_SUFFIX)
     if is_corruption_error(error) and not marker.exists():

@@ -9,9 +9,9 @@ from contextlib import ExitStack, closing
 from placement.errors import MetastoreUnavailable
 from placement.metastore.sqlite.file import (
     DiskThread,
+    configure_writer_connection,
     connect,
     log_reserve_error,
-    prepare,
     repair_wal_after_crash,
     take_lock,
 )
@@ -24,7 +24,7 @@ from placement.metastore.sqlite.reserve import (
     SpaceReserve,
 )
 from placement.metastore.sqlite.tables import read_leases
-from placement.metastore.sqlite.upgrade import open_tables
+from placement.metastore.sqlite.upgrade import create_or_upgrade_tables
 from placement.runtime.clock import Clock
 
 
@@ -51,8 +51,8 @@ class OwnedDatabase:
             self.has_lost_commits = repair_wal_after_crash(path)
             try:
                 self.connection = undo.enter_context(closing(connect(path)))
-                prepare(self.connection, path)
-                self.initial_header = open_tables(
+                configure_writer_connection(self.connection, path)
+                self.initial_header = create_or_upgrade_tables(
                     self.connection, path, cluster_id, report_progress
                 )
                 self.initial_leases = read_leases(self.connection)

@@ -15,7 +15,7 @@ from operator import add
 from placement.errors import MetastoreUnavailable
 from placement.metastore.commit_log import LogRecord, TermId, records_to_resend
 from placement.metastore.interface import KeyValue
-from placement.metastore.sqlite.check import read_sums
+from placement.metastore.sqlite.check import sum_stored_checksums
 from placement.metastore.sqlite.damage import DAMAGE_MARKER_SUFFIX
 from placement.metastore.sqlite.log_state import LogState
 from placement.metastore.sqlite.rows import checksum_seed, digest, encode_sums
@@ -91,7 +91,7 @@ class MetadataDraft:
     def get(self, key: bytes) -> KeyValue | None:
         return SqliteReader(self._connection).get(key)
 
-    def keep_log(self, place: TermId, records: Sequence[LogRecord]) -> None:
+    def store_log_term_and_backlog(self, place: TermId, records: Sequence[LogRecord]) -> None:
         """Store the log term `place` in the new file, and queue the `records` that need
         resending.
         """
@@ -106,7 +106,7 @@ class MetadataDraft:
         try:
             header = read_header(self._connection)
             assert header is not None
-            sums = encode_sums(read_sums(self._connection))
+            sums = encode_sums(sum_stored_checksums(self._connection))
             write_header(self._connection, header._replace(revision=self._revision, sums=sums))
             self._connection.execute("COMMIT")
             self._connection.close()

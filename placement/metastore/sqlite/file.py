@@ -116,7 +116,7 @@ def connect(path: str) -> sqlite3.Connection:
     )
 
 
-def prepare(connection: sqlite3.Connection, path: str) -> None:
+def configure_writer_connection(connection: sqlite3.Connection, path: str) -> None:
     """Configure the writer's connection. Raises MetastoreUnavailable and sqlite3.Error."""
     os.chmod(path, 0o600)
     load_schema(connection)

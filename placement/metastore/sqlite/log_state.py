@@ -23,14 +23,14 @@ from placement.metastore.commit_log import (
     encode_record,
     records_to_resend,
 )
-from placement.metastore.history import Change
+from placement.metastore.history import KeyChangeStates
 from placement.metastore.interface import KeyValue
 from placement.metastore.sqlite.check import check_rows
 from placement.metastore.sqlite.file import repair_wal_after_crash
 from placement.metastore.sqlite.rows import (
     PUT_ROW,
+    RowChecksumTotals,
     RowDamaged,
-    RowSums,
     checksum_fields,
     encode_row,
     load_schema,
@@ -67,7 +67,7 @@ class LogPosition(NamedTuple):
     place: TermId | None
 
 
-def read_position(path: str) -> LogPosition | None:
+def read_log_position(path: str) -> LogPosition | None:
     """Return the revision and log term of the metadata file at `path`, or None if it is empty.
 
     If the store has no log on its drives, the file is left untouched, because its WAL may need
@@ -89,7 +89,7 @@ def read_position(path: str) -> LogPosition | None:
         return LogPosition(header.revision, None if place == _NO_TERM else place)
 
 
-class FileState(NamedTuple):
+class MetadataFileState(NamedTuple):
     """A metadata file's position, the last revision known to be logged, and one key's value."""
 
     revision: int
@@ -100,7 +100,7 @@ class FileState(NamedTuple):
 
 def read_file_state(
     path: str, key: bytes, cluster_id: bytes, *, verifies: bool
-) -> FileState | None:
+) -> MetadataFileState | None:
     """Read a closed metadata file's log position and `key`, without changing the file or its WAL.
 
     Returns None if the file has no log on the drives or belongs to another store. `verifies` checks
@@ -122,7 +122,7 @@ def read_file_state(
         logged = next((record.before for record in log_state.read_backlog()), header.revision)
         # Only the current format can hold the key.
         key_value = None if header.format_version == 1 else SqliteReader(connection).get(key)
-        return FileState(
+        return MetadataFileState(
             header.revision, log_state.place, logged, b"" if key_value is None else key_value.value
         )
 
@@ -138,7 +138,7 @@ def apply_records(
         load_schema(connection)
         connection.execute("PRAGMA synchronous=FULL")
         header = upgrade_tables(connection, report_progress)
-        sums = RowSums(header.sums)
+        sums = RowChecksumTotals(header.sums)
         log_state = LogState(connection)
         connection.execute("BEGIN IMMEDIATE")
         for record in records:
@@ -154,11 +154,13 @@ def apply_records(
         connection.execute("COMMIT")
 
 
-def apply_record(connection: sqlite3.Connection, sums: RowSums, record: LogRecord) -> None:
+def apply_record(
+    connection: sqlite3.Connection, sums: RowChecksumTotals, record: LogRecord
+) -> None:
     """Apply one log record within the open transaction. Raises sqlite3.Error."""
     reader = SqliteReader(connection)
-    changes = [Change(key, reader.get(key), None) for key in record.deletes]
-    changes += [Change(kv.key, reader.get(kv.key), kv) for kv in record.puts]
+    changes = [KeyChangeStates(key, reader.get(key), None) for key in record.deletes]
+    changes += [KeyChangeStates(kv.key, reader.get(kv.key), kv) for kv in record.puts]
     sums.apply(changes)
     connection.executemany(DELETE_ROW, [(key,) for key in record.deletes])
     connection.executemany(PUT_ROW, map(encode_row, record.puts))
@@ -225,7 +227,7 @@ class LogState:
         """Set the current term. It is written to the file with the next transaction."""
         self.place, self._is_term_unwritten = place, True
 
-    def next_term(self) -> None:
+    def start_next_term(self) -> None:
         """Start the next log term, so that recovery ignores this term's uncommitted record."""
         self._follows = self._last
         self.set_term(self.place._replace(term=self.place.term + 1))
@@ -308,11 +310,11 @@ class LogState:
         for record in chain(self.read_backlog(), [self.make_term_record(revision, copies)]):
             yield msgspec.structs.replace(record, copies=max(copies, 1), is_short=not copies)
 
-    def count_covered(self, revision: int) -> int:
+    def count_backlog_up_to(self, revision: int) -> int:
         (count,) = self._connection.execute(_COUNT_COVERED, (revision,)).fetchone()
         return int(count)
 
-    def drop_covered(self, revision: int) -> None:
+    def delete_backlog_up_to(self, revision: int) -> None:
         """Delete backlog records that end at or before `revision`, in the open transaction."""
         self._connection.execute(_DROP_COVERED, (revision,))
 

@@ -16,7 +16,7 @@ from enum import Enum, auto
 from placement.errors import MetastoreUnavailable
 from placement.metastore.commit_log import CommitLog, LogRecord, TermId, append_all
 from placement.metastore.sqlite.checkpoints import checkpoint
-from placement.metastore.sqlite.damage import note_damage
+from placement.metastore.sqlite.damage import mark_damaged_if_corrupt
 from placement.metastore.sqlite.database import OwnedDatabase
 from placement.runtime.sqlite_errors import is_out_of_space
 
@@ -30,7 +30,7 @@ TOO_FEW_DRIVES = (
 )
 
 
-class LogMode(Enum):
+class CommitDurabilityMode(Enum):
     """Whether the drives or SQLite make a metadata commit durable."""
 
     DETACHED = auto()
@@ -54,7 +54,7 @@ class DriveLogWriter:
         self._now = asyncio.get_running_loop().time
         self._retry_at = 0.0
         self.log: CommitLog | None = None
-        self.mode = LogMode.DETACHED
+        self.mode = CommitDurabilityMode.DETACHED
 
     @property
     def is_available(self) -> bool:
@@ -83,13 +83,13 @@ class DriveLogWriter:
             checkpoint(connection)
         except sqlite3.Error as error:
             raise MetastoreUnavailable(f"cannot write {self._database.path}: {error}") from error
-        self.log, self.mode = log, LogMode.BEHIND
+        self.log, self.mode = log, CommitDurabilityMode.BEHIND
 
-    def fall_behind(self) -> None:
+    def fall_back_to_sqlite_flushes(self) -> None:
         """Make SQLite flush its commits, because too few drives are available."""
         _logger.error(TOO_FEW_DRIVES)
         self._database.connection.execute("PRAGMA synchronous=FULL")
-        self.mode = LogMode.BEHIND
+        self.mode = CommitDurabilityMode.BEHIND
 
     def back_off(self) -> None:
         self._retry_at = self._now() + RETRY_SECONDS
@@ -109,7 +109,7 @@ class DriveLogWriter:
         try:
             yield from self._state.records_to_send(revision, copies)
         except sqlite3.Error as error:
-            note_damage(self._database.path, error)
+            mark_damaged_if_corrupt(self._database.path, error)
             self._on_fatal(f"cannot read the metadata log's backlog: {error}")
 
     def finish_catching_up(self) -> None:
@@ -132,14 +132,14 @@ class DriveLogWriter:
             self.back_off()  # the backlog is sent again later
             return
         self._state.confirm_term()
-        self.mode = LogMode.CURRENT
+        self.mode = CommitDurabilityMode.CURRENT
 
     def void_last_record(self, revision: int, then: Callable[[], None]) -> None:
         """Start a new term, so that recovery ignores the record after `revision`, then call
         `then`.
         """
         assert self.log is not None
-        self._state.next_term()
+        self._state.start_next_term()
         record = self._state.make_term_record(revision, self.log.copies)
         # If too few drives accept this, the file records the term with its next transaction.
         self.log.append(record, (), lambda _: then(), everywhere=True)

@@ -11,17 +11,17 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing
 
 from placement.errors import MetastoreUnavailable, RequestTooLarge
-from placement.metastore.history import History
+from placement.metastore.history import RevisionHistory
 from placement.metastore.interface import (
     OPERATIONS_MAX,
     UNGUARDED,
-    GuardedScan,
     GuardedValue,
     KeyValue,
+    PageWithGuardKey,
     Range,
     RangeResult,
 )
-from placement.metastore.sqlite.damage import note_damage
+from placement.metastore.sqlite.damage import mark_damaged_if_corrupt
 from placement.metastore.sqlite.rows import decode_rows, digest, row_damaged_error, verify_rows
 from placement.metastore.sqlite.tables import (
     SELECT_GUARDED,
@@ -33,7 +33,7 @@ from placement.metastore.sqlite.tables import (
     read_header,
     read_revision,
 )
-from placement.metastore.transactions import read_present, read_range
+from placement.metastore.transactions import read_current_range, read_range
 
 
 class CommittedReader:
@@ -52,7 +52,7 @@ class CommittedReader:
                 connection = undo.enter_context(closing(connect_to_read(path)))
                 header = read_header(connection)
             except sqlite3.Error as error:
-                note_damage(path, error)
+                mark_damaged_if_corrupt(path, error)
                 raise MetastoreUnavailable(f"cannot read {path}: {error}") from error
             if header is None:
                 raise MetastoreUnavailable(f"{path} contains no metadata")
@@ -86,12 +86,12 @@ class CommittedReader:
             by_key = {kv.key: kv for kv in decode_rows(rows)}
             for key in keys if len(by_key) < count else ():
                 if key not in by_key:
-                    self._reader.check_gap(key)
+                    self._reader.verify_neighboring_rows(key)
         except sqlite3.Error as error:
             raise self._handle_read_error(error) from error
         return tuple(map(by_key.get, keys))
 
-    def get_guarded(self, key: bytes, guard: bytes) -> GuardedValue:
+    def get_with_guard_revision(self, key: bytes, guard: bytes) -> GuardedValue:
         """Read a key together with the revision of the key `guard`, from one snapshot."""
         try:
             # For bytes, sqlite3 first searches for an adapter, which takes a tenth of the read's
@@ -99,11 +99,11 @@ class CommittedReader:
             names = bytearray(key), bytearray(guard)
             rows = self._execute(SELECT_GUARDED, names).fetchall()
             if not rows:
-                self._reader.check_gap(guard)
+                self._reader.verify_neighboring_rows(guard)
                 return UNGUARDED
             guard_revision, value, revision, seed, checksum = rows[0]
             if revision is None:
-                self._reader.check_gap(key)
+                self._reader.verify_neighboring_rows(key)
             elif digest(key + value, seed) != checksum:
                 raise row_damaged_error(key)
         except TypeError:
@@ -112,27 +112,29 @@ class CommittedReader:
             raise self._handle_read_error(error) from error
         return guard_revision, value, revision
 
-    def scan_guarded(self, key: bytes, end: bytes, limit: int, guard: bytes) -> GuardedScan:
+    def scan_with_guard_revision(
+        self, key: bytes, end: bytes, limit: int, guard: bytes
+    ) -> PageWithGuardKey:
         """Read a key range together with the revision of the key `guard`, from one snapshot."""
         try:
             self._execute("BEGIN")
             try:
                 revision = self._execute(SELECT_REVISION, (guard,)).fetchone()
                 if revision is None:
-                    self._reader.check_gap(guard)
-                    return GuardedScan(0, [], [], more=False)
+                    self._reader.verify_neighboring_rows(guard)
+                    return PageWithGuardKey(0, [], [], more=False)
                 rows = self._execute(SELECT_VALUES, (key, end, limit + 1)).fetchall()
                 keys, values = verify_rows(rows)
-                self._reader.check_gap(key, keys[-1] if keys else key)
+                self._reader.verify_neighboring_rows(key, keys[-1] if keys else key)
             finally:
                 self._execute("ROLLBACK")
         except sqlite3.Error as error:
             raise self._handle_read_error(error) from error
         more = len(keys) > limit
-        return GuardedScan(revision[0], keys[:limit], values[:limit], more)
+        return PageWithGuardKey(revision[0], keys[:limit], values[:limit], more)
 
     def read(
-        self, requests: Sequence[Range], history: History | None = None
+        self, requests: Sequence[Range], history: RevisionHistory | None = None
     ) -> tuple[RangeResult, ...]:
         """Read several ranges from one snapshot. Reading older revisions requires `history`."""
         if len(requests) > OPERATIONS_MAX:
@@ -145,7 +147,10 @@ class CommittedReader:
                 revision = read_revision(self._connection)
                 if history is None:
                     return tuple(
-                        [read_present(self._reader, request, revision) for request in requests]
+                        [
+                            read_current_range(self._reader, request, revision)
+                            for request in requests
+                        ]
                     )
                 return tuple(
                     [
@@ -174,7 +179,7 @@ class CommittedReader:
         If the owner has already replaced the file, reopen it instead.
         """
         if self.is_current_file:
-            note_damage(self._path, error)
+            mark_damaged_if_corrupt(self._path, error)
         else:
             with contextlib.suppress(MetastoreUnavailable):  # the next read retries
                 self.reopen_if_replaced()

@@ -50,7 +50,7 @@ class SpaceReserve:
         """Return whether a test file of `PLENTY_SIZE_BYTES` can be allocated."""
         return self._try_allocate(PLENTY_SIZE_BYTES) is None
 
-    def is_used_up(self) -> bool:
+    def is_disk_full(self) -> bool:
         """Return whether allocating a small file fails, which also detects an exhausted quota."""
         error = self._try_allocate(SCARCE_SIZE_BYTES)
         return error is not None and error.errno in NO_SPACE_ERRNOS
@@ -106,7 +106,7 @@ class SpaceMonitor:
         self._measured_at = self._now()
         self.is_full = False
         """Whether SQLite ran out of space and has not committed anything since."""
-        self.is_scarce = reserve.free_bytes() < SCARCE_SIZE_BYTES or reserve.is_used_up()
+        self.is_scarce = reserve.free_bytes() < SCARCE_SIZE_BYTES or reserve.is_disk_full()
         if self.is_scarce:
             reserve.release()
 

@@ -14,7 +14,7 @@ from typing import Any, Final, NoReturn
 import msgspec
 import xxhash
 
-from placement.metastore.history import Change
+from placement.metastore.history import KeyChangeStates
 from placement.metastore.interface import KeyValue
 
 COLUMNS: Final = "key, value, create_revision, mod_revision, version, lease, checksum"
@@ -120,7 +120,7 @@ Sums = dict[bytes, int]
 """The sum of the row checksums for each two-byte key prefix."""
 
 
-class RowSums:
+class RowChecksumTotals:
     """The checksum sums of all rows, both as committed and including the open transaction."""
 
     def __init__(self, encoded: bytes = b"\x80") -> None:
@@ -128,11 +128,11 @@ class RowSums:
         self._present = decode_sums(encoded)
         self.committed: Sums = self._present
 
-    def apply(self, changes: Iterable[Change]) -> None:
+    def apply(self, changes: Iterable[KeyChangeStates]) -> None:
         if self._present is self.committed:
             self._present = dict(self.committed)
         for change in changes:
-            add_change(self._present, change)
+            add_change_to_sums(self._present, change)
 
     def commit(self) -> None:
         self.committed = self._present
@@ -144,7 +144,7 @@ class RowSums:
         return encode_sums(self._present)
 
 
-def add_change(sums: Sums, change: Change) -> None:
+def add_change_to_sums(sums: Sums, change: KeyChangeStates) -> None:
     key, before, after = change
     step = 0 if after is None else _checksum_to_int(checksum_of(after))
     if before is not None:
@@ -153,7 +153,7 @@ def add_change(sums: Sums, change: Change) -> None:
     sums[kind] = (sums.get(kind, 0) + step) & _SUM_MASK
 
 
-def add_rows(sums: Sums, keys: Iterable[bytes], checksums: Iterable[bytes]) -> None:
+def add_rows_to_sums(sums: Sums, keys: Iterable[bytes], checksums: Iterable[bytes]) -> None:
     for key, checksum in zip(keys, checksums, strict=True):
         kind = key[:KIND_SIZE_BYTES]
         sums[kind] = (sums.get(kind, 0) + _checksum_to_int(checksum)) & _SUM_MASK

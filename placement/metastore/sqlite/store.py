@@ -1,7 +1,7 @@
 """The embedded metastore, in the one process that writes its SQLite file.
 
 As in etcd, lease timers restart when the store is opened. Revisions from before the opening raise
-`Compacted`.
+`RevisionCompacted`.
 """
 
 import asyncio
@@ -11,11 +11,11 @@ from collections.abc import AsyncIterator, Callable, Sequence
 
 from placement.errors import LeaseNotFound, MetastoreFull, MetastoreUnavailable, PlacementError
 from placement.metastore.commit_log import AttachedShards
-from placement.metastore.history import Change
+from placement.metastore.history import KeyChangeStates
 from placement.metastore.interface import (
-    GuardedScan,
     GuardedValue,
     KeyValue,
+    PageWithGuardKey,
     Range,
     RangeResult,
     Txn,
@@ -25,11 +25,11 @@ from placement.metastore.interface import (
 from placement.metastore.leases import LEASES_MAX, Leases, clamp_ttl
 from placement.metastore.sqlite.check import CHECK_TIME_SHARE
 from placement.metastore.sqlite.commits import GroupCommit, poll_while
-from placement.metastore.sqlite.damage import has_damage_marker, note_damage
+from placement.metastore.sqlite.damage import has_damage_marker, mark_damaged_if_corrupt
 from placement.metastore.sqlite.database import OwnedDatabase
 from placement.metastore.sqlite.file import SpaceUsage, TxnPromise, measure_space
 from placement.metastore.sqlite.tables import delete_lease, put_lease
-from placement.metastore.transactions import check_revision, check_txn, end_lease
+from placement.metastore.transactions import check_revision, check_txn, delete_lease_keys
 from placement.runtime.clock import Clock, Randomness, SystemRandomness
 
 _logger = logging.getLogger("ostraka.metadata")
@@ -68,10 +68,12 @@ class SqliteOwner(GroupCommit):
         return self._reader.get_many(keys)
 
     def get_guarded_now(self, key: bytes, guard: bytes) -> GuardedValue:
-        return self._reader.get_guarded(key, guard)
+        return self._reader.get_with_guard_revision(key, guard)
 
-    def scan_guarded_now(self, key: bytes, end: bytes, limit: int, guard: bytes) -> GuardedScan:
-        return self._reader.scan_guarded(key, end, limit, guard)
+    def scan_guarded_now(
+        self, key: bytes, end: bytes, limit: int, guard: bytes
+    ) -> PageWithGuardKey:
+        return self._reader.scan_with_guard_revision(key, end, limit, guard)
 
     async def range(self, request: Range) -> RangeResult:
         return self._reader.read((request,), self._state.history)[0]
@@ -117,7 +119,7 @@ class SqliteOwner(GroupCommit):
         self._enqueue(txn, promise, cargo, is_background=is_background)
 
     @property
-    def keeps_log(self) -> bool:
+    def uses_drive_log(self) -> bool:
         return self._database.log_state.has_log
 
     def unconfirmed_blobs(self) -> set[bytes]:
@@ -144,12 +146,12 @@ class SqliteOwner(GroupCommit):
             raise MetastoreUnavailable("too many leases")
         lease, ttl_seconds = self._leases.new_id(), clamp_ttl(ttl_seconds)
 
-        def grant(revision: int) -> tuple[None, list[Change]]:
+        def grant(revision: int) -> tuple[None, list[KeyChangeStates]]:
             put_lease(self._database.connection, lease, ttl_seconds)
             self._database.log_state.leases.append((lease, ttl_seconds))
             return None, []
 
-        await self._run(grant)
+        await self._run_in_batch(grant)
         self._leases.add(lease, ttl_seconds)
         self._leases.watch(self._expire)
         return lease
@@ -158,14 +160,14 @@ class SqliteOwner(GroupCommit):
         return self._leases.renew(lease)
 
     async def lease_revoke(self, lease: int) -> None:
-        def revoke(revision: int) -> tuple[None, list[Change]]:
+        def revoke(revision: int) -> tuple[None, list[KeyChangeStates]]:
             if not self._leases.remove(lease):
                 raise LeaseNotFound(f"lease {lease} has expired or does not exist")
             delete_lease(self._database.connection, lease)
             self._database.log_state.leases.append((lease, 0))
-            return None, end_lease(self._state.keys, lease, revision)
+            return None, delete_lease_keys(self._state.keys, lease, revision)
 
-        await self._run(revoke)
+        await self._run_in_batch(revoke)
 
     async def compact(self, revision: int) -> None:
         check_revision(self._state.history, revision, self.revision)
@@ -176,7 +178,7 @@ class SqliteOwner(GroupCommit):
         try:
             await self._state.rows.verify(share, afresh=afresh)
         except sqlite3.Error as error:
-            note_damage(self._database.path, error)
+            mark_damaged_if_corrupt(self._database.path, error)
             self.stop_if_damaged()
             raise MetastoreUnavailable(f"cannot read metadata: {error}") from error
 

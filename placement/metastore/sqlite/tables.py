@@ -69,7 +69,7 @@ CREATE TABLE IF NOT EXISTS unlogged(
 DELETE_ROW = "DELETE FROM kv WHERE key = ?"
 
 
-def _select_keys(count: int) -> str:
+def _build_select_keys_query(count: int) -> str:
     """Build a query that reads `count` keys in request order. Absent keys yield no row.
 
     `key IN (…)` would first build an index of the keys, which costs more than reading two of them.
@@ -86,7 +86,7 @@ def _select_keys(count: int) -> str:
     )
 
 
-SELECT_KEYS = [_select_keys(count) for count in range(129)]
+SELECT_KEYS = [_build_select_keys_query(count) for count in range(129)]
 """The queries that read several keys, indexed by the number of keys."""
 
 SELECT_GUARDED = (
@@ -231,7 +231,7 @@ class SqliteReader:
     def get(self, key: bytes) -> KeyValue | None:
         row = self._execute(SELECT_KEYS[1], (key,)).fetchone()
         if row is None:
-            self.check_gap(key)
+            self.verify_neighboring_rows(key)
             return None
         return decode_row(*row)
 
@@ -239,17 +239,17 @@ class SqliteReader:
         self, key: bytes, range_end: bytes | None, limit: int, *, keys_only: bool = False
     ) -> list[KeyValue]:
         """Return the keys of a range in order. A `limit` of 0 means no limit."""
-        where, bounds = _where(key, range_end)
+        where, bounds = _build_range_where_clause(key, range_end)
         rows = self._execute(
             f"SELECT {COLUMNS} FROM kv WHERE {where} ORDER BY key LIMIT ?",  # noqa: S608
             (*bounds, limit or -1),
         ).fetchall()
         key_values = decode_rows(rows)
         if range_end is not None or not key_values:
-            self.check_gap(key, key_values[-1].key if key_values else key)
+            self.verify_neighboring_rows(key, key_values[-1].key if key_values else key)
         return [without_value(kv) for kv in key_values] if keys_only else key_values
 
-    def check_gap(self, start: bytes, end: bytes | None = None) -> None:
+    def verify_neighboring_rows(self, start: bytes, end: bytes | None = None) -> None:
         """Verify the rows just before `start` and just after `end`, which defaults to `start`.
         Raises RowDamaged.
 
@@ -259,7 +259,7 @@ class SqliteReader:
         decode_rows(self._execute(_NEIGHBORS, (start, end or start)).fetchall())
 
     def count(self, key: bytes, range_end: bytes | None) -> int:
-        where, bounds = _where(key, range_end)
+        where, bounds = _build_range_where_clause(key, range_end)
         count: int = self._execute(
             f"SELECT count(*) FROM kv WHERE {where}",  # noqa: S608
             bounds,
@@ -279,7 +279,7 @@ class SqliteReader:
         raise AssertionError("a reader cannot access leases")
 
 
-class SqliteSpace:
+class SqliteKeySpace:
     """The writing process's view of the keys, which caches reads and buffers writes until `flush`.
 
     The cache is always valid because no other process writes the file.
@@ -305,7 +305,7 @@ class SqliteSpace:
             rows = self._connection.execute(SELECT_KEYS[len(batch)], batch).fetchall()
             cache.update(dict.fromkeys(batch))
             for kv in decode_rows(rows):
-                self._remember(kv)
+                self._cache_key_value(kv)
 
     def get(self, key: bytes) -> KeyValue | None:
         try:
@@ -313,7 +313,7 @@ class SqliteSpace:
         except KeyError:
             kv = self._cache[key] = self._reader.get(key)
             if kv is not None:
-                self._remember(kv)
+                self._cache_key_value(kv)
             return kv
 
     def scan(
@@ -327,7 +327,7 @@ class SqliteSpace:
         return self._reader.count(key, range_end)
 
     def put(self, kv: KeyValue) -> None:
-        self._remember(kv)
+        self._cache_key_value(kv)
         self._dirty[kv.key] = self.journal[kv.key] = kv
         self.journal_size_bytes += len(kv.value)
 
@@ -375,12 +375,12 @@ class SqliteSpace:
         self._dirty.clear()
         self._cached_size_bytes = 0
 
-    def _remember(self, kv: KeyValue) -> None:
+    def _cache_key_value(self, kv: KeyValue) -> None:
         self._cache[kv.key] = kv
         self._cached_size_bytes += len(kv.value)
 
 
-def _where(key: bytes, range_end: bytes | None) -> tuple[str, tuple[bytes, ...]]:
+def _build_range_where_clause(key: bytes, range_end: bytes | None) -> tuple[str, tuple[bytes, ...]]:
     if range_end is None:
         return "key = ?", (key,)
     if range_end == EVERYTHING_AFTER:

@@ -4,10 +4,15 @@ import sqlite3
 from collections.abc import Callable
 
 from placement.errors import MetastoreUnavailable
-from placement.metastore.history import Change
+from placement.metastore.history import KeyChangeStates
 from placement.metastore.interface import KeyValue
 from placement.metastore.sqlite.file import sync_directory
-from placement.metastore.sqlite.rows import RowSums, checksum_fields, checksum_of, reject_text
+from placement.metastore.sqlite.rows import (
+    RowChecksumTotals,
+    checksum_fields,
+    checksum_of,
+    reject_text,
+)
 from placement.metastore.sqlite.tables import (
     FORMAT_VERSION,
     MIN_READER_VERSION,
@@ -34,7 +39,7 @@ _ROWS = (
 )
 
 
-def open_tables(
+def create_or_upgrade_tables(
     connection: sqlite3.Connection,
     path: str,
     cluster_id: bytes,
@@ -85,8 +90,8 @@ def upgrade_tables(
 
 def _add_checksums(
     connection: sqlite3.Connection, report_progress: Callable[[str], None]
-) -> RowSums:
-    sums = RowSums()
+) -> RowChecksumTotals:
+    sums = RowChecksumTotals()
     last, done = b"", 0
     while page := connection.execute(_ROWS, (last, UPGRADE_BATCH_ROWS)).fetchall():
         rows = [KeyValue(*row) for row in page]
@@ -96,7 +101,7 @@ def _add_checksums(
         )
         connection.execute("COMMIT")
         connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
-        sums.apply([Change(kv.key, None, kv) for kv in rows])
+        sums.apply([KeyChangeStates(kv.key, None, kv) for kv in rows])
         last, done = rows[-1].key, done + len(rows)
         if done % PROGRESS_INTERVAL_ROWS == 0:
             report_progress(f"upgrading the metadata: {done} keys done")

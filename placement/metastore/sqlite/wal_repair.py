@@ -46,7 +46,7 @@ class WalRepairResult(NamedTuple):
     has_lost_commits: bool = False
 
 
-class _Weights(NamedTuple):
+class _ChecksumWeights(NamedTuple):
     """The coefficients of each message word, and of the previous sums, in the two WAL sums."""
 
     words: Words
@@ -60,7 +60,7 @@ class _Weights(NamedTuple):
 
 
 @lru_cache(maxsize=4)
-def _weights(words: int) -> _Weights:
+def _compute_checksum_weights(words: int) -> _ChecksumWeights:
     """Compute the checksum coefficients for a message of `words` words.
 
     Each pair of words (x, y) updates the sums (s, t) to s' = s + t + x and t' = t + s' + y.
@@ -71,7 +71,7 @@ def _weights(words: int) -> _Weights:
         weights[2 * pair] = (a + b) & 0xFFFF_FFFF, (c + d) & 0xFFFF_FFFF
         weights[2 * pair + 1] = b, d
         a, b, c, d = (each & 0xFFFF_FFFF for each in (a + b, a + 2 * b, c + d, c + 2 * d))
-    return _Weights(weights, ((a, b), (c, d)))
+    return _ChecksumWeights(weights, ((a, b), (c, d)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +130,7 @@ def _repair(fd: int, database: str) -> WalRepairResult:
     is_truncated = False
     while not is_truncated and (frames := _read_frames(fd, header, offset)):
         for frame, added in frames:
-            after = _weights(2 + header.page_size_bytes // 4).after(sums, added)
+            after = _compute_checksum_weights(2 + header.page_size_bytes // 4).after(sums, added)
             if _FRAME_HEAD.unpack_from(frame)[2:] != (*header.salts, *after):
                 patch = _find_patch(fd, database, header, _DamagedFrame(offset, frame, after))
                 if patch is None or len(patches) >= REPAIRS_MAX:
@@ -139,7 +139,7 @@ def _repair(fd: int, database: str) -> WalRepairResult:
                 patches.append(patch)
                 frame = patch.data
             sums = _stored_sums(frame)
-            committed = offset if _database_pages(frame) else committed
+            committed = offset if _database_page_count(frame) else committed
             offset += header.frame_size_bytes
     safe_patches = list(takewhile(lambda patch: patch.required_commit_offset <= committed, patches))
     if len(safe_patches) < len(patches):
@@ -182,9 +182,9 @@ def _find_patch(fd: int, database: str, header: _WalHeader, frame: _DamagedFrame
     # Decide whether the flipped bit is in the frame header or in the page.
     sizes = [_nearest_commit_size(fd, header, frame.offset, step) for step in (-1, 1)]
     heads = [fix for fix in fixes if fix[:8] != frame.data[:8]]
-    likely = [fix for fix in heads if _is_likely_head(fix, sizes)]
+    likely = [fix for fix in heads if _is_plausible_frame_header(fix, sizes)]
     if likely:
-        is_unambiguous = len(likely) == 1 and not _is_likely_head(frame.data, sizes)
+        is_unambiguous = len(likely) == 1 and not _is_plausible_frame_header(frame.data, sizes)
         return _Patch(frame.offset, likely[0]) if is_unambiguous else None
     fixes = [fix for fix in fixes if fix not in heads]
     copies = list(_find_page_copies(fd, database, header, frame.offset))
@@ -208,7 +208,7 @@ def _parse_header(data: bytes) -> _WalHeader | None:
         return None
     header = _WalHeader(page_size, (salts[0], salts[1]), (first, second), bool(magic & 1))
     words = header.words_of(data[:24])
-    weights = _weights(len(words))
+    weights = _compute_checksum_weights(len(words))
     return header if weights.after((0, 0), _weighted_sums(words, weights)) == header.sums else None
 
 
@@ -220,15 +220,15 @@ def _nearest_commit_size(fd: int, header: _WalHeader, offset: int, step: int) ->
     while at >= HEADER_SIZE_BYTES and len(head := os.pread(fd, 16, at)) == 16:
         if head[8:] != struct.pack(">2I", *header.salts):
             break
-        if pages := _database_pages(head):
+        if pages := _database_page_count(head):
             return pages
         at += step * header.frame_size_bytes
     return 0
 
 
-def _is_likely_head(frame: bytes, sizes: Sequence[int]) -> bool:
+def _is_plausible_frame_header(frame: bytes, sizes: Sequence[int]) -> bool:
     """Return whether a frame's page number and database size fit the surrounding commits."""
-    number, pages = int.from_bytes(frame[:4]), _database_pages(frame)
+    number, pages = int.from_bytes(frame[:4]), _database_page_count(frame)
     commit_sizes = [size for size in sizes if size]
     if not commit_sizes:
         return True
@@ -290,12 +290,12 @@ def _is_valid_frame_at(fd: int, header: _WalHeader, offset: int, sums: WalSums) 
     frame = os.pread(fd, header.frame_size_bytes, offset)
     if len(frame) < header.frame_size_bytes:
         return False
-    weights = _weights(2 + header.page_size_bytes // 4)
+    weights = _compute_checksum_weights(2 + header.page_size_bytes // 4)
     after = weights.after(sums, _weighted_sums(_checksummed_words(frame, header), weights))
     return _FRAME_HEAD.unpack_from(frame)[2:] == (*header.salts, *after)
 
 
-def _weighted_sums(words: Words, weights: _Weights) -> WalSums:
+def _weighted_sums(words: Words, weights: _ChecksumWeights) -> WalSums:
     first, second = (words[:, None] * weights.words).sum(axis=0, dtype=np.uint32)
     return int(first), int(second)
 
@@ -305,7 +305,7 @@ def _read_frames(fd: int, header: _WalHeader, offset: int) -> list[tuple[bytes, 
     size = header.frame_size_bytes
     data = os.pread(fd, size * _FRAMES_PER_READ, offset)
     frames = [data[at : at + size] for at in range(0, len(data) - size + 1, size)]
-    weights = _weights(2 + header.page_size_bytes // 4)
+    weights = _compute_checksum_weights(2 + header.page_size_bytes // 4)
     return [(frame, _weighted_sums(_checksummed_words(frame, header), weights)) for frame in frames]
 
 
@@ -319,7 +319,7 @@ def _stored_sums(frame: bytes) -> WalSums:
     return first, second
 
 
-def _database_pages(frame: bytes) -> int:
+def _database_page_count(frame: bytes) -> int:
     """Return the database size in pages stored in a commit frame, or 0 for any other frame."""
     return int.from_bytes(frame[4:8])
 
@@ -338,7 +338,7 @@ def _find_single_bit_fixes(frame: bytes, header: _WalHeader, after: WalSums) -> 
     stored = _stored_sums(frame)
     missing = [np.uint32((stored[side] - after[side]) & 0xFFFF_FFFF) for side in (0, 1)]
     words = _checksummed_words(frame, header)
-    weights = _weights(len(words)).words
+    weights = _compute_checksum_weights(len(words)).words
     for bit in range(32):
         value = np.uint32(1 << bit)
         change = np.where(words & value, np.uint32(-(1 << bit) & 0xFFFF_FFFF), value)
@@ -358,7 +358,7 @@ def _has_later_commits(fd: int, header: _WalHeader, offset: int) -> bool:
     """
     committed = False
     before: WalSums | None = None
-    weights = _weights(2 + header.page_size_bytes // 4)
+    weights = _compute_checksum_weights(2 + header.page_size_bytes // 4)
     with contextlib.suppress(struct.error):
         while frames := _read_frames(fd, header, offset):
             for frame, added in frames:

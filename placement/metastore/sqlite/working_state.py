@@ -1,20 +1,20 @@
 """The in-memory state of the metadata, including the batch that is not committed yet."""
 
 from placement.errors import PlacementError
-from placement.metastore.history import History, Watches
+from placement.metastore.history import RevisionHistory, WatchDispatcher
 from placement.metastore.interface import Txn
 from placement.metastore.leases import Leases
-from placement.metastore.sqlite.batches import AppliedTxn, Batch, QueuedTxn
+from placement.metastore.sqlite.batches import AppliedTxn, CommitBatch, QueuedTxn
 from placement.metastore.sqlite.check import RowVerifier
 from placement.metastore.sqlite.database import OwnedDatabase
-from placement.metastore.sqlite.tables import SqliteSpace, read_leases
-from placement.metastore.transactions import execute, point_keys
+from placement.metastore.sqlite.tables import SqliteKeySpace, read_leases
+from placement.metastore.transactions import execute_txn, single_keys_read_by_txn
 
 RECORD_SIZE_BYTES_MAX = 4 << 20
 """The size limit for the values in one batch. The batch's last transaction may exceed it."""
 
 
-class WorkingState:
+class TentativeBatchState:
     """Applies a batch of transactions tentatively, and then publishes or discards its changes.
 
     `revision` includes the open batch, and `watches.revision` is the last durable revision. They
@@ -26,17 +26,17 @@ class WorkingState:
         leases.replace(database.initial_leases)
         self._database = database
         self.leases = leases
-        self.keys = SqliteSpace(database.connection, leases)
+        self.keys = SqliteKeySpace(database.connection, leases)
         self.revision = header.revision
-        self.history = History(header.revision)
-        self.watches = Watches(self.history, header.revision)
+        self.history = RevisionHistory(header.revision)
+        self.watches = WatchDispatcher(self.history, header.revision)
         self.rows = RowVerifier(database.path, header, lambda: self.watches.revision)
 
     @property
     def has_changes(self) -> bool:
         return self.revision != self.watches.revision
 
-    def apply(self, batch: Batch) -> list[QueuedTxn]:
+    def apply(self, batch: CommitBatch) -> list[QueuedTxn]:
         """Begin an SQLite transaction and evaluate a batch's transactions in order.
 
         Transactions beyond the size limit are removed from the batch and returned.
@@ -45,7 +45,7 @@ class WorkingState:
         txns, prefetched = batch.txns, []
         for txn in txns:
             if isinstance(txn.work, Txn):
-                prefetched += point_keys(txn.work)
+                prefetched += single_keys_read_by_txn(txn.work)
         self.keys.begin_journal()
         self.keys.prefetch(prefetched)
         for number, txn in enumerate(txns):
@@ -59,7 +59,7 @@ class WorkingState:
         result: object
         try:
             if isinstance(txn.work, Txn):
-                result, changes = execute(self.keys, self.history, txn.work, self.revision)
+                result, changes = execute_txn(self.keys, self.history, txn.work, self.revision)
             else:
                 result, changes = txn.work(self.revision)
         except PlacementError as error:
@@ -70,7 +70,7 @@ class WorkingState:
             self.rows.apply(changes)
         return AppliedTxn(txn, result, bool(changes))
 
-    def write(self, batch: Batch) -> None:
+    def write(self, batch: CommitBatch) -> None:
         """Write a batch's rows to SQLite, at most once. Raises sqlite3.Error."""
         if not batch.needs_write:
             return
@@ -80,13 +80,13 @@ class WorkingState:
             self.rows.write(self._database.connection, self.revision)
             self._database.log_state.write_term()
 
-    def publish(self, batch: Batch) -> None:
+    def publish(self, batch: CommitBatch) -> None:
         """Make a committed batch's revision the durable one, and notify watchers."""
         self._database.log_state.on_commit(has_record=batch.has_record)
         self.rows.commit()
         self.watches.advance(self.revision)
 
-    def discard(self, batch: Batch) -> None:
+    def discard(self, batch: CommitBatch) -> None:
         """Undo a batch in memory and in SQLite. Raises sqlite3.Error."""
         batch.needs_write = False
         self.keys.forget()

@@ -64,9 +64,9 @@ def recovery_stops_at_bad_records(world: object) -> None:
 @mutation("only directories under --drives are adopted when empty", SINGLE_DRIVE)
 def empty_directories_are_adopted(world: object) -> None:
     """Give a new identity to an explicitly configured drive that comes back empty."""
-    identify = storage_node.drive.supervisor.identify
+    identify = storage_node.drive.supervisor.identify_drive
 
     def adopt(files: Any, randomness: Any, directory: Any) -> Any:
         return identify(files, randomness, dataclasses.replace(directory, may_adopt=True))
 
-    storage_node.drive.supervisor.identify = adopt
+    storage_node.drive.supervisor.identify_drive = adopt

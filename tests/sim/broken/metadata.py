@@ -50,7 +50,7 @@ def stale_buckets_are_read(world: World) -> None:
 
     async def lookup(self: Any, bucket: str, key: str, principal: Any) -> Any:
         entry = await self.buckets.get_cached_or_read(bucket)
-        record_key = keys.object_(entry.bucket_id, key.encode())
+        record_key = keys.current_object_key(entry.bucket_id, key.encode())
         (found,) = await self.metastore.get_many((record_key,))
         return entry, gateway.metadata.store.entry_or_placeholder(record_key, found)
 
@@ -116,7 +116,7 @@ def commits_ignore_the_bucket(world: World) -> None:
 @mutation("a commit requires that the record it replaces is unchanged", "lost responses")
 def commits_ignore_what_they_replace(world: World) -> None:
     """Let both of two racing conditional writes succeed."""
-    gateway.metadata.objects.commits.unchanged = always
+    gateway.metadata.objects.commits.key_unchanged_condition = always
 
 
 # -- groups, references, garbage -----------------------------------------------------------------
@@ -125,7 +125,7 @@ def commits_ignore_what_they_replace(world: World) -> None:
 @mutation("a copy writes its group reference in the transaction that commits it", "copies")
 def copies_leave_no_references(world: World) -> None:
     """Omit the reference that shows the garbage collector that a copy uses the group."""
-    replace = gateway.metadata.transactions.blob_groups.replace_writes
+    replace = gateway.metadata.transactions.blob_groups.replace_record_writes
 
     def unreferenced(*arguments: Any) -> Any:
         return tuple(
@@ -134,13 +134,13 @@ def copies_leave_no_references(world: World) -> None:
             if not (isinstance(write, Put) and write.key.startswith(keys.REFERENCES))
         )
 
-    gateway.metadata.transactions.blob_groups.replace_writes = unreferenced
+    gateway.metadata.transactions.blob_groups.replace_record_writes = unreferenced
 
 
 @mutation("a copy requires that its source is unchanged", "copies")
 def copies_ignore_their_source(world: World) -> None:
     """Commit a copy even if its source was deleted and its group claimed in the meantime."""
-    commit, unchanged = Commits.commit, gateway.metadata.objects.commits.unchanged
+    commit, unchanged = Commits.commit, gateway.metadata.objects.commits.key_unchanged_condition
     sources: contextvars.ContextVar[bytes] = contextvars.ContextVar("source", default=b"")
 
     async def noting(self: Commits, *arguments: Any, **named: Any) -> ObjectRecord:
@@ -152,7 +152,7 @@ def copies_ignore_their_source(world: World) -> None:
             sources.reset(token)
 
     Commits.commit = noting
-    gateway.metadata.objects.commits.unchanged = lambda key, revision: (
+    gateway.metadata.objects.commits.key_unchanged_condition = lambda key, revision: (
         ALWAYS if key == sources.get() else unchanged(key, revision)
     )
 
@@ -197,18 +197,18 @@ def the_sweep_does_not_claim(world: World) -> None:
 @mutation("the transaction that removes a record queues its group as garbage", "power")
 def garbage_is_not_queued(world: World) -> None:
     """Leave the shards of replaced and deleted objects to the sweep."""
-    gateway.metadata.transactions.blob_groups.release_writes = lambda *ignored: ()
+    gateway.metadata.transactions.blob_groups.release_blob_group_writes = lambda *ignored: ()
 
 
 @mutation("a shard's header names its group and owner record", "fair")
 def shards_name_no_owner(world: World) -> None:
     """Write shards whose header names an owner record that does not exist."""
-    envelopes = ObjectStore._envelopes
+    envelopes = ObjectStore._build_envelope_encoder
 
     def unowned(self: ObjectStore, blob: Any, owner_key: bytes, record: bytes) -> Any:
-        return envelopes(self, blob, keys.object_(BucketId(bytes(8)), b"nobody"), record)
+        return envelopes(self, blob, keys.current_object_key(BucketId(bytes(8)), b"nobody"), record)
 
-    ObjectStore._envelopes = unowned
+    ObjectStore._build_envelope_encoder = unowned
 
 
 @mutation("the sweep keeps metadata snapshots", "power")
@@ -280,7 +280,7 @@ def claims_compare_nothing(world: World) -> None:
 @mutation("a group's first commit requires that the group is unclaimed", "late commits")
 def first_commits_ignore_claims(world: World) -> None:
     """Let a slow write commit although the sweep has claimed its group."""
-    gateway.metadata.transactions.blob_groups.first_commit_compare = always
+    gateway.metadata.transactions.blob_groups.group_unclaimed_compare = always
 
 
 # -- restored metadata ---------------------------------------------------------------------------
@@ -292,7 +292,7 @@ def first_commits_ignore_claims(world: World) -> None:
 )
 def restored_metadata_needs_no_confirmation(world: World) -> None:
     """Delete blobs that restored metadata does not refer to, without waiting for confirmation."""
-    BackgroundJobs._once_confirmed = lambda self, work: work
+    BackgroundJobs._guard_with_trusted_metadata = lambda self, work: work
 
 
 @mutation("nothing is deleted if the metadata is older than metadata seen earlier", "power")
@@ -395,7 +395,7 @@ def duplicate_copies_are_applied(world: World) -> None:
     async def nothing(*ignored: Any) -> tuple[()]:
         return ()
 
-    gateway.metadata.transactions.blob_groups.replay_guard = nothing
+    gateway.metadata.transactions.blob_groups.build_replay_guard_compares = nothing
 
 
 @mutation(
@@ -407,7 +407,7 @@ def duplicates_recreate_deleted_records(world: World) -> None:
     async def nothing(*ignored: Any) -> Any:
         return ALWAYS, ALWAYS
 
-    gateway.metadata.transactions.blob_groups.replay_guard = nothing
+    gateway.metadata.transactions.blob_groups.build_replay_guard_compares = nothing
     absent = gateway.metadata.multipart.upload_commits.absent
     gateway.metadata.multipart.upload_commits.absent = lambda key: (
         ALWAYS if key.startswith(keys.GARBAGE) else absent(key)
@@ -417,12 +417,12 @@ def duplicates_recreate_deleted_records(world: World) -> None:
 @mutation("a copy requires that its write window is open, because garbage entries expire", "copies")
 def copies_ignore_the_window(world: World) -> None:
     """Let a duplicate recreate a deleted copy once the copy's garbage entry has expired."""
-    for_once = gateway.metadata.transactions.blob_groups.replay_guard
+    for_once = gateway.metadata.transactions.blob_groups.build_replay_guard_compares
 
     async def whenever(*arguments: Any) -> Any:
         return (await for_once(*arguments))[:1]
 
-    gateway.metadata.transactions.blob_groups.replay_guard = whenever
+    gateway.metadata.transactions.blob_groups.build_replay_guard_compares = whenever
 
 
 @mutation(
@@ -470,16 +470,16 @@ def cached_identities_never_expire(world: World) -> None:
 @mutation("versions of a key are ordered by sequence, not by clock", "versions")
 def versions_are_ordered_by_the_clock(world: World) -> None:
     """Order versions by the wall clocks of the gateways that wrote them."""
-    stamp = gateway.metadata.objects.version_commits.new_stamp
+    stamp = gateway.metadata.objects.version_commits.new_version_stamp
 
     def by_clock(versioning: str, *, above: int, now_ns: int, random: bytes) -> Any:
         return stamp(versioning, above=-1, now_ns=now_ns, random=random)
 
-    gateway.metadata.objects.version_commits.new_stamp = by_clock
+    gateway.metadata.objects.version_commits.new_version_stamp = by_clock
     gateway.metadata.objects.version_commits.is_valid_stamp = lambda *ignored, **named: True
 
 
 @mutation("the backlog of garbage is bounded", "copies")
 def garbage_grows_without_bound(world: World) -> None:
     """Never throttle overwrites, however long the garbage backlog is."""
-    gateway.domain.storage.garbage_backlog.delay_seconds = lambda waiting, slowed, most: 0.0
+    gateway.domain.storage.garbage_backlog.commit_delay_seconds = lambda waiting, slowed, most: 0.0

@@ -37,7 +37,7 @@ from ops.processes.keeper_command import ClusterJobs
 from placement.cluster_map import MapDrive
 from placement.codec import CHECKSUM_SIZE_BYTES
 from placement.ids import BlobId, DriveId
-from placement.map_changes import close_epochs
+from placement.map_changes import close_earlier_epochs
 from placement.membership.leadership import NO_TERM
 from storage_node.fencing import FencingTerms
 from storage_node.formats.segment_record import HEADER_SIZE_BYTES
@@ -50,7 +50,7 @@ from tests.sim.world import World
 @mutation("shards are on stable storage before the commit", "fair")
 def commit_before_the_quorum(world: World) -> None:
     """Acknowledge a small write while its shards are still in flight."""
-    put_small = gateway.objects.store.put_small
+    put_small = gateway.objects.store.store_small_blob_shards
     under_way: list[Any] = []
 
     async def hurried(staged: Any, *rest: Any) -> set[int]:
@@ -58,7 +58,7 @@ def commit_before_the_quorum(world: World) -> None:
         staged.stored = dict(enumerate(staged.plan.targets))
         return set(staged.stored)
 
-    gateway.objects.store.put_small = hurried
+    gateway.objects.store.store_small_blob_shards = hurried
 
 
 @mutation("no flush is skipped", "power")
@@ -171,7 +171,7 @@ def writes_leave_no_marks(world: World) -> None:
     async def unmarked(self: Topology, *ignored: Any) -> list[bytes]:
         return []
 
-    Topology.ensure_marks = unmarked
+    Topology.ensure_damage_marks = unmarked
 
 
 @mutation("an epoch closes when its moves are verified", "moves")
@@ -179,7 +179,7 @@ def epochs_closed_unverified(world: World) -> None:
     """Close an epoch while its moves are still running, which allows drives to be removed."""
 
     async def work(self: EpochClosing) -> None:
-        await self._maps.change(close_epochs)
+        await self._maps.change(close_earlier_epochs)
 
     EpochClosing.work = work
 
@@ -190,7 +190,7 @@ def epochs_closed_unverified(world: World) -> None:
 )
 def epochs_close_before_new_drives_are_polled(world: World) -> None:
     """Close an epoch although the keeper has not yet polled a new drive."""
-    ops.keeper.repair.epoch_closing.uncovered_drives = lambda *_: frozenset()
+    ops.keeper.repair.epoch_closing.incompletely_scanned_drives = lambda *_: frozenset()
 
 
 @mutation("a keeper starts each leadership term with the newest map and no earlier state", "moves")
@@ -201,7 +201,7 @@ def keeper_state_outlives_its_term(world: World) -> None:
         term = self._terms[name] = self._leadership.term(name)
         return term != NO_TERM
 
-    ClusterJobs._begin = begin
+    ClusterJobs._prepare_job_for_term = begin
     ClusterJobs._repair_leader_preconditions = lambda self: ()
 
 
@@ -263,7 +263,7 @@ def retried_commits_ignore_placement(world: World) -> None:
 
     async def renew(self: ObjectStore, staged: Any) -> Any:
         partition = self._topology.partition(BlobId(staged.ref.blob))
-        self._topology.forget_marks(
+        self._topology.evict_cached_damage_marks(
             [keys.damage(partition, drive.slot) for drive in self._topology.map.drives]
         )
         await self._topology.refresh()
@@ -325,7 +325,7 @@ def long_reads_take_no_lease(world: World) -> None:
     async def announce(self: LongReads, sizes: dict[bytes, int]) -> None:
         return
 
-    LongReads._register = announce
+    LongReads._write_long_read_keys = announce
 
 
 @mutation("ages come from a monotonic clock", "late commits")

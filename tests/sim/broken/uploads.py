@@ -50,7 +50,7 @@ def parts_ignore_claims(world: World) -> None:
 @mutation("a completion queues the unused parts as garbage", "uploads")
 def unused_parts_are_not_queued(world: World) -> None:
     """Leave the parts that a completion did not use to the sweep."""
-    gateway.metadata.multipart.upload_commits._garbage_of_unused = lambda *ignored: ()
+    gateway.metadata.multipart.upload_commits._unused_parts_garbage_writes = lambda *ignored: ()
 
 
 @mutation("a copy keeps only the blobs of an upload that it refers to", "uploads")
@@ -66,7 +66,7 @@ def copies_keep_whole_uploads(world: World) -> None:
 @mutation("a completion requires that the parts it read are unchanged", "uploads")
 def completions_ignore_the_parts(world: World) -> None:
     """Complete an upload with a part that has been replaced and queued as garbage."""
-    gateway.metadata.multipart.upload_commits.unchanged_parts = always
+    gateway.metadata.multipart.upload_commits.parts_unchanged_compare = always
 
 
 @mutation("a repeated completion with the same token gets the same response", "uploads")
@@ -87,7 +87,7 @@ def rejected_completions_do_not_reopen(world: World) -> None:
     async def nothing(*ignored: Any) -> None:
         return None
 
-    gateway.metadata.multipart.upload_commits.reopen = nothing
+    gateway.metadata.multipart.upload_commits.reopen_upload = nothing
 
 
 @mutation("an interrupted completion is resumed by its token", "uploads")

@@ -14,7 +14,7 @@ from unittest import mock
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, encode
-from gateway.metadata.snapshots import RebuiltRecord
+from gateway.metadata.snapshots import MetadataRebuiltRecord
 from gateway.metadata.store import Metadata
 from gateway.objects.topology import Topology
 from placement.cluster_map import MapDrive
@@ -191,7 +191,7 @@ class ScenarioContext:
 
     async def restore_empty_metadata(self) -> None:
         """Simulate an unconfirmed restore of the metadata from before the first object."""
-        record = RebuiltRecord(running=False, incarnation=1)
+        record = MetadataRebuiltRecord(running=False, incarnation=1)
         objects = DeleteRange(keys.OBJECTS, prefix_end(keys.OBJECTS))
         await self.world.etcd.store.txn(Txn((), (objects, Put(keys.REBUILT, encode(record)))))
         self.world.history.operations.clear()

@@ -6,7 +6,7 @@ from pathlib import Path
 from placement.ids import DriveId, Slot
 from placement.runtime.clock import SystemRandomness
 from storage_node.formats.identity import IDENTITY_NAME, DriveIdentity, create_identity
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 
 CLUSTER_ID = b"c" * 16
 KEY = bytes(32)
@@ -21,7 +21,7 @@ def format_drive(directory, cluster_id, slot, **fields):
 def drive_in(directory: Path) -> DriveId:
     directory.mkdir()
     return create_identity(
-        RealFiles(),
+        OsFileLayer(),
         SystemRandomness(),
         str(directory),
         cluster_id=CLUSTER_ID,

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from placement.buffer import Buffer
-from storage_node.io.files import DiskSpace, RealFiles
+from storage_node.io.files import DiskSpace, OsFileLayer
 
 
 @dataclass
@@ -24,7 +24,7 @@ class Faults:
     stuck: threading.Event | None = None
 
 
-class FaultyFiles(RealFiles):
+class FaultyFiles(OsFileLayer):
     """The real file system, with faults injected per directory."""
 
     def __init__(self) -> None:

@@ -14,7 +14,7 @@ from placement.metastore.interface import (
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
 
-RECORD_KEY = keys.object_(b"b" * 8, b"k")  # type: ignore[arg-type]
+RECORD_KEY = keys.current_object_key(b"b" * 8, b"k")  # type: ignore[arg-type]
 GROUP = b"g" * 16
 
 

@@ -6,7 +6,7 @@ import msgspec
 
 from ops.admin.status import Status, status_response
 from ops.health.assess import assess
-from ops.health.inputs import NODE_AWAY, Etcd, EtcdMember, HealthInputs, LocalMetadata
+from ops.health.inputs import NODE_AWAY, EtcdMember, HealthInputs, LocalMetadata, ObservedEtcdState
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.schemes import Scheme
@@ -36,7 +36,7 @@ def machine(drives, **more):
 
 def cluster(machines, **more):
     """Return the inputs of a cluster. Spaces separate the machines m1, m2, …; the first three run etcd."""
-    etcd = Etcd(members=[EtcdMember(name=f"m{number}") for number in (1, 2, 3)])
+    etcd = ObservedEtcdState(members=[EtcdMember(name=f"m{number}") for number in (1, 2, 3)])
     return _inputs(machines.split(), lambda node: f"{node}:", **{"metadata": etcd, **more})
 
 

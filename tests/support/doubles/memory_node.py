@@ -10,15 +10,15 @@ from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
 from storage_node.interface import (
-    CommitShard,
+    CommitShardRequest,
     DriveCondition,
     DriveReport,
-    GetShard,
-    Outcome,
-    PutShard,
+    GetShardRequest,
+    PutShardRequest,
     ShardHolder,
     ShardId,
     ShardInfo,
+    ShardOutcome,
     StagedShard,
 )
 
@@ -33,15 +33,15 @@ class MemoryDrive:
 
     drive_id: DriveId
     shards: dict[ShardId, tuple[bytes, bytes]] = field(default_factory=dict)
-    fails: Outcome | None = None
+    fails: ShardOutcome | None = None
     slow_seconds: float = 0.0
     fails_after: int | None = None
     gets: int = 0
 
-    def refuses(self) -> Outcome | None:
+    def refuses(self) -> ShardOutcome | None:
         if self.fails_after is not None:
             if self.fails_after == 0:
-                self.fails = Outcome.DRIVE_FAILED
+                self.fails = ShardOutcome.DRIVE_FAILED
             else:
                 self.fails_after -= 1
         return self.fails
@@ -76,13 +76,17 @@ class MemoryNode:
         return "" if self.folder is None else str(self.folder / str(token))
 
     async def put(
-        self, shards: Sequence[PutShard], payload: Sequence[Buffer], *, background: bool = False
-    ) -> tuple[Outcome, ...]:
+        self,
+        shards: Sequence[PutShardRequest],
+        payload: Sequence[Buffer],
+        *,
+        background: bool = False,
+    ) -> tuple[ShardOutcome, ...]:
         self._called("put")
         joined = b"".join(payload)
         return tuple(self._put(shard, joined) for shard in shards)
 
-    def _put(self, shard: PutShard, payload: bytes) -> Outcome:
+    def _put(self, shard: PutShardRequest, payload: bytes) -> ShardOutcome:
         drive = self.drives[shard.drive]
         refused = drive.refuses()
         if refused is not None:
@@ -90,13 +94,13 @@ class MemoryNode:
         body = payload[shard.offset : shard.offset + shard.length]
         assert len(body) == shard.length
         drive.shards[ShardId(shard.blob, shard.index)] = (body, shard.envelope)
-        return Outcome.STORED
+        return ShardOutcome.STORED
 
     async def open(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, background: bool = False
-    ) -> tuple[StagedShard | Outcome, ...]:
+    ) -> tuple[StagedShard | ShardOutcome, ...]:
         self._called("open")
-        results: list[StagedShard | Outcome] = []
+        results: list[StagedShard | ShardOutcome] = []
         for drive, shard in shards:
             refused = self.drives[drive].refuses()
             if refused is not None:
@@ -110,15 +114,15 @@ class MemoryNode:
             results.append(StagedShard(drive, shard, self._tokens, path))
         return tuple(results)
 
-    async def append(self, drive: DriveId, token: int, payload: Sequence[Buffer]) -> Outcome:
+    async def append(self, drive: DriveId, token: int, payload: Sequence[Buffer]) -> ShardOutcome:
         self._called("append")
         refused = self.drives[drive].refuses()
         if refused is not None:
             return refused
         self.staged[token][2].extend(b"".join(payload))
-        return Outcome.DONE
+        return ShardOutcome.DONE
 
-    async def commit(self, shards: Sequence[CommitShard]) -> tuple[Outcome, ...]:
+    async def commit(self, shards: Sequence[CommitShardRequest]) -> tuple[ShardOutcome, ...]:
         self._called("commit")
         results = []
         for commit in shards:
@@ -132,7 +136,7 @@ class MemoryNode:
             data = _taken(path) if path else bytes(body)
             assert len(data) == commit.length
             drive.shards[shard] = (data, commit.envelope)
-            results.append(Outcome.STORED)
+            results.append(ShardOutcome.STORED)
         return tuple(results)
 
     async def abort(self, shards: Sequence[tuple[DriveId, int]]) -> None:
@@ -140,14 +144,14 @@ class MemoryNode:
         for _, token in shards:
             self.staged.pop(token, None)
 
-    async def get(self, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
+    async def get(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | ShardOutcome, ...]:
         self._called("get")
         delay = max(self.drives[read.drive].slow_seconds for read in reads)
         if delay:
             await asyncio.sleep(delay)
         return tuple(self._get(read) for read in reads)
 
-    def _get(self, read: GetShard) -> Buffer | Outcome:
+    def _get(self, read: GetShardRequest) -> Buffer | ShardOutcome:
         drive = self.drives[read.drive]
         drive.gets += 1
         refused = drive.refuses()
@@ -155,7 +159,7 @@ class MemoryNode:
             return refused
         found = drive.shards.get(read.shard)
         if found is None:
-            return Outcome.MISSING
+            return ShardOutcome.MISSING
         return found[0][read.offset : read.offset + read.length]
 
     async def locate(self, blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
@@ -177,22 +181,24 @@ class MemoryNode:
 
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
-    ) -> tuple[ShardInfo | Outcome, ...]:
+    ) -> tuple[ShardInfo | ShardOutcome, ...]:
         self._called("stat")
-        results: list[ShardInfo | Outcome] = []
+        results: list[ShardInfo | ShardOutcome] = []
         for drive, shard in shards:
             found = self.drives[drive].shards.get(shard)
             results.append(
-                Outcome.MISSING
+                ShardOutcome.MISSING
                 if found is None
                 else ShardInfo(drive, shard, len(found[0]), found[1], 0.0)
             )
         return tuple(results)
 
-    async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
+    async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[ShardOutcome, ...]:
         self._called("delete")
         return tuple(
-            Outcome.DONE if self.drives[drive].shards.pop(shard, None) else Outcome.MISSING
+            ShardOutcome.DONE
+            if self.drives[drive].shards.pop(shard, None)
+            else ShardOutcome.MISSING
             for drive, shard in shards
         )
 
@@ -202,7 +208,7 @@ class MemoryNode:
 
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]
-    ) -> tuple[Outcome, ...]:
+    ) -> tuple[ShardOutcome, ...]:
         if term < self.term:
             raise PeerUnavailable("another term has begun")
         return await self.delete(shards)
@@ -228,7 +234,7 @@ class MemoryNode:
 
     async def reports(self) -> tuple[DriveReport, ...]:
         self._called("reports")
-        conditions = {None: DriveCondition.UP, Outcome.DRIVE_FULL: DriveCondition.FULL}
+        conditions = {None: DriveCondition.UP, ShardOutcome.DRIVE_FULL: DriveCondition.FULL}
         return tuple(
             DriveReport(
                 drive.drive_id,
@@ -258,6 +264,6 @@ class ReadyMemoryNode(MemoryNode):
     def forget(self, drive: DriveId, shard: ShardId) -> None:
         self.forgotten.add((drive, shard))
 
-    def get_now(self, reads: Sequence[GetShard]) -> tuple[Buffer | None, ...]:
+    def get_now(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | None, ...]:
         results = [self._get(read) for read in reads]
-        return tuple(None if isinstance(result, Outcome) else result for result in results)
+        return tuple(None if isinstance(result, ShardOutcome) else result for result in results)

@@ -12,8 +12,8 @@ from gateway.context import Context
 from gateway.domain import multipart as rules
 from gateway.metadata import keys
 from gateway.metadata.records import (
+    CurrentMapEpochRecord,
     GarbageRecord,
-    MapCurrent,
     ObjectRecord,
     UploadRecord,
     decode,
@@ -65,8 +65,8 @@ class Service:
 
     async def start(self) -> None:
         for key, value in (
-            (keys.map_epoch(Epoch(1)), self.map.encode()),
-            (keys.MAP_CURRENT, encode(MapCurrent(epoch=1))),
+            (keys.map_epoch_key(Epoch(1)), self.map.encode()),
+            (keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=1))),
         ):
             await self.rig.memory.txn(Txn((), (Put(key, value),)))
         await self.topology.start()
@@ -136,7 +136,7 @@ class Service:
 
     async def upload(self, upload_id: str) -> UploadRecord | None:
         key = await self.upload_key(upload_id)
-        unfinished, finished = await self.rig.memory.get_many([key, keys.finished_upload(key)])
+        unfinished, finished = await self.rig.memory.get_many([key, keys.finished_upload_key(key)])
         found = unfinished or finished
         return None if found is None else decode(UploadRecord, found.value)
 

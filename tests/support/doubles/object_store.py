@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
 
 from gateway.metadata import keys
-from gateway.metadata.records import MapCurrent, encode
+from gateway.metadata.records import CurrentMapEpochRecord, encode
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.errors import (
     WriteQuorumMissed,
@@ -26,7 +26,7 @@ from placement.metastore.interface import (
 )
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
-from storage_node.interface import Outcome
+from storage_node.interface import ShardOutcome
 from tests.support.doubles.memory_node import MemoryNode, ReadyMemoryNode
 
 STRIPE = 64 << 10
@@ -104,8 +104,8 @@ class Fixture:
         ]
         self.map = ClusterMap(Epoch(1), tuple(placed), scheme)
         self.metastore = FewKeys()
-        self.metastore.put(keys.map_epoch(Epoch(1)), self.map.encode())
-        self.metastore.put(keys.MAP_CURRENT, encode(MapCurrent(epoch=1)))
+        self.metastore.put(keys.map_epoch_key(Epoch(1)), self.map.encode())
+        self.metastore.put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=1)))
         clock = SystemClock()
         self.topology = Topology(self.nodes, self.metastore, clock)  # type: ignore[arg-type]
         self.store = ObjectStore(
@@ -122,7 +122,7 @@ class Fixture:
     def all_drives(self) -> list[DriveId]:
         return [drive.drive_id for drive in self.map.drives]
 
-    def fail(self, *drives: DriveId, outcome: Outcome = Outcome.DRIVE_FAILED) -> None:
+    def fail(self, *drives: DriveId, outcome: ShardOutcome = ShardOutcome.DRIVE_FAILED) -> None:
         for node in self.nodes.values():
             for drive in drives:
                 if drive in node.drives:

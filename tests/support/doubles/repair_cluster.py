@@ -17,7 +17,7 @@ from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
 from placement.schemes import Scheme
 from storage_node.formats.shard import ShardEnvelope, encode_envelope
-from storage_node.interface import PutShard, ShardId
+from storage_node.interface import PutShardRequest, ShardId
 from tests.support.doubles.memory_node import MemoryNode
 
 DRIVES = [DriveId(bytes([n]) * 16) for n in range(1, 7)]
@@ -69,7 +69,7 @@ class Cluster:
         for start in range(0, size, STRIPE):
             for index, piece in enumerate(codec_for(k, 2).encode(data[start : start + STRIPE])):
                 bodies[index] += checksum_bytes(piece) + bytes(piece)
-        key = keys.object_(BucketId(bytes(8)), b"%d" % number)
+        key = keys.current_object_key(BucketId(bytes(8)), b"%d" % number)
         record = ObjectRecord(
             owner="1", group=ref.blob, size_bytes=size, etag=b"", modified_ms=0, commit_id=b"",
             data=ref,
@@ -79,7 +79,9 @@ class Cluster:
             envelope = encode_envelope(
                 ShardEnvelope(ref.blob, ref.blob, index, k, 2, STRIPE, size, key, encode(record))
             )
-            shard = PutShard(order[index].drive_id, BlobId(ref.blob), index, envelope, 0, len(body))
+            shard = PutShardRequest(
+                order[index].drive_id, BlobId(ref.blob), index, envelope, 0, len(body)
+            )
             await self.node.put([shard], [bytes(body)])
         await self.metastore.txn(Txn((), (Put(key, encode(record)),)))
         self.refs.append(ref)

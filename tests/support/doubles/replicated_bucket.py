@@ -12,9 +12,9 @@ from gateway.domain.replication import (
     Replication,
     ReplicationRule,
     destination_id,
-    parse_replica,
+    parse_replica_header,
 )
-from gateway.domain.versions import version_text
+from gateway.domain.versions import format_version_id
 from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import BackfillRecord, pack_replication
@@ -84,8 +84,8 @@ class FakeRemoteStore:
             return RemoteResponse(412, {}, b"")
         if method != "HEAD":
             self.tags[key] = (headers or {}).get("x-amz-tagging", "")
-            replica = parse_replica((headers or {}).get("x-ostraka-replica", ""))
-            version = "" if replica is None else version_text(replica.version_id)
+            replica = parse_replica_header((headers or {}).get("x-ostraka-replica", ""))
+            version = "" if replica is None else format_version_id(replica.version_id)
             self.taken.append((method + "".join(f"?{name}" for name, _ in query), key, version))
         status = 204 if method == "DELETE" else 200
         return RemoteResponse(status, {"server": self.server, "etag": '"e"', **self.kept}, b"")
@@ -162,7 +162,7 @@ class ReplicatedBucket:
     async def start_backfill(self, rule: ReplicationRule = RULE) -> None:
         """Start a backfill, as a rule that replicates existing objects does."""
         entry = await self.rig.metadata.bucket("bucket", OWNER)
-        queue = keys.replication_queue(entry.bucket_id, destination_id(rule.destination))
+        queue = keys.replication_queue_prefix(entry.bucket_id, destination_id(rule.destination))
         begun = Put(keys.backfill(queue), encode(BackfillRecord(bucket="bucket")))
         await self.rig.memory.txn(Txn((), (begun,)))
 

@@ -7,17 +7,17 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.records import MapCurrent, decode, encode
+from gateway.metadata.records import CurrentMapEpochRecord, decode, encode
 from gateway.metadata.snapshots import (
     SnapshotPart,
     SnapshotState,
-    is_included,
+    is_included_in_snapshot,
 )
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from ops.keeper import metadata_snapshots as duty
 from ops.keeper.metadata_snapshots import SnapshotWriter
-from ops.rebuild.restore import RebuildIdentity, RebuildResult, claim_store, restore
+from ops.rebuild.restore import RebuildIdentity, RebuildResult, mark_rebuild_started, restore
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.membership.records import CLUSTER, cluster_record
@@ -63,8 +63,8 @@ class Store:
         record = cluster_record(CLUSTER_ID, 1, CLUSTER_KEY)
         await self.put(
             {
-                keys.map_epoch(Epoch(1)): cluster.encode(),
-                keys.MAP_CURRENT: encode(MapCurrent(epoch=1)),
+                keys.map_epoch_key(Epoch(1)): cluster.encode(),
+                keys.MAP_CURRENT: encode(CurrentMapEpochRecord(epoch=1)),
                 CLUSTER: encode_membership(record),
             }
         )
@@ -110,7 +110,7 @@ class Store:
     async def rebuilt(self) -> tuple[dict[bytes, bytes], RebuildResult]:
         """Rebuild the metadata from the drives into an empty metastore, and return its contents."""
         fresh = MemoryMetastore(self.clock)
-        await claim_store(fresh, IDENTITY)
+        await mark_rebuild_started(fresh, IDENTITY)
         restored = await restore(fresh, self.nodes, IDENTITY, lambda _: None)
         return await content(fresh), restored
 
@@ -119,7 +119,11 @@ async def content(metastore: MemoryMetastore) -> dict[bytes, bytes]:
     """Return all keys and values except those that a rebuild creates itself."""
     found = await metastore.range(Range(b"\x00", EVERYTHING_AFTER))
     own = (CLUSTER, keys.REBUILT)
-    return {kv.key: kv.value for kv in found.kvs if is_included(kv.key) and kv.key not in own}
+    return {
+        kv.key: kv.value
+        for kv in found.kvs
+        if is_included_in_snapshot(kv.key) and kv.key not in own
+    }
 
 
 def run(story: Callable[[Store], Awaitable[None]], monkeypatch: pytest.MonkeyPatch) -> None:

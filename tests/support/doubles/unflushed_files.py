@@ -1,9 +1,9 @@
 """A file layer for tests that need speed and not durability."""
 
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 
 
-class UnflushedFiles(RealFiles):
+class UnflushedFiles(OsFileLayer):
     """Real files that are never flushed to disk."""
 
     def fdatasync(self, fd: int) -> None:

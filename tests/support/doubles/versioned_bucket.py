@@ -12,7 +12,14 @@ from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord, decode, encode
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions import blob_groups
-from placement.metastore.interface import KeyValue, Put, Range, Txn, prefix_end, unchanged
+from placement.metastore.interface import (
+    KeyValue,
+    Put,
+    Range,
+    Txn,
+    key_unchanged_condition,
+    prefix_end,
+)
 from tests.support.doubles.commits import (
     garbage,
     reclaim_all,
@@ -120,8 +127,11 @@ async def reencode(rig: Rig, record_key: bytes) -> tuple[ObjectRecord, ObjectRec
     fresh = rig.record()
     new = msgspec.structs.replace(old, group=fresh.group, data=fresh.data, group_owner=b"")
     txn = Txn(
-        (unchanged(record_key, found.mod_revision), blob_groups.first_commit_compare(new.group)),
-        (Put(record_key, encode(new)), *blob_groups.release_writes(record_key, old, 1)),
+        (
+            key_unchanged_condition(record_key, found.mod_revision),
+            blob_groups.group_unclaimed_compare(new.group),
+        ),
+        (Put(record_key, encode(new)), *blob_groups.release_blob_group_writes(record_key, old, 1)),
     )
     return (old, new) if (await rig.faulty.txn(txn)).succeeded else None
 
@@ -135,7 +145,7 @@ async def versions_of(rig: Rig, key: str = "k") -> list[ObjectRecord]:
     """Return all stored versions of a key, newest first."""
     entry = await rig.metadata.bucket("bucket", OWNER)
     object_key = entry.object_key(key)
-    others = keys.versions_of(object_key)
+    others = keys.noncurrent_versions_prefix(object_key)
     first = await rig.memory.get_many([object_key, keys.marker(object_key)])
     rest = await rig.memory.range(Range(others, prefix_end(others)))
     return [decode(ObjectRecord, kv.value) for kv in (*first, *rest.kvs) if kv is not None]
@@ -153,7 +163,7 @@ async def check_invariants(rig: Rig) -> None:
     found = dict(records(space))
     by_object: dict[bytes, list[tuple[bytes, ObjectRecord]]] = {}
     for key, record in found.items():
-        by_object.setdefault(keys.object_of(key), []).append((key, record))
+        by_object.setdefault(keys.current_key_of_version(key), []).append((key, record))
     pointers = {key for key in space if key.startswith(b"y/")}
     for object_key, several in by_object.items():
         present = [(k, r) for k, r in several if not k.startswith(keys.VERSIONS)]
@@ -163,7 +173,7 @@ async def check_invariants(rig: Rig) -> None:
         assert all(record.order < present[0][1].order for _, record in others)
         assert all(key == keys.version(object_key, record.order) for key, record in others)
         assert sum(not record.version_id for _, record in several) <= 1
-        pointer = keys.null_version(object_key)
+        pointer = keys.null_version_pointer_key(object_key)
         nulls = [record.order for _, record in others if not record.version_id]
         pointed_to = [int.from_bytes(space[pointer].value, "big")] if pointer in pointers else []
         assert pointed_to == nulls

@@ -12,12 +12,12 @@ from placement.metastore.sqlite.store import SqliteOwner
 from placement.rpc.client import RpcClient
 from placement.rpc.server import RpcServer
 from placement.runtime.clock import SystemClock, SystemRandomness
-from storage_node.interface import Outcome, PutShard, ShardInfo
+from storage_node.interface import PutShardRequest, ShardInfo, ShardOutcome
 from storage_node.io.flush import FlushGroup, ThreadFlusher
 from storage_node.node import Node
 from storage_node.rpc.put_and_commit import PutAndCommitClient
-from storage_node.rpc.put_and_commit_server import serve_put_and_commit
-from storage_node.rpc.server import serve_node
+from storage_node.rpc.put_and_commit_server import build_put_and_commit_handlers
+from storage_node.rpc.server import build_node_rpc_handlers
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.storage.nodes import body_of, copies, node_config
 
@@ -56,12 +56,12 @@ class Scene:
         self.joint = PutAndCommitClient(rpc, "local")
         self.flusher: HeldFlusher | None = None
 
-    def puts(self, blob: bytes = BLOB) -> list[PutShard]:
+    def puts(self, blob: bytes = BLOB) -> list[PutShardRequest]:
         return copies(self.drives, blob, BODY, len(BODY) - 8)
 
     async def put(
         self, txn: Txn = COMMIT, blob: bytes = BLOB
-    ) -> tuple[tuple[Outcome, ...], TxnResult | None]:
+    ) -> tuple[tuple[ShardOutcome, ...], TxnResult | None]:
         return await self.joint.put_and_commit(self.puts(blob), [BODY], txn)
 
     async def value(self, key: bytes = KEY) -> bytes | None:
@@ -91,7 +91,11 @@ def play(folder: Path, scene: Callable[[Scene], Awaitable[None]]) -> None:
             flusher=flusher,
             runs_maintenance=False,
         )
-        verbs = {**serve_node(node), **serve_metastore(owner), **serve_put_and_commit(node, owner)}
+        verbs = {
+            **build_node_rpc_handlers(node),
+            **serve_metastore(owner),
+            **build_put_and_commit_handlers(node, owner),
+        }
         server = RpcServer(verbs, name="owner")
         await server.listen_unix(str(folder / "s"))
         rpc = await RpcClient.connect(str(folder / "s"), name="test")

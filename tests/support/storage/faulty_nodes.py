@@ -8,10 +8,10 @@ from pathlib import Path
 from placement.ids import BlobId, DriveId
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.interface import (
-    CommitShard,
+    CommitShardRequest,
     DriveReport,
-    Outcome,
     ShardId,
+    ShardOutcome,
     StagedShard,
 )
 from storage_node.io.flush import ThreadFlusher
@@ -22,7 +22,7 @@ from tests.support.node_calls import put_shards
 from tests.support.storage.nodes import body_of, copies, envelope_of, node_config, write
 
 QUICK = DiskTimeouts(minority_seconds=0.3, some_seconds=5.0, all_seconds=5.0, call_seconds=1.0)
-FAILED, STORED, FULL = Outcome.DRIVE_FAILED, Outcome.STORED, Outcome.DRIVE_FULL
+FAILED, STORED, FULL = ShardOutcome.DRIVE_FAILED, ShardOutcome.STORED, ShardOutcome.DRIVE_FULL
 Scene = Callable[[Node, list[DriveId], FaultyFiles], Awaitable[None]]
 
 
@@ -60,14 +60,16 @@ async def put(node: Node, drives: list[DriveId], data: bytes = b"x") -> tuple[Bl
 
 async def commit_files(
     node: Node, drives: list[DriveId], size: int = 200_000, blob: bytes = b""
-) -> tuple[BlobId, tuple[Outcome, ...]]:
+) -> tuple[BlobId, tuple[ShardOutcome, ...]]:
     blob, body = blob or os.urandom(16), body_of(os.urandom(size))
     staged = await node.open_shards([(d, ShardId(BlobId(blob), i)) for i, d in enumerate(drives)])
     commits = []
     for index, one in enumerate(staged):
         assert isinstance(one, StagedShard)
         write(one.path, body)
-        commits.append(CommitShard(one.drive, one.token, envelope_of(blob, index, size), len(body)))
+        commits.append(
+            CommitShardRequest(one.drive, one.token, envelope_of(blob, index, size), len(body))
+        )
     return BlobId(blob), await node.commit(commits)
 
 

@@ -10,7 +10,7 @@ from placement.ids import BlobId, DriveId, Slot
 from storage_node.drive.supervisor import DriveConfig, NodeConfig
 from storage_node.formats.shard import ShardEnvelope, encode_envelope
 from storage_node.interface import (
-    PutShard,
+    PutShardRequest,
 )
 
 CLUSTER = bytes(16)
@@ -41,9 +41,9 @@ def node_config(folder: Path, drives: int = 3, expected: list[DriveId] | None = 
     )
 
 
-def copies(drives: list[DriveId], blob: bytes, body: bytes, size: int) -> list[PutShard]:
+def copies(drives: list[DriveId], blob: bytes, body: bytes, size: int) -> list[PutShardRequest]:
     return [
-        PutShard(d, BlobId(blob), i, envelope_of(blob, i, size), 0, len(body))
+        PutShardRequest(d, BlobId(blob), i, envelope_of(blob, i, size), 0, len(body))
         for i, d in enumerate(drives)
     ]
 

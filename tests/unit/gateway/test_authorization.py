@@ -286,9 +286,13 @@ def test_copy_source_and_each_key_are_authorized_separately() -> None:
         admission = get_authorizer(principal)
         assert admission is not None
         await rig.metadata.lookup("bucket", "pub/new", principal)
-        await rig.metadata.lookup("bucket", "pub/k", admission.for_source("bucket", "pub/k"))
+        await rig.metadata.lookup(
+            "bucket", "pub/k", admission.principal_for_copy_source("bucket", "pub/k")
+        )
         with pytest.raises(S3Error):
-            await rig.metadata.lookup("bucket", "k", admission.for_source("bucket", "k"))
+            await rig.metadata.lookup(
+                "bucket", "k", admission.principal_for_copy_source("bucket", "k")
+            )
         deleting = admission.for_key("pub/k", "s3:DeleteObject")
         with pytest.raises(S3Error):
             await rig.metadata.lookup("bucket", "pub/k", deleting)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from gateway.domain.replication import REPLICA_HEADER, parse_replica
-from gateway.domain.versions import order_of
+from gateway.domain.replication import REPLICA_HEADER, parse_replica_header
+from gateway.domain.versions import order_from_version_id
 from gateway.minio_replication import MINIO_REPLICATION_HEADER, translate_request
 from gateway.s3.errors import S3Error
 from tests.support.doubles.s3_requests import request_of
@@ -15,9 +15,9 @@ def order_for_time(time: str) -> int:
     headers = {MINIO_REPLICATION_HEADER: "true", "x-minio-source-mtime": time}
     request = request_of("PUT", f"http://localhost/bucket/key?versionId={VERSION}", headers)
     translate_request(request)
-    replica = parse_replica(request.headers[REPLICA_HEADER])
+    replica = parse_replica_header(request.headers[REPLICA_HEADER])
     assert replica is not None
-    return order_of(replica.version_id)
+    return order_from_version_id(replica.version_id)
 
 
 @pytest.mark.parametrize(

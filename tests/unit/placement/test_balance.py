@@ -14,14 +14,14 @@ from placement import partition_tables
 from placement.balance import balance_map, measure_imbalance, rebalance_with_drives
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.fair_shares import fair_shares
-from placement.hashing import BULK_DRIVES, DriveRanking, Placement, order_of
+from placement.hashing import BULK_DRIVES, DriveRanking, Placement, rank_writable_slots
 from placement.ids import BlobId, DriveId, Epoch, Partition, Slot
 from placement.map_changes import (
     LINEAGE_MAX,
     MapChangeError,
     add_drives,
     balance,
-    close_epochs,
+    close_earlier_epochs,
     drain,
     first_map,
     mark_out,
@@ -113,14 +113,14 @@ def test_map_changes_keep_the_balance_and_move_little_data(
         assert max(measure_imbalance(grown)) <= 0.05
         share = fair_shares(grown.drives, scheme.width)[-1] / scheme.width
         assert 0.9 * share <= moved_share(now, grown) <= 1.3 * share + 0.002
-        now = close_epochs(grown)
+        now = close_earlier_epochs(grown)
         gone = chance.choice(now.drives)
         fair = fair_shares(now.drives, scheme.width)[now.drives.index(gone)] / scheme.width
         drained = drain(now, [gone.drive_id])
         assert max(measure_imbalance(drained)) <= 0.05
         # The drive's shards move. Keeping hosts and zones even can move some other shards too.
         assert moved_share(now, drained) <= 1.1 * fair + 0.02
-        now = close_epochs(drained)
+        now = close_earlier_epochs(drained)
         now = replace(now, drives=tuple(d for d in now.drives if d.drive_id != gone.drive_id))
 
 
@@ -145,7 +145,7 @@ def test_map_stays_readable_by_0_1_0_until_an_operator_balances_it() -> None:
     made = cluster_of(8, 8, 1, Scheme(4, 2))
     assert made.encode()[0] == 3
     old = replace(made, binds_fragments=False)
-    grown = close_epochs(add_drives(old, [record(77)]))
+    grown = close_earlier_epochs(add_drives(old, [record(77)]))
     assert grown.encode()[0] == 2
     assert balance(grown).encode()[0] == 3
 
@@ -160,14 +160,14 @@ def test_old_map_keeps_its_placement_until_an_operator_balances_it() -> None:
     assert all(drive.tuned_weight is None for drive in grown.drives)
     with pytest.raises(MapChangeError, match="still being moved"):
         balance(grown)
-    quiet = close_epochs(grown)
+    quiet = close_earlier_epochs(grown)
     after = balance(quiet)
     assert after.balanced
     assert (after.open_epochs, after.lineage[-1]) == ((quiet.epoch,), quiet.epoch)
     assert max(measure_imbalance(after)) <= 0.03 < max(measure_imbalance(quiet))
     assert moved_share(quiet, after) < 0.03
     with pytest.raises(MapChangeError, match="already balanced"):
-        balance(close_epochs(after))
+        balance(close_earlier_epochs(after))
 
 
 def test_marking_a_drive_out_moves_only_its_own_shards() -> None:
@@ -250,14 +250,17 @@ def test_bulk_ordering_matches_single_partition_ordering(
     placement = Placement(many)
     for each in (partition, partition ^ 1, 0, (1 << 16) - 1):
         slots = tuple(drive.slot for drive in placement.write_order_of(Partition(each)))
-        assert slots == order_of(replace(many, drives=drives), Partition(each))
+        assert slots == rank_writable_slots(replace(many, drives=drives), Partition(each))
         assert slots == reference_order(drives, Partition(each))
 
 
 def reference_order(drives: Sequence[MapDrive], partition: Partition) -> tuple[Slot, ...]:
     """Return the partition's drive order, computed by the reference rule."""
     field = DriveRanking(drives)
-    return tuple(field.drives[place].slot for place in field._spread(field._rank(partition)))
+    return tuple(
+        field.drives[place].slot
+        for place in field._spread_across_failure_domains(field._rank(partition))
+    )
 
 
 def test_near_ties_fall_back_to_the_reference_rule(
@@ -287,7 +290,7 @@ def test_reusing_results_from_an_earlier_map_changes_no_order(changes: list[str]
         for blob in blobs:
             assert known.write_order(blob, 6) == fresh.write_order(blob, 6)
             assert known.read_order(blob, 6) == fresh.read_order(blob, 6)
-        now = close_epochs(maps[-1])
+        now = close_earlier_epochs(maps[-1])
         up = [d.drive_id for d in now.drives if d.state is DriveState.UP]
         if change == "add":
             maps += [now, add_drives(now, [record(200 + number)])]
@@ -302,7 +305,7 @@ def test_processes_agree_after_more_changes_than_the_lineage_records() -> None:
     maps = [first_map([record(i) for i in range(9)], Scheme(4, 2), 1 << 12)]
     known: Placement | None = None
     for number in range(2 * LINEAGE_MAX):
-        now = close_epochs(maps[-1])
+        now = close_earlier_epochs(maps[-1])
         drives = [drive.drive_id for drive in now.drives if drive.state is DriveState.UP]
         changed = drain(now, drives[:1]) if number % 2 else add_drives(now, [record(20 + number)])
         for cluster in (now, changed):

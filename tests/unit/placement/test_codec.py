@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from placement.buffer import Buffer
 from placement.codec import Codec, checksum, checksum_bytes, codec_for, fragment_size_bytes
-from placement.errors import CodingError
+from placement.errors import ErasureCodingError
 
 SCHEMES = [(2, 1), (3, 2), (2, 2), (4, 2), (8, 3)]
 WIDE_SCHEMES = [(8, 5), (10, 4)]
@@ -97,7 +97,7 @@ def test_direct_calls_and_pyeclib_agree_byte_for_byte(
 
 def test_the_bundled_library_is_called_directly() -> None:
     """A silent fallback would make the codec an order of magnitude slower."""
-    assert codec_for(4, 2).is_direct
+    assert codec_for(4, 2).calls_isal_directly
 
 
 def test_data_fragments_are_views_of_the_stripe() -> None:
@@ -119,7 +119,7 @@ def test_no_parity_needs_every_fragment() -> None:
     fragments = codec.encode(b"abcdefgh")
     assert [bytes(part) for part in fragments] == [b"abc", b"def", b"gh\0"]
     assert codec.decode(dict(enumerate(fragments)), 8) == b"abcdefgh"
-    with pytest.raises(CodingError):
+    with pytest.raises(ErasureCodingError):
         codec.decode({0: b"abc", 1: b"def"}, 8)
 
 
@@ -148,10 +148,10 @@ def test_fragments_may_be_any_kind_of_buffer(direct: bool) -> None:
 def test_an_index_out_of_range_is_rejected(index: int, direct: bool) -> None:
     codec = Codec(4, 2, direct=direct)
     fragments = dict(enumerate(codec.encode(content(64))))
-    with pytest.raises(CodingError):
+    with pytest.raises(ErasureCodingError):
         codec.reconstruct(fragments, [index], 64)
     fragments[index] = fragments.pop(0)
-    with pytest.raises(CodingError):
+    with pytest.raises(ErasureCodingError):
         codec.decode(fragments, 64)
 
 
@@ -172,18 +172,18 @@ def test_a_fragment_of_the_wrong_size_or_kind_is_rejected(bad: object) -> None:
     codec = codec_for(4, 2)
     fragments = dict(enumerate(codec.encode(content(64))))
     fragments[2] = bad  # type: ignore[assignment]
-    with pytest.raises(CodingError):
+    with pytest.raises(ErasureCodingError):
         codec.decode(fragments, 64)
-    with pytest.raises(CodingError):
+    with pytest.raises(ErasureCodingError):
         codec.reconstruct(fragments, [0], 64)
 
 
 def test_too_few_fragments_are_rejected() -> None:
     codec = codec_for(4, 2)
     fragments = codec.encode(content(64))
-    with pytest.raises(CodingError):
+    with pytest.raises(ErasureCodingError):
         codec.decode({i: fragments[i] for i in (0, 4, 5)}, 64)
-    with pytest.raises(CodingError):
+    with pytest.raises(ErasureCodingError):
         codec.decode(dict(enumerate(fragments)), -1)
 
 
@@ -202,9 +202,9 @@ def test_buffers_that_encode_into_cannot_use_are_rejected() -> None:
         (memoryview(bytearray(128))[::2], 64, good),
         (memoryview(bytes(64)), 61, good),
     ):
-        with pytest.raises(CodingError):
+        with pytest.raises(ErasureCodingError):
             codec.encode_into(room, size, parity)
-    with pytest.raises(CodingError):
+    with pytest.raises(ErasureCodingError):
         codec.encode(memoryview(bytes(64))[::2])
 
 
@@ -219,7 +219,7 @@ def test_a_read_only_stripe_without_padding_can_be_encoded_in_place() -> None:
 
 @pytest.mark.parametrize(("k", "m"), [(0, 1), (33, 1), (4, 17), (4, -1)])
 def test_schemes_beyond_the_format_are_rejected(k: int, m: int) -> None:
-    with pytest.raises(CodingError):
+    with pytest.raises(ErasureCodingError):
         Codec(k, m)
 
 

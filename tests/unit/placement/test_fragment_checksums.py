@@ -14,7 +14,7 @@ from tests.support.doubles.object_store import LARGE, STRIPE, Fixture, run, thre
 def test_fragment_checksums_cover_the_position_only_if_the_map_enables_it(is_placed: bool) -> None:
     fixture = three_nodes()
     now = dataclasses.replace(fixture.map, balanced=True, binds_fragments=is_placed)
-    fixture.metastore.put(keys.map_epoch(Epoch(1)), now.encode())
+    fixture.metastore.put(keys.map_epoch_key(Epoch(1)), now.encode())
 
     async def scenario(f: Fixture) -> None:
         await f.write(bytes(LARGE))

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
-from placement.hashing import DriveRanking, Placement, order_of, partition_of
+from placement.hashing import DriveRanking, Placement, partition_of, rank_writable_slots
 from placement.ids import BlobId, DriveId, Epoch, Partition, Slot
 from placement.schemes import Scheme
 from tests.support.topologies import drive, topologies
@@ -23,7 +23,7 @@ def cluster(*drives: MapDrive, partitions: int = 1 << 12) -> ClusterMap:
 
 
 def orders(drives: Sequence[MapDrive], count: int) -> list[tuple[Slot, ...]]:
-    """Return the result of `order_of` for each of `count` partitions."""
+    """Return the result of `rank_writable_slots` for each of `count` partitions."""
     field = DriveRanking(drives)
     return [tuple(d.slot for d in field.order(Partition(each))) for each in range(count)]
 
@@ -39,7 +39,7 @@ def test_a_partition_is_the_leading_bits_of_the_id(blob: bytes, bits: int) -> No
 
 @given(topologies(), st.integers(0, 4095))
 def test_order_contains_every_drive_once(drives: tuple[MapDrive, ...], partition: int) -> None:
-    order = order_of(cluster(*drives), Partition(partition))
+    order = rank_writable_slots(cluster(*drives), Partition(partition))
     assert sorted(order) == [drive.slot for drive in drives]
 
 
@@ -49,7 +49,7 @@ def test_the_order_of_drives_in_the_map_does_not_matter(
 ) -> None:
     shuffled = list(drives)
     random.shuffle(shuffled)
-    assert order_of(cluster(*drives), Partition(partition)) == order_of(
+    assert rank_writable_slots(cluster(*drives), Partition(partition)) == rank_writable_slots(
         cluster(*shuffled), Partition(partition)
     )
 
@@ -59,8 +59,8 @@ def test_a_replacement_in_a_slot_moves_nothing(
     drives: tuple[MapDrive, ...], partition: int
 ) -> None:
     replaced = tuple(replace(d, drive_id=DriveId(bytes([1, d.slot]) * 8)) for d in drives)
-    before = order_of(cluster(*drives), Partition(partition))
-    assert order_of(cluster(*replaced), Partition(partition)) == before
+    before = rank_writable_slots(cluster(*drives), Partition(partition))
+    assert rank_writable_slots(cluster(*replaced), Partition(partition)) == before
 
 
 @given(topologies(), st.integers(0, 4095), st.integers(1, 14))
@@ -68,7 +68,7 @@ def test_shards_are_spread_evenly_across_failure_domains(
     drives: tuple[MapDrive, ...], partition: int, width: int
 ) -> None:
     by_slot = {drive.slot: drive for drive in drives}
-    order = order_of(cluster(*drives), Partition(partition))
+    order = rank_writable_slots(cluster(*drives), Partition(partition))
     first = [by_slot[slot] for slot in order[:width]]
     rest = [by_slot[slot] for slot in order[width:]]
     zones = Counter(drive.zone for drive in first)
@@ -125,8 +125,8 @@ def test_adding_a_drive_moves_at_most_two_shards_per_partition(
 ) -> None:
     """When zones, hosts and drives are all uneven, spreading may move one additional shard."""
     *before, added = drives
-    old = set(order_of(cluster(*before), Partition(partition))[:width])
-    new = set(order_of(cluster(*drives), Partition(partition))[:width])
+    old = set(rank_writable_slots(cluster(*before), Partition(partition))[:width])
+    new = set(rank_writable_slots(cluster(*drives), Partition(partition))[:width])
     if added.slot not in new and len(before) >= width:
         assert new == old
     assert len(new - old) <= 2
@@ -177,7 +177,7 @@ def test_cached_orders_match_the_reference_rule(
     placement = Placement(each)
     for _ in range(2):
         slots = tuple(d.slot for d in placement.write_order(blob))
-        assert slots == order_of(each, partition_of(blob, partitions))
+        assert slots == rank_writable_slots(each, partition_of(blob, partitions))
         assert placement.write_order(blob) == placement.read_order(blob)
     assert placement.write_order_of(placement.partition(blob)) is placement.write_order(blob)
 

@@ -16,16 +16,16 @@ from placement.map_changes import (
     MapChangeError,
     add_drives,
     auto_out_blocker,
-    close_epochs,
-    domain_of,
+    close_earlier_epochs,
     drain,
+    failure_domain_of,
     first_map,
     mark_out,
     remove,
     replace,
     return_to_service,
     scale_weights_to_capacity,
-    weight_of,
+    weight_for_capacity,
     with_scheme,
 )
 from placement.schemes import Scheme
@@ -52,9 +52,9 @@ def test_first_map_assigns_slots_in_a_stable_order() -> None:
 
 
 def test_weights_follow_sizes() -> None:
-    assert weight_of(TIB) == 1.0
-    assert weight_of(4 * TIB) == 4.0
-    assert weight_of(1000) > 0
+    assert weight_for_capacity(TIB) == 1.0
+    assert weight_for_capacity(4 * TIB) == 4.0
+    assert weight_for_capacity(1000) > 0
 
 
 def test_converting_relative_weights_to_sizes_moves_nothing() -> None:
@@ -80,7 +80,7 @@ def test_adding_drives_keeps_the_old_epoch_open_and_blocks_other_moves() -> None
         add_drives(grown, [record(9)])
     with pytest.raises(MapChangeError, match="still being moved"):
         drain(grown, ids(1))
-    quiet = close_epochs(grown)
+    quiet = close_earlier_epochs(grown)
     assert (quiet.epoch, quiet.open_epochs) == (3, ())
     with pytest.raises(MapChangeError, match="in use already"):
         add_drives(quiet, [record(7)])
@@ -97,7 +97,7 @@ def test_draining_must_leave_enough_drives_for_writes() -> None:
     assert [d.state for d in drained.drives if d.drive_id in ids(3)] == [DriveState.DRAINING]
     with pytest.raises(MapChangeError, match="still being moved"):
         remove(drained, ids(3))
-    gone = remove(close_epochs(drained), ids(3))
+    gone = remove(close_earlier_epochs(drained), ids(3))
     assert len(gone.drives) == 6
     with pytest.raises(MapChangeError, match="drain it first"):
         remove(cluster(7), ids(3))
@@ -106,7 +106,7 @@ def test_draining_must_leave_enough_drives_for_writes() -> None:
 
 
 def test_drive_marked_out_can_return_to_its_slot() -> None:
-    out = close_epochs(mark_out(cluster(7), ids(2)))
+    out = close_earlier_epochs(mark_out(cluster(7), ids(2)))
     slot = next(d.slot for d in out.drives if d.drive_id in ids(2))
     back = add_drives(out, [record(2)])
     again = next(d for d in back.drives if d.drive_id in ids(2))
@@ -168,7 +168,7 @@ def test_no_drive_is_marked_out_if_two_domains_are_missing_or_too_few_remain() -
         [record(i, host=f"h{i}", zone=f"z{i % 3}") for i in range(9)], Scheme(4, 2), 256
     )
     assert auto_out_blocker(zones, ids(0, 3, 6)) is None
-    assert domain_of(zones, zones.drives[0]) == ("z0",)
+    assert failure_domain_of(zones, zones.drives[0]) == ("z0",)
 
 
 @settings(max_examples=30, deadline=None)
@@ -210,7 +210,7 @@ def test_later_versions_may_append_to_the_map() -> None:
 def test_remaining_drives_keep_their_shard_indexes(changes: list[str], width: int) -> None:
     history = [cluster(8)]
     for number, change in enumerate(changes):
-        now = close_epochs(history[-1])
+        now = close_earlier_epochs(history[-1])
         up = [d.drive_id for d in now.drives if d.state is DriveState.UP]
         if change == "add" or len(up) <= 7:
             new = add_drives(now, [record(100 + number)])
@@ -237,6 +237,6 @@ def test_remaining_drives_keep_their_shard_indexes(changes: list[str], width: in
 def test_a_lineage_is_stored_and_bounded() -> None:
     now = cluster(7)
     for _ in range(40):
-        now = close_epochs(mark_out(now, ids(1)))
+        now = close_earlier_epochs(mark_out(now, ids(1)))
     assert len(now.lineage) == 16
     assert ClusterMap.decode(now.encode()) == now

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from placement.schemes import Scheme, default_scheme, widest_that_fits
+from placement.schemes import Scheme, default_scheme, widest_scheme_that_fits
 
 schemes = st.builds(Scheme, st.integers(1, 32), st.integers(0, 16))
 
@@ -26,7 +26,7 @@ def test_invalid_scheme_text_is_rejected(text: str) -> None:
 def test_reduced_width_keeps_the_fault_tolerance_or_is_unavailable(
     scheme: Scheme, live: int
 ) -> None:
-    narrowed = widest_that_fits(scheme, live)
+    narrowed = widest_scheme_that_fits(scheme, live)
     if narrowed is None:
         assert live < scheme.m + 1
     else:
@@ -36,7 +36,7 @@ def test_reduced_width_keeps_the_fault_tolerance_or_is_unavailable(
 
 
 def test_reduced_widths_of_four_plus_two() -> None:
-    forms = [str(widest_that_fits(Scheme(4, 2), live)) for live in range(7, 1, -1)]
+    forms = [str(widest_scheme_that_fits(Scheme(4, 2), live)) for live in range(7, 1, -1)]
     assert forms == ["4+2", "4+2", "3+2", "2+2", "1+2", "None"]
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from placement.ids import DriveId, Slot
 from storage_node.formats.segment_record import shard_key
-from storage_node.interface import DriveCondition, GetShard, Outcome, ShardId
+from storage_node.interface import DriveCondition, GetShardRequest, ShardId, ShardOutcome
 from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.open_files import open_files
@@ -63,7 +63,7 @@ def test_new_term_waits_for_canceled_deletes_to_finish(tmp_path: Path) -> None:
         beginning = asyncio.ensure_future(node.begin_term(5))
         asyncio.get_running_loop().call_later(0.05, late.set)
         await beginning
-        assert await node.stat(shards) == (Outcome.MISSING,)
+        assert await node.stat(shards) == (ShardOutcome.MISSING,)
         await writing
 
     play(tmp_path, scenario)
@@ -81,7 +81,9 @@ def test_released_drive_has_no_open_files(tmp_path: Path, monkeypatch: pytest.Mo
             return pread(fd, length, offset)
 
         monkeypatch.setattr(files, "pread", pread_late)
-        reading = asyncio.ensure_future(node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)]))
+        reading = asyncio.ensure_future(
+            node.get([GetShardRequest(drives[0], ShardId(blob, 0), 0, 9)])
+        )
         await asyncio.sleep(0.05)
         await node.remove_drive(Slot(0))
         late.set()

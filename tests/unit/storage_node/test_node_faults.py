@@ -11,19 +11,19 @@ import pytest
 
 from placement.ids import BlobId, DriveId
 from placement.runtime.clock import SystemClock, SystemRandomness
-from storage_node.formats.layout import file_path
+from storage_node.formats.layout import shard_file_path
 from storage_node.index.index import IndexFull
 from storage_node.interface import (
-    CommitShard,
+    CommitShardRequest,
     DriveCondition,
-    GetShard,
-    Outcome,
-    PutShard,
+    GetShardRequest,
+    PutShardRequest,
     ShardId,
     ShardInfo,
+    ShardOutcome,
     StagedShard,
 )
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from storage_node.io.flush import AioFlusher, FlushGroup, ThreadFlusher, open_flusher
 from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
@@ -60,7 +60,9 @@ def test_drive_with_a_stalled_flush_leaves_the_write_set_and_writes_continue(
         _, outcomes = await put(node, drives)
         assert outcomes == (STORED, FAILED, STORED)
         assert loop.time() - began < 0.3
-        assert (await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)]))[0] == body_of(b"x")
+        assert (await node.get([GetShardRequest(drives[0], ShardId(blob, 0), 0, 9)]))[0] == body_of(
+            b"x"
+        )
 
     play(tmp_path, scenario)
 
@@ -101,7 +103,7 @@ async def _rounds(node: Node, seconds: float) -> None:
     loop = asyncio.get_running_loop()
     end = loop.time() + seconds
     while loop.time() < end:
-        node._supervisor._begin_round()
+        node._supervisor._start_slot_maintenance()
         await asyncio.sleep(0.05)
 
 
@@ -150,7 +152,9 @@ def test_full_drive_rejects_shards_serves_reads_and_recovers_with_space(
         assert await node.open_shards([(drives[1], ShardId(BlobId(bytes(16)), 0))]) == (FULL,)
         await node.run_maintenance()
         assert report_of(node, 1).condition is DriveCondition.FULL
-        assert (await node.get([GetShard(drives[1], ShardId(blob, 1), 0, 9)]))[0] == body_of(b"x")
+        assert (await node.get([GetShardRequest(drives[1], ShardId(blob, 1), 0, 9)]))[0] == body_of(
+            b"x"
+        )
         disk.full = False
         await node.run_maintenance()
         assert report_of(node, 1).condition is DriveCondition.UP
@@ -217,11 +221,11 @@ def test_writeback_of_a_full_index_is_not_retried_constantly(
         monkeypatch.setattr("storage_node.drive.write_back.WRITE_BACK_COUNT", 1)
         monkeypatch.setattr(drive.index, "write_back", without_room)
         await put(node, drives)
-        due = [drive.index_writer.check_due()]
+        due = [drive.index_writer.is_write_back_due()]
         assert not await drive.index_writer.write_back()
-        due.append(drive.index_writer.check_due())
+        due.append(drive.index_writer.is_write_back_due())
         await asyncio.sleep(0.6)
-        due.append(drive.index_writer.check_due())
+        due.append(drive.index_writer.is_write_back_due())
         assert due == [True, False, True]
 
     play(tmp_path, scenario)
@@ -233,7 +237,7 @@ def test_damaged_shard_stays_marked_if_a_full_drive_cannot_rewrite_it(
     async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await commit_files(node, drives[:1])
         shard = ShardId(blob, 0)
-        write(file_path(str(tmp_path / "drive1"), shard), b"decayed")
+        write(shard_file_path(str(tmp_path / "drive1"), shard), b"decayed")
         await node.report_damage(drives[0], shard)
         await node._supervisor.drives[drives[0]].index_writer.write_back()
         assert await node.damaged(9) == ((drives[0], shard),)
@@ -278,7 +282,7 @@ def test_full_drive_does_not_list_a_rejected_large_shard_after_a_kill(
         assert not await drive.index_writer.write_back()
         shutil.copytree(tmp_path, tmp_path / "killed")
         node = await Node.open(
-            node_config(tmp_path / "killed"), RealFiles(), SystemClock(), SystemRandomness()
+            node_config(tmp_path / "killed"), OsFileLayer(), SystemClock(), SystemRandomness()
         )
         found = await node.locate([blob])
         await node.close()
@@ -329,9 +333,9 @@ def test_read_error_fails_the_drive_and_is_returned_as_an_outcome(
     async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await put(node, drives, bytes(size))
         files.folder(tmp_path / "drive3").errors["pread"] = errno.EIO
-        reads = [GetShard(d, ShardId(blob, i), 0, size + 8) for i, d in enumerate(drives)]
+        reads = [GetShardRequest(d, ShardId(blob, i), 0, size + 8) for i, d in enumerate(drives)]
         got = await node.get(reads)
-        assert [isinstance(one, Outcome) for one in got] == [False, False, True]
+        assert [isinstance(one, ShardOutcome) for one in got] == [False, False, True]
         assert got[2] is FAILED
         assert report_of(node, 2).condition is DriveCondition.FAILED
         assert await node.get(reads[2:]) == (FAILED,)
@@ -343,7 +347,9 @@ def test_a_read_error_of_a_large_file_drops_the_drive(tmp_path: Path) -> None:
     async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await commit_files(node, drives, 400_000)
         files.folder(tmp_path / "drive1").errors["pread"] = errno.EIO
-        assert await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 400_008)]) == (FAILED,)
+        assert await node.get([GetShardRequest(drives[0], ShardId(blob, 0), 0, 400_008)]) == (
+            FAILED,
+        )
 
     play(tmp_path, scenario)
 
@@ -379,7 +385,7 @@ def test_a_directory_swapped_while_running_acknowledges_nothing(
                 assert isinstance(one, StagedShard)
                 write(one.path, body)
                 envelope = envelope_of(blob, one.shard.index, 200_000)
-                commits.append(CommitShard(one.drive, one.token, envelope, len(body)))
+                commits.append(CommitShardRequest(one.drive, one.token, envelope, len(body)))
             outcomes = await node.commit(commits)
         else:
             _, outcomes = await put(node, drives)  # type: ignore[assignment]
@@ -474,7 +480,7 @@ def test_flushes_that_aio_does_not_take_are_done_by_threads(tmp_path: Path) -> N
 
 def test_aio_reports_the_error_of_a_descriptor(tmp_path: Path) -> None:
     async def scenario() -> None:
-        flusher = open_flusher(RealFiles())
+        flusher = open_flusher(OsFileLayer())
         read_end, write_end = os.pipe()
         good = os.open(tmp_path / "good", os.O_RDWR | os.O_CREAT)
         flush = flusher.flush([good, write_end])
@@ -501,7 +507,7 @@ def test_a_shard_written_again_counts_once(tmp_path: Path) -> None:
             await drive.index_writer.write_back()
         assert report_of(node, 0).shards == 3
         await put_shards(node, copies(drives[:1], blob, body, 1), [body])
-        assert await node.delete([(drives[0], ShardId(BlobId(blob), 0))]) == (Outcome.DONE,)
+        assert await node.delete([(drives[0], ShardId(BlobId(blob), 0))]) == (ShardOutcome.DONE,)
         await drive.index_writer.write_back()
         assert report_of(node, 0).shards == 2
 
@@ -511,7 +517,7 @@ def test_a_shard_written_again_counts_once(tmp_path: Path) -> None:
 def test_put_to_an_unknown_drive_returns_an_outcome(tmp_path: Path) -> None:
     async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         body = body_of(b"x")
-        unknown = PutShard(DriveId(b"?" * 16), BlobId(bytes(16)), 0, b"", 0, len(body))
+        unknown = PutShardRequest(DriveId(b"?" * 16), BlobId(bytes(16)), 0, b"", 0, len(body))
         assert await put_shards(node, [unknown], [body]) == (FAILED,)
 
     play(tmp_path, scenario)
@@ -534,13 +540,13 @@ def test_index_on_a_full_disk_is_not_treated_as_damaged(
         assert report_of(node, 0).condition is DriveCondition.FULL
         assert report_of(node, 0).shards == 401
         for blob in (kept[0], kept[-1]):
-            (got,) = await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)])
+            (got,) = await node.get([GetShardRequest(drives[0], ShardId(blob, 0), 0, 9)])
             assert got == body_of(b"x")
         drive.index._writer.execute("PRAGMA max_page_count = 1000000")
         await node.run_maintenance()
         assert report_of(node, 0).condition is DriveCondition.UP
         await drive.index_writer.write_back()
-        assert drive.index.find_stored(kept[-1] + b"\0") is not None
+        assert drive.index.find_entry_on_disk(kept[-1] + b"\0") is not None
         assert report_of(node, 0).shards == 401
 
     play(tmp_path, scenario)
@@ -552,7 +558,7 @@ def test_a_drive_that_another_node_uses_is_left_alone(tmp_path: Path) -> None:
     async def open_node() -> Node:
         return await Node.open(
             node_config(tmp_path),
-            RealFiles(),
+            OsFileLayer(),
             SystemClock(),
             SystemRandomness(),
             runs_maintenance=False,

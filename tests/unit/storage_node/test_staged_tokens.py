@@ -6,8 +6,8 @@ from pathlib import Path
 
 from placement.ids import BlobId
 from placement.runtime.clock import SystemClock, SystemRandomness
-from storage_node.interface import CommitShard, Outcome, ShardId, StagedShard
-from storage_node.io.files import RealFiles
+from storage_node.interface import CommitShardRequest, ShardId, ShardOutcome, StagedShard
+from storage_node.io.files import OsFileLayer
 from storage_node.node import Node
 from tests.support.storage.nodes import body_of, envelope_of, node_config
 
@@ -17,7 +17,7 @@ SIZE = 200_000
 async def open_node(directory: Path) -> Node:
     return await Node.open(
         node_config(directory),
-        RealFiles(),
+        OsFileLayer(),
         SystemClock(),
         SystemRandomness(),
         runs_maintenance=False,
@@ -31,9 +31,9 @@ async def stage_shard(node: Node) -> StagedShard:
     return one
 
 
-def commit_of(one: StagedShard) -> CommitShard:
+def commit_of(one: StagedShard) -> CommitShardRequest:
     envelope = envelope_of(one.shard.blob, 0, SIZE)
-    return CommitShard(one.drive, one.token, envelope, len(body_of(bytes(SIZE))))
+    return CommitShardRequest(one.drive, one.token, envelope, len(body_of(bytes(SIZE))))
 
 
 def test_shards_staged_before_a_restart_are_missing_after_it(tmp_path: Path) -> None:
@@ -45,11 +45,14 @@ def test_shards_staged_before_a_restart_are_missing_after_it(tmp_path: Path) -> 
         try:
             after = await stage_shard(node)
             assert after.path != before.path
-            assert await node.append(before.token, memoryview(b"x")) is Outcome.MISSING
-            assert await node.append(after.token, memoryview(body_of(bytes(SIZE)))) is Outcome.DONE
-            assert await node.commit([commit_of(before)]) == (Outcome.MISSING,)
+            assert await node.append(before.token, memoryview(b"x")) is ShardOutcome.MISSING
+            assert (
+                await node.append(after.token, memoryview(body_of(bytes(SIZE))))
+                is ShardOutcome.DONE
+            )
+            assert await node.commit([commit_of(before)]) == (ShardOutcome.MISSING,)
             node.abort([before.token])
-            assert await node.commit([commit_of(after)]) == (Outcome.STORED,)
+            assert await node.commit([commit_of(after)]) == (ShardOutcome.STORED,)
         finally:
             await node.close()
 

@@ -24,25 +24,25 @@ REQUIREMENTS: Final = {
 """The pip requirement for each broker. A test compares these with pyproject.toml's extras."""
 
 
-class ClientMissing(Exception):
+class BrokerLibraryMissing(Exception):
     """A broker's client library is not installed. The message gives the command to install it."""
 
 
-def require_client(system: str) -> None:
-    """Raise ClientMissing unless the client library for the broker `system` is installed."""
+def require_client_library(system: str) -> None:
+    """Raise BrokerLibraryMissing unless the client library for the broker `system` is installed."""
     if importlib.util.find_spec(_LIBRARIES[system]) is None:
-        raise ClientMissing(
+        raise BrokerLibraryMissing(
             f"the client for {system} is not installed:"
             f" {sys.executable} -m pip install '{REQUIREMENTS[system]}'"
         )
 
 
-def client_of(system: str) -> BrokerClient:
-    """Import and return the client for the broker `system`. Raises ClientMissing.
+def import_broker_client(system: str) -> BrokerClient:
+    """Import and return the client for the broker `system`. Raises BrokerLibraryMissing.
 
     The import is lazy, because most stores use no broker.
     """
-    require_client(system)
+    require_client_library(system)
     # Silence the library: its errors are raised, and the delivery job logs them once.
     logging.getLogger(_LIBRARIES[system]).setLevel(logging.CRITICAL)
     match system:

@@ -7,7 +7,7 @@ from typing import Final
 
 from gateway.domain.broker_addresses import parse_broker_address, parse_broker_credentials
 from gateway.http_client.webhook import TIMEOUT_SECONDS, DeliveryFailed
-from ops.keeper.notifications.brokers.clients import ClientMissing, client_of
+from ops.keeper.notifications.brokers.clients import BrokerLibraryMissing, import_broker_client
 from ops.keeper.notifications.brokers.interface import (
     BrokerClient,
     BrokerLogin,
@@ -96,7 +96,9 @@ class _Connection:
 class BrokerConnections:
     """The pool of broker connections of one process."""
 
-    def __init__(self, clock: Clock, client_of: Callable[[str], BrokerClient] = client_of) -> None:
+    def __init__(
+        self, clock: Clock, client_of: Callable[[str], BrokerClient] = import_broker_client
+    ) -> None:
         self._clock = clock
         self._client_of = client_of
         self._connections: dict[EventTarget, _Connection] = {}
@@ -131,7 +133,7 @@ class BrokerConnections:
         if connection is None:
             try:
                 client = self._client_of(parse_broker_address(target.url).system)
-            except (ClientMissing, ValueError) as error:
+            except (BrokerLibraryMissing, ValueError) as error:
                 raise DeliveryFailed(str(error)) from error
             connection = self._connections[target] = _Connection(target, client)
         return connection

@@ -105,24 +105,24 @@ class MqttPublisher:
     def _handle_connack(self, code: ReasonCode, receive_maximum: int) -> None:
         if code.is_failure:
             kind = _HandshakeFailed if code.value == _UNSUPPORTED_VERSION else ConnectionError
-            _settle(self._accepted, kind(f"the broker rejected the connection: {code}"))
+            _resolve_future(self._accepted, kind(f"the broker rejected the connection: {code}"))
             return
         # An MQTT 5 broker disconnects a client that exceeds its limit, and paho ignores the limit.
         self._in_flight = asyncio.Semaphore(min(receive_maximum, _IN_FLIGHT_MAX))
-        _settle(self._accepted, None)
+        _resolve_future(self._accepted, None)
 
     def _handle_puback(self, message_id: int, code: ReasonCode) -> None:
         if message_id in self._sent:
             rejection = ConnectionError(f"the broker rejected the event: {code}")
-            _settle(self._sent[message_id], rejection if code.is_failure else None)
+            _resolve_future(self._sent[message_id], rejection if code.is_failure else None)
 
     def _fail_all(self, reason: str) -> None:
-        _settle(self._accepted, _HandshakeFailed(reason))
+        _resolve_future(self._accepted, _HandshakeFailed(reason))
         for waiting in self._sent.values():
-            _settle(waiting, ConnectionError(reason))
+            _resolve_future(waiting, ConnectionError(reason))
 
 
-def _settle(waiting: asyncio.Future[None], failure: Exception | None) -> None:
+def _resolve_future(waiting: asyncio.Future[None], failure: Exception | None) -> None:
     if waiting.done():
         return
     if failure is None:

@@ -6,7 +6,12 @@ from typing import cast
 import pytest
 
 from gateway.bucket_logs.line import format_log_line, operation_log_name
-from gateway.domain.bucket_logging import DELIVERY_TIME, EVENT_TIME, LoggingTarget, log_key
+from gateway.domain.bucket_logging import (
+    DELIVERY_TIME,
+    EVENT_TIME,
+    LoggingTarget,
+    build_log_object_key,
+)
 from gateway.http.message import HttpRequest, RawBody
 from gateway.operations.registry import OPERATIONS
 
@@ -97,5 +102,7 @@ def test_a_client_can_forge_neither_lines_nor_fields() -> None:
 )
 def test_log_object_key_format(partition: str, key: str) -> None:
     target = LoggingTarget(bucket="t", prefix="p/", partition=partition)
-    text = log_key(target, account="1", region="r", source="s", at_seconds=10**9, unique="U")
+    text = build_log_object_key(
+        target, account="1", region="r", source="s", at_seconds=10**9, unique="U"
+    )
     assert text == key

@@ -7,7 +7,12 @@ from typing import Any
 import pytest
 
 from gateway.domain import acl
-from gateway.domain.access import BucketRules, ObjectRules, PublicAccessBlock, is_permitted
+from gateway.domain.access import (
+    BucketAccessRules,
+    ObjectAccessRules,
+    PublicAccessBlock,
+    is_permitted,
+)
 from gateway.domain.policy.access_request import ANONYMOUS_CALLER, AccessRequest, PolicyCaller
 from gateway.domain.policy.document import Policy, read_bucket_policy, read_policy
 
@@ -75,7 +80,7 @@ class Case:
     key: str | None = "k"
     statements: tuple[dict[str, Any], ...] = ()
     bucket: dict[str, Any] = field(default_factory=dict)
-    existing: ObjectRules | None = field(default_factory=lambda: ObjectRules(OWNER))
+    existing: ObjectAccessRules | None = field(default_factory=lambda: ObjectAccessRules(OWNER))
     condition_keys: dict[str, tuple[str, ...]] = field(default_factory=dict)
 
 
@@ -106,7 +111,7 @@ def when(operator: str, key: str, *values: str) -> dict[str, Any]:
 
 BUCKET = "arn:aws:s3:::b"
 MAY, NONE = f"arn:aws:iam::{OWNER}:user/may", f"arn:aws:iam::{OWNER}:user/none"
-FOREIGN = ObjectRules(OTHER)
+FOREIGN = ObjectAccessRules(OTHER)
 PUBLIC_READ = ((acl.ALL_USERS, acl.READ), (OWNER, acl.FULL_CONTROL))
 PUBLIC_WRITE = ((acl.ALL_USERS, acl.READ), (acl.ALL_USERS, acl.WRITE), (OWNER, acl.FULL_CONTROL))
 SIGNED_READ = ((acl.AUTHENTICATED_USERS, acl.READ), (OWNER, acl.FULL_CONTROL))
@@ -306,9 +311,9 @@ TABLE = (
         "no ACL grants access to the policy", OWN, "s3:GetBucketPolicy", None,
         bucket=grants(acl.FULL_CONTROL),
     ),
-    Case("a public object", ANYONE, existing=ObjectRules(OWNER, PUBLIC_READ)),
-    Case("a public object's ACL is private", OWN, "s3:GetObjectAcl", existing=ObjectRules(OWNER, PUBLIC_READ)),
-    Case("an object for authenticated users", "AAAAAADD", existing=ObjectRules(OWNER, SIGNED_READ)),
+    Case("a public object", ANYONE, existing=ObjectAccessRules(OWNER, PUBLIC_READ)),
+    Case("a public object's ACL is private", OWN, "s3:GetObjectAcl", existing=ObjectAccessRules(OWNER, PUBLIC_READ)),
+    Case("an object for authenticated users", "AAAAAADD", existing=ObjectAccessRules(OWNER, SIGNED_READ)),
     Case("another's object", "DDDDAADD", existing=FOREIGN),
     Case("another's object: its ACL", "DDDDAADD", "s3:GetObjectAcl", existing=FOREIGN),
     Case("another's object: its tags", OWN, "s3:GetObjectTagging",
@@ -319,7 +324,7 @@ TABLE = (
     Case("a policy may deny it", "DDDDDDDD", existing=FOREIGN, statements=(policy_with("Deny"),)),
     Case(
         "bucket-owner-full-control", "AAADAADD",
-        existing=ObjectRules(OTHER, ((OTHER, acl.FULL_CONTROL), (OWNER, acl.FULL_CONTROL))),
+        existing=ObjectAccessRules(OTHER, ((OTHER, acl.FULL_CONTROL), (OWNER, acl.FULL_CONTROL))),
     ),
     Case("users need IAM to use their account's ACL grants", OWN, "s3:GetBucketAcl", None),
     # Ownership
@@ -338,7 +343,7 @@ TABLE = (
         bucket={"grants": PUBLIC_READ, "block": PublicAccessBlock(ignore_public_acls=True)},
     ),
     Case(
-        "public object ACLs are ignored", OWN, existing=ObjectRules(OWNER, PUBLIC_READ),
+        "public object ACLs are ignored", OWN, existing=ObjectAccessRules(OWNER, PUBLIC_READ),
         bucket={"block": PublicAccessBlock(ignore_public_acls=True)},
     ),
     Case(
@@ -371,6 +376,6 @@ def is_allowed(case: Case, caller: PolicyCaller, identity: tuple[Policy, ...]) -
         policy = read_bucket_policy(text.encode(), "b")
     arn = BUCKET if case.key is None else f"{BUCKET}/{case.key}"
     request = AccessRequest(caller, case.action, arn, RequestKeys(caller, case.condition_keys))
-    rules = BucketRules(OWNER, policy, **case.bucket)
+    rules = BucketAccessRules(OWNER, policy, **case.bucket)
     existing = None if case.key is None else case.existing
     return is_permitted(request, rules, existing, identity)

@@ -4,9 +4,9 @@ import pytest
 
 from gateway.domain.broker_addresses import (
     BrokerAddressInvalid,
+    broker_system_for_url,
     parse_broker_address,
     parse_broker_credentials,
-    system_of,
 )
 
 
@@ -36,7 +36,7 @@ def test_address_is_parsed_into_servers_and_destination(
     target: str,
     options: dict[str, str],
 ) -> None:
-    assert system_of(url) == system
+    assert broker_system_for_url(url) == system
     assert parse_broker_address(url) == (system, hosts, uses_tls, target, options)
 
 

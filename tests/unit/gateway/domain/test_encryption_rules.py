@@ -28,7 +28,7 @@ from gateway.domain.encryption import (
     require_matching_key,
     require_part_key,
     require_secure_transport,
-    require_updatable,
+    require_updatable_encryption,
     validate_encryption_update,
 )
 
@@ -330,8 +330,8 @@ def test_encryption_update_requires_a_full_key_arn() -> None:
 def test_only_objects_under_master_keys_can_be_updated(kind: EncryptionKind | None) -> None:
     value = None if kind is None else kind.value
     if kind in (EncryptionKind.SSE_S3, EncryptionKind.SSE_KMS):
-        require_updatable(value)
+        require_updatable_encryption(value)
         return
     with pytest.raises(EncryptionError) as raised:
-        require_updatable(value)
+        require_updatable_encryption(value)
     assert "at-rest" not in raised.value.message

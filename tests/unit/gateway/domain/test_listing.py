@@ -12,9 +12,9 @@ from gateway.domain.listing import (
     ListingPosition,
     ListingQuery,
     StartMode,
-    after_marker,
-    after_start,
     list_keys,
+    position_after_marker,
+    position_for_start_after,
 )
 
 
@@ -77,7 +77,7 @@ delimiters = st.sampled_from([b"", b"/", b"ab", b"//", b"\x00", "é".encode()])
 def test_listing_matches_the_model(
     keys: list[bytes], prefix: bytes, delimiter: bytes, marker: bytes, keys_max: int
 ) -> None:
-    after = after_marker(marker, prefix, delimiter)
+    after = position_after_marker(marker, prefix, delimiter)
     query = ListingQuery(prefix, delimiter, after, keys_max)
     listing = run_listing(KeySource(keys), query)
     expected_keys, expected_prefixes, truncated = model(keys, query)
@@ -119,7 +119,7 @@ def test_v1_marker_resumes_like_a_position(
         page = run_listing(source, ListingQuery(b"", delimiter, after, keys_max))
         if page.next is None:
             return
-        after = after_marker(page.next.key, b"", delimiter)
+        after = position_after_marker(page.next.key, b"", delimiter)
         follow = run_listing(source, ListingQuery(b"", delimiter, after))
         assert (follow.keys, follow.prefixes) == (
             run_listing(source, ListingQuery(b"", delimiter, page.next)).keys,
@@ -146,14 +146,18 @@ def test_flat_listing_reads_no_more_keys_than_it_returns() -> None:
 @pytest.mark.parametrize("marker", [b"a/", b"a/1", b"a/2"])
 def test_marker_inside_a_common_prefix_skips_the_whole_prefix(marker: bytes) -> None:
     source = KeySource([b"a/1", b"a/2", b"b"])
-    behind = run_listing(source, ListingQuery(b"", b"/", after_marker(marker, b"", b"/")))
+    behind = run_listing(source, ListingQuery(b"", b"/", position_after_marker(marker, b"", b"/")))
     assert (behind.prefixes, behind.keys) == ([], [b"b"])
 
 
 def test_start_after_inside_a_common_prefix_still_lists_the_prefix() -> None:
     source = KeySource([b"a/1", b"a/2", b"b"])
-    inside = run_listing(source, ListingQuery(b"", b"/", after_start(b"a/1", b"", b"/")))
+    inside = run_listing(
+        source, ListingQuery(b"", b"/", position_for_start_after(b"a/1", b"", b"/"))
+    )
     assert inside.prefixes == [b"a/"]
-    behind = run_listing(source, ListingQuery(b"", b"/", after_start(b"a/", b"", b"/")))
+    behind = run_listing(
+        source, ListingQuery(b"", b"/", position_for_start_after(b"a/", b"", b"/"))
+    )
     assert (behind.prefixes, behind.keys) == ([], [b"b"])
-    assert after_start(b"", b"", b"/") is None
+    assert position_for_start_after(b"", b"", b"/") is None

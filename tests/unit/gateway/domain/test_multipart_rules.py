@@ -16,19 +16,19 @@ from gateway.domain.multipart import (
     PartTooSmall,
     UploadedPart,
     check_part_list,
-    completion_token,
     etag_of_parts,
+    part_list_digest,
 )
 from gateway.domain.multipart_listing import (
-    AfterKey,
-    AfterUpload,
-    PastPrefix,
+    PositionAfterKey,
+    PositionAfterPrefix,
+    PositionAfterUpload,
     UploadItem,
     UploadPage,
     UploadPosition,
     UploadQuery,
-    after_markers,
     list_uploads,
+    position_after_markers,
 )
 
 KNOWN = {
@@ -75,8 +75,8 @@ def test_the_etag_is_the_md5_of_md5s() -> None:
 
 def test_different_part_lists_have_different_tokens() -> None:
     lists = [listed(1), listed(2), listed(1, 2), [ListedPart(1, "00" * 16)]]
-    assert len({completion_token(parts) for parts in lists}) == len(lists)
-    assert completion_token([ListedPart(1, "AB")]) == completion_token([ListedPart(1, "ab")])
+    assert len({part_list_digest(parts) for parts in lists}) == len(lists)
+    assert part_list_digest([ListedPart(1, "AB")]) == part_list_digest([ListedPart(1, "ab")])
 
 
 # Listing
@@ -96,11 +96,11 @@ class UploadSource:
         found = []
         for key, upload_id, is_open in sorted(self.uploads):
             match after:
-                case AfterUpload(marker, marker_id):
+                case PositionAfterUpload(marker, marker_id):
                     behind = (key, upload_id) > (marker, marker_id)
-                case AfterKey(marker):
+                case PositionAfterKey(marker):
                     behind = key > marker
-                case PastPrefix(past):
+                case PositionAfterPrefix(past):
                     behind = key > past and not key.startswith(past)
                 case None:
                     behind = True
@@ -152,21 +152,21 @@ def test_pages_of_any_size_equal_the_full_listing(
         match listing.next:
             case None:
                 break
-            case AfterUpload(key, upload_id):
+            case PositionAfterUpload(key, upload_id):
                 assert len(lines) == step
-                after = after_markers(key, upload_id, prefix, delimiter)
-            case PastPrefix(rolled):
+                after = position_after_markers(key, upload_id, prefix, delimiter)
+            case PositionAfterPrefix(rolled):
                 assert len(lines) == step
-                after = after_markers(rolled, b"", prefix, delimiter)
+                after = position_after_markers(rolled, b"", prefix, delimiter)
     assert seen == expected(uploads, prefix, delimiter)
 
 
 def test_a_key_marker_alone_skips_all_uploads_of_the_key() -> None:
     source = UploadSource([(b"a", b"1", True), (b"a", b"2", True), (b"b", b"1", True)])
-    query = UploadQuery(after=after_markers(b"a", b"", b"", b""))
+    query = UploadQuery(after=position_after_markers(b"a", b"", b"", b""))
     listing = asyncio.run(list_uploads(source, query))
     assert [item.key for item in listing.items] == [b"b"]
-    query = UploadQuery(after=after_markers(b"a", b"1", b"", b""))
+    query = UploadQuery(after=position_after_markers(b"a", b"1", b"", b""))
     listing = asyncio.run(list_uploads(source, query))
     assert [(item.key, item.upload_id) for item in listing.items] == [(b"a", b"2"), (b"b", b"1")]
 
@@ -174,13 +174,13 @@ def test_a_key_marker_alone_skips_all_uploads_of_the_key() -> None:
 def test_key_marker_inside_a_common_prefix_skips_the_whole_prefix() -> None:
     source = UploadSource([(b"a/1", b"1", True), (b"a/2", b"1", True), (b"b", b"1", True)])
     for key, upload_id in ((b"a/", b""), (b"a/1", b""), (b"a/1", b"1")):
-        query = UploadQuery(b"", b"/", after_markers(key, upload_id, b"", b"/"))
+        query = UploadQuery(b"", b"/", position_after_markers(key, upload_id, b"", b"/"))
         listing = asyncio.run(list_uploads(source, query))
         assert ([item.key for item in listing.items], listing.prefixes) == ([b"b"], [])
 
 
 def test_upload_id_marker_is_ignored_without_a_key_marker() -> None:
-    assert after_markers(b"", b"1", b"", b"/") is None
+    assert position_after_markers(b"", b"1", b"", b"/") is None
 
 
 def test_zero_max_uploads_is_not_truncated() -> None:

@@ -6,9 +6,9 @@ from gateway.domain.notifications import (
     EVENTS,
     NotificationRule,
     destination_arn,
-    destination_of,
+    find_notification_rule,
     has_overlapping_rules,
-    rule_for,
+    rule_destination_name,
 )
 
 
@@ -34,7 +34,7 @@ def rule(*events: str, **overrides: str) -> NotificationRule:
     ],
 )
 def test_an_arn_names_a_destination(kind: str, arn: str, name: str | None) -> None:
-    assert destination_of(rule("ObjectAcl:Put", kind=kind, arn=arn)) == name
+    assert rule_destination_name(rule("ObjectAcl:Put", kind=kind, arn=arn)) == name
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_event_selects_the_matching_rule(event: str, key: str, rule_id: str | No
         rule("ObjectCreated:*", id="images", prefix="in/", suffix=".jpg"),
         rule("ObjectRemoved:Delete", id="gone"),
     )
-    found = rule_for(rules, event, key)
+    found = find_notification_rule(rules, event, key)
     assert (None if found is None else found.id) == rule_id
 
 

@@ -8,15 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.domain.quotas import Quota, UsageAmount, exceeded_limit
+from gateway.domain.quotas import Quota, UsageAmount, describe_exceeded_limit
 from gateway.metadata import keys
 from gateway.metadata.errors import NoSuchAccount, NoSuchBucket, QuotaExceeded, QuotaInvalid
 from gateway.metadata.limit_changes import (
     change_settings,
     read_quota,
+    read_store_settings,
     set_account_quota,
     set_bucket_quota,
-    store_settings,
 )
 from gateway.metadata.objects.renames import RenameRequest
 from gateway.metadata.records import BucketRecord, ObjectRecord
@@ -32,7 +32,7 @@ amounts = st.builds(UsageAmount, st.integers(-100, 100), st.integers(-3, 3))
 def test_shrinking_is_always_allowed_and_allowed_growth_stays_in_quota(
     held: UsageAmount, growth: UsageAmount, size_bytes_max: int, objects_max: int
 ) -> None:
-    exceeded = exceeded_limit(Quota(size_bytes_max, objects_max), held, growth)
+    exceeded = describe_exceeded_limit(Quota(size_bytes_max, objects_max), held, growth)
     if growth.size_bytes <= 0 and growth.objects <= 0:
         assert exceeded is None
     after = held.plus(growth)
@@ -41,7 +41,7 @@ def test_shrinking_is_always_allowed_and_allowed_growth_stays_in_quota(
         assert growth.objects <= 0 or after.objects <= objects_max
     else:
         assert after.size_bytes > size_bytes_max or after.objects > objects_max
-    assert exceeded_limit(Quota(), held, growth) is None
+    assert describe_exceeded_limit(Quota(), held, growth) is None
 
 
 def run(scenario: Callable[[Rig], Awaitable[None]]) -> None:
@@ -266,7 +266,7 @@ def test_versions_count_against_the_quota(state: str) -> None:
 def test_a_new_bucket_of_the_same_name_has_no_quota() -> None:
     async def scenario(rig: Rig) -> None:
         await set_bucket_quota(rig.metadata, "bucket", Quota(objects_max=0))
-        key = keys.bucket_quota((await rig.metadata.bucket("bucket", OWNER)).bucket_id)
+        key = keys.bucket_quota_key((await rig.metadata.bucket("bucket", OWNER)).bucket_id)
         assert await read_quota(rig.metadata, key) == Quota(None, 0)
         await rig.metadata.delete_bucket("bucket", OWNER)
         assert await read_quota(rig.metadata, key) is None
@@ -302,7 +302,7 @@ def test_running_process_picks_up_quota_and_setting_changes() -> None:
         changed = await change_settings(
             rig.metadata, lambda now: msgspec.structs.replace(now, bucket_metrics=3)
         )
-        assert changed == await store_settings(rig.metadata)
+        assert changed == await read_store_settings(rig.metadata)
         await eventually_async(lambda: other.quotas.settings.bucket_metrics == 3)
         await set_bucket_quota(rig.metadata, "bucket", None)
         await eventually_async(lambda: not other.quotas.active)

@@ -4,19 +4,24 @@ from pathlib import Path
 
 import pytest
 
-from gateway.domain.replication import REPLICA_HEADER, Replica, parse_replica, replica_text
-from gateway.domain.versions import ENABLED, new_stamp
+from gateway.domain.replication import (
+    REPLICA_HEADER,
+    ReplicaVersionStamp,
+    format_replica_header,
+    parse_replica_header,
+)
+from gateway.domain.versions import ENABLED, new_version_stamp
 from gateway.s3.headers import format_http_date
 from tests.support.doubles.multipart_service import Service, runner_in
 
-VERSION = new_stamp(ENABLED, above=0, now_ns=10**18, random=bytes(range(16))).version_id
+VERSION = new_version_stamp(ENABLED, above=0, now_ns=10**18, random=bytes(range(16))).version_id
 
 
 @pytest.mark.parametrize("version_id", [VERSION, b""])
 @pytest.mark.parametrize("modified_ms", [0, 1_700_000_000_000, 9_223_372_036_854])
 def test_header_round_trips(version_id: bytes, modified_ms: int) -> None:
-    replica = Replica(version_id, modified_ms)
-    assert parse_replica(replica_text(replica)) == replica
+    replica = ReplicaVersionStamp(version_id, modified_ms)
+    assert parse_replica_header(format_replica_header(replica)) == replica
     assert format_http_date(modified_ms // 1000)
 
 
@@ -28,7 +33,7 @@ def test_header_round_trips(version_id: bytes, modified_ms: int) -> None:
     ],
 )
 def test_invalid_header_is_rejected(text: str) -> None:
-    assert parse_replica(text) is None
+    assert parse_replica_header(text) is None
 
 
 def test_head_bucket_advertises_the_replica_header(

@@ -6,8 +6,8 @@ from gateway.domain.replication import (
     Replication,
     ReplicationRule,
     destination_id,
+    matching_rules_by_destination,
     overall_status,
-    rules_for,
 )
 
 
@@ -25,7 +25,9 @@ def rule(
 
 
 def chosen(*rules: ReplicationRule, key: str = "a/b", marker: bool = False) -> list[str]:
-    found = rules_for(Replication(role="r", rules=rules), key, (), marker=marker)
+    found = matching_rules_by_destination(
+        Replication(role="r", rules=rules), key, (), marker=marker
+    )
     assert all(each == destination_id(rule.destination) for each, rule in found.items())
     return [rule.id for rule in found.values()]
 

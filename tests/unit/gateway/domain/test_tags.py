@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.domain.tags import BUCKET_TAGS_MAX, OBJECT_TAGS_MAX, TagError, Tags, check_tags
-from gateway.operations.objects.tag_headers import copy_tags, request_tags
+from gateway.operations.objects.tag_headers import parse_tagging_header, parse_tags_for_copy
 from gateway.s3.documents.requests import parse_tagging
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request
@@ -110,33 +110,35 @@ def test_invalid_documents_are_malformed_xml(text: bytes) -> None:
     ],
 )
 def test_the_header_is_read_as_a_query(text: str, tags: Tags) -> None:
-    assert request_tags(put_request(tagging=text)) == tags
+    assert parse_tagging_header(put_request(tagging=text)) == tags
 
 
 def test_a_presigned_query_may_carry_the_header() -> None:
     request = put_request("x-amz-tagging=k%3Dv&x-amz-tagging-directive=REPLACE")
-    assert request_tags(request) == (("k", "v"),)
-    assert copy_tags(request) == (("k", "v"),)
+    assert parse_tagging_header(request) == (("k", "v"),)
+    assert parse_tags_for_copy(request) == (("k", "v"),)
 
 
 @pytest.mark.parametrize("text", ["k=1&k=2", "k=%", "k=%zz", "%ff=1", "k=\xff"])
 def test_malformed_header_is_an_invalid_argument(text: str) -> None:
     with pytest.raises(S3Error) as caught:
-        request_tags(put_request(tagging=text))
+        parse_tagging_header(put_request(tagging=text))
     assert caught.value.code is ErrorCode.INVALID_ARGUMENT
 
 
 @pytest.mark.parametrize("text", ["a=1&=", "=v", "aws:k=v"])
 def test_tags_in_the_header_are_validated(text: str) -> None:
     with pytest.raises(TagError):
-        request_tags(put_request(tagging=text))
+        parse_tagging_header(put_request(tagging=text))
 
 
 def test_copy_uses_request_tags_only_with_replace_directive() -> None:
-    assert copy_tags(put_request(tagging="k=v")) is None
-    assert copy_tags(put_request(tagging="k=v", tagging_directive="COPY")) is None
-    assert copy_tags(put_request(tagging="k=v", tagging_directive="REPLACE")) == (("k", "v"),)
-    assert copy_tags(put_request(tagging_directive="REPLACE")) == ()
+    assert parse_tags_for_copy(put_request(tagging="k=v")) is None
+    assert parse_tags_for_copy(put_request(tagging="k=v", tagging_directive="COPY")) is None
+    assert parse_tags_for_copy(put_request(tagging="k=v", tagging_directive="REPLACE")) == (
+        ("k", "v"),
+    )
+    assert parse_tags_for_copy(put_request(tagging_directive="REPLACE")) == ()
     with pytest.raises(S3Error) as caught:
-        copy_tags(put_request(tagging_directive="replace"))
+        parse_tags_for_copy(put_request(tagging_directive="replace"))
     assert caught.value.code is ErrorCode.INVALID_ARGUMENT

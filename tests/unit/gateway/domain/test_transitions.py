@@ -14,7 +14,7 @@ from gateway.domain.transitions import (
     noncurrent_transition_target,
 )
 from gateway.metadata.buckets.lifecycle import pack_lifecycle, unpack_lifecycle
-from gateway.operations.buckets.lifecycle import lifecycle_fields, lifecycle_rule
+from gateway.operations.buckets.lifecycle import build_lifecycle_rule, lifecycle_rule_to_fields
 from gateway.s3.documents.lifecycle import parse_lifecycle, rule_element
 from gateway.s3.errors import ErrorCode, S3Error
 
@@ -158,10 +158,10 @@ def test_transition_document_round_trips() -> None:
         {"storage_class": "COLDER", "days": 9},
     )
     assert fields["noncurrent_transitions"] == ({"storage_class": "COLD", "days": 1, "kept": 2},)
-    rule = lifecycle_rule(fields)
+    rule = build_lifecycle_rule(fields)
     (stored,) = unpack_lifecycle(pack_lifecycle((rule,)), "bucket")
     assert stored == rule
-    rendered = rule_element(lifecycle_fields(stored))
+    rendered = rule_element(lifecycle_rule_to_fields(stored))
     for part in (
         "<Transition><Days>0</Days><StorageClass>COLD</StorageClass></Transition>",
         "<Transition><Days>9</Days><StorageClass>COLDER</StorageClass></Transition>",

@@ -12,8 +12,8 @@ from gateway.domain.version_listing import (
     VersionPage,
     VersionPosition,
     VersionQuery,
-    after_key_marker,
     list_versions,
+    position_after_key_marker,
 )
 
 Stored = list[tuple[bytes, int]]
@@ -103,7 +103,7 @@ async def joined_pages(
             return joined
         assert len(found) == size
         if isinstance(listing.last, bytes):
-            after = after_key_marker(listing.last, prefix, delimiter)
+            after = position_after_key_marker(listing.last, prefix, delimiter)
         else:
             after = VersionPosition(StartMode.AT, listing.last.key, listing.last.order)
 

@@ -23,11 +23,11 @@ from gateway.domain.versions import (
     VersionIdKind,
     VersionStamp,
     classify_version_id,
+    format_version_id,
     is_valid_stamp,
-    new_stamp,
-    order_of,
+    new_version_stamp,
+    order_from_version_id,
     version_bytes,
-    version_text,
 )
 
 RANDOM = bytes(range(16))
@@ -37,9 +37,9 @@ randoms = st.binary(min_size=16, max_size=16)
 
 @given(orders, randoms)
 def test_version_id_encodes_its_order_and_round_trips(now_ns: int, random: bytes) -> None:
-    stamp = new_stamp(ENABLED, above=-1, now_ns=now_ns, random=random)
-    assert order_of(stamp.version_id) == stamp.order == now_ns
-    text = version_text(stamp.version_id)
+    stamp = new_version_stamp(ENABLED, above=-1, now_ns=now_ns, random=random)
+    assert order_from_version_id(stamp.version_id) == stamp.order == now_ns
+    text = format_version_id(stamp.version_id)
     assert re.fullmatch(r"[A-Za-z0-9._]{32}", text)
     assert classify_version_id(text) is VersionIdKind.NAMED
     assert version_bytes(text) == stamp.version_id
@@ -47,8 +47,8 @@ def test_version_id_encodes_its_order_and_round_trips(now_ns: int, random: bytes
 
 @given(st.from_regex(r"[A-Za-z0-9._]{32}", fullmatch=True))
 def test_foreign_version_id_is_accepted(text: str) -> None:
-    assert version_text(version_bytes(text)) == text
-    assert 0 <= order_of(version_bytes(text)) < 1 << 64
+    assert format_version_id(version_bytes(text)) == text
+    assert 0 <= order_from_version_id(version_bytes(text)) < 1 << 64
 
 
 @pytest.mark.parametrize(
@@ -71,7 +71,7 @@ def test_version_id_arguments_are_classified(text: str | None, meaning: VersionI
 def test_new_version_sorts_after_the_last_regardless_of_the_clock(
     above: int, now_ns: int, state: str
 ) -> None:
-    stamp = new_stamp(state, above=above, now_ns=now_ns, random=RANDOM)
+    stamp = new_version_stamp(state, above=above, now_ns=now_ns, random=RANDOM)
     assert stamp.order > above
     assert bool(stamp.version_id) == (state == ENABLED)
     assert is_valid_stamp(stamp, state, above=above)
@@ -79,10 +79,10 @@ def test_new_version_sorts_after_the_last_regardless_of_the_clock(
 
 
 def test_stamp_from_another_versioning_state_does_not_match() -> None:
-    named = new_stamp(ENABLED, above=0, now_ns=5, random=RANDOM)
+    named = new_version_stamp(ENABLED, above=0, now_ns=5, random=RANDOM)
     assert not is_valid_stamp(named, SUSPENDED, above=0)
     assert not is_valid_stamp(VersionStamp(b"", 5), ENABLED, above=0)
-    assert new_stamp("", above=3, now_ns=5, random=RANDOM) == VersionStamp(b"", 0)
+    assert new_version_stamp("", above=3, now_ns=5, random=RANDOM) == VersionStamp(b"", 0)
 
 
 NOW = 1_000_000

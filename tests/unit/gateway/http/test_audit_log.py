@@ -8,8 +8,8 @@ from typing import Any
 from gateway.http import audit_log
 from gateway.http.audit_log import AuditLog, WebhookSink
 from gateway.http_client.webhook import DeliveryFailed, Webhook
-from gateway.s3.message import ObjectAccess
-from ops.admin.api.audited_names import audited_identity, claimed_access_key
+from gateway.s3.message import ObjectAccessLogRecord
+from ops.admin.api.audited_names import claimed_access_key, format_audited_entities
 from placement.runtime.clock import SystemClock
 from tests.support.doubles.http_doubles import finished_request
 from tests.support.waiting import eventually_async
@@ -58,7 +58,10 @@ def test_unauthenticated_caller_is_not_named() -> None:
 
 
 def test_each_key_of_a_batch_has_its_line() -> None:
-    deletes = [ObjectAccess("k1", "", 204), ObjectAccess("k2", "", 403, "AccessDenied")]
+    deletes = [
+        ObjectAccessLogRecord("k1", "", 204),
+        ObjectAccessLogRecord("k2", "", 403, "AccessDenied"),
+    ]
     assert [
         (line.get("key"), line["status"]) for line in audit_entries(deletes=deletes, key="")
     ] == [
@@ -70,15 +73,15 @@ def test_each_key_of_a_batch_has_its_line() -> None:
 
 def test_admin_entries_have_names_but_no_secrets() -> None:
     account = {"name": "ada", "secret_key": "s3cret", "access_key": "KEY2"}
-    assert audited_identity(json.dumps(account).encode()) == "name=ada"
+    assert format_audited_entities(json.dumps(account).encode()) == "name=ada"
     parameters = {"UserName": "bob", "SecretAccessKey": "s3cret", "PolicyDocument": "{}"}
     action = {"account": "ada", "action": "CreateUser", "parameters": parameters}
     assert (
-        audited_identity(json.dumps(action).encode())
+        format_audited_entities(json.dumps(action).encode())
         == "account=ada action=CreateUser UserName=bob"
     )
     for odd in (b"", b"[", b"[1]", b'{"name": 5, "parameters": 3}'):
-        assert audited_identity(odd) == ""
+        assert format_audited_entities(odd) == ""
     assert claimed_access_key("AWS4-HMAC-SHA256 Credential=KEY1/2026/x, Signature=0123") == "KEY1"
 
 

@@ -7,12 +7,12 @@ from gateway.http.request_watch import (
     STATS_ENTRIES_MAX,
     WATCHER_TIMEOUT_SECONDS,
     WATCHERS_MAX,
-    RequestWatch,
+    RequestTraceCollector,
     TracedRequest,
     TraceFilter,
     TracePoll,
 )
-from ops.cli.admin.requests import drives_since, request_line
+from ops.cli.admin.requests import drive_activity_between, request_line
 from ops.monitoring.metrics import DriveCounts
 from tests.support.doubles.http_doubles import finished_request
 
@@ -34,7 +34,7 @@ class ManualClock:
 
 
 def test_watcher_gets_matching_requests_once_without_secrets() -> None:
-    watch = RequestWatch(ManualClock())  # type: ignore[arg-type]
+    watch = RequestTraceCollector(ManualClock())  # type: ignore[arg-type]
     slow = TracePoll(
         "slow", filter=TraceFilter(bucket="b", key_prefix="a/", status="5", slower_ms=100)
     )
@@ -56,7 +56,7 @@ def test_watcher_gets_matching_requests_once_without_secrets() -> None:
 
 def test_watch_is_bounded_and_expires() -> None:
     clock = ManualClock()
-    watch = RequestWatch(clock)  # type: ignore[arg-type]
+    watch = RequestTraceCollector(clock)  # type: ignore[arg-type]
     for number in range(WATCHERS_MAX + 5):
         watch.collect(TracePoll(str(number)))
     last = TracePoll(str(WATCHERS_MAX + 4))
@@ -70,7 +70,7 @@ def test_watch_is_bounded_and_expires() -> None:
 
 
 def test_counts_are_by_operation_and_bucket_and_bounded() -> None:
-    watch = RequestWatch(ManualClock())  # type: ignore[arg-type]
+    watch = RequestTraceCollector(ManualClock())  # type: ignore[arg-type]
     poll = TracePoll("top", counts=True)
     watch.collect(poll)
     for number in range(STATS_ENTRIES_MAX + 10):
@@ -112,5 +112,5 @@ def test_drive_stats_are_deltas_since_the_last_sample() -> None:
         }
     ]
     assert msgspec.to_builtins(
-        drives_since(*(msgspec.convert(one, list[DriveCounts]) for one in (before, now)))
+        drive_activity_between(*(msgspec.convert(one, list[DriveCounts]) for one in (before, now)))
     ) == [{"drive": "d1", "operations": 3, "bytes": 20, "seconds": 1}]

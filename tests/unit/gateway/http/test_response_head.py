@@ -3,8 +3,13 @@
 import pytest
 
 from gateway.http.admission import AdmissionControl
-from gateway.http.deadlines import Deadline
-from gateway.http.response_head import UnsafeHeaderError, encode_head, fixed_headers, has_body
+from gateway.http.deadlines import ProgressDeadline
+from gateway.http.response_head import (
+    UnsafeHeaderError,
+    encode_head,
+    format_shared_headers,
+    has_body,
+)
 from gateway.s3.message import S3Response
 
 
@@ -47,7 +52,7 @@ def test_204_and_304_have_neither_body_nor_length() -> None:
 
 
 def test_date_header_uses_the_http_format() -> None:
-    text = fixed_headers(now_seconds=0, host_id="h")
+    text = format_shared_headers(now_seconds=0, host_id="h")
     assert text == ("Date: Thu, 01 Jan 1970 00:00:00 GMT\r\nServer: Ostraka\r\nx-amz-id-2: h\r\n")
 
 
@@ -55,9 +60,9 @@ def test_admission_bounds_requests_and_body_memory() -> None:
     admission = AdmissionControl(
         requests_max=2, body_bytes_max=100, body_request_bytes_max=60, body_stream_bytes=20
     )
-    assert admission.cost_bytes(None) == 60
-    assert admission.cost_bytes(60) == 60
-    assert admission.cost_bytes(1000) == 20, "too long to be gathered"
+    assert admission.body_memory_cost_bytes(None) == 60
+    assert admission.body_memory_cost_bytes(60) == 60
+    assert admission.body_memory_cost_bytes(1000) == 20, "too long to be gathered"
     assert admission.enter(60)
     assert not admission.enter(60), "the body memory is fully reserved"
     assert admission.enter(40)
@@ -68,7 +73,7 @@ def test_admission_bounds_requests_and_body_memory() -> None:
 
 
 def test_deadline_expires_without_state_change_or_progress() -> None:
-    deadline = Deadline(10)
+    deadline = ProgressDeadline(10)
     assert not deadline.has_expired(0, "a", 0, 5)
     assert not deadline.has_expired(4, "a", 9, 5)
     assert deadline.has_expired(5, "a", 9, 5), "9 bytes are no progress"

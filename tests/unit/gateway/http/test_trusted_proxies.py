@@ -5,7 +5,7 @@ import time
 import pytest
 
 from gateway.http.error_responses import InvalidHttpError
-from gateway.http.trusted_proxies import UNKNOWN, ClientInfo, TrustedProxies, address_of
+from gateway.http.trusted_proxies import UNKNOWN, ClientInfo, TrustedProxies, parse_ip_address
 
 PROXIES = TrustedProxies(["10.0.0.0/8", "192.0.2.7", "2001:db8::/32"])
 PEER = ClientInfo("10.0.0.1", False)
@@ -114,4 +114,4 @@ def test_invalid_network_is_an_error() -> None:
     for text in ("example.com", "10.0.0.0/33", ""):
         with pytest.raises(ValueError, match="does not appear"):
             TrustedProxies([text])
-    assert address_of("x") is None
+    assert parse_ip_address("x") is None

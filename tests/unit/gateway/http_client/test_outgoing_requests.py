@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from gateway.domain.identity.web_tokens import read_token
+from gateway.domain.identity.web_tokens import parse_unverified_token
 from gateway.http_client.webhook import Webhook, WebhookClient
 from gateway.iam.provider_keys import ProviderKeys
 from gateway.kms.settings import VaultSettings
@@ -104,7 +104,9 @@ async def call_webhook(server, directory, times=1):
 
 
 async def call_identity_provider(server, directory):
-    await ProviderKeys(SystemClock()).get(server.url, read_token(TokenMaker().token({})))
+    await ProviderKeys(SystemClock()).get(
+        server.url, parse_unverified_token(TokenMaker().token({}))
+    )
 
 
 async def call_admin_port(server, directory):

@@ -11,12 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.domain.access import (
-    BucketRules,
+    BucketAccessRules,
     is_allowed_by_identity,
+    is_caller_trusted_directly,
     is_denied,
     is_permitted,
-    may_assume,
-    trusts_directly,
+    may_assume_role,
 )
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import USER, IamError, IamErrorCode
@@ -81,14 +81,14 @@ def test_assuming_a_role_needs_trust_and_identity_policies_to_agree(
     arn: str, trusted: Policy, own: tuple[Policy, ...], expected: bool
 ) -> None:
     caller = PolicyCaller(arn.split(":")[4], arn)
-    assert may_assume(access_request(caller), trusted, OWN_ACCOUNT, own) is expected
+    assert may_assume_role(access_request(caller), trusted, OWN_ACCOUNT, own) is expected
 
 
 def test_session_policy_limits_every_grant() -> None:
     arn = iam.session_arn(OWN_ACCOUNT, "r", "s")
     caller = PolicyCaller(OWN_ACCOUNT, arn, role_arn=ROLE)
     request = access_request(caller, "s3:GetObject", "arn:aws:s3:::b/k")
-    rules, all_of_it = BucketRules(OWN_ACCOUNT), (identity("Allow"),)
+    rules, all_of_it = BucketAccessRules(OWN_ACCOUNT), (identity("Allow"),)
     assert is_permitted(request, rules, None, all_of_it)
     assert is_permitted(request, rules, None, all_of_it, identity("Allow", "s3:Get*"))
     assert not is_permitted(request, rules, None, all_of_it, identity("Allow", "s3:Put*"))
@@ -108,14 +108,15 @@ def test_principal_matches_a_role_or_one_of_its_sessions() -> None:
         (iam.session_arn(OWN_ACCOUNT, "r", "t"), False),
     ):
         assert (
-            may_assume(access_request(caller), trust("Allow", named), OWN_ACCOUNT, ()) is expected
+            may_assume_role(access_request(caller), trust("Allow", named), OWN_ACCOUNT, ())
+            is expected
         )
 
 
 def test_provider_is_allowed_only_by_arn_but_denied_by_wildcard() -> None:
     provider = f"arn:aws:iam::{OWN_ACCOUNT}:oidc-provider/idp"
     caller = PolicyCaller(OWN_ACCOUNT, provider, federated=provider)
-    assert not trusts_directly(trust("Allow", "*"), access_request(caller))
+    assert not is_caller_trusted_directly(trust("Allow", "*"), access_request(caller))
     allowed, denied = (
         {"Effect": effect, "Principal": principal, "Action": "sts:*"}
         for effect, principal in (("Allow", {"Federated": provider}), ("Deny", "*"))
@@ -123,7 +124,7 @@ def test_provider_is_allowed_only_by_arn_but_denied_by_wildcard() -> None:
     for statements, expected in (([allowed], True), ([allowed, denied], False)):
         document = json.dumps({"Version": "2012-10-17", "Statement": statements})
         trusted = iam.read_trust_policy(document)
-        assert trusts_directly(trusted, access_request(caller)) is expected
+        assert is_caller_trusted_directly(trusted, access_request(caller)) is expected
 
 
 @pytest.mark.parametrize(
@@ -153,7 +154,7 @@ def test_invalid_trust_policies_are_rejected(change: dict[str, Any]) -> None:
     ],
 )
 def test_role_arns_are_parsed(arn: str, expected: tuple[str, str] | None) -> None:
-    assert iam.role_in_arn(arn) == expected
+    assert iam.parse_role_arn(arn) == expected
 
 
 def test_built_in_policies_are_found_by_arn() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from gateway.iam.action import ActionCall, HttpContext
+from gateway.iam.action import ActionCall, CallHttpContext
 from gateway.iam.operator_actions import run_operator_action
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import IamForm
@@ -56,7 +56,7 @@ def test_simulated_principal_uses_its_own_tags_and_arn(kind: str) -> None:
             "ResourceArns.member.1": "arn:aws:s3:::b/red/k",
             "ResourceArns.member.2": "arn:aws:s3:::b/blue/k",
         }
-        wire = HttpContext(context_of(rig), s3_request(), nothing)
+        wire = CallHttpContext(context_of(rig), s3_request(), nothing)
         call = ActionCall(rig.metadata, OWNER, IamForm(form), wire)
         response: Any = await ACTIONS["SimulatePrincipalPolicy"].handle(call)
         decisions = [each["EvalDecision"] for each in response["EvaluationResults"]]
@@ -85,7 +85,10 @@ def test_custom_policy_simulation_uses_caller_arn_not_the_requester(
         }
         admin = msgspec.structs.replace(OWNER, user="admin", fast_path_account="")
         call = ActionCall(
-            rig.metadata, admin, IamForm(form), HttpContext(context_of(rig), s3_request(), nothing)
+            rig.metadata,
+            admin,
+            IamForm(form),
+            CallHttpContext(context_of(rig), s3_request(), nothing),
         )
         response: Any = await ACTIONS["SimulateCustomPolicy"].handle(call)
         decisions = [each["EvalDecision"] for each in response["EvaluationResults"]]

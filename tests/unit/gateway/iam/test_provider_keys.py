@@ -5,7 +5,12 @@ import contextlib
 
 import pytest
 
-from gateway.domain.identity.web_tokens import ProviderKey, TokenInvalid, read_keys, read_token
+from gateway.domain.identity.web_tokens import (
+    ProviderKey,
+    TokenInvalid,
+    parse_jwk_set,
+    parse_unverified_token,
+)
 from gateway.iam import provider_keys
 from gateway.iam.provider_keys import (
     CACHE_SECONDS,
@@ -18,8 +23,8 @@ from tests.support.doubles.metadata_doubles import TestClock
 from tests.support.doubles.web_token_maker import TokenMaker
 
 MAKER = TokenMaker()
-KNOWN = read_token(MAKER.token({}, kid="r"))
-UNKNOWN = read_token(MAKER.token({}, kid="new"))
+KNOWN = parse_unverified_token(MAKER.token({}, kid="r"))
+UNKNOWN = parse_unverified_token(MAKER.token({}, kid="new"))
 URL = "https://idp.example.com"
 
 
@@ -34,7 +39,7 @@ class FakeFetcher:
         self.count += 1
         if not self.works:
             raise OSError("no route")
-        return read_keys(MAKER.jwks())
+        return parse_jwk_set(MAKER.jwks())
 
 
 @pytest.fixture

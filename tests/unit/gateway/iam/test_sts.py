@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from gateway.iam.action import ActionCall, HttpContext
+from gateway.iam.action import ActionCall, CallHttpContext
 from gateway.iam.operator_actions import run_operator_action
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import IamForm
@@ -50,7 +50,7 @@ def test_session_ends_with_the_access_key_that_requested_it(
         identity = await rig.metadata.identity(created["AccessKey"]["AccessKeyId"])
         assert identity is not None
         nothing: Any = None
-        wire = HttpContext(context_of(rig), s3_request(), nothing)
+        wire = CallHttpContext(context_of(rig), s3_request(), nothing)
         call = ActionCall(rig.metadata, identity.principal, IamForm(parameters), wire)
         response: Any = await ACTIONS[action].handle(call)
         expires_ms = parse_iso8601(response["Credentials"]["Expiration"])
@@ -82,7 +82,7 @@ def test_chained_session_ends_with_the_original_access_key() -> None:
         created: Any = await run_operator_action(rig.metadata, "root", "CreateAccessKey", until)
         identity = await rig.metadata.identity(created["AccessKey"]["AccessKeyId"])
         nothing: Any = None
-        wire = HttpContext(context_of(rig), s3_request(), nothing)
+        wire = CallHttpContext(context_of(rig), s3_request(), nothing)
         role = {"RoleArn": ROLE, "RoleSessionName": "me"}
         for action, parameters in (
             ("GetSessionToken", {}),

@@ -9,7 +9,7 @@ from gateway.domain.encryption import CustomerKey, EncryptionKind, EncryptionSpe
 from gateway.kms.customer import new_customer_data_key, unwrap_customer_data_key
 from gateway.kms.interface import KeyExists, KeyIdInvalid, KeyNotFound, KeyUnusable
 from gateway.kms.ring import STORE_KEY, KeyRing
-from gateway.metadata.errors import UnsealFailed
+from gateway.metadata.errors import SecretDecryptionFailed
 from gateway.metadata.records import EncryptionEnvelope, KmsKeyRecord, decode
 from gateway.metadata.sealing import SealingKey
 from gateway.operations.objects.copy_encryption import has_same_encryption
@@ -127,7 +127,7 @@ def test_master_keys_are_sealed_with_the_cluster_key() -> None:
     async def scenario(rings: Rings) -> None:
         await rings.ring().create("a")
         data_key = await rings.ring().new_data_key("a", b"")
-        with pytest.raises(UnsealFailed):
+        with pytest.raises(SecretDecryptionFailed):
             await rings.ring(b"d" * 32).unwrap_data_key("a", data_key.wrapped, b"")
         (stored,) = (await rings.metastore.range(Range(b"e/a"))).kvs
         record = decode(KmsKeyRecord, stored.value)

@@ -18,12 +18,12 @@ from gateway.metadata.records import (
     BucketEncryption,
     BucketRecord,
     Checksum,
+    CurrentMapEpochRecord,
     EncryptionEnvelope,
     GarbageRecord,
     KmsKeyRecord,
     KmsKeyVersion,
     ListedObject,
-    MapCurrent,
     ObjectRecord,
     PartRecord,
     PartRef,
@@ -34,7 +34,7 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
-from gateway.metadata.snapshots import RebuiltRecord, SnapshotPart, SnapshotState
+from gateway.metadata.snapshots import MetadataRebuiltRecord, SnapshotPart, SnapshotState
 from ops.history.sizes import SizeHistory, SizeSample
 from ops.history.traffic import Traffic
 
@@ -154,7 +154,7 @@ EXAMPLES: dict[str, Record] = {
         size_bytes=9000,
         log_size_bytes=100,
     ),
-    "rebuilt": RebuiltRecord(
+    "rebuilt": MetadataRebuiltRecord(
         running=False, incarnation=2, number=3, revision=120, as_of_ms=1_700_000_000_123
     ),
     "session": SessionRecord(
@@ -168,7 +168,7 @@ EXAMPLES: dict[str, Record] = {
     "upload": UploadRecord(upload_id=b"u" * 16, owner="1", initiator="1", created_ms=5),
     "part": PartRecord(data=REF, etag=bytes(16), modified_ms=1, commit_id=b"commit-3"),
     "garbage": GarbageRecord(commit_id=b"commit-1", queued_ms=9, blobs=(REF,), group=b"g" * 16),
-    "map": MapCurrent(epoch=3),
+    "map": CurrentMapEpochRecord(epoch=3),
     "encryption envelope": EncryptionEnvelope(
         kind="aws:kms",
         wrapped_key=bytes(range(64)),

@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from gateway.domain.storage.ciphertext import (
     BLOCK_PLAIN_SIZE_BYTES,
     BLOCK_STORED_SIZE_BYTES,
-    blocks_of,
+    cipher_blocks_for_range,
+    ciphertext_range,
     plain_size,
-    stored_range,
     stored_size,
 )
 from gateway.metadata.records import BlobRef
@@ -111,11 +111,11 @@ def test_the_blocks_of_a_range_cover_it_and_nothing_else(data: st.DataObject) ->
     size = data.draw(st.integers(1, 5 * P))
     offset = data.draw(st.integers(0, size - 1))
     length = data.draw(st.integers(1, size - offset))
-    blocks = list(blocks_of(offset, length, stored_size(size)))
+    blocks = list(cipher_blocks_for_range(offset, length, stored_size(size)))
     assert sum(block.take for block in blocks) == length
     assert blocks[0].number * P + blocks[0].skip == offset
     assert all(block.skip == 0 for block in blocks[1:])
-    start, stored_length = stored_range(offset, length, stored_size(size))
+    start, stored_length = ciphertext_range(offset, length, stored_size(size))
     assert start == blocks[0].number * S
     assert sum(block.stored_size_bytes for block in blocks) == stored_length
 
@@ -125,8 +125,8 @@ def test_the_blocks_of_a_range_cover_it_and_nothing_else(data: st.DataObject) ->
 def test_ciphertext_is_independent_of_the_read_size(size: int, step: int) -> None:
     data = plain(size)
     whole, digests = asyncio.run(encrypt_body(data, BlobCipher(KEY, b"s"), step))
-    assert whole == BlobCipher(KEY, b"s").seal_all(data)
-    assert BlobCipher(KEY, b"s").open_all(whole) == data
+    assert whole == BlobCipher(KEY, b"s").encrypt_blob(data)
+    assert BlobCipher(KEY, b"s").decrypt_blob(whole) == data
     once = Digests()
     once.update(data)
     assert digests.md5 == once.md5
@@ -136,7 +136,7 @@ def test_ciphertext_is_independent_of_the_read_size(size: int, step: int) -> Non
 def test_ranges_are_decrypted_for_any_buffer_size(step: int) -> None:
     async def scenario() -> None:
         data, cipher = plain(5 * P + 77), BlobCipher(KEY, b"")
-        stored = cipher.seal_all(data)
+        stored = cipher.encrypt_blob(data)
         for offset in (0, 1, P - 1, P, 3 * P + 5, len(data) - 1):
             for length in (1, 2, P, 2 * P + 1, len(data)):
                 end = min(offset + length, len(data))
@@ -150,7 +150,7 @@ def test_parts_are_decrypted_in_sequence() -> None:
     async def scenario() -> None:
         first, second = BlobCipher(KEY, b"1"), BlobCipher(KEY, b"2")
         data = plain(P + 9)
-        stored = first.seal_all(data) + second.seal_all(data)
+        stored = first.encrypt_blob(data) + second.encrypt_blob(data)
         half = len(stored) // 2
 
         class Two(Blobs):
@@ -179,21 +179,21 @@ def test_parts_are_decrypted_in_sequence() -> None:
 
 def test_misplaced_block_fails_to_decrypt() -> None:
     cipher, data = BlobCipher(KEY, b"a"), plain(3 * P)
-    stored = cipher.seal_all(data)
+    stored = cipher.encrypt_blob(data)
     swapped = stored[S : 2 * S] + stored[:S] + stored[2 * S :]
     flipped = bytes([stored[0] ^ 1]) + stored[1:]
     for wrong in (swapped, flipped, stored[: 2 * S] + stored[2 * S : -1]):
         with pytest.raises(BlobDamaged):
-            cipher.open_all(wrong)
+            cipher.decrypt_blob(wrong)
     for other in (BlobCipher(KEY, b"b"), BlobCipher(b"e" * 32, b"a")):
         with pytest.raises(BlobDamaged):
-            other.open_all(stored)
+            other.decrypt_blob(stored)
 
 
 @pytest.mark.parametrize("missing", [1, S, S + 1])
 def test_truncated_stream_is_reported_as_damage(missing: int) -> None:
     cipher = BlobCipher(KEY, b"")
-    stored = cipher.seal_all(plain(3 * P))
+    stored = cipher.encrypt_blob(plain(3 * P))
 
     async def scenario() -> None:
         pieces = [EncryptedPiece(ref(len(stored)), cipher, 0, 3 * P)]

@@ -26,11 +26,11 @@ from gateway.s3.checksums import Digests
 from gateway.s3.errors import ErrorCode, S3Error
 from placement.buffer import Buffer
 from placement.codec import checksum_bytes, codec_for
-from placement.fragment_binding import shard_seed, stripe_seed
+from placement.fragment_binding import shard_checksum_seed, stripe_checksum_seed
 from placement.ids import BlobId, DriveId, GroupId
 from placement.metastore.interface import Compare
 from placement.schemes import Scheme
-from storage_node.interface import Outcome, ShardId, StagedShard
+from storage_node.interface import ShardId, ShardOutcome, StagedShard
 from storage_node.io.shard_file import ShardFile
 from tests.support.open_files import open_files
 
@@ -85,8 +85,8 @@ def expected_shards(data: bytes, scheme: Scheme) -> list[bytes]:
     for start in range(0, len(data), size):
         fragments = codec.encode(data[start : start + size])
         for index, fragment in enumerate(fragments):
-            checksum_seed = shard_seed(BLOB, index, scheme.k) if len(data) > size else None
-            seed = stripe_seed(checksum_seed, start // size)
+            checksum_seed = shard_checksum_seed(BLOB, index, scheme.k) if len(data) > size else None
+            seed = stripe_checksum_seed(checksum_seed, start // size)
             shards[index] += checksum_bytes(fragment, seed) + bytes(fragment)
     return [bytes(shard) for shard in shards]
 
@@ -233,8 +233,8 @@ def test_full_drive_is_distinguished_from_an_io_error(
     staged = staged_in(tmp_path, len(data))
     writer = write(staged, data)
     assert staged.failed == {0, 5}
-    assert writer.outcome_of(0) is Outcome.DRIVE_FULL
-    assert writer.outcome_of(5) is Outcome.DRIVE_FAILED
+    assert writer.failed_shard_outcome(0) is ShardOutcome.DRIVE_FULL
+    assert writer.failed_shard_outcome(5) is ShardOutcome.DRIVE_FAILED
     assert contents(tmp_path, 5)[1:] == expected_shards(data, SCHEME)[1:5]
 
 
@@ -294,7 +294,7 @@ def test_cancelled_waiter_does_not_block_the_queue() -> None:
         await asyncio.sleep(0)
         leaving.cancel()
         await asyncio.wait([leaving])
-        assert pool.mark_late()
+        assert pool.exempt_slow_buffer()
         async with asyncio.timeout(1):
             other = await pool.acquire()
         leaving = asyncio.create_task(pool.acquire())

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.records import MapCurrent, encode
+from gateway.metadata.records import CurrentMapEpochRecord, encode
 from gateway.objects.errors import (
     BlobDamaged,
     BlobUnavailable,
@@ -23,7 +23,7 @@ from gateway.s3.checksums import ChecksumAlgorithm, Digests
 from placement.ids import Epoch
 from placement.schemes import Scheme
 from storage_node.formats.shard import decode_envelope
-from storage_node.interface import Outcome, ShardId
+from storage_node.interface import ShardId, ShardOutcome
 from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.object_store import (
     LARGE,
@@ -308,7 +308,7 @@ def test_drive_failing_during_a_write_is_marked_and_the_mark_is_a_precondition(
 
 def test_drive_replaced_by_a_spare_is_marked(tmp_path: Path) -> None:
     async def scenario(f: Fixture) -> None:
-        blob, plan, _ = f.store._plan(1000)
+        blob, plan, _ = f.store._plan_new_blob(1000)
         assert plan.targets == f.topology.write_order(blob)[:3]
         f.store._ids = blob + f.store._ids  # the next write gets this blob ID
         f.fail(plan.targets[0].drive_id)
@@ -360,7 +360,7 @@ def test_writes_need_at_least_m_plus_one_drives(tmp_path: Path) -> None:
 def test_write_to_a_full_store_reports_that_it_is_full(tmp_path: Path) -> None:
     async def scenario(f: Fixture) -> None:
         for drive in f.all_drives():
-            f.topology.record_outcome(drive, Outcome.DRIVE_FULL)
+            f.topology.record_outcome(drive, ShardOutcome.DRIVE_FULL)
         for size in (1000, LARGE):
             with pytest.raises(StoreFull) as raised:
                 await f.write(bytes(size))
@@ -376,7 +376,7 @@ def test_a_full_drive_takes_no_writes_and_is_still_read(tmp_path: Path) -> None:
     async def scenario(f: Fixture) -> None:
         full = f.all_drives()[0]
         stored = await f.write(bytes(50_000))
-        f.topology.record_outcome(full, Outcome.DRIVE_FULL)
+        f.topology.record_outcome(full, ShardOutcome.DRIVE_FULL)
         assert len(f.topology.writable) == 5
         assert not f.topology.unhealthy
         assert await f.read(stored) == bytes(50_000)
@@ -388,7 +388,7 @@ def test_a_full_drive_takes_no_writes_and_is_still_read(tmp_path: Path) -> None:
 
 def test_a_failed_drive_is_used_again_once_it_reports_up(tmp_path: Path) -> None:
     async def scenario(f: Fixture) -> None:
-        f.topology.record_outcome(f.all_drives()[0], Outcome.DRIVE_FAILED)
+        f.topology.record_outcome(f.all_drives()[0], ShardOutcome.DRIVE_FAILED)
         assert len(f.topology.writable) == 5
         await f.topology.poll()
         assert len(f.topology.writable) == 6
@@ -524,8 +524,8 @@ def test_commit_requires_the_map_that_placed_its_shards(size: int) -> None:
         staged = await fixture.store.stage(BytesBody(bytes(size)), size, digests)
         planned_by = fixture.topology.map_compare
         newer = dataclasses.replace(fixture.map, epoch=Epoch(2))
-        fixture.metastore.put(keys.map_epoch(Epoch(2)), newer.encode())
-        fixture.metastore.put(keys.MAP_CURRENT, encode(MapCurrent(epoch=2)))
+        fixture.metastore.put(keys.map_epoch_key(Epoch(2)), newer.encode())
+        fixture.metastore.put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=2)))
         await fixture.topology.refresh()
         stored = await fixture.store.commit(staged, b"o/owner", b"record")
         assert planned_by in stored.compares

@@ -6,7 +6,7 @@ import dataclasses
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.records import MapCurrent, encode
+from gateway.metadata.records import CurrentMapEpochRecord, encode
 from gateway.objects.errors import PlacementChanged
 from placement.cluster_map import DriveState
 from placement.ids import BlobId, Epoch
@@ -34,8 +34,8 @@ def test_shard_on_a_newly_draining_spare_is_not_acknowledged() -> None:
         newer = dataclasses.replace(
             fixture.map, epoch=Epoch(2), drives=drives, open_epochs=(Epoch(1),), lineage=(Epoch(1),)
         )
-        fixture.metastore.put(keys.map_epoch(Epoch(2)), newer.encode())
-        fixture.metastore.put(keys.MAP_CURRENT, encode(MapCurrent(epoch=2)))
+        fixture.metastore.put(keys.map_epoch_key(Epoch(2)), newer.encode())
+        fixture.metastore.put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=2)))
         with pytest.raises(PlacementChanged):
             await fixture.store.renew(staged)
         again = await fixture.store.restage(staged)

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.records import MapCurrent, encode
+from gateway.metadata.records import CurrentMapEpochRecord, encode
 from gateway.objects.topology import RETRY_SECONDS, Topology
 from ops.errors import OperationFailed
 from ops.keeper.jobs import BackgroundJobs
@@ -52,8 +52,8 @@ def map_of(epoch: int) -> Txn:
     """Return the transaction that publishes a map with this epoch."""
     drive = MapDrive(Slot(0), DriveId(b"d" * 16), "n", "h", "z")
     cluster = ClusterMap(Epoch(epoch), (drive,), Scheme(1, 0, 1 << 16))
-    current = Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=epoch)))
-    return Txn((), (Put(keys.map_epoch(Epoch(epoch)), cluster.encode()), current))
+    current = Put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=epoch)))
+    return Txn((), (Put(keys.map_epoch_key(Epoch(epoch)), cluster.encode()), current))
 
 
 def test_map_older_than_the_compacted_history_needs_only_one_watch() -> None:
@@ -79,8 +79,10 @@ def test_map_of_a_newer_format_blocks_requests_and_is_reported() -> None:
         await metastore.txn(map_of(1))
         topology = Topology({}, metastore, SystemClock())
         await topology.start()
-        newer = Put(keys.map_epoch(Epoch(2)), b"\x7f")
-        await metastore.txn(Txn((), (newer, Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=2))))))
+        newer = Put(keys.map_epoch_key(Epoch(2)), b"\x7f")
+        await metastore.txn(
+            Txn((), (newer, Put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=2)))))
+        )
         with pytest.raises(MetastoreUnavailable, match="newer version"):
             await topology.refresh()
         with pytest.raises(OperationFailed, match="newer version"):

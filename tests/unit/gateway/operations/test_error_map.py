@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from gateway.context import Context
-from gateway.failures import classify_failure
+from gateway.failures import convert_failure_to_s3_error
 from gateway.http.message import HttpRequest
 from gateway.iam.service import IamService
 from gateway.metadata.errors import MetadataError, NoSuchBucket, NoSuchKey
@@ -59,7 +59,7 @@ def test_unreadable_data_is_not_counted_as_a_bug(
     error: Exception, code: ErrorCode, caplog: pytest.LogCaptureFixture
 ) -> None:
     http = HttpRequest("GET", b"/b/k", {}, b"", False, "", 0.0, "id")  # type: ignore[arg-type]
-    result = classify_failure(http, error)
+    result = convert_failure_to_s3_error(http, error)
     assert result.code is code
     assert result.message != code.message  # the message includes the remedy
     assert (http.met_bug, http.met_unreadable) == (False, True)

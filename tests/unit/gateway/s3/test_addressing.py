@@ -13,7 +13,7 @@ from gateway.s3.addressing import (
     is_bucket_name,
     parse_address,
     parse_query,
-    split_target,
+    split_path_and_query,
 )
 from gateway.s3.errors import ErrorCode, S3Error
 
@@ -116,7 +116,7 @@ def code_of(call: Callable[[], object]) -> ErrorCode | None:
 
 
 def test_query_arguments() -> None:
-    assert split_target(b"/b/k?a=b?c") == (b"/b/k", b"a=b?c")
+    assert split_path_and_query(b"/b/k?a=b?c") == (b"/b/k", b"a=b?c")
     assert parse_query(b"") == {}
     assert parse_query(b"uploads") == {"uploads": ""}
     assert parse_query(b"a=1&a=2&&b=x%3Dy%26&c=d+e%2B&=z") == {

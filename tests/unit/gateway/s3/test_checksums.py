@@ -17,7 +17,7 @@ from gateway.s3.checksums import (
     compute_checksum,
     format_checksum,
     full_object_checksum,
-    upload_checksum,
+    parse_upload_checksum_headers,
 )
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.payload import BytesBody, buffer_unsized_body, make_payload
@@ -80,16 +80,16 @@ def test_composite_checksums() -> None:
 
 def test_upload_checksums() -> None:
     algorithm, kind = "x-amz-checksum-algorithm", "x-amz-checksum-type"
-    assert upload_checksum({}) is None
-    assert upload_checksum({algorithm: "crc32"}) == (
+    assert parse_upload_checksum_headers({}) is None
+    assert parse_upload_checksum_headers({algorithm: "crc32"}) == (
         ChecksumAlgorithm.CRC32,
         ChecksumType.COMPOSITE,
     )
-    assert upload_checksum({algorithm: "CRC64NVME"}) == (
+    assert parse_upload_checksum_headers({algorithm: "CRC64NVME"}) == (
         ChecksumAlgorithm.CRC64NVME,
         ChecksumType.FULL_OBJECT,
     )
-    assert upload_checksum({algorithm: "XXHASH3"}) == (
+    assert parse_upload_checksum_headers({algorithm: "XXHASH3"}) == (
         ChecksumAlgorithm.XXHASH3,
         ChecksumType.COMPOSITE,
     )
@@ -103,7 +103,7 @@ def test_upload_checksums() -> None:
         ({algorithm: "CRC32", kind: "HALF"}, "Value for x-amz-checksum-type header is invalid"),
     ):
         with pytest.raises(S3Error, match=message) as caught:
-            upload_checksum(headers)
+            parse_upload_checksum_headers(headers)
         assert caught.value.code is ErrorCode.INVALID_REQUEST
 
 

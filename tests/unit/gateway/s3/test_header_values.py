@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.headers import (
     ETags,
-    content_headers,
     encode_rfc2047,
+    extract_content_headers,
     format_http_date,
     format_iso8601,
     parse_copy_range,
@@ -173,12 +173,15 @@ def test_metadata_outside_ascii_becomes_encoded_words() -> None:
 
 
 def test_content_headers() -> None:
-    assert content_headers({}) == ("", ())
-    assert content_headers({"content-type": "binary/octet-stream"}) == ("", ())
+    assert extract_content_headers({}) == ("", ())
+    assert extract_content_headers({"content-type": "binary/octet-stream"}) == ("", ())
     headers = {"content-type": "a/b", "content-encoding": "gzip, aws-chunked", "expires": "x"}
-    assert content_headers(headers) == ("a/b", (("content-encoding", "gzip"), ("expires", "x")))
+    assert extract_content_headers(headers) == (
+        "a/b",
+        (("content-encoding", "gzip"), ("expires", "x")),
+    )
     for value in ("aws-chunked", "aws-chunked,aws-chunked"):
-        assert content_headers({"content-encoding": value}) == ("", ())
+        assert extract_content_headers({"content-encoding": value}) == ("", ())
 
 
 def test_response_overrides() -> None:

@@ -10,10 +10,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.operations.objects.post_object import form_fields, header_fields, redirect_url
+from gateway.operations.objects.post_object import (
+    build_success_redirect_url,
+    decode_form_fields,
+    form_fields_to_headers,
+)
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.post_policy import parse_policy
-from gateway.s3.post_signature import form_session_token, parse_post_claim
+from gateway.s3.post_signature import form_session_token, parse_form_signature
 from tests.support.doubles.post_forms import policy, signed_v2, signed_v4
 
 LATER = "2999-01-01T00:00:00Z"
@@ -168,7 +172,7 @@ def test_random_text_is_parsed_or_rejected(text: str) -> None:
 @pytest.mark.parametrize("sign", [signed_v2, signed_v4])
 def test_a_signature_proves_the_secret_and_covers_the_policy(sign: Any) -> None:
     fields = {name.lower(): value for name, value in sign("AK/1", "secret", [])}
-    claim = parse_post_claim(fields, "us-east-1")
+    claim = parse_form_signature(fields, "us-east-1")
     assert claim is not None
     assert claim.access_key == "AK/1"
     claim.verify("secret", time.time())
@@ -191,7 +195,7 @@ def test_a_signature_of_version_4_is_valid_for_seven_days() -> None:
         (signed_v2, week + 60, True),
     ):
         fields = {name.lower(): value for name, value in sign("AK", "secret", [])}
-        claim = parse_post_claim(fields, "us-east-1")
+        claim = parse_form_signature(fields, "us-east-1")
         assert claim is not None
         if is_valid:
             claim.verify("secret", time.time() + seconds)
@@ -207,15 +211,15 @@ def test_every_signature_field_is_required(sign: Any) -> None:
     for name in fields:
         left = {other: value for other, value in fields.items() if other != name}
         with pytest.raises(S3Error) as raised:
-            parse_post_claim(left, "us-east-1")
+            parse_form_signature(left, "us-east-1")
         assert raised.value.code is ErrorCode.INVALID_ARGUMENT
         assert name in raised.value.message.lower()
 
 
 def test_unsigned_form_is_anonymous_and_malformed_credentials_are_rejected() -> None:
-    assert parse_post_claim({"key": "k"}, "us-east-1") is None
+    assert parse_form_signature({"key": "k"}, "us-east-1") is None
     with pytest.raises(S3Error) as raised:
-        parse_post_claim({"key": "k", "policy": policy([])}, "us-east-1")
+        parse_form_signature({"key": "k", "policy": policy([])}, "us-east-1")
     assert raised.value.code is ErrorCode.ACCESS_DENIED
     fields = {name.lower(): value for name, value in signed_v4("AK", "secret", [])}
     for change in (
@@ -227,7 +231,7 @@ def test_unsigned_form_is_anonymous_and_malformed_credentials_are_rejected() -> 
         {"signature": "both"},
     ):
         with pytest.raises(S3Error) as raised:
-            parse_post_claim({**fields, **change}, "us-east-1")
+            parse_form_signature({**fields, **change}, "us-east-1")
         assert raised.value.code is ErrorCode.INVALID_ARGUMENT, change
     with pytest.raises(S3Error) as raised:
         form_session_token({**fields, "x-amz-security-token": "t"}, "AK")
@@ -241,28 +245,28 @@ def test_filename_variable_expands_to_the_base_name_outside_the_policy() -> None
         ("x-amz-meta-n", b"${filename}"),
     ]
     for path in ("a.txt", "/home/me/a.txt", r"C:\me\a.txt"):
-        assert form_fields(fields, path) == {
+        assert decode_form_fields(fields, path) == {
             "key": "u/a.txt",
             "policy": "${filename}",
             "x-amz-meta-n": "a.txt",
         }
-    assert form_fields(fields, "")["key"] == "u/"
-    assert form_fields(fields, None)["key"] == "u/${filename}"
+    assert decode_form_fields(fields, "")["key"] == "u/"
+    assert decode_form_fields(fields, None)["key"] == "u/${filename}"
 
 
 def test_repeated_fields_are_joined_with_commas() -> None:
     fields = [("x-amz-meta-tag", b"Ninja"), ("key", b"k"), ("x-amz-meta-tag", b"${filename}")]
-    assert form_fields(fields, "a.txt") == {"x-amz-meta-tag": "Ninja,a.txt", "key": "k"}
+    assert decode_form_fields(fields, "a.txt") == {"x-amz-meta-tag": "Ninja,a.txt", "key": "k"}
 
 
 def test_non_text_fields_are_rejected() -> None:
     with pytest.raises(S3Error) as raised:
-        form_fields([("a", b"\xff")], "")
+        decode_form_fields([("a", b"\xff")], "")
     assert raised.value.code is ErrorCode.INVALID_ARGUMENT
 
 
 def test_fields_become_headers_only_if_valid() -> None:
-    assert header_fields(
+    assert form_fields_to_headers(
         {"acl": "private", "key": "k", "x-amz-meta-a": " é ", "policy": "p", "x-amz-date": "d"}
     ) == {"x-amz-acl": "private", "x-amz-meta-a": "Ã©"}
     for field, value in (
@@ -272,14 +276,17 @@ def test_fields_become_headers_only_if_valid() -> None:
         ("x-amz-meta-é", "1"),
     ):
         with pytest.raises(S3Error) as raised:
-            header_fields({field: value})
+            form_fields_to_headers({field: value})
         assert raised.value.code is ErrorCode.INVALID_ARGUMENT
 
 
 def test_redirect_includes_bucket_key_and_etag() -> None:
     query = "bucket=b&key=a%2F%20%26&etag=%22e%22"
-    assert redirect_url("http://h/p", "b", "a/ &", '"e"') == f"http://h/p?{query}"
-    assert redirect_url("https://h/p?x=1#f", "b", "a/ &", '"e"') == f"https://h/p?x=1&{query}#f"
+    assert build_success_redirect_url("http://h/p", "b", "a/ &", '"e"') == f"http://h/p?{query}"
+    assert (
+        build_success_redirect_url("https://h/p?x=1#f", "b", "a/ &", '"e"')
+        == f"https://h/p?x=1&{query}#f"
+    )
     for target in (
         "",
         "p",
@@ -289,4 +296,4 @@ def test_redirect_includes_bucket_key_and_etag() -> None:
         "http://[",
         "http://é/",
     ):
-        assert redirect_url(target, "b", "k", "e") is None
+        assert build_success_redirect_url(target, "b", "k", "e") is None

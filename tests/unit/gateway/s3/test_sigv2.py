@@ -13,7 +13,7 @@ from botocore.credentials import Credentials
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.s3.authentication import parse_claim
+from gateway.s3.authentication import parse_unverified_signature
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request
 from gateway.s3.signature import VerifiedSignature
@@ -48,7 +48,7 @@ def presigned(
 def verify(
     request: S3Request, *, secret: str = SECRET, now: float | None = None
 ) -> VerifiedSignature:
-    claim = parse_claim(request, region="us-east-1")
+    claim = parse_unverified_signature(request, region="us-east-1")
     assert claim is not None
     assert claim.access_key == ACCESS_KEY
     return claim.verify(secret, time.time() if now is None else now)

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from gateway.s3 import sigv4
 from gateway.s3.addressing import parse_address
-from gateway.s3.authentication import parse_claim
+from gateway.s3.authentication import parse_unverified_signature
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request
 from gateway.s3.signature import VerifiedSignature
@@ -45,7 +45,7 @@ def presigned(
 def verify(
     request: S3Request, *, secret: str = SECRET, now: float | None = None, region: str = "us-east-1"
 ) -> VerifiedSignature:
-    claim = parse_claim(request, region=region)
+    claim = parse_unverified_signature(request, region=region)
     assert claim is not None
     assert claim.access_key == ACCESS_KEY
     return claim.verify(secret, time.time() if now is None else now)
@@ -262,7 +262,7 @@ def test_a_presigned_url_may_come_with_a_payload_hash_that_it_does_not_sign() ->
 
 def signed_at(request: S3Request) -> int:
     stamp = request.headers.get("x-amz-date") or request.query["X-Amz-Date"]
-    seconds = sigv4.timestamp_seconds(stamp)
+    seconds = sigv4.parse_sigv4_timestamp(stamp)
     assert seconds is not None
     return seconds
 
@@ -320,7 +320,7 @@ def test_malformed_authorization(authorization: str, code: ErrorCode | None) -> 
     request = signed("GET", "http://h/b/k")
     request.headers["authorization"] = authorization
     with pytest.raises(S3Error) as caught:
-        parse_claim(request, region="us-east-1")
+        parse_unverified_signature(request, region="us-east-1")
     assert caught.value.code is (code or ErrorCode.AUTHORIZATION_HEADER_MALFORMED)
 
 
@@ -330,16 +330,18 @@ def test_random_authorization_never_crashes(text: str, date: str) -> None:
     request.headers["authorization"] = "AWS4-HMAC-SHA256 " + text
     request.headers["x-amz-date"] = date
     with pytest.raises(S3Error):
-        parse_claim(request, region="us-east-1")
+        parse_unverified_signature(request, region="us-east-1")
 
 
 def test_no_signature_is_anonymous_and_two_are_rejected() -> None:
     request = signed("GET", "http://h/b/k")
     request.query["X-Amz-Algorithm"] = "AWS4-HMAC-SHA256"
     assert code_of(request) is ErrorCode.INVALID_ARGUMENT
-    assert parse_claim(request_of("GET", "http://h/b", {}), region="us-east-1") is None
+    assert (
+        parse_unverified_signature(request_of("GET", "http://h/b", {}), region="us-east-1") is None
+    )
     anonymous = request_of("GET", "http://h/b", {"Authorization": ""})
-    assert parse_claim(anonymous, region="us-east-1") is None
+    assert parse_unverified_signature(anonymous, region="us-east-1") is None
 
 
 def test_missing_signature_parts_are_rejected() -> None:

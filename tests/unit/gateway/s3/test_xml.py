@@ -9,9 +9,9 @@ from gateway.s3 import elements
 from gateway.s3.documents.requests import (
     BucketConfiguration,
     CompletedPart,
-    parse_complete,
+    parse_completed_parts,
     parse_create_bucket,
-    parse_delete,
+    parse_delete_objects_body,
 )
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.xml import NAMESPACE, document, element, escape, optional_element
@@ -26,15 +26,17 @@ def delete_of(*keys: str, ns: str = NS, tail: str = "") -> bytes:
 
 def test_delete_document_is_parsed() -> None:
     for ns in (NS, "", 'xmlns="http://other/"'):
-        found = parse_delete(delete_of("a<&b", " x ", ns=ns, tail="<Quiet>true</Quiet>"))
+        found = parse_delete_objects_body(
+            delete_of("a<&b", " x ", ns=ns, tail="<Quiet>true</Quiet>")
+        )
         assert [entry.key for entry in found.objects] == ["a<&b", " x "]
         assert found.quiet
     body = b"<?xml version='1.0'?><!-- c --><Delete><Object><Key>k</Key><VersionId>null</VersionId><ETag>e</ETag></Object></Delete>"
-    found = parse_delete(body)
+    found = parse_delete_objects_body(body)
     assert found.objects[0].version_id == "null"
     assert found.objects[0].etag == "e"
     assert not found.quiet
-    assert len(parse_delete(delete_of(*["k"] * 1000)).objects) == 1000
+    assert len(parse_delete_objects_body(delete_of(*["k"] * 1000)).objects) == 1000
 
 
 @pytest.mark.parametrize("key", ["a\x01\ufffe<&b", "\uffff", "\x00\r\n\U0010ffff"])
@@ -42,7 +44,7 @@ def test_delete_document_accepts_keys_that_are_invalid_in_xml(key: str) -> None:
     written = key.replace("&", "&amp;").replace("<", "&lt;").replace("\r", "&#13;")
     as_they_are = f"<Delete><Object><Key>{written}</Key></Object></Delete>".encode()
     for body in (as_they_are, delete_of(key, "other")):
-        assert parse_delete(body).objects[0].key == key
+        assert parse_delete_objects_body(body).objects[0].key == key
 
 
 BAD_DELETES = [
@@ -82,13 +84,13 @@ BAD_DELETES = [
 @pytest.mark.parametrize("body", BAD_DELETES)
 def test_invalid_documents_are_rejected(body: bytes) -> None:
     with pytest.raises(S3Error) as caught:
-        parse_delete(body)
+        parse_delete_objects_body(body)
     assert caught.value.code is ErrorCode.MALFORMED_XML
 
 
 @given(st.binary(max_size=200))
 def test_random_documents_are_malformed(body: bytes) -> None:
-    for parse in (parse_delete, parse_complete):
+    for parse in (parse_delete_objects_body, parse_completed_parts):
         with pytest.raises(S3Error) as caught:
             parse(body)
         assert caught.value.code is ErrorCode.MALFORMED_XML
@@ -98,7 +100,7 @@ def test_document_truncated_anywhere_is_malformed() -> None:
     body = delete_of("a", "b")
     for end in range(len(body)):
         with pytest.raises(S3Error):
-            parse_delete(body[:end])
+            parse_delete_objects_body(body[:end])
 
 
 def test_complete_multipart_upload_document_is_parsed() -> None:
@@ -107,12 +109,12 @@ def test_complete_multipart_upload_document_is_parsed() -> None:
         "<ChecksumCRC32>AAAAAA==</ChecksumCRC32></Part><Part><PartNumber> 3 </PartNumber>"
         "<ETag>f</ETag></Part></CompleteMultipartUpload>"
     )
-    assert parse_complete(body.encode()) == (
+    assert parse_completed_parts(body.encode()) == (
         CompletedPart(1, '"e"', {"ChecksumCRC32": "AAAAAA=="}),
         CompletedPart(3, "f", {}),
     )
     older = body.replace("CompleteMultipartUpload", "MultipartUpload")
-    assert parse_complete(older.encode()) == parse_complete(body.encode())
+    assert parse_completed_parts(older.encode()) == parse_completed_parts(body.encode())
     for part in (
         "",
         "<Part/>",
@@ -123,7 +125,9 @@ def test_complete_multipart_upload_document_is_parsed() -> None:
         "<Port/>",
     ):
         with pytest.raises(S3Error):
-            parse_complete(f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode())
+            parse_completed_parts(
+                f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>".encode()
+            )
 
 
 def test_create_bucket_document_is_parsed() -> None:

@@ -14,7 +14,7 @@ from ops.config.credentials import Credentials, Secret
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
 from placement.cluster_map import ClusterMap
-from placement.membership.registrar import Registrar
+from placement.membership.registrar import NodeRegistrar
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
 from tests.support.doubles.membership import drive, node
@@ -28,7 +28,7 @@ def test_init_timeout_reports_the_missing_drives(monkeypatch: pytest.MonkeyPatch
             return metastore, None
 
         monkeypatch.setattr(cluster_admin, "open_cluster", opened)
-        registrar = Registrar(metastore, node(), SystemClock())
+        registrar = NodeRegistrar(metastore, node(), SystemClock())
         await registrar.start([drive()])
         settings = ClusterSettings(etcd=[], cluster_key=bytes(32))
         credentials = Credentials("an-access-key", Secret("a-secret-of-some-length"))
@@ -82,7 +82,7 @@ def test_drives_with_data_get_a_new_map_only_with_discard_data(
 
         monkeypatch.setattr(cluster_admin, "open_cluster", opened)
         monkeypatch.setattr(metastore, "close", stays_open)
-        registrar = Registrar(metastore, node(), SystemClock())
+        registrar = NodeRegistrar(metastore, node(), SystemClock())
         await registrar.start([msgspec.structs.replace(drive(), holds_shards=True)])
         settings = ClusterSettings(etcd=[], cluster_key=bytes(32))
         credentials = Credentials("AN_ACCESS_KEY", Secret("a-secret-of-some-length"))

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from ops.admin import doctor
-from ops.admin.doctor import CHECKS, Disk, DoctorInputs, run_checks, runbook_path
-from ops.admin.doctor_inputs import certificate_days, is_clock_synchronized
+from ops.admin.doctor import CHECKS, DoctorInputs, FilesystemInfo, run_checks, runbook_path
+from ops.admin.doctor_inputs import days_until_certificates_expire, is_clock_synchronized
 from ops.config.process_settings import ProcessSettings
-from ops.health.inputs import Etcd, EtcdMember, LocalMetadata
+from ops.health.inputs import EtcdMember, LocalMetadata, ObservedEtcdState
 from tests.support.doubles.certificates import certificate_for_loopback
 from tests.support.doubles.health_inputs import cluster, machine, response
 
@@ -28,8 +28,10 @@ def cluster_inputs(**more):
     return {"status": response(cluster("uu uu uu", **more))}
 
 
-def disk(path: str, device: int, filesystem: str = "xfs", free_share: float = 0.5) -> Disk:
-    return Disk(path=path, device=device, filesystem=filesystem, free_share=free_share)
+def disk(
+    path: str, device: int, filesystem: str = "xfs", free_share: float = 0.5
+) -> FilesystemInfo:
+    return FilesystemInfo(path=path, device=device, filesystem=filesystem, free_share=free_share)
 
 
 def test_healthy_store_has_no_findings() -> None:
@@ -40,12 +42,16 @@ def test_healthy_store_has_no_findings() -> None:
 @pytest.mark.parametrize(
     ("overrides", "check", "message"),
     [
-        (cluster_inputs(metadata=Etcd(members=ONE_DOWN)), "etcd", "etcd member m2 is down"),
+        (
+            cluster_inputs(metadata=ObservedEtcdState(members=ONE_DOWN)),
+            "etcd",
+            "etcd member m2 is down",
+        ),
         (cluster_inputs(clock_offsets={"m1": 0, "m2": 7200, "m3": 0}), "clocks", "m2 differs"),
         ({"clock_is_kept": False}, "clocks", "start chrony"),
         ({"clocks": {"m2": -3.0, "m1": 0.2}}, "clocks", "the clock of m2 is 3.0 s behind"),
         ({"etcd_version": "3.5.9"}, "etcd", "etcd 3.5.9 may"),
-        (cluster_inputs(metadata=Etcd(is_full=True)), "etcd", "etcd is full"),
+        (cluster_inputs(metadata=ObservedEtcdState(is_full=True)), "etcd", "etcd is full"),
         ({"status": drives(metadata=FULL_DISK)}, "space", "The disk of /srv, which holds"),
         ({"status": drives("uuuuuf")}, "space", "is full: /mnt/d6"),
         ({"disks": (disk("/srv", 9, free_share=0.02),)}, "space", "the disk of /srv has 2% free"),
@@ -86,8 +92,8 @@ def test_every_page_that_a_check_links_to_exists() -> None:
 def test_certificates_are_read_from_their_files(tmp_path: Path) -> None:
     certificate, _ = certificate_for_loopback(tmp_path)
     settings = ProcessSettings(role="keeper", cluster_key=b"", tls_cert=str(certificate))
-    (days,) = certificate_days(settings, 0.0).values()
+    (days,) = days_until_certificates_expire(settings, 0.0).values()
     assert days > 20_000
     settings = msgspec.structs.replace(settings, tls_cert=str(tmp_path / "none.pem"))
-    assert certificate_days(settings, 0.0) == {str(tmp_path / "none.pem"): -1.0}
+    assert days_until_certificates_expire(settings, 0.0) == {str(tmp_path / "none.pem"): -1.0}
     assert is_clock_synchronized() in (True, False)

@@ -5,11 +5,11 @@ import pytest
 from ops.admin.drives.plans import plan_change
 from ops.admin.drives.shares import (
     example_placements,
+    map_with_extra_drive,
+    map_with_extra_machine,
     preferred_drives,
-    shares_of,
+    shard_fraction_by_drive,
     unreadable_share_without,
-    with_another_drive,
-    with_another_machine,
 )
 from placement.cluster_map import ClusterMap
 from placement.hashing import Placement
@@ -30,7 +30,7 @@ def hosts(count: int, drives: int = 3) -> ClusterMap:
 
 def test_shares_follow_drive_sizes_and_add_up_to_one() -> None:
     now = hosts(4)
-    shares = shares_of(preferred_drives(Placement(now)))
+    shares = shard_fraction_by_drive(preferred_drives(Placement(now)))
     assert sum(shares.values()) == pytest.approx(1)
     small, _, large = (shares[drive] for drive in ids(0, 1, 2))
     assert large > 2 * small
@@ -41,18 +41,18 @@ def test_shares_follow_drive_sizes_and_add_up_to_one() -> None:
 
 def test_adding_a_machine_moves_only_its_share() -> None:
     now = hosts(4)
-    plan = plan_change(now, with_another_machine(now), [])
+    plan = plan_change(now, map_with_extra_machine(now), [])
     known = {drive.drive_id for drive in now.drives}
     assert plan.moved_share == pytest.approx(1 / 5, abs=0.02)
     to_new = sum(part for drive, part in plan.received.items() if drive not in known)
     assert to_new / plan.moved_share > 0.9
     moving = drain(hosts(5), ids(0))
-    assert len(with_another_machine(moving).drives) == 18, "also while something moves"
+    assert len(map_with_extra_machine(moving).drives) == 18, "also while something moves"
 
 
 def test_added_drive_joins_the_only_machine() -> None:
     now = first_map([record(n, "local") for n in range(6)], Scheme(4, 2), 4096)
-    plan = plan_change(now, with_another_drive(now), [])
+    plan = plan_change(now, map_with_extra_drive(now), [])
     assert plan.moved_share == pytest.approx(1 / 7, abs=0.01)
     assert {drive.host for drive in plan.new.drives} == {"local"}
 

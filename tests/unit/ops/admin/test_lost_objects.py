@@ -81,7 +81,7 @@ def run(scenario: Callable[[Store], Awaitable[None]]) -> None:
         cluster.map = cluster.placement.map  # type: ignore[attr-defined]
         for number in range(40):
             await cluster.store(number, 1 if number % 2 else 4, 1000)
-        first = keys.object_(BucketId(bytes(8)), b"0")
+        first = keys.current_object_key(BucketId(bytes(8)), b"0")
         (kv,) = await cluster.metastore.get_many([first])
         assert kv is not None
         older = [Put(keys.version(first, order), kv.value) for order in range(1, 6)]
@@ -143,7 +143,7 @@ def test_object_replaced_deleted_or_moved_during_the_search_is_not_lost() -> Non
 
         async def replaced() -> None:
             for number in range(40):
-                key = keys.object_(BucketId(bytes(8)), b"%d" % number)
+                key = keys.current_object_key(BucketId(bytes(8)), b"%d" % number)
                 await metastore.txn(Txn((), (DeleteRange(key),)))
 
         async def moved() -> None:
@@ -173,14 +173,16 @@ def test_multipart_object_is_reported_by_its_worst_part() -> None:
         )
         parts = [PartRef(number=n, data=ref) for n, ref in enumerate(coded[:3], 1)]
         store.blobs[manifest.blob] = encode_parts(parts)
-        (kv,) = await store.cluster.metastore.get_many([keys.object_(BucketId(bytes(8)), b"1")])
+        (kv,) = await store.cluster.metastore.get_many(
+            [keys.current_object_key(BucketId(bytes(8)), b"1")]
+        )
         assert kv is not None
         plain = decode(ObjectRecord, kv.value)
         listed = ObjectRecord(
             owner="1", group=plain.group, size_bytes=1, etag=b"", modified_ms=0, commit_id=b"",
             manifest=manifest,
         )  # fmt: skip
-        key = keys.object_(BucketId(b"f" * 8), b"listed")
+        key = keys.current_object_key(BucketId(b"f" * 8), b"listed")
         await store.cluster.metastore.txn(Txn((), (Put(key, encode(listed)),)))
         assert await store.all("none") == ([], 1)
         store.cluster.wipe(GONE[0], GONE[1])
@@ -209,7 +211,7 @@ def test_empty_object_is_never_lost() -> None:
             owner="1", group=empty.blob, size_bytes=0, etag=b"", modified_ms=0, commit_id=b"",
             data=empty,
         )  # fmt: skip
-        key = keys.object_(BucketId(b"f" * 8), b"empty")
+        key = keys.current_object_key(BucketId(b"f" * 8), b"empty")
         await store.cluster.metastore.txn(Txn((), (Put(key, encode(record)),)))
         assert await store.all("none") == ([], 1)  # though no drive has a copy
 

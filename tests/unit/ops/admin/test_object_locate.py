@@ -20,7 +20,7 @@ from storage_node.interface import DriveReport
 from tests.support.doubles.repair_cluster import Cluster
 
 BUCKET = BucketId(bytes(8))
-PARTS = keys.object_(BUCKET, b"parts")
+PARTS = keys.current_object_key(BUCKET, b"parts")
 
 
 class Store:
@@ -30,7 +30,9 @@ class Store:
         self.cluster = cluster
         cluster.map = cluster.placement.map  # type: ignore[attr-defined]
         cluster.write_order = cluster.placement.write_order  # type: ignore[attr-defined]
-        entry = SimpleNamespace(object_key=lambda key: keys.object_(BUCKET, key.encode()))
+        entry = SimpleNamespace(
+            object_key=lambda key: keys.current_object_key(BUCKET, key.encode())
+        )
         clients: Any = SimpleNamespace(
             clock=cluster.clock,
             metastore=cluster.metastore,

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from gateway.domain.replication import ReplicationTarget, target_of
+from gateway.domain.replication import ReplicationTarget, parse_destination_arn
 from gateway.metadata.settings.remotes import (
     REMOTES_MAX,
     NoSuchRemote,
@@ -71,14 +71,14 @@ def test_a_remote_lasts_until_it_is_replaced_or_deleted() -> None:
         rig = Rig()
         remotes = rig.metadata.remotes
         first = await remotes.create("other", URL, "AKIA", "olive-secret")
-        assert (first.region, remotes.secret_of(first)) == ("us-east-1", "olive-secret")
+        assert (first.region, remotes.decrypt_secret_key(first)) == ("us-east-1", "olive-secret")
         with pytest.raises(RemoteExists):
             await remotes.create("other", "http://elsewhere", "AKIA", "fig")
         assert await remotes.read("other") == first
         await remotes.create("other", URL, "AKIB", "fig", "eu-west-1", replace=True)
         (changed,) = await remotes.list()
         assert (changed.access_key, changed.region) == ("AKIB", "eu-west-1")
-        assert remotes.secret_of(changed) == "fig"
+        assert remotes.decrypt_secret_key(changed) == "fig"
         stored = await rig.memory.range(Range(b"\x00", b"\xff"))
         assert not any(b"olive" in kv.value or b"fig" in kv.value for kv in stored.kvs)
         await remotes.delete("other")
@@ -105,6 +105,6 @@ def test_reported_arn_names_a_bucket_of_the_remote() -> None:
     async def run() -> None:
         remotes = RemoteService(Rig().metadata)
         view = await remotes.create("other", URL, "AKIA", "secret", "us-east-1", replace=False)
-        assert target_of(view.arn) == ReplicationTarget("other", "BUCKET")
+        assert parse_destination_arn(view.arn) == ReplicationTarget("other", "BUCKET")
 
     asyncio.run(run())

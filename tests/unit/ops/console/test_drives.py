@@ -10,8 +10,8 @@ import pytest
 
 from ops.admin.drives.edits import require_empty
 from ops.admin.drives.models import DriveList
-from ops.admin.drives.out import find_lost_drives, out_warnings
-from ops.admin.drives.plans import map_warnings
+from ops.admin.drives.out import drive_loss_warnings, find_lost_drives
+from ops.admin.drives.plans import redundancy_warnings
 from ops.admin.drives.views import DriveView
 from ops.admin.errors import Notice
 from ops.admin.status import DriveStatus
@@ -143,7 +143,10 @@ def test_every_drive_notice_has_a_translation(tmp_path: Path) -> None:
         Scheme(4, 2),
         16,
     )
-    notices = [*map_warnings(lone), *map_warnings(dataclasses.replace(lone, scheme=Scheme(6, 0)))]
+    notices = [
+        *redundancy_warnings(lone),
+        *redundancy_warnings(dataclasses.replace(lone, scheme=Scheme(6, 0))),
+    ]
     (tmp_path / "file").touch()
     for path in (tmp_path / "nowhere", tmp_path):
         with pytest.raises(StoreDirectoryError) as refused:
@@ -153,7 +156,7 @@ def test_every_drive_notice_has_a_translation(tmp_path: Path) -> None:
         DriveView(one.drive_id, one.slot, "", "", "", "/d", "up", condition, 9, 9, 9)
         for one, condition in zip(lone.drives, ["silent"] * 3 + ["up"] * 3, strict=True)
     ]
-    notices += out_warnings(lone, seen, seen[:3])
+    notices += drive_loss_warnings(lone, seen, seen[:3])
     for rejected_change in (
         lambda: drain(lone, [lone.drives[0].drive_id]),
         lambda: find_lost_drives(seen, ["5"]),

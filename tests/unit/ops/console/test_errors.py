@@ -5,7 +5,7 @@ import pytest
 from gateway.domain.identity.iam import IamErrorCode
 from gateway.s3.errors import ErrorCode
 from ops.console.errors import describe_error
-from ops.text.language import DEFAULT_LANGUAGE, has_text, languages, set_language
+from ops.text.language import DEFAULT_LANGUAGE, has_translation, languages, set_language
 
 NEVER_DISPLAYED = {
     *("InvalidToken", "AuthorizationHeaderMalformed", "AuthorizationQueryParametersError"),
@@ -26,7 +26,7 @@ NEVER_DISPLAYED = {
 
 def test_every_error_that_users_can_see_has_a_text() -> None:
     codes = {str(error.value[0]) for error in (*ErrorCode, *IamErrorCode)}
-    missing = {code for code in codes if not has_text(f"errors.{code}")}
+    missing = {code for code in codes if not has_translation(f"errors.{code}")}
     is_absence = {code for code in missing if code.startswith("NoSuch") or "NotFound" in code}
     assert missing - is_absence == NEVER_DISPLAYED
 

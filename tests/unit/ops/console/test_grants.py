@@ -5,7 +5,13 @@ import re
 
 import pytest
 
-from ops.console.access_grants import Grant, folder_policy, folder_prefix, grant_name, parse_grant
+from ops.console.access_grants import (
+    Grant,
+    folder_policy,
+    folder_prefix,
+    grant_policy_name,
+    parse_grant,
+)
 from ops.console.pages.principals import PrincipalPages
 from ops.console.store import ConsoleError
 from tests.support.doubles.metadata_doubles import TestClock
@@ -35,7 +41,7 @@ def test_typed_folder_names_are_normalized() -> None:
 
 def test_each_folder_has_a_distinct_policy_name() -> None:
     folders = ("", "x/a b/", "x/a-b/", "x-a/b/", "x/ä b/", "отчёты/", "фото/", "x" * 500, "x" * 501)
-    names = {grant_name("b", folder, may) for folder in folders for may in ("read", "write")}
+    names = {grant_policy_name("b", folder, may) for folder in folders for may in ("read", "write")}
     assert len(names) == 2 * len(folders)
     for name in names:
         assert re.fullmatch(r"[A-Za-z0-9+=,.@_-]{1,128}", name), name

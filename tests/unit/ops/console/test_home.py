@@ -3,7 +3,7 @@
 from typing import Any
 
 from ops.admin.shared_disks import free_and_total_bytes, shared_disk_warning
-from ops.admin.status import StatusResponse, disk_of
+from ops.admin.status import StatusResponse, disk_id_of
 from ops.console.runbooks import RUNBOOK_DIRECTORY, render_markdown, runbook
 from ops.console.views.graphs import draw_graph, traffic_graphs
 from ops.console.views.overview import active_jobs, forecast_text
@@ -65,7 +65,7 @@ def test_drives_on_one_disk_get_a_warning_and_count_once_for_capacity() -> None:
 
 def test_same_device_number_on_two_machines_means_different_disks() -> None:
     def on(path: str, device: int) -> str:
-        return disk_of(
+        return disk_id_of(
             DriveReport(DriveId(bytes(16)), path, DriveCondition.UP, 1, 1, 1, 1, 1, device=device)
         )
 

@@ -9,7 +9,7 @@ import pytest
 from fastapi import Request
 
 from ops.console.forms import fingerprint
-from ops.console.pages.objects import ObjectPages, lock_values, object_state
+from ops.console.pages.objects import ObjectPages, object_fingerprint, object_lock_form_values
 from ops.console.store import ConsoleError, StoreClient
 from tests.support.doubles.metadata_doubles import TestClock
 
@@ -49,7 +49,7 @@ LOCKED = (
 def test_only_edited_lock_fields_are_sent(
     current: dict[str, str], typed: dict[str, str], changes: list[tuple[str, str, bool]]
 ) -> None:
-    lock = lock_values(current)
+    lock = object_lock_form_values(current)
     form = {"bucket": "b", "key": "k", **{f"was_{name}": lock[name] for name in lock}, **lock}
 
     async def receive() -> dict[str, Any]:
@@ -63,7 +63,7 @@ def test_only_edited_lock_fields_are_sent(
 
 
 @pytest.mark.parametrize(
-    ("path", "more"), [("/object/lock", lock_values({})), ("/object/tags", ())]
+    ("path", "more"), [("/object/lock", object_lock_form_values({})), ("/object/tags", ())]
 )
 def test_object_replaced_since_the_page_was_opened_is_not_changed(path: str, more: object) -> None:
     class Replaced(Locked):
@@ -78,7 +78,7 @@ def test_object_replaced_since_the_page_was_opened_is_not_changed(path: str, mor
     async def corrected(*args: Any) -> None:
         raise args[-1]
 
-    seen = fingerprint(object_state({"x-amz-version-id": "1"}, more))
+    seen = fingerprint(object_fingerprint({"x-amz-version-id": "1"}, more))
     form = {"bucket": "b", "key": "k", "hold": "on", "name": "a", "value": "b", "seen": seen}
 
     async def receive() -> dict[str, Any]:

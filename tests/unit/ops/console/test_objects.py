@@ -8,7 +8,7 @@ from urllib.parse import unquote, urlencode
 import pytest
 from fastapi import Request
 
-from ops.console.archive import entry_name
+from ops.console.archive import safe_zip_entry_name
 from ops.console.copies import ObjectRef
 from ops.console.pages.browse import BrowsePages
 from ops.console.pages.objects import delete_prompt
@@ -30,7 +30,7 @@ from tests.support.doubles.metadata_doubles import TestClock
     ],
 )
 def test_archive_entry_names_cannot_escape_the_target_directory(key: str, name: str) -> None:
-    assert entry_name(key) == name
+    assert safe_zip_entry_name(key) == name
 
 
 def test_download_is_named_after_its_folder() -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_base_url
-from ops.console.forms import local_path
+from ops.console.forms import safe_redirect_path
 from ops.console.responses import format_setting, parse_folder
 from ops.console.session import SESSION_SECONDS, Session, SessionCookies
 from ops.console.store import StoreEndpoints
@@ -28,9 +28,9 @@ def test_session_expires_and_opens_only_with_its_key() -> None:
 
 def test_redirect_after_sign_in_stays_within_the_console() -> None:
     own = "/objects?bucket=b&prefix=a%20b/#c"
-    assert local_path(own) == own
+    assert safe_redirect_path(own) == own
     for elsewhere in ("//h/x", "/\\h/x", "/\t/h/x", "\n//h/x", " / /h/x", "/\r\\\t/h/x"):
-        assert local_path(elsewhere) == "/h/x"
+        assert safe_redirect_path(elsewhere) == "/h/x"
 
 
 @pytest.mark.parametrize(

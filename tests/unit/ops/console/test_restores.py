@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ops.console import bulk
-from ops.console.bulk import BulkJob, run_step
+from ops.console.bulk import BulkJob, run_bulk_job_step
 from ops.console.store import StoreClient
 
 
@@ -58,9 +58,9 @@ def test_whole_folder_is_restored_across_page_boundaries(monkeypatch: pytest.Mon
 
     async def restore() -> None:
         job = BulkJob("restore", "b", folders=("f/",))
-        done = await run_step(store, job, "")
+        done = await run_bulk_job_step(store, job, "")
         while done.next_cursor:
-            done = await run_step(store, job, done.next_cursor)
+            done = await run_bulk_job_step(store, job, done.next_cursor)
 
     asyncio.run(restore())
     assert [each[1] for each in store.stored] == ["1", "3", "5", "7"]
@@ -84,5 +84,5 @@ def test_an_emptied_bucket_has_no_unfinished_uploads() -> None:
             return SimpleNamespace(body=body.encode())
 
     store = Uploads()
-    asyncio.run(run_step(store, BulkJob("empty", "b", folders=("",)), "0//"))
+    asyncio.run(run_bulk_job_step(store, BulkJob("empty", "b", folders=("",)), "0//"))
     assert not store.left

@@ -8,9 +8,9 @@ from ops.console.documents import FormValues, document_to_values, values_to_docu
 from ops.console.responses import format_setting
 from ops.console.setting_forms import (
     FORM_SCHEMAS,
-    audience_policy,
+    access_preset_of_policy,
     find_error_field,
-    policy_audience,
+    policy_for_access_preset,
     values_from_form,
 )
 
@@ -109,6 +109,6 @@ def test_error_is_matched_to_its_form_field() -> None:
 
 def test_audience_round_trips_through_its_policy() -> None:
     for audience in ("nobody", "read", "list"):
-        assert policy_audience("b", audience_policy("b", audience)) == audience
-    assert audience_policy("b", "") == "", "no choice grants no access"
-    assert policy_audience("b", '{"Statement": []}') == "own"
+        assert access_preset_of_policy("b", policy_for_access_preset("b", audience)) == audience
+    assert policy_for_access_preset("b", "") == "", "no choice grants no access"
+    assert access_preset_of_policy("b", '{"Statement": []}') == "own"

@@ -42,7 +42,7 @@ def test_parts_keep_their_numbers_on_the_next_page() -> None:
     query = "bucket=b&key=k"
     while query:
         scope = {"type": "http", "method": "GET", "headers": [], "query_string": query.encode()}
-        asyncio.run(pages._shards(Request(scope), Parts()))
+        asyncio.run(pages._shards_page(Request(scope), Parts()))
         numbers += re.findall(r"Part (\d):", html)
         query = "".join(re.findall(r'"/object/places\?([^"]+)"', html)).replace("&amp;", "&")
     assert numbers == ["1", "2", "3"]

@@ -6,7 +6,7 @@ import pytest
 
 from ops.console.pages.roles import require_principal, trust_from_form
 from ops.console.store import ConsoleError
-from ops.console.trust import Trust, parse_trust, trust_policy
+from ops.console.trust import TrustedPrincipal, parse_trust, trust_policy
 
 PROVIDER = "arn:aws:iam::123456789012:oidc-provider/idp.example.com/realms/main"
 
@@ -14,19 +14,21 @@ PROVIDER = "arn:aws:iam::123456789012:oidc-provider/idp.example.com/realms/main"
 @pytest.mark.parametrize(
     "trust",
     [
-        Trust("account", "123456789012"),
-        Trust("person", "arn:aws:iam::123456789012:user/ann"),
-        Trust("provider", PROVIDER, "console"),
-        Trust("provider", PROVIDER, "console", "sub", "4711"),
-        Trust("provider", PROVIDER, "console", "groups", "storage"),
+        TrustedPrincipal("account", "123456789012"),
+        TrustedPrincipal("person", "arn:aws:iam::123456789012:user/ann"),
+        TrustedPrincipal("provider", PROVIDER, "console"),
+        TrustedPrincipal("provider", PROVIDER, "console", "sub", "4711"),
+        TrustedPrincipal("provider", PROVIDER, "console", "groups", "storage"),
     ],
 )
-def test_trust_round_trips_through_its_policy(trust: Trust) -> None:
+def test_trust_round_trips_through_its_policy(trust: TrustedPrincipal) -> None:
     assert parse_trust(trust_policy(trust)) == trust
 
 
 def test_provider_is_trusted_for_one_audience_only() -> None:
-    (statement,) = json.loads(trust_policy(Trust("provider", PROVIDER, "console")))["Statement"]
+    (statement,) = json.loads(trust_policy(TrustedPrincipal("provider", PROVIDER, "console")))[
+        "Statement"
+    ]
     assert statement["Condition"] == {
         "StringEquals": {"idp.example.com/realms/main:aud": "console"}
     }
@@ -37,8 +39,10 @@ def test_provider_is_trusted_for_one_audience_only() -> None:
     [
         *("", "[]", "{}", '{"Statement": []}', '{"Statement": [{"Principal": "*"}]}'),
         '{"Statement": [{"Principal": {"AWS": ["a", "b"]}}]}',
-        trust_policy(Trust("account", "1")).replace("Allow", "Deny"),
-        trust_policy(Trust("provider", PROVIDER, "a", "b", "c")).replace("ForAnyValue:", ""),
+        trust_policy(TrustedPrincipal("account", "1")).replace("Allow", "Deny"),
+        trust_policy(TrustedPrincipal("provider", PROVIDER, "a", "b", "c")).replace(
+            "ForAnyValue:", ""
+        ),
     ],
 )
 def test_unsupported_trust_policy_is_not_converted_to_a_form(text: str) -> None:

@@ -9,14 +9,20 @@ from pathlib import Path
 import pytest
 
 from ops.admin.doctor import CHECKS, runbook_path
-from ops.admin.observations import FailedReads, last_seen_of, summarize_etcd
+from ops.admin.observations import FailedReadTracker, last_seen_of, summarize_etcd
 from ops.admin.status import StatusResponse
 from ops.build import EARLIER_RELEASE
 from ops.canary.result import CanaryResult, StepResult
-from ops.cli.admin.status import print_status, with_target
+from ops.cli.admin.status import add_target_to_commands, print_status
 from ops.console.views.overview import summarize_health
 from ops.health.assess import assess
-from ops.health.inputs import EmptyDirectory, Etcd, EtcdMember, LastSeen, LocalMetadata
+from ops.health.inputs import (
+    EmptyDirectory,
+    EtcdMember,
+    LastKnownDriveState,
+    LocalMetadata,
+    ObservedEtcdState,
+)
 from ops.health.keeper_findings import KeeperFindings, keeper_findings_of
 from ops.health.partitions import margins_of, worst_case_margins
 from ops.health.problems import KINDS, Code
@@ -35,7 +41,7 @@ THREE = "uu uu uu"
 
 
 def etcd(*down, **more):
-    return Etcd(
+    return ObservedEtcdState(
         members=[EtcdMember(name=f"m{n}", is_online=n not in down) for n in (1, 2, 3)], **more
     )
 
@@ -64,7 +70,7 @@ def test_each_fault_sets_the_state_and_changes_the_summary():
         (cluster(THREE, metadata=etcd(is_corrupt=True)), "unavailable", "etcd_corrupt"),
         (cluster(THREE, metadata=etcd(2)), "degraded", "etcd_member_down"),
         (cluster("uu nn nn", metadata=etcd(2, 3, responds=False)), "unavailable", "etcd_no_quorum"),
-        (cluster(THREE, metadata=Etcd(responds=False)), "unavailable", "etcd_unreachable"),
+        (cluster(THREE, metadata=ObservedEtcdState(responds=False)), "unavailable", "etcd_unreachable"),
         (machine("uuuuuu", metadata=LocalMetadata(is_full=True)), "read-only", "metadata_disk_full"),
         (machine("uuuuuu", metadata=nearly_full), "degraded", "metadata_disk_almost_full"),
         (machine("", metadata=LocalMetadata(responds=False)), "unavailable", "storage_process_down"),
@@ -104,7 +110,11 @@ def test_tolerance_equals_an_exhaustive_search():
             [(k, m) for k, m in ((1, 1), (2, 1), (2, 2), (4, 2)) if k + m <= sum(sizes)]
         )
         inputs = cluster(
-            layout, scheme=(k, m), zones=chance.randint(1, 3), partitions=16, metadata=Etcd()
+            layout,
+            scheme=(k, m),
+            zones=chance.randint(1, 3),
+            partitions=16,
+            metadata=ObservedEtcdState(),
         )
         placement = Placement(inputs.map)
         offline = {report.drive for report in inputs.reports if report.condition.value != "up"}
@@ -152,7 +162,7 @@ def test_three_drives_of_one_machine_may_be_harmless():
 def test_etcd_limits_how_many_machines_may_fail():
     assert assess(cluster("u u u u u u")).tolerance.machines == 1
     assert assess(cluster("u u u u u u", metadata=etcd(2))).tolerance.machines == 0
-    external = Etcd(members=[EtcdMember(name=f"etcd-{n}") for n in range(3)])
+    external = ObservedEtcdState(members=[EtcdMember(name=f"etcd-{n}") for n in range(3)])
     assert assess(cluster("u u u u u u", metadata=external)).tolerance.machines == 2
 
 
@@ -185,7 +195,7 @@ def test_serve_tolerance_excludes_losses_that_would_prevent_a_restart():
 
 def test_a_restart_is_not_critical_but_a_lasting_loss_is():
     def severity(layout, offline_seconds):
-        seen = {drive_id(slot): LastSeen("/d", 1, 1000.0) for slot in (4, 5)}
+        seen = {drive_id(slot): LastKnownDriveState("/d", 1, 1000.0) for slot in (4, 5)}
         inputs = cluster(layout, last_seen=seen, now_seconds=1000.0 + offline_seconds)
         return assess(inputs).problems[0].severity
 
@@ -221,11 +231,15 @@ def test_adopt_is_recommended_only_in_a_form_that_would_work(found, expected):
 
 
 def test_recommended_commands_target_the_queried_cluster():
-    result = with_target(response(cluster("uu uu uu o")), "http://m1:9001", Path("/srv/m1"))
+    result = add_target_to_commands(
+        response(cluster("uu uu uu o")), "http://m1:9001", Path("/srv/m1")
+    )
     (problem,) = result.known_health().problems
     assert problem.command[-4:] == ("--url", "http://m1:9001", "--dir", "/srv/m1")
     held = response(cluster(THREE, keeper=KeeperFindings(is_deletion_held=True)))
-    (problem,) = with_target(held, "http://m1:9001", Path("/srv/m1")).known_health().problems
+    (problem,) = (
+        add_target_to_commands(held, "http://m1:9001", Path("/srv/m1")).known_health().problems
+    )
     assert (
         " ".join(problem.command)
         == "env OSTRAKA_DIR=/srv/m1 ostraka admin rebuild later --put-back"
@@ -249,7 +263,7 @@ def test_stale_record_gives_no_offline_time():
 
 
 def test_failed_reads_count_for_a_minute_unless_drives_were_offline():
-    reads = FailedReads()
+    reads = FailedReadTracker()
     reads.sample(5, 0.0, are_drives_online=False)
     reads.sample(7, 5.0, are_drives_online=True)
     assert reads.recent(5.0) == 0

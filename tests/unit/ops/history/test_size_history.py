@@ -9,10 +9,10 @@ import pytest
 from ops.history.sizes import (
     DAY_SECONDS,
     SizeSample,
+    downsample_size_history,
     full_in_seconds,
-    is_due,
+    is_size_sample_due,
     size_at,
-    thin_samples,
 )
 
 NOW = 1_700_000_000
@@ -26,10 +26,10 @@ def samples(
     kept: tuple[SizeSample, ...] = ()
     begun = NOW - int(days * DAY_SECONDS)
     for at in range(begun, NOW + 1, 3600):
-        if kept and not is_due(kept[-1].at_seconds, at):
+        if kept and not is_size_sample_due(kept[-1].at_seconds, at):
             continue
         size = int(used((at - begun) / DAY_SECONDS))
-        kept = thin_samples(
+        kept = downsample_size_history(
             (*kept, SizeSample(at_seconds=at, size_bytes=size, capacity_bytes=capacity)), at
         )
     return list(kept)

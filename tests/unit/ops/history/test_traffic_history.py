@@ -7,7 +7,7 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.records import encode
 from gateway.metrics import Histogram, OperationCounts, RequestCounts
-from ops.history.traffic import SPANS, Traffic, latency_quantile, rates_of, traffic_of
+from ops.history.traffic import SPANS, Traffic, latency_quantile, rates_of, sum_request_counts
 from ops.history.traffic_log import TrafficLog, read_traffic
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
@@ -137,5 +137,5 @@ def test_client_errors_do_not_count_as_server_errors() -> None:
     operation = OperationCounts(
         {"NoSuchKey": 3, "SlowDown": 1}, Histogram.empty(), Histogram.empty()
     )
-    traffic = traffic_of(RequestCounts(operations={"GetObject": operation}))
+    traffic = sum_request_counts(RequestCounts(operations={"GetObject": operation}))
     assert (traffic.requests, traffic.failures) == (4, 1)

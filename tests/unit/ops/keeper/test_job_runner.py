@@ -58,12 +58,12 @@ def test_unexpected_error_delays_only_its_own_target(
         workers.begin("one", fails())
         with pytest.raises(Exception):  # noqa: B017, PT011
             await workers.wait()
-        assert not workers.may_begin("one")
+        assert not workers.can_start_round("one")
         workers.begin("two", succeeds())
         assert await workers.wait()
-        assert workers.may_begin("two")
+        assert workers.can_start_round("two")
         clock.seconds += PAUSE_SECONDS[0]
-        assert workers.may_begin("one")
+        assert workers.can_start_round("one")
 
     asyncio.run(scenario())
 
@@ -83,10 +83,10 @@ def test_detached_worker_is_cancelled_with_the_others() -> None:
             return False
 
         workers.begin("one", takes_long())
-        assert not workers.may_begin("one")
+        assert not workers.can_start_round("one")
         assert workers.detach("one")
         assert not workers.detach("one")
-        assert workers.may_begin("one")
+        assert workers.can_start_round("one")
         workers.begin("one", takes_long())
         await eventually_async(lambda: running == 2)
         await workers.close()
@@ -105,7 +105,7 @@ def test_former_leader_sends_nothing_more(monkeypatch: pytest.MonkeyPatch) -> No
         work, drop = AsyncMock(return_value=True), AsyncMock()
         leadership = MagicMock(leads=AsyncMock(side_effect=[True, False]))
         keeper = MagicMock(_leadership=leadership, _terms={"replication": 7}, _begin=AsyncMock())
-        keeper._while_leading = lambda _, work: work()
+        keeper._run_while_leader = lambda _, work: work()
         job = ClusterJobs._require_leadership(
             cast("ClusterJobs", keeper), Job("replication", work, 1.0, drop=drop)
         )

@@ -4,9 +4,9 @@ import msgspec
 import pytest
 
 from ops.admin.status import DriveStatus
-from ops.cli.admin.status import moving_line, progress_line, state_text
-from ops.keeper.job_status import RatedStatus
-from ops.keeper.progress import ProgressEstimates, Work
+from ops.cli.admin.status import progress_line, shard_moves_line, state_text
+from ops.keeper.job_status import JobRateStatus
+from ops.keeper.progress import JobWorkCounts, ProgressEstimates
 
 
 class ManualClock:
@@ -31,7 +31,9 @@ def test_steady_rate_is_reported_with_remaining_work_and_time() -> None:
     estimates = ProgressEstimates(clock)
     for second in range(301):
         clock.seconds = 100.0 + second
-        estimate = estimates.estimate("repair", Work("objects", 20 * second, 10_000 - 20 * second))
+        estimate = estimates.estimate(
+            "repair", JobWorkCounts("objects", 20 * second, 10_000 - 20 * second)
+        )
     assert estimate.unit == "objects"
     assert estimate.per_second == pytest.approx(20, rel=0.01)
     assert estimate.left == 4000
@@ -41,7 +43,9 @@ def test_steady_rate_is_reported_with_remaining_work_and_time() -> None:
 def test_completed_fraction_is_relative_to_the_peak_backlog() -> None:
     estimates = ProgressEstimates(ManualClock())
     lefts = (None, 40, 100, 25, 0, 10)
-    estimate = [estimates.estimate("garbage", Work("entries", 0.0, left)) for left in lefts]
+    estimate = [
+        estimates.estimate("garbage", JobWorkCounts("entries", 0.0, left)) for left in lefts
+    ]
     assert [each.part for each in estimate] == [None, 0.0, 0.0, 0.75, None, 0.0]
 
 
@@ -53,7 +57,7 @@ def test_pause_or_rate_change_shows_within_two_minutes() -> None:
         for _ in range(24):
             clock.seconds += 5
             done += 5 * pace
-            rates.append(estimates.estimate("moves", Work("bytes", done)).per_second)
+            rates.append(estimates.estimate("moves", JobWorkCounts("bytes", done)).per_second)
     assert rates[23] == pytest.approx(100, rel=0.05)
     assert rates[47] < 5
     assert rates[71] == pytest.approx(50, rel=0.05)
@@ -64,9 +68,9 @@ def test_unknown_values_are_omitted_and_no_backlog_takes_no_time() -> None:
     clock = ManualClock()
     estimates = ProgressEstimates(clock)
     works = {
-        "moves": Work("bytes", 5.0),
-        "garbage": Work("entries", 5.0, 0),
-        "repair": Work("objects", 0.0, 12),
+        "moves": JobWorkCounts("bytes", 5.0),
+        "garbage": JobWorkCounts("entries", 5.0, 0),
+        "repair": JobWorkCounts("objects", 0.0, 12),
     }
     estimate = {name: estimates.estimate(name, work) for name, work in works.items()}
     assert (estimate["moves"].left, estimate["moves"].eta_seconds) == (None, None)
@@ -76,7 +80,7 @@ def test_unknown_values_are_omitted_and_no_backlog_takes_no_time() -> None:
 
 def test_job_with_a_fixed_schedule_supplies_its_own_estimate() -> None:
     estimate = ProgressEstimates(ManualClock()).estimate(
-        "scrub", Work("bytes", 0.0, eta_seconds=3600.0)
+        "scrub", JobWorkCounts("bytes", 0.0, eta_seconds=3600.0)
     )
     assert estimate.eta_seconds == 3600.0
 
@@ -84,12 +88,12 @@ def test_job_with_a_fixed_schedule_supplies_its_own_estimate() -> None:
 def test_repeated_estimates_and_counter_resets_are_harmless() -> None:
     clock = ManualClock()
     estimates = ProgressEstimates(clock)
-    estimates.estimate("sweep", Work("shards", 0))
+    estimates.estimate("sweep", JobWorkCounts("shards", 0))
     clock.seconds += 30
-    first = estimates.estimate("sweep", Work("shards", 300))
-    assert estimates.estimate("sweep", Work("shards", 300)) == first
+    first = estimates.estimate("sweep", JobWorkCounts("shards", 300))
+    assert estimates.estimate("sweep", JobWorkCounts("shards", 300)) == first
     clock.seconds += 30
-    again = estimates.estimate("sweep", Work("shards", 0))
+    again = estimates.estimate("sweep", JobWorkCounts("shards", 0))
     assert again.per_second == first.per_second > 0
 
 
@@ -113,7 +117,7 @@ def test_repeated_estimates_and_counter_resets_are_harmless() -> None:
     ],
 )
 def test_progress_line_format(estimate: dict[str, object], line: str) -> None:
-    assert progress_line("repair", msgspec.convert(estimate, RatedStatus)) == line
+    assert progress_line("repair", msgspec.convert(estimate, JobRateStatus)) == line
 
 
 def test_status_names_the_drives_that_moves_wait_for() -> None:
@@ -122,6 +126,6 @@ def test_status_names_the_drives_that_moves_wait_for() -> None:
     )
     drives = [used, msgspec.structs.replace(used, id="cd", path="/mnt/d2", map_state="draining")]
     assert [state_text(drive) for drive in drives] == ["up", "up, draining"]
-    assert "9 are still on drives" in moving_line(drives, ())
-    assert "offline" not in moving_line(drives, ())
-    assert moving_line(drives, ["cd"]).endswith("while these drives are offline: /mnt/d2")
+    assert "9 are still on drives" in shard_moves_line(drives, ())
+    assert "offline" not in shard_moves_line(drives, ())
+    assert shard_moves_line(drives, ["cd"]).endswith("while these drives are offline: /mnt/d2")

@@ -13,7 +13,7 @@ from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.snapshots import (
     CHANGES,
     PAGES,
-    RebuiltRecord,
+    MetadataRebuiltRecord,
     SnapshotPart,
     decode_changes,
     encode_changes,
@@ -24,13 +24,13 @@ from ops.cli.admin.status import snapshot_line
 from ops.config.environment import SNAPSHOT_SECONDS
 from ops.errors import OperationFailed
 from ops.keeper import metadata_snapshots as duty
-from ops.keeper.blob_usage import BlobUsage, usage_of
+from ops.keeper.blob_usage import BlobUsage, look_up_blob_usage
 from ops.keeper.job_status import SnapshotStatus
 from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import SnapshotWriter
 from ops.keeper.repair.shard_scan import scan_blobs
 from ops.rebuild.plan import candidate_plans
-from ops.rebuild.restore import RebuildIdentity, claim_store, confirm_rebuild, restore
+from ops.rebuild.restore import RebuildIdentity, confirm_rebuild, mark_rebuild_started, restore
 from ops.store.metadata_age import DeletionGuard
 from placement.errors import PeerUnavailable
 from placement.ids import BucketId, DriveId
@@ -39,7 +39,7 @@ from placement.membership.records import encode as encode_membership
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
 from placement.metastore.memory import MemoryMetastore
 from storage_node.formats.shard import decode_envelope
-from storage_node.interface import Outcome, ShardId
+from storage_node.interface import ShardId, ShardOutcome
 from tests.support.doubles.metadata_doubles import SeededRandomness
 from tests.support.doubles.snapshot_store import (
     CLUSTER_ID,
@@ -100,7 +100,7 @@ def test_pending_replication_backfill_is_restored(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Nothing else records them, because the queue holds only versions that were already found."""
-    begun = keys.backfill(keys.replication_queue(BucketId(b"bucket--"), b"far away"))
+    begun = keys.backfill(keys.replication_queue_prefix(BucketId(b"bucket--"), b"far away"))
 
     async def scenario(store: Store) -> None:
         await store.put({begun: b"after the first"})
@@ -186,7 +186,7 @@ def test_data_from_an_earlier_incarnation_is_not_written_into_the_next(
         await store.work()
         fresh = MemoryMetastore(store.clock)
         later = RebuildIdentity(CLUSTER_ID, 3, CLUSTER_KEY)
-        await claim_store(fresh, later)
+        await mark_rebuild_started(fresh, later)
         await restore(fresh, store.nodes, later, lambda _: None)
         assert await content(fresh) == await store.content()
 
@@ -369,7 +369,7 @@ def test_sweep_deletes_parts_of_abandoned_snapshots(monkeypatch: pytest.MonkeyPa
             (named,) = list(store.parts().values())[0:1]
             staged = await store.objects.stage_bytes(b"x" * 100)
             record = encode(named[0])
-            await store.objects.commit(staged, keys.snapshot_part(number, part), record)
+            await store.objects.commit(staged, keys.snapshot_part_key(number, part), record)
             return staged.ref.blob
 
         begun = await stray(state.number, state.parts)
@@ -388,7 +388,9 @@ def test_sweep_deletes_parts_of_abandoned_snapshots(monkeypatch: pytest.MonkeyPa
         await sweep.work()
         for drive in store.node.drives.values():
             for _, envelope in drive.shards.values():
-                usage = await usage_of(store.metastore, decode_envelope(envelope), now_ms=0)
+                usage = await look_up_blob_usage(
+                    store.metastore, decode_envelope(envelope), now_ms=0
+                )
                 assert usage is BlobUsage.USED
 
     run(scenario, monkeypatch)
@@ -468,7 +470,7 @@ def test_a_keeper_that_stops_does_not_wait_for_stuck_drives(
         await store.put({b"j/late": b"x"})
         unblocked = asyncio.Event()
 
-        async def put(*_: object, **__: object) -> tuple[Outcome, ...]:
+        async def put(*_: object, **__: object) -> tuple[ShardOutcome, ...]:
             await unblocked.wait()
             raise PeerUnavailable("never")
 
@@ -576,7 +578,7 @@ def test_rebuild_requires_an_empty_store_and_the_right_key(monkeypatch: pytest.M
         await store.fill(50)
         await store.work()
         with pytest.raises(OperationFailed, match="already has metadata"):
-            await claim_store(store.metastore, IDENTITY)
+            await mark_rebuild_started(store.metastore, IDENTITY)
         empty = MemoryMetastore(store.clock)
         other, same = (
             RebuildIdentity(CLUSTER_ID, 2, b"x" * 32),
@@ -597,11 +599,11 @@ def test_interrupted_rebuild_starts_again(monkeypatch: pytest.MonkeyPatch) -> No
         await store.fill(300)
         await store.work()
         fresh = MemoryMetastore(store.clock)
-        await claim_store(fresh, IDENTITY)
+        await mark_rebuild_started(fresh, IDENTITY)
         await fresh.txn(Txn((), (Put(b"j/left-over", b"x"), Put(b"z/left-over", b"x"))))
         with pytest.raises(OperationFailed, match="not finished"):
             await confirm_rebuild(fresh)
-        await claim_store(fresh, IDENTITY)
+        await mark_rebuild_started(fresh, IDENTITY)
         await restore(fresh, store.nodes, IDENTITY, lambda _: None)
         assert await content(fresh) == await store.content()
         assert (await confirm_rebuild(fresh)).incarnation == 2
@@ -630,7 +632,7 @@ def test_foreign_bytes_are_not_decoded_as_a_part() -> None:
 @pytest.mark.parametrize("value", ["", "x", "-1", "0", "1e99"])
 def test_invalid_interval_defaults_to_a_day(value: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(SNAPSHOT_SECONDS, value)
-    assert duty.every_seconds() == 86_400
+    assert duty.snapshot_interval_seconds() == 86_400
 
 
 def test_status_line_shows_snapshot_age_and_pending_confirmation(
@@ -664,8 +666,8 @@ def test_garbage_and_sweep_wait_for_the_operator(monkeypatch: pytest.MonkeyPatch
             ran.append(True)
             return True
 
-        gated = duties._once_confirmed(work)
-        rebuilt = encode(RebuiltRecord(running=False, incarnation=2))
+        gated = duties._guard_with_trusted_metadata(work)
+        rebuilt = encode(MetadataRebuiltRecord(running=False, incarnation=2))
         await store.put({keys.REBUILT: rebuilt})
         assert not await gated()
         assert not ran
@@ -682,7 +684,7 @@ def test_old_snapshots_stay_while_a_rebuild_is_not_confirmed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario(store: Store) -> None:
-        await store.put({keys.REBUILT: encode(RebuiltRecord(running=False, incarnation=2))})
+        await store.put({keys.REBUILT: encode(MetadataRebuiltRecord(running=False, incarnation=2))})
         await _three_snapshots(store)
         assert {number for number, _ in store.parts()} == {1, 2, 3}
         queued = await store.metastore.range(Range(keys.GARBAGE, prefix_end(keys.GARBAGE)))

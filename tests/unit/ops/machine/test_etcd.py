@@ -14,9 +14,9 @@ from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd.membership import (
     MemberAction,
     MembershipStep,
-    initial_cluster,
-    next_removal,
-    next_step,
+    initial_cluster_option,
+    next_member_to_remove,
+    plan_membership_step,
     target_member_count,
 )
 from placement.errors import OutcomeUnknown
@@ -51,7 +51,7 @@ class Cluster:
 
     def step(self, number: int, *, runs: bool = False, members_max: int = 3) -> MembershipStep:
         (own,) = [m for m in self.machines if m.name == f"m{number}"]
-        return next_step(
+        return plan_membership_step(
             own,
             runs=runs,
             members=self.members,
@@ -62,7 +62,7 @@ class Cluster:
 
     def removal(self, number: int) -> int:
         (own,) = [m for m in self.machines if m.name == f"m{number}"]
-        return next_removal(
+        return next_member_to_remove(
             own, members=self.members, machines=self.machines, lost=self.lost, members_max=3
         )
 
@@ -169,7 +169,7 @@ def test_a_machine_that_was_lost_while_it_left_is_replaced_like_any_other() -> N
 
 def test_new_member_gets_the_names_of_all_members() -> None:
     members = [member(1), member(2, started=False), member(3, started=False)]
-    assert initial_cluster(machine(3), members) == (
+    assert initial_cluster_option(machine(3), members) == (
         "m1=https://10.0.0.1:9105,member-2=https://10.0.0.2:9105,m3=https://10.0.0.3:9105"
     )
 

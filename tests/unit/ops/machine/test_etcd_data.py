@@ -60,13 +60,13 @@ def test_member_with_missing_data_does_not_start_an_empty_cluster(
     metastore: Any = MemoryMetastore(SystemClock())
     here = agent.Agent(directory, settings, metastore, b"")
     machine = Machine(directory, settings)
-    assert here._has_member()  # a member that has not run yet
+    assert here._can_run_etcd_member()  # a member that has not run yet
     assert "etcd" in machine._wanted_programs()
     put_etcd_data(directory, "all keys")
-    assert here._has_member()
+    assert here._can_run_etcd_member()
     assert "etcd" in machine._wanted_programs()
     shutil.rmtree(directory.etcd_data / "member" / "wal")
-    assert not here._has_member()
+    assert not here._can_run_etcd_member()
     assert "etcd" not in machine._wanted_programs()
     assert "no other machine has a copy. Put it back or mount its disk" in capsys.readouterr().err
     assert "etcd" not in machine._wanted_programs()
@@ -142,4 +142,4 @@ def test_machine_waits_for_the_etcd_disk_to_be_mounted(
     monkeypatch.setattr(machine_folder, "find_missing_mount", lambda _: None)
     assert asyncio.run(here._reconcile_member(own, {"m1": own}))
     assert changes == ["remove 1", "add https://127.0.0.1:9105"]
-    assert here._has_member()  # the new member, which has not run yet
+    assert here._can_run_etcd_member()  # the new member, which has not run yet

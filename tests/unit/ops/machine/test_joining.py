@@ -13,7 +13,7 @@ import pytest
 from cryptography import x509
 
 from gateway.metadata import keys
-from gateway.metadata.records import MapCurrent
+from gateway.metadata.records import CurrentMapEpochRecord
 from gateway.metadata.records import encode as encode_record
 from ops.machine import agent, certificates, tokens
 from ops.machine.directory import MachineDirectory, MachineSettings
@@ -242,8 +242,8 @@ def test_machine_marked_as_leaving_can_join_again(tmp_path: Path) -> None:
             record = encode(msgspec.structs.replace(known, leaving=leaving))
             await metastore.txn(Txn((), (Put(agent.machine_key("m2"), record),)))
             with pytest.raises(TokenRejected, match="choose another --name"):
-                await here.check_machine(JoinRequest(name="m2", address="10.0.0.3"))
-            await here.check_machine(JoinRequest(name="m2", address="10.0.0.2"))
+                await here.check_join_request(JoinRequest(name="m2", address="10.0.0.3"))
+            await here.check_join_request(JoinRequest(name="m2", address="10.0.0.2"))
             assert bool(await agent.read_machines(metastore)) is not leaving
 
     asyncio.run(scenario())
@@ -297,8 +297,11 @@ def test_drives_are_placed_while_etcd_rejects_a_member(
 
     async def scenario() -> None:
         metastore: Any = MemoryMetastore(SystemClock())
-        current = encode_record(MapCurrent(epoch=cluster.epoch))
-        puts = Put(keys.map_epoch(cluster.epoch), cluster.encode()), Put(keys.MAP_CURRENT, current)
+        current = encode_record(CurrentMapEpochRecord(epoch=cluster.epoch))
+        puts = (
+            Put(keys.map_epoch_key(cluster.epoch), cluster.encode()),
+            Put(keys.MAP_CURRENT, current),
+        )
         await metastore.txn(Txn((), puts))
         here = agent.Agent(directory, settings, metastore, b"")
         monkeypatch.setattr(here, "_reconcile_member", refused)

@@ -8,9 +8,14 @@ from typer.testing import CliRunner
 
 from ops.cli.admin.main import admin
 from ops.machine.directory import EtcdBootstrap, MachineDirectory, MachineSettings, MachineState
-from ops.machine.etcd.membership import initial_cluster
+from ops.machine.etcd.membership import initial_cluster_option
 from ops.machine.leaving import DrainProgress
-from ops.machine.moving import MemberChange, parse_peers, plan_member_changes, prepare_move
+from ops.machine.moving import (
+    MemberChange,
+    parse_peers,
+    plan_member_changes,
+    prepare_address_change,
+)
 from ops.machine.options import with_address
 from placement.membership.records import MachineRecord
 from placement.metastore.etcd import EtcdMember
@@ -44,7 +49,7 @@ def test_a_learner_is_removed_instead_of_updated():
 
 def test_a_replacement_does_not_share_its_name_with_the_lost_member():
     own = MachineRecord(name="m1", address="", drives=1, etcd_peer_url="https://10.0.0.2:9105")
-    listed = initial_cluster(own, [member(1, "m1", 1), member(2, "", 2, learner=True)])
+    listed = initial_cluster_option(own, [member(1, "m1", 1), member(2, "", 2, learner=True)])
     assert listed == "member-1=https://10.0.0.1:9105,m1=https://10.0.0.2:9105"
 
 
@@ -55,7 +60,7 @@ def test_a_member_that_never_started_begins_at_the_new_address(tmp_path):
     for kind, expected in (("new", first), ("existing", None)):
         start = EtcdBootstrap(state=kind, members="m1=https://10.0.0.1:9105")
         directory.write_state(MachineState(etcd=start))
-        prepare_move(directory, MOVED)
+        prepare_address_change(directory, MOVED)
         assert directory.state().etcd == expected
 
 

@@ -10,7 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from gateway.metrics import DriveReads, RequestCounts
 from ops.health.result import Health, State, Tolerance
 from ops.monitoring.drive_counts import CommitTotals
-from ops.monitoring.metrics import CommitCounts, DriveCounts, StoreCounts, render
+from ops.monitoring.metrics import CommitCounts, DriveCounts, StoreCounts, render_store_metrics
 from ops.monitoring.process_counters import MonotonicCounters, RequestTotals
 from ops.runtime.process_metrics import CommitStats, MetadataStats, ProcessWatch
 from placement.ids import DriveId
@@ -38,7 +38,7 @@ def test_object_headroom_is_exported_if_the_quota_is_known(
     )
     exported = {
         sample.name: sample.value
-        for family in text_string_to_metric_families(render(counts).decode())
+        for family in text_string_to_metric_families(render_store_metrics(counts).decode())
         for sample in family.samples
     }
     assert exported.get("ostraka_metadata_objects_left") == left
@@ -53,7 +53,7 @@ def test_unknown_tolerance_is_not_exported_as_zero(tolerance: int | None) -> Non
     exported = {
         sample.name: sample.value
         for family in text_string_to_metric_families(
-            render(StoreCounts(counts_of(b"a", 0), health=health)).decode()
+            render_store_metrics(StoreCounts(counts_of(b"a", 0), health=health)).decode()
         )
         for sample in family.samples
     }
@@ -124,7 +124,7 @@ def test_the_exposition_is_parsed_and_its_labels_are_closed_sets() -> None:
     )
     samples = {
         (sample.name, *sorted(sample.labels.items())): sample.value
-        for family in text_string_to_metric_families(render(counts).decode())
+        for family in text_string_to_metric_families(render_store_metrics(counts).decode())
         for sample in family.samples
     }
     put = (("drive", "/d1"), ("operation", "put"))

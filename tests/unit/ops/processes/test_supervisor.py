@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from ops.processes import supervisor
-from ops.processes.supervisor import Child, StartFailed, Supervisor
+from ops.processes.supervisor import ChildProcessSpec, StartFailed, Supervisor
 
-WORKER = Child("worker 0", lambda _: 0)
+WORKER = ChildProcessSpec("worker 0", lambda _: 0)
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD)
 
@@ -78,7 +78,9 @@ def test_child_that_cannot_be_forked_does_not_block_the_others(
         return SimpleNamespace(poll=lambda: None)
 
     monkeypatch.setattr(supervisor, "fork", fork)
-    running = Supervisor([Child(name, lambda _: 0) for name in ("node", "gateway")], lambda _: None)
+    running = Supervisor(
+        [ChildProcessSpec(name, lambda _: 0) for name in ("node", "gateway")], lambda _: None
+    )
     running.check_children()
     assert started == ["ostraka gateway"]
     time.sleep(0.25)
@@ -101,7 +103,9 @@ def test_children_follow_the_list_and_stop_group_by_group(monkeypatch: pytest.Mo
         )
 
     monkeypatch.setattr(supervisor, "fork", fork)
-    a, b, c, d = (Child(name, lambda _: 0, stop_group=int(name == "b")) for name in "abcd")
+    a, b, c, d = (
+        ChildProcessSpec(name, lambda _: 0, stop_group=int(name == "b")) for name in "abcd"
+    )
     running = Supervisor([a, b], lambda _: None)
     running.check_children()
     running.set_children([b, c, d])

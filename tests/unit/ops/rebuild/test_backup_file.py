@@ -9,14 +9,14 @@ import pytest
 from typer.testing import CliRunner
 
 from gateway.metadata import keys
-from gateway.metadata.records import BlobRef, MapCurrent, encode
+from gateway.metadata.records import BlobRef, CurrentMapEpochRecord, encode
 from gateway.metadata.snapshots import PAGES, SnapshotPart, digest_of, encode_changes
 from ops.cli.admin.backup import write_and_test_backup
 from ops.cli.admin.main import admin
 from ops.errors import OperationFailed
 from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.rebuild.backup_file import KEY_NAME, BackupFile, BackupManifest, BackupPart, write_backup
-from ops.rebuild.from_backup import put_backup
+from ops.rebuild.from_backup import restore_backup_to_metastore
 from ops.store.directory import open_directory, write_marker
 from placement.ids import Epoch
 from placement.map_changes import first_map
@@ -37,8 +37,8 @@ def write_test_backup(directory: Path) -> Path:
     data = encode_changes(
         [
             (CLUSTER, encode_membership(cluster_record(CLUSTER_ID, 4, KEY))),
-            (keys.map_epoch(Epoch(1)), new.encode()),
-            (keys.MAP_CURRENT, encode(MapCurrent(epoch=Epoch(1)))),
+            (keys.map_epoch_key(Epoch(1)), new.encode()),
+            (keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=Epoch(1)))),
             (b"b/bucket", b"its record"),
         ]
     )
@@ -64,13 +64,13 @@ def test_a_cluster_gets_its_metadata_back_and_deletes_nothing(tmp_path: Path) ->
     async def scenario() -> None:
         metastore = MemoryMetastore(SystemClock())
         backup = BackupFile(write_test_backup(tmp_path))
-        await put_backup(backup, metastore, KEY)
+        await restore_backup_to_metastore(backup, metastore, KEY)
         found = await metastore.get_many(
-            [b"b/bucket", keys.MAP_CURRENT, keys.REBUILT, keys.snapshot_part(7, 0), CLUSTER]
+            [b"b/bucket", keys.MAP_CURRENT, keys.REBUILT, keys.snapshot_part_key(7, 0), CLUSTER]
         )
         assert all(found)
         with pytest.raises(OperationFailed, match="already has metadata"):
-            await put_backup(backup, metastore, KEY)
+            await restore_backup_to_metastore(backup, metastore, KEY)
         backup.close()
 
     asyncio.run(scenario())

@@ -10,7 +10,7 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, encode
 from gateway.metadata.snapshots import PAGES, SnapshotPart
-from ops.rebuild.drive_contents import find_parts
+from ops.rebuild.drive_contents import find_snapshot_parts
 from placement.ids import BlobId, DriveId
 from storage_node.formats.shard import ShardEnvelope, encode_envelope
 from storage_node.interface import DriveCondition, DriveReport, NodeInterface, ShardId, ShardInfo
@@ -68,6 +68,6 @@ def test_corrupt_header_does_not_override_the_intact_ones(place: int) -> None:
     decayed = msgspec.structs.replace(PART, digest=b"x" * 16, last_revision=77)
     headers = [decayed if index == place else PART for index in range(3)]
     nodes = {"n": cast("NodeInterface", Drives(headers))}
-    found = asyncio.run(find_parts(nodes, CLUSTER, lambda _: None))
+    found = asyncio.run(find_snapshot_parts(nodes, CLUSTER, lambda _: None))
     assert found.parts == {BLOB: PART}
     assert len(found.holders[BLOB]) == 3

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.records import MapCurrent, encode
+from gateway.metadata.records import CurrentMapEpochRecord, encode
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
 from ops.rebuild import migration
@@ -81,10 +81,10 @@ class Move:
         # Together, these far exceed the size limit of one request.
         values |= {b"b/large%d" % n: chance.randbytes(400_000) for n in range(8)}
         values |= {
-            keys.map_epoch(Epoch(4)): ClusterMap(Epoch(4), drives, Scheme(2, 1)).encode(),
-            keys.MAP_CURRENT: encode(MapCurrent(epoch=4)),
+            keys.map_epoch_key(Epoch(4)): ClusterMap(Epoch(4), drives, Scheme(2, 1)).encode(),
+            keys.MAP_CURRENT: encode(CurrentMapEpochRecord(epoch=4)),
             keys.SNAPSHOT: b"counts in revisions of this store",
-            keys.snapshot_part(1, 0): b"part",
+            keys.snapshot_part_key(1, 0): b"part",
         }
         for key, value in values.items():
             await self.source.txn(Txn((), (Put(key, value),)))
@@ -133,7 +133,7 @@ def test_all_keys_are_copied_in_requests_within_the_etcd_size_limit(tmp_path: Pa
         }
         assert done.keys == KEYS + 8 + 1 + 1
         assert keys.SNAPSHOT not in there
-        assert keys.snapshot_part(1, 0) in there
+        assert keys.snapshot_part_key(1, 0) in there
         assert MIGRATION not in there
         for txn in move.faulty.transactions:
             sizes = [len(op.key) + len(op.value) for op in txn.success if isinstance(op, Put)]
@@ -142,9 +142,9 @@ def test_all_keys_are_copied_in_requests_within_the_etcd_size_limit(tmp_path: Pa
         cluster = decode(ClusterRecord, there[CLUSTER])
         assert cluster.cluster_id == move.directory.cluster_id
         assert cluster.incarnation == 2
-        new = ClusterMap.decode(there[keys.map_epoch(Epoch(5))])
+        new = ClusterMap.decode(there[keys.map_epoch_key(Epoch(5))])
         assert {(d.node, d.host, d.zone) for d in new.drives} == {("first", "first", "here")}
-        assert there[keys.MAP_CURRENT] == encode(MapCurrent(epoch=5))
+        assert there[keys.MAP_CURRENT] == encode(CurrentMapEpochRecord(epoch=5))
 
     run(tmp_path, scenario)
 

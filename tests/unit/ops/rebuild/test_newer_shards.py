@@ -9,7 +9,7 @@ import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, BucketRecord, ObjectRecord, decode, encode
-from gateway.metadata.snapshots import RebuiltRecord
+from gateway.metadata.snapshots import MetadataRebuiltRecord
 from ops.rebuild.newer_shards import UnrecordedWrite, find_unrecorded_writes, recover_write
 from ops.store.clients import Clients
 from placement.errors import PeerUnavailable
@@ -18,7 +18,7 @@ from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
 from storage_node.formats.shard import ShardEnvelope, encode_envelope
-from storage_node.interface import Outcome, PutShard, ShardId, ShardInfo
+from storage_node.interface import PutShardRequest, ShardId, ShardInfo, ShardOutcome
 from tests.support.doubles.memory_node import MemoryNode
 
 DRIVES = [DriveId(bytes([n]) * 16) for n in range(1, 4)]
@@ -41,7 +41,7 @@ TRUE = ShardEnvelope(
     m=2,
     stripe_size_bytes=1 << 20,
     size_bytes=5,
-    owner_key=keys.object_(BUCKET_ID, b"key"),
+    owner_key=keys.current_object_key(BUCKET_ID, b"key"),
     record=encode(RECORD),
     created_ms=NEW,
 )
@@ -57,13 +57,13 @@ class CorruptingNode(MemoryNode):
 
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
-    ) -> tuple[ShardInfo | Outcome, ...]:
+    ) -> tuple[ShardInfo | ShardOutcome, ...]:
         assert verify
         if self.silent:
             raise PeerUnavailable("it does not answer")
         found = await super().stat(shards)
         return tuple(
-            Outcome.DAMAGED if shard.index in self.decayed else result
+            ShardOutcome.DAMAGED if shard.index in self.decayed else result
             for (_, shard), result in zip(shards, found, strict=True)
         )
 
@@ -77,12 +77,12 @@ def find_writes(
         node = CorruptingNode(DRIVES)
         node.decayed = frozenset(decayed)
         puts = [
-            PutShard(drive, BLOB, index, encode_envelope(envelope), 0, 13)
+            PutShardRequest(drive, BLOB, index, encode_envelope(envelope), 0, 13)
             for index, (drive, envelope) in enumerate(zip(DRIVES, envelopes, strict=True))
         ]
         await node.put(puts, [b"8 bytes.hello"])
         metastore = MemoryMetastore(SystemClock())
-        rebuilt = RebuiltRecord(running=False, incarnation=2, as_of_ms=NEW - 1000)
+        rebuilt = MetadataRebuiltRecord(running=False, incarnation=2, as_of_ms=NEW - 1000)
         bucket = BucketRecord(bucket_id=BUCKET_ID, owner="o", region="r", created_ms=1)
         await metastore.txn(
             Txn(
@@ -123,7 +123,7 @@ def test_object_is_reconstructed_from_its_shards() -> None:
 def test_corrupt_header_is_ignored() -> None:
     record = encode(msgspec.structs.replace(RECORD, etag=b"decayed"))
     (item,) = find_writes(
-        copies(0, record=record, owner_key=keys.object_(BUCKET_ID, b"kez")), decayed=[0]
+        copies(0, record=record, owner_key=keys.current_object_key(BUCKET_ID, b"kez")), decayed=[0]
     )
     assert (item.key, item.readable) == ("key", True)
     assert decode(ObjectRecord, item.envelope.record).etag == b"e"

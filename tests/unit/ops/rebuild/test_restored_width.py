@@ -13,7 +13,7 @@ from ops.store.clients import Clients
 from placement.ids import UploadId
 from placement.metastore.interface import DeleteRange, Put, Txn
 from storage_node.formats.shard import ShardEnvelope, decode_envelope
-from storage_node.interface import Outcome
+from storage_node.interface import ShardOutcome
 from tests.support.doubles.multipart_service import Run, Service, runner_in
 
 BODY = b"body" * 10_000
@@ -27,7 +27,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
 async def take_offline(service: Service, count: int) -> None:
     """Take `count` of the six drives offline."""
     for number, drive in enumerate(service.node.drives.values()):
-        drive.fails = Outcome.DRIVE_FAILED if number < count else None
+        drive.fails = ShardOutcome.DRIVE_FAILED if number < count else None
     await service.topology.poll()
 
 
@@ -52,7 +52,7 @@ def clients_of(service: Service) -> Clients:
 
 async def lose(service: Service, key: bytes) -> None:
     """Delete a record and its re-encoding request from the metadata."""
-    gone = (DeleteRange(key), DeleteRange(keys.reduced_width(key)))
+    gone = (DeleteRange(key), DeleteRange(keys.reencode_marker_key(key)))
     await service.rig.memory.txn(Txn((), gone))
 
 

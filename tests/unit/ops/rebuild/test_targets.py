@@ -5,12 +5,12 @@ from pathlib import Path
 
 import msgspec
 
-from ops.rebuild.targets import next_identity, wait_for_drives
+from ops.rebuild.targets import next_rebuild_identity, wait_for_drives
 from placement.ids import DriveId, Slot
 from storage_node.formats.identity import create_identity
 from storage_node.formats.metadata_mark import MARK_NAME, MetadataMark, encode_mark
 from storage_node.interface import DriveCondition, DriveReport
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.metadata_doubles import SeededRandomness
 from tests.support.waiting import eventually_async
@@ -47,7 +47,7 @@ def test_rebuild_uses_a_higher_incarnation_than_the_drive_marks(tmp_path: Path) 
     incarnation.
     """
     create_identity(
-        RealFiles(),
+        OsFileLayer(),
         SeededRandomness(1),
         str(tmp_path),
         cluster_id=b"c" * 16,
@@ -55,6 +55,6 @@ def test_rebuild_uses_a_higher_incarnation_than_the_drive_marks(tmp_path: Path) 
         incarnation=1,
         adopted_by_drives_flag=False,
     )
-    assert next_identity(tmp_path, b"k" * 32).incarnation == 2
+    assert next_rebuild_identity(tmp_path, b"k" * 32).incarnation == 2
     (tmp_path / MARK_NAME).write_bytes(encode_mark(MetadataMark(b"c" * 16, 2, 900, 3, 4)))
-    assert next_identity(tmp_path, b"k" * 32).incarnation == 3
+    assert next_rebuild_identity(tmp_path, b"k" * 32).incarnation == 3

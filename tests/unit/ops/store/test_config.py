@@ -9,7 +9,7 @@ import pytest
 
 from ops.config.credentials import Secret, credentials_from_environment
 from ops.config.errors import ConfigError
-from ops.config.gateway import GatewayConfig, own_url
+from ops.config.gateway import GatewayConfig, local_client_url
 from ops.config.serve import choose_scheme, drive_settings
 from ops.store.directory import StoreDirectoryError, open_directory, write_marker
 from ops.store.root_credentials import root_credentials
@@ -217,4 +217,4 @@ def test_drive_paths_must_not_be_empty(paths: tuple[str, ...], tmp_path: Path) -
     ],
 )
 def test_local_url_is_derived_from_the_bind_address(bind: str, secure: bool, url: str) -> None:
-    assert own_url(bind, 9000, secure=secure) == url
+    assert local_client_url(bind, 9000, secure=secure) == url

@@ -10,10 +10,10 @@ from ops.config.serve import drive_settings
 from ops.store import drive_probe
 from ops.store.directory import (
     StoreDirectoryError,
-    keep_secrets_on_drives,
     load_directory,
     open_directory,
     write_marker,
+    write_or_delete_drive_secrets,
 )
 from ops.store.drive_list import with_drive, without_drives
 from placement.ids import Slot
@@ -195,6 +195,6 @@ def test_a_hung_drive_does_not_block_finding_the_others(store, monkeypatch):
         opened = store.open()
         assert names(opened) == ["d1", "d0", "d2", "d3"]
         assert opened.unresponsive == {str(store.root / "d2")}
-        assert keep_secrets_on_drives(opened, wanted=True) == []
+        assert write_or_delete_drive_secrets(opened, wanted=True) == []
     finally:
         os.close(os.open(store.root / "d2" / IDENTITY_NAME, os.O_RDWR))

@@ -10,8 +10,8 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.records import decode, encode
-from gateway.metadata.snapshots import RebuiltRecord, SnapshotState
-from ops.store.metadata_age import hold_deletion, hold_if_older, read_metadata_state
+from gateway.metadata.snapshots import MetadataRebuiltRecord, SnapshotState
+from ops.store.metadata_age import hold_deletion, hold_deletion_if_rolled_back, read_metadata_state
 from placement.ids import DriveId
 from placement.membership.records import CLUSTER, cluster_record
 from placement.membership.records import encode as encode_membership
@@ -26,7 +26,7 @@ from storage_node.formats.metadata_mark import (
     encode_mark,
     read_newest_mark,
 )
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from tests.support.doubles.drive_directories import CLUSTER_ID, KEY, drive_in
 
 MARK = MetadataMark(CLUSTER_ID, 1, 40, 3, 7)
@@ -48,20 +48,20 @@ def test_newest_intact_mark_of_any_drive_is_used(tmp_path: Path) -> None:
     directories = [tmp_path / name for name in "abc"]
     drives = {str(directory): drive_in(directory) for directory in directories}
     # like a drive of a release without marks
-    assert read_newest_mark(RealFiles(), drives, CLUSTER_ID) is None
-    memory = MetadataMarkWriter(RealFiles())
+    assert read_newest_mark(OsFileLayer(), drives, CLUSTER_ID) is None
+    memory = MetadataMarkWriter(OsFileLayer())
     for revision in (40, 41, 42):
         memory.finish(MARK._replace(revision=revision), drives)
     newest = MARK._replace(revision=42)
-    assert read_newest_mark(RealFiles(), drives, CLUSTER_ID) == newest
-    assert read_newest_mark(RealFiles(), drives, b"x" * 16) is None
+    assert read_newest_mark(OsFileLayer(), drives, CLUSTER_ID) == newest
+    assert read_newest_mark(OsFileLayer(), drives, b"x" * 16) is None
     (directories[0] / MARK_NAME).write_bytes(b"\x00" * 5000)
     (directories[1] / MARK_NAME).unlink()
-    assert read_newest_mark(RealFiles(), drives, CLUSTER_ID) == newest
+    assert read_newest_mark(OsFileLayer(), drives, CLUSTER_ID) == newest
     data = bytearray((directories[2] / MARK_NAME).read_bytes())
     data[0] ^= 1  # marks alternate between two places, so the previous one remains
     (directories[2] / MARK_NAME).write_bytes(data)
-    kept = read_newest_mark(RealFiles(), drives, CLUSTER_ID)
+    kept = read_newest_mark(OsFileLayer(), drives, CLUSTER_ID)
     assert kept is not None
     assert kept.revision in (41, 42)
 
@@ -71,7 +71,7 @@ def test_no_mark_is_written_where_the_drive_is_missing(tmp_path: Path) -> None:
     drive = drive_in(tmp_path / "a")
     (tmp_path / "empty").mkdir()
     other = {str(tmp_path / "empty"): drive, str(tmp_path / "a"): DriveId(bytes(16))}
-    MetadataMarkWriter(RealFiles()).finish(MARK, other)
+    MetadataMarkWriter(OsFileLayer()).finish(MARK, other)
     assert list((tmp_path / "empty").iterdir()) == []
     assert not (tmp_path / "a" / MARK_NAME).exists()
 
@@ -102,15 +102,15 @@ def test_older_metadata_holds_deletion_and_gets_a_new_incarnation(change: dict[s
     async def scenario(store: MemoryMetastore) -> None:
         before = await mark_of(store)
         remembered = before._replace(**change)
-        assert await hold_if_older(store, remembered)
+        assert await hold_deletion_if_rolled_back(store, remembered)
         (held,) = await store.get_many([keys.REBUILT])
         assert held is not None
-        record = decode(RebuiltRecord, held.value)
+        record = decode(MetadataRebuiltRecord, held.value)
         assert (record.behind, record.running, record.as_of_ms) == (True, False, 9)
         assert (record.revision, record.incarnation) == (before.revision, 2)
         assert (await mark_of(store)).incarnation == 2
         # It is the newest metadata from here on, so it is not held again once confirmed.
-        assert not await hold_if_older(store, remembered)
+        assert not await hold_deletion_if_rolled_back(store, remembered)
 
     run(scenario)
 
@@ -120,7 +120,7 @@ def test_current_or_foreign_metadata_does_not_hold_deletion() -> None:
         mark = await mark_of(store)
         others = (None, mark, mark._replace(revision=1), mark._replace(cluster_id=b"", revision=99))
         for remembered in others:
-            assert not await hold_if_older(store, remembered)
+            assert not await hold_deletion_if_rolled_back(store, remembered)
         assert (await store.get_many([keys.REBUILT])) == (None,)
 
     run(scenario)
@@ -131,7 +131,7 @@ def test_possibly_stale_metadata_holds_deletion() -> None:
         await hold_deletion(store)
         (held,) = await store.get_many([keys.REBUILT])
         assert held is not None
-        assert decode(RebuiltRecord, held.value).behind
+        assert decode(MetadataRebuiltRecord, held.value).behind
         assert (await mark_of(store)).incarnation == 2
 
     run(scenario)
@@ -139,7 +139,7 @@ def test_possibly_stale_metadata_holds_deletion() -> None:
 
 def test_metadata_with_a_truncated_log_holds_deletion() -> None:
     async def scenario(store: MemoryMetastore) -> None:
-        assert await hold_if_older(store, None, is_cut=True)
+        assert await hold_deletion_if_rolled_back(store, None, is_cut=True)
         assert (await mark_of(store)).incarnation == 2
 
     run(scenario)
@@ -147,5 +147,5 @@ def test_metadata_with_a_truncated_log_holds_deletion() -> None:
 
 def test_rebuild_record_from_a_release_without_marks_is_still_read() -> None:
     stored = b"\x01" + msgspec.msgpack.encode([False, 2, 3, 40, 50])
-    record = RebuiltRecord(running=False, incarnation=2, number=3, revision=40, as_of_ms=50)
-    assert decode(RebuiltRecord, stored) == record
+    record = MetadataRebuiltRecord(running=False, incarnation=2, number=3, revision=40, as_of_ms=50)
+    assert decode(MetadataRebuiltRecord, stored) == record

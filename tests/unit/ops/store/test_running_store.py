@@ -7,9 +7,9 @@ import pytest
 
 from ops.cli.admin import client
 from ops.config.credentials import Credentials, Secret
-from ops.store.running_store import RunningStore, read_ports, write_ports
+from ops.store.running_store import RunningStoreUrls, read_ports, write_ports
 
-STORE = RunningStore(s3_url="http://127.0.0.1:9000", admin_url="http://127.0.0.1:9001")
+STORE = RunningStoreUrls(s3_url="http://127.0.0.1:9000", admin_url="http://127.0.0.1:9001")
 
 
 def test_no_flipped_bit_redirects_commands_to_another_port(tmp_path: Path) -> None:
@@ -27,7 +27,7 @@ def test_no_flipped_bit_redirects_commands_to_another_port(tmp_path: Path) -> No
         assert read_ports(tmp_path) in (None, written), bit
     # the format of an earlier release
     file.write_bytes(b'{"s3_url":"http://a:1","admin_url":"http://a:2"}')
-    assert read_ports(tmp_path) == RunningStore(s3_url="http://a:1", admin_url="http://a:2")
+    assert read_ports(tmp_path) == RunningStoreUrls(s3_url="http://a:1", admin_url="http://a:2")
 
 
 def test_running_store_with_unknown_ports_is_not_reported_as_stopped(

@@ -10,17 +10,17 @@ from ops.config.errors import ConfigError
 from ops.config.serve import DriveSetting
 from ops.store.directory import (
     StoreDirectoryError,
-    keep_secrets_on_drives,
     load_directory,
     open_directory,
     write_marker,
+    write_or_delete_drive_secrets,
 )
 from ops.store.drive_secrets import SECRETS_NAME, delete_secrets
 from ops.store.root_credentials import load_credentials, mark_credentials_printed, root_credentials
 from placement.ids import DriveId, Slot
 from placement.runtime.clock import SystemRandomness
 from storage_node.formats.identity import IDENTITY_NAME, DriveIdentity
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 
 CLUSTER = b"\x01" * 16
 IDENTITY = DriveIdentity(CLUSTER, DriveId(bytes(range(16))), Slot(0), 1, False)
@@ -118,7 +118,7 @@ def test_damaged_keys_are_restored_from_the_copies_on_the_drives(tmp_path: Path)
     for slot, drive in enumerate(made.drives):
         identity = replace(IDENTITY, cluster_id=made.cluster_id, slot=Slot(slot))
         Path(drive.path, IDENTITY_NAME).write_bytes(identity.encode())
-    assert keep_secrets_on_drives(made, wanted=True) == []
+    assert write_or_delete_drive_secrets(made, wanted=True) == []
     os.close(made.lock)
     key, credentials = path / "cluster.key", path / "credentials.json"
     for damaged in (b"", bytes([made.cluster_key[0] ^ 1]) + made.cluster_key[1:]):
@@ -139,7 +139,7 @@ def test_drives_of_a_running_store_are_reported_as_in_use(tmp_path: Path) -> Non
     drive = tmp_path / "drive"
     drive.mkdir()
     (drive / IDENTITY_NAME).write_bytes(IDENTITY.encode())
-    drives, files = (DriveSetting(str(drive), may_adopt=False),), RealFiles()
+    drives, files = (DriveSetting(str(drive), may_adopt=False),), OsFileLayer()
     lock = files.lock(str(drive / IDENTITY_NAME))
     with pytest.raises(StoreDirectoryError, match=f"{drive} is in use by another ostraka process"):
         open_directory(tmp_path / "store", drives, SystemRandomness())

@@ -10,7 +10,7 @@ import pytest
 from ops.processes.node.process import _record_drive_paths
 from placement.cluster_map import DriveState
 from placement.ids import DriveId, Slot
-from placement.map_changes import close_epochs, first_map, mark_out, remove
+from placement.map_changes import close_earlier_epochs, first_map, mark_out, remove
 from placement.membership.drive_paths import (
     ServedDrive,
     expected_drives,
@@ -86,7 +86,7 @@ def test_out_drive_keeps_its_directory_until_an_operator_removes_it() -> None:
         out = mark_out(MAP, [drive(1)])
         assert [d.state for d in out.drives if d.drive_id == drive(1)] == [DriveState.OUT]
         assert set(await expected_drives(store, out, "n1", ["/a", "/b"])) == {"/a", "/b"}
-        gone = remove(close_epochs(out), [drive(1)])
+        gone = remove(close_earlier_epochs(out), [drive(1)])
         assert set(await expected_drives(store, gone, "n1", ["/a", "/b"])) == {"/b"}
         assert await release_drive_paths(store, [drive(2)]) == 1
         assert set(await expected_drives(store, MAP, "n1", ["/a", "/b"])) == {"/a"}

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 import msgspec
 import pytest
 
-from placement.errors import Compacted, MetastoreUnavailable, OutcomeUnknown
+from placement.errors import MetastoreUnavailable, OutcomeUnknown, RevisionCompacted
 from placement.membership.leadership import NO_TERM, Leadership, leader_key
 from placement.membership.records import (
     CLUSTER,
@@ -24,7 +24,7 @@ from placement.membership.records import (
     join_cluster,
     node_key,
 )
-from placement.membership.registrar import Registrar
+from placement.membership.registrar import NodeRegistrar
 from placement.membership.view import MembershipView
 from placement.metastore.interface import (
     DeleteRange,
@@ -33,8 +33,8 @@ from placement.metastore.interface import (
     Txn,
     TxnResult,
     WatchBatch,
+    key_unchanged_condition,
     prefix_end,
-    unchanged,
 )
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
@@ -110,7 +110,7 @@ def test_node_is_registered_after_start_even_if_its_first_lease_expires() -> Non
 
     async def scenario() -> None:
         metastore = Brief(SystemClock())
-        registrar = Registrar(metastore, node(), SystemClock())
+        registrar = NodeRegistrar(metastore, node(), SystemClock())
         await registrar.start([drive()])
         found = await metastore.get_many([node_key("n1:9100"), drive_key(DRIVE)])
         assert None not in found
@@ -125,7 +125,7 @@ def test_drive_record_is_rewritten_after_a_lost_response(wanted: str | None) -> 
 
     async def scenario() -> None:
         metastore = ForgetfulMetastore(SystemClock())
-        registrar = Registrar(metastore, node(), SystemClock())
+        registrar = NodeRegistrar(metastore, node(), SystemClock())
         await registrar.start([drive()])
         metastore.loses = b"failed"
         registrar.update([drive(condition="failed")])
@@ -147,7 +147,7 @@ def test_drive_record_is_rewritten_after_a_lost_response(wanted: str | None) -> 
 def test_missing_drive_record_is_rewritten() -> None:
     async def scenario() -> None:
         metastore = MemoryMetastore(SystemClock())
-        registrar = Registrar(metastore, node(), SystemClock(), lease_seconds=2)
+        registrar = NodeRegistrar(metastore, node(), SystemClock(), lease_seconds=2)
         await registrar.start([drive()])
         await metastore.txn(Txn((), (DeleteRange(drive_key(DRIVE)),)))
         async with asyncio.timeout(5):
@@ -166,7 +166,7 @@ def test_node_records_appear_on_registration_and_vanish_on_leave() -> None:
         changes: list[int] = []
         view.changed.append(lambda: changes.append(len(view.drives)))
         await view.start()
-        registrar = Registrar(metastore, node(), clock)
+        registrar = NodeRegistrar(metastore, node(), clock)
         await registrar.start([drive()])
         await eventually_async(lambda: set(view.drives) == {DRIVE}, 10)
         assert view.nodes == {"n1:9100": node()}
@@ -190,7 +190,7 @@ def test_node_with_expired_lease_is_removed_and_can_register_again() -> None:
         metastore = MemoryMetastore(clock)
         view = MembershipView(metastore, clock)
         await view.start()
-        registrar = Registrar(metastore, node(), clock, lease_seconds=2)
+        registrar = NodeRegistrar(metastore, node(), clock, lease_seconds=2)
         await registrar.start([drive()])
         # After all leases are lost, the node registers again automatically.
         await metastore.lease_revoke(registrar._lease)
@@ -199,7 +199,7 @@ def test_node_with_expired_lease_is_removed_and_can_register_again() -> None:
         assert registrar._task is not None
         registrar._task.cancel()  # as a killed process would
         await eventually_async(lambda: not view.nodes and not view.drives, 10)
-        again = Registrar(metastore, node(run=b"run-2"), clock, lease_seconds=2)
+        again = NodeRegistrar(metastore, node(run=b"run-2"), clock, lease_seconds=2)
         await again.start([drive()])
         await eventually_async(lambda: bool(view.drives), 10)
         assert view.nodes["n1:9100"].run == b"run-2"
@@ -213,9 +213,9 @@ def test_second_process_with_the_same_name_stops_the_first() -> None:
     async def scenario() -> None:
         clock = SystemClock()
         metastore = MemoryMetastore(clock)
-        first = Registrar(metastore, node(), clock, lease_seconds=2)
+        first = NodeRegistrar(metastore, node(), clock, lease_seconds=2)
         await first.start([])
-        second = Registrar(metastore, node(run=b"run-2"), clock, lease_seconds=2)
+        second = NodeRegistrar(metastore, node(run=b"run-2"), clock, lease_seconds=2)
         await second.start([])
         async with asyncio.timeout(5):
             with pytest.raises(MembershipError, match="another process has registered"):
@@ -232,9 +232,9 @@ def test_two_drives_with_the_same_id_are_not_both_registered(
     async def scenario() -> None:
         clock = SystemClock()
         metastore = MemoryMetastore(clock)
-        first = Registrar(metastore, node(), clock)
+        first = NodeRegistrar(metastore, node(), clock)
         await first.start([drive()])
-        second = Registrar(metastore, node("n2:9100", b"run-2"), clock)
+        second = NodeRegistrar(metastore, node("n2:9100", b"run-2"), clock)
         await second.start([drive("n2:9100")])
         assert second.duplicate_drives == {DRIVE}
         (found,) = await metastore.get_many([drive_key(DRIVE)])
@@ -292,7 +292,7 @@ def test_term_continues_unless_another_process_could_have_led() -> None:
         assert await one.leads("repair")
         first = one.term("repair")
         assert first != NO_TERM
-        holds = Txn((unchanged(leader_key("repair"), first),), ())
+        holds = Txn((key_unchanged_condition(leader_key("repair"), first),), ())
         assert (await metastore.txn(holds)).succeeded
         # The leader could not confirm its lease for a while, but no other process took over.
         one._trusted_until = 0.0
@@ -318,7 +318,7 @@ def test_records_are_stored_under_their_key_prefixes() -> None:
     async def scenario() -> None:
         clock = SystemClock()
         metastore = MemoryMetastore(clock)
-        registrar = Registrar(metastore, node(), clock)
+        registrar = NodeRegistrar(metastore, node(), clock)
         await registrar.start([drive()])
         for prefix, key in ((NODES, node_key("n1:9100")), (DRIVES, drive_key(DRIVE))):
             found = await metastore.range(Range(prefix, prefix_end(prefix)))
@@ -413,7 +413,7 @@ class ForgetfulWatches(MemoryMetastore):
             key, range_end, start_revision=start_revision, previous=previous
         ):
             yield batch
-            raise Compacted(batch.revision)
+            raise RevisionCompacted(batch.revision)
 
 
 def test_view_reloads_when_its_watch_loses_history() -> None:
@@ -422,7 +422,7 @@ def test_view_reloads_when_its_watch_loses_history() -> None:
         metastore = ForgetfulWatches(clock)
         view = MembershipView(metastore, clock)
         await view.start()
-        registrar = Registrar(metastore, node(), clock)
+        registrar = NodeRegistrar(metastore, node(), clock)
         await registrar.start([drive()])
         await eventually_async(lambda: set(view.drives) == {DRIVE}, 10)
         registrar.update([drive(), drive(drive_id=b"e" * 16)])
@@ -442,12 +442,14 @@ def test_node_does_not_register_in_a_different_cluster() -> None:
         own, other, empty = (MemoryMetastore(clock) for _ in range(3))
         cluster, _ = [await join_cluster(m, bytes(32), SystemRandomness()) for m in (own, other)]
         for metastore in (other, empty):
-            registrar = Registrar(metastore, node(), clock, cluster_id=cluster.cluster_id)
+            registrar = NodeRegistrar(metastore, node(), clock, cluster_id=cluster.cluster_id)
             with pytest.raises(MetastoreUnavailable, match="cluster"):
                 await registrar.start([drive()])
             assert not (await metastore.range(Range(NODES, prefix_end(NODES)))).kvs
             await registrar.close()
-        registrar = Registrar(own, node(), clock, lease_seconds=2, cluster_id=cluster.cluster_id)
+        registrar = NodeRegistrar(
+            own, node(), clock, lease_seconds=2, cluster_id=cluster.cluster_id
+        )
         await registrar.start([drive()])
         assert (await own.get_many([node_key("n1:9100")]))[0] is not None
         # Point the same client at another store.

@@ -15,23 +15,23 @@ from placement.metastore.coalesce import (
     BATCH_SIZE_BYTES_MAX,
     EAGER_BATCH_SIZE,
     OVERDUE_SECONDS,
-    Coalescer,
     QueuedRead,
     QueuedWrite,
+    RequestCoalescer,
     footprint_of,
-    take_reads,
-    take_writes,
+    pop_read_batch,
+    pop_write_batch,
 )
 from placement.metastore.interface import (
     Compare,
+    ComparedKeyProperty,
+    CompareOperator,
     DeleteRange,
     Operation,
     Put,
     Range,
     RangeResult,
-    Relation,
     Result,
-    Target,
     Txn,
     TxnResult,
     absent,
@@ -48,7 +48,7 @@ def make_queue(*txns: Txn, size_bytes: int = 100) -> deque[QueuedWrite]:
 
 def are_batched(*txns: Txn) -> bool:
     """Return whether the second transaction is batched with the first."""
-    return len(take_writes(make_queue(*txns))) == len(txns)
+    return len(pop_write_batch(make_queue(*txns))) == len(txns)
 
 
 PUT_K = Txn(success=(Put(b"k", b""),))
@@ -71,7 +71,7 @@ PUT_K = Txn(success=(Put(b"k", b""),))
         (Txn(success=(DeleteRange(b"l", b"\x00"),)), True),
         (
             Txn(
-                (Compare(b"a", Target.VERSION, Relation.EQUAL, 0, b"z"),),
+                (Compare(b"a", ComparedKeyProperty.VERSION, CompareOperator.EQUAL, 0, b"z"),),
                 (Put(b"zz", b""),),
             ),
             False,
@@ -94,7 +94,7 @@ def test_conflicting_transactions_go_in_later_batches_in_order() -> None:
     first, second, third = PUT_K, Txn(success=(Put(b"k", b"2"),)), Txn(success=(Put(b"k", b"3"),))
     other = Txn(success=(Put(b"l", b""),))
     queue = make_queue(first, second, other, third)
-    assert [[item.txn for item in take_writes(queue)] for _ in range(3)] == [
+    assert [[item.txn for item in pop_write_batch(queue)] for _ in range(3)] == [
         [first, other],
         [second],
         [third],
@@ -120,17 +120,17 @@ def test_a_batch_keeps_within_the_limits_of_etcd() -> None:
         return Txn(success=tuple(Put(b"%d/%d" % (prefix, i), b"") for i in range(width)))
 
     for width in (1, 5, 64, 100, 128):
-        batch = take_writes(make_queue(*(wide(i, width) for i in range(200))))
+        batch = pop_write_batch(make_queue(*(wide(i, width) for i in range(200))))
         assert len(batch) == max(128 - width, 1)
         check_txn(Txn(success=tuple(item.txn for item in batch)) if batch[1:] else batch[0].txn)
-    heavy = take_writes(make_queue(*(wide(i, 1) for i in range(9)), size_bytes=300_000))
+    heavy = pop_write_batch(make_queue(*(wide(i, 1) for i in range(9)), size_bytes=300_000))
     assert len(heavy) == BATCH_SIZE_BYTES_MAX // 300_000
-    assert len(take_writes(make_queue(wide(1, 1), size_bytes=1_500_000))) == 1
+    assert len(pop_write_batch(make_queue(wide(1, 1), size_bytes=1_500_000))) == 1
 
 
 def test_reads_fill_a_flat_transaction() -> None:
     queue = deque(QueuedRead([b"r"] * count) for count in (100, 20, 9, 128, 1))
-    assert [[len(item.requests) for item in take_reads(queue)] for _ in range(4)] == [
+    assert [[len(item.requests) for item in pop_read_batch(queue)] for _ in range(4)] == [
         [100, 20],
         [9],
         [128],
@@ -150,8 +150,8 @@ COMPARES = st.lists(
     st.builds(
         Compare,
         KEYS,
-        st.just(Target.VERSION),
-        st.sampled_from(Relation),
+        st.just(ComparedKeyProperty.VERSION),
+        st.sampled_from(CompareOperator),
         st.integers(0, 2),
         ENDS,
     ),
@@ -189,7 +189,7 @@ def test_batch_is_equivalent_to_running_its_transactions_in_order(txns: list[Txn
             await store.txn(Txn(success=(Put(b"a", b"0"), Put(b"c", b"0"))))
         queue = make_queue(*txns)
         while queue:
-            members = [item.txn for item in take_writes(queue)]
+            members = [item.txn for item in pop_write_batch(queue)]
             alone = [await single.txn(txn) for txn in members]
             if len(members) == 1:
                 batch: Sequence[Result] = [await shared.txn(members[0])]
@@ -224,7 +224,9 @@ class Wire:
     def __init__(self, in_flight_max: int = 2) -> None:
         self.sent: list[list[Any]] = []
         self.responses: list[asyncio.Future[Sequence[Any]]] = []
-        self.shared = Coalescer[QueuedRead](take_reads, self.send, in_flight_max=in_flight_max)
+        self.shared = RequestCoalescer[QueuedRead](
+            pop_read_batch, self.send, in_flight_max=in_flight_max
+        )
 
     async def send(self, batch: list[QueuedRead]) -> Sequence[Any]:
         self.sent.append([item.requests[0] for item in batch])
@@ -322,7 +324,7 @@ def test_requests_left_out_of_a_stuck_batch_do_not_wait_for_it() -> None:
                 await stuck.wait()
             return ["done"] * len(batch)
 
-        shared = Coalescer[QueuedWrite](take_writes, send, in_flight_max=2)
+        shared = RequestCoalescer[QueuedWrite](pop_write_batch, send, in_flight_max=2)
         late = shared.submit(QueuedWrite(Txn((), (Put(b"stuck", b""),)), b""))
         await asyncio.sleep(OVERDUE_SECONDS)
         same_key = Txn((exists(b"k"),), (Put(b"k", b""),))

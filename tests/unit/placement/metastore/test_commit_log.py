@@ -19,7 +19,7 @@ from placement.metastore.commit_log import (
     decode_record,
     encode_record,
     follow_log,
-    has_voided_changes,
+    has_changes_discarded_by_log,
     records_to_resend,
 )
 from placement.metastore.interface import DeleteRange, KeyValue, Put, Txn
@@ -83,8 +83,8 @@ def test_later_term_voids_records_beyond_its_starting_revision() -> None:
     assert revisions([*began, record(7, 12, 13), record(7, 13, 45)], 10) == [12, 13, 45]
     # The term stored in the file has the same effect when no drive has a record of it.
     assert revisions(log, 12, TermId(1, 7)) == []
-    assert has_voided_changes(began, 40, TermId(1, 5))
-    assert not has_voided_changes(began, 12, TermId(1, 5))
+    assert has_changes_discarded_by_log(began, 40, TermId(1, 5))
+    assert not has_changes_discarded_by_log(began, 12, TermId(1, 5))
 
 
 def test_term_without_a_successor_is_skipped() -> None:

@@ -13,7 +13,7 @@ from placement.metastore.lineage import (
     HistoryPosition,
     LogRedundancy,
     MetadataCopy,
-    Run,
+    StorageProcessRun,
     TermSpan,
     decode_lineage,
     encode_lineage,
@@ -22,10 +22,10 @@ from placement.metastore.lineage import (
 )
 
 SIX = LogRedundancy(frozenset(range(6)), 2)
-FIRST = Run(b"first", 1, HistoryPosition(1, 1))
+FIRST = StorageProcessRun(b"first", 1, HistoryPosition(1, 1))
 SNAPSHOT = ((FIRST,), 100)
-STORE = ((FIRST, Run(b"store", 2, HistoryPosition(1, 100))), 200)
-CLONE = ((FIRST, Run(b"clone", 2, HistoryPosition(1, 100))), 900)
+STORE = ((FIRST, StorageProcessRun(b"store", 2, HistoryPosition(1, 100))), 200)
+CLONE = ((FIRST, StorageProcessRun(b"clone", 2, HistoryPosition(1, 100))), 900)
 
 
 def copy(slot, state, in_use=range(6)):
@@ -164,7 +164,7 @@ def test_every_mix_of_copies_has_one_result_and_every_choice_resolves_it():
 
 
 def test_a_damaged_or_foreign_lineage_is_ignored():
-    runs = (FIRST, Run(b"second", 7, HistoryPosition(2, 300), (b"clone",)))
+    runs = (FIRST, StorageProcessRun(b"second", 7, HistoryPosition(2, 300), (b"clone",)))
     stored = encode_lineage(runs, b"c" * 16)
     assert stored[:-8].hex() == (
         "019294c4056669727374019201019094c4067365636f6e64079202cd012c91c405636c6f6e65"

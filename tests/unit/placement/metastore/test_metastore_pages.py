@@ -6,7 +6,11 @@ import pytest
 
 from placement.metastore.interface import DeleteRange, Put, Txn
 from placement.metastore.memory import MemoryMetastore
-from placement.metastore.pages import all_under, groups_under, pages_under
+from placement.metastore.pages import (
+    iter_keys_with_prefix,
+    iter_pages_with_prefix,
+    list_key_groups_with_prefix,
+)
 from placement.runtime.clock import SystemClock
 
 WITHIN = [b"b/%d" % number for number in range(6)]
@@ -21,7 +25,9 @@ async def make_store() -> MemoryMetastore:
 @pytest.mark.parametrize("page_keys", [1, 4, 6, 7])
 def test_every_key_under_a_prefix_is_returned_once(page_keys: int) -> None:
     async def main() -> None:
-        found = all_under(await make_store(), b"b/", page_keys=page_keys, keys_only=True)
+        found = iter_keys_with_prefix(
+            await make_store(), b"b/", page_keys=page_keys, keys_only=True
+        )
         assert [(kv.key, kv.value) async for kv in found] == [(key, b"") for key in WITHIN]
 
     asyncio.run(main())
@@ -31,7 +37,7 @@ def test_next_page_is_read_after_the_previous_page_is_processed() -> None:
     async def main() -> None:
         store = await make_store()
         seen: list[list[bytes]] = []
-        async for page in pages_under(store, b"b/", page_keys=2):
+        async for page in iter_pages_with_prefix(store, b"b/", page_keys=2):
             seen.append([kv.key for kv in page.kvs])
             await store.txn(Txn((), (DeleteRange(WITHIN[2]),)))
         assert seen == [WITHIN[:2], WITHIN[3:5], WITHIN[5:]]
@@ -45,7 +51,9 @@ def test_every_group_under_a_prefix_is_found_however_large_it_is(page_keys: int)
         store = await make_store()
         names = [b"q/a/1", b"q/a/2", b"q/a/3", b"q/a/4", b"q/b/1", b"q/c/1", b"q/c/2", b"r/d/1"]
         await store.txn(Txn((), tuple(Put(name, b"v") for name in names)))
-        found = await groups_under(store, b"q/", lambda key: key[:4], page_keys=page_keys)
+        found = await list_key_groups_with_prefix(
+            store, b"q/", lambda key: key[:4], page_keys=page_keys
+        )
         assert found == [b"q/a/", b"q/b/", b"q/c/"]
 
     asyncio.run(main())

@@ -13,7 +13,7 @@ from placement.metastore.interface import Event, Put, Range, Txn, TxnResult
 from placement.metastore.remote import EmbeddedMetastore
 from placement.metastore.rpc_handlers import serve_metastore
 from placement.metastore.sqlite.store import SqliteOwner
-from placement.metastore.wire import Verb
+from placement.metastore.wire import MetastoreVerb
 from placement.rpc.client import RpcClient
 from placement.rpc.frames import RemoteError
 from placement.rpc.server import Request, RpcServer
@@ -31,7 +31,7 @@ def test_losing_the_owner_leaves_outcomes_unknown_and_ends_watches_but_not_reads
         def swallow(request: Request) -> None:
             received.set()
 
-        mute = RpcServer({**serve_metastore(owner), Verb.TXN: swallow}, name="mute")
+        mute = RpcServer({**serve_metastore(owner), MetastoreVerb.TXN: swallow}, name="mute")
         await mute.listen_unix(socket)
         client = await RpcClient.connect(socket, name="gateway")
         store = EmbeddedMetastore(path, client, timeout_seconds=5)
@@ -75,8 +75,8 @@ def test_closed_watch_is_removed_and_malformed_requests_are_rejected() -> None:
         store = EmbeddedMetastore(path, client)
         await anext(store.watch(b"k"))
         assert len(owner._state.watches._watches) == 1
-        for verb in Verb:
-            if verb is not Verb.WATCH:
+        for verb in MetastoreVerb:
+            if verb is not MetastoreVerb.WATCH:
                 with pytest.raises(RemoteError):
                     await client.call(verb, b"\xc1 nonsense")
         with pytest.raises(RequestTooLarge):

@@ -5,7 +5,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from placement.errors import (
-    Compacted,
     DuplicateKey,
     LeaseNotFound,
     MetastoreFull,
@@ -13,9 +12,12 @@ from placement.errors import (
     OutcomeUnknown,
     ProtocolError,
     RequestTooLarge,
+    RevisionCompacted,
 )
 from placement.metastore.interface import (
     Compare,
+    ComparedKeyProperty,
+    CompareOperator,
     DeleteRange,
     DeleteResult,
     Event,
@@ -24,14 +26,12 @@ from placement.metastore.interface import (
     PutResult,
     Range,
     RangeResult,
-    Relation,
-    Target,
     Txn,
     TxnResult,
     WatchBatch,
 )
 from placement.metastore.wire import (
-    Verb,
+    MetastoreVerb,
     decode_range_results,
     decode_ranges,
     decode_txn,
@@ -49,7 +49,7 @@ from placement.metastore.wire import (
 )
 
 TXN = Txn(
-    (Compare(b"a", Target.MOD_REVISION, Relation.LESS, 7, b"c"),),
+    (Compare(b"a", ComparedKeyProperty.MOD_REVISION, CompareOperator.LESS, 7, b"c"),),
     (Put(b"k", b"v", 3), DeleteRange(b"x", b"y"), Txn(success=(Range(b"r", None, 5),))),
     (Range(b"f", b"g", 1, 2, True, False),),
 )
@@ -66,8 +66,8 @@ numbers = st.integers(0, 2**62)
 compares = st.builds(
     Compare,
     keys,
-    st.sampled_from(Target),
-    st.sampled_from(Relation),
+    st.sampled_from(ComparedKeyProperty),
+    st.sampled_from(CompareOperator),
     numbers | st.binary(max_size=8),
     ends,
 )
@@ -105,7 +105,7 @@ def test_reads_and_watches_have_their_golden_bytes() -> None:
     assert encode_watch_batch(batch).hex() == (
         "93010691" "98c2c4016bc4017601020304" "96c4016bc4017601020304"
     )  # fmt: skip
-    assert [verb.value for verb in Verb] == list(range(64, 72))
+    assert [verb.value for verb in MetastoreVerb] == list(range(64, 72))
 
 
 @given(_txns(st.recursive(leaves, _txns, max_leaves=12)))
@@ -176,6 +176,6 @@ def test_errors_keep_their_type_over_the_wire(error: Exception) -> None:
 
 
 def test_compacted_arrives_with_its_revision() -> None:
-    arrived = from_remote_error(to_remote_error(Compacted(42)))
-    assert isinstance(arrived, Compacted)
+    arrived = from_remote_error(to_remote_error(RevisionCompacted(42)))
+    assert isinstance(arrived, RevisionCompacted)
     assert arrived.revision == 42

@@ -23,8 +23,8 @@ from placement.rpc.frames import (
     ErrorCode,
     FrameKind,
     Hello,
-    NotSent,
     RemoteError,
+    RequestNotSent,
     ResponseLost,
     decode_error,
     decode_hello,
@@ -230,7 +230,7 @@ def test_broken_connection_fails_pending_calls_and_reconnects(directory: str) ->
                 await call
             assert down == [True]
             assert not client.connected
-            with pytest.raises(NotSent):
+            with pytest.raises(RequestNotSent):
                 await client.call(ECHO, b"")
             again = RpcServer(handlers(seen), name="again")
             await again.listen_unix(path)

@@ -25,7 +25,7 @@ from placement.rpc.frames import (
     FRAME_HEADER,
     HANDSHAKE_FRAME_SIZE_BYTES_MAX,
     FrameKind,
-    NotSent,
+    RequestNotSent,
     ResponseLost,
     encode_hello,
 )
@@ -362,7 +362,7 @@ def test_client_started_early_connects_when_the_peer_appears() -> None:
         async with listening() as (_, port):
             pass
         client = RpcClient.dial(TcpEndpoint("127.0.0.1", port, KEY), name="g")
-        with pytest.raises(NotSent):
+        with pytest.raises(RequestNotSent):
             await client.call(ECHO, b"")
         server = RpcServer({ECHO: lambda request: request.reply(b"hi")}, name="node")
         await server.listen_tcp("127.0.0.1", port, KEY)

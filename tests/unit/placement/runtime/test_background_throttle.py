@@ -17,8 +17,8 @@ from placement.runtime.background_throttle import (
     BackgroundThrottle,
 )
 from placement.runtime.clock import SystemClock, SystemRandomness
-from storage_node.interface import Outcome, ShardId
-from storage_node.io.files import RealFiles
+from storage_node.interface import ShardId, ShardOutcome
+from storage_node.io.files import OsFileLayer
 from storage_node.node import DELETE_BATCH_SIZE, Node
 from tests.support.doubles.metadata_doubles import SeededRandomness
 from tests.support.doubles.snapshot_store import Store, run
@@ -74,7 +74,7 @@ def test_batch_lookup_does_not_use_the_event_loop_connection(tmp_path: Path) -> 
     async def scenario() -> None:
         node = await Node.open(
             node_config(tmp_path),
-            RealFiles(),
+            OsFileLayer(),
             SystemClock(),
             SystemRandomness(),
             runs_maintenance=False,
@@ -103,7 +103,7 @@ def test_writes_interleave_with_a_bulk_delete(tmp_path: Path) -> None:
     async def scenario() -> None:
         node = await Node.open(
             node_config(tmp_path),
-            RealFiles(),
+            OsFileLayer(),
             SystemClock(),
             SystemRandomness(),
             runs_maintenance=False,
@@ -115,7 +115,7 @@ def test_writes_interleave_with_a_bulk_delete(tmp_path: Path) -> None:
         await asyncio.sleep(0)
         await put(node, drives)
         assert not deleting.done()
-        assert set(await deleting) == {Outcome.DONE}
+        assert set(await deleting) == {ShardOutcome.DONE}
         assert await node.locate(blobs) == ((),) * len(blobs)
         await node.close()
 

@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 
 from placement.ids import DriveId
-from placement.metastore.coalesce import Coalescer, QueuedWrite, take_writes
+from placement.metastore.coalesce import QueuedWrite, RequestCoalescer, pop_write_batch
 from placement.metastore.commit_log import TermId
 from placement.metastore.interface import Put, Txn
 from placement.metastore.remote import EmbeddedMetastore
 from placement.metastore.sqlite.batches import BACKGROUND_TXNS_MIN
 from placement.runtime import batch_delay, cpu_pressure
-from placement.runtime.batch_delay import BatchDelay, batch_delay_seconds, next_expected_size
-from placement.runtime.cpu_pressure import RunQueueDelay
+from placement.runtime.batch_delay import BatchSendTimer, batch_delay_seconds, next_expected_size
+from placement.runtime.cpu_pressure import CpuPressureMeter
 from storage_node.metadata_log.log import MetadataLog
 from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
@@ -43,7 +43,7 @@ class Groups:
     def __init__(self) -> None:
         self.waiting = 0
         self.sizes: list[int] = []
-        self.delay = BatchDelay(self.start)
+        self.delay = BatchSendTimer(self.start)
 
     def start(self) -> None:
         self.sizes.append(self.waiting)
@@ -116,7 +116,7 @@ def test_group_waits_longer_under_higher_cpu_pressure() -> None:
 
     async def scenario() -> None:
         started = asyncio.Event()
-        patient = BatchDelay(started.set, lambda: 1000.0)
+        patient = BatchSendTimer(started.set, lambda: 1000.0)
         patient.record_sent(8)
         patient.schedule(1)
         await asyncio.sleep(0.1)
@@ -133,21 +133,21 @@ def test_cpu_pressure_is_the_share_of_runnable_time_spent_waiting(
     monkeypatch.setattr(cpu_pressure, "SAMPLE_INTERVAL_SECONDS", 0)
     account = tmp_path / "schedstat"
     account.write_text("1000 1000 7")
-    share = RunQueueDelay(account)
+    share = CpuPressureMeter(account)
     assert share() == 0  # no work since the last sample
     for sample in range(1, 40):
         account.write_text(f"{1000 + 300 * sample} {1000 + 100 * sample} 9")
         share()
     assert share() == pytest.approx(0.25, rel=0.001)
-    assert RunQueueDelay(tmp_path / "untold")() == 0
+    assert CpuPressureMeter(tmp_path / "untold")() == 0
 
 
 def test_thread_sharing_a_cpu_measures_pressure() -> None:
     program = """if True:
         import os, time
-        from placement.runtime.cpu_pressure import RunQueueDelay
+        from placement.runtime.cpu_pressure import CpuPressureMeter
         os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
-        share, end = RunQueueDelay(), time.monotonic() + 20
+        share, end = CpuPressureMeter(), time.monotonic() + 20
         if os.fork() == 0:
             while os.getppid() != 1 and time.monotonic() < end: pass
             os._exit(0)
@@ -214,7 +214,9 @@ def test_transactions_wait_for_more_writers_when_configured() -> None:
             sent.append(len(batch))
             return ["done"] * len(batch)
 
-        shared = Coalescer[QueuedWrite](take_writes, send, in_flight_max=1, batch_delay=True)
+        shared = RequestCoalescer[QueuedWrite](
+            pop_write_batch, send, in_flight_max=1, batch_delay=True
+        )
 
         def submit(number: int) -> asyncio.Future[Any]:
             return shared.submit(QueuedWrite(Txn(success=(Put(b"%d" % number, b""),)), b""))
@@ -234,7 +236,9 @@ def test_canceled_writer_does_not_block_later_writers() -> None:
         async def send(batch: list[QueuedWrite]) -> Sequence[str]:
             return ["done"] * len(batch)
 
-        shared = Coalescer[QueuedWrite](take_writes, send, in_flight_max=1, batch_delay=True)
+        shared = RequestCoalescer[QueuedWrite](
+            pop_write_batch, send, in_flight_max=1, batch_delay=True
+        )
 
         def submit(number: int) -> asyncio.Future[Any]:
             return shared.submit(QueuedWrite(Txn(success=(Put(b"%d" % number, b""),)), b""))

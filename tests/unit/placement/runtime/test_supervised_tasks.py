@@ -9,12 +9,12 @@ import pytest
 from gateway.metadata.watch import PrefixWatcher
 from gateway.metadata.watched_cache import WatchedCache
 from placement.membership.records import node_key
-from placement.membership.registrar import Registrar
+from placement.membership.registrar import NodeRegistrar
 from placement.membership.view import MembershipView
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
-from placement.runtime.supervised_tasks import cancel_and_wait, gather_all, start_supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, gather_all, start_restarting_task
 from tests.support.doubles.membership import drive, node
 from tests.support.doubles.object_store import Fixture, one_node
 from tests.support.doubles.object_store import run as run_store
@@ -45,7 +45,7 @@ def test_failed_task_is_logged_and_restarted(caplog: pytest.LogCaptureFixture) -
             fault()
             await hangs.wait()
 
-        task = start_supervised(work, SystemClock(), "some work")
+        task = start_restarting_task(work, SystemClock(), "some work")
         await eventually_async(lambda: fault.calls == 2)
         await cancel_and_wait(task)
         assert task.cancelled()
@@ -72,7 +72,7 @@ def test_metadata_follower_survives_an_unexpected_error() -> None:
         mirror.start()
         watcher.start()
         await put(metastore, b"a/1")
-        registrar = Registrar(metastore, node(), clock)
+        registrar = NodeRegistrar(metastore, node(), clock)
         await registrar.start([drive()])
         await eventually_async(lambda: on_change.calls == 1 and seen.calls > 1 and lost.calls > 1)
         await put(metastore, b"a/2")
@@ -112,7 +112,7 @@ def test_node_deregisters_even_if_its_registration_task_failed() -> None:
 
     async def scenario() -> None:
         metastore = Breaks(SystemClock())
-        registrar = Registrar(metastore, node(), SystemClock())
+        registrar = NodeRegistrar(metastore, node(), SystemClock())
         await registrar.start([drive()])
         metastore.breaks = True
         registrar.update([])

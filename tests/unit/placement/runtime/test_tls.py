@@ -16,9 +16,9 @@ import pytest
 from gateway.http.server import serve_http
 from gateway.http.settings import HttpSettings
 from gateway.http_client.client import Origin, connect
-from ops.admin.api.app import health_app
-from ops.admin.api.server import AdminPort
-from ops.processes.node.process import server_tls
+from ops.admin.api.app import build_health_app
+from ops.admin.api.server import AdminPortServer
+from ops.processes.node.process import build_server_tls_context
 from placement.rpc.handshake import ClusterKey
 from placement.rpc.server import RpcServer
 from placement.runtime import tls
@@ -64,7 +64,7 @@ async def s3_port(listener: socket.socket, certificate: str, key: str) -> AsyncI
 
 @asynccontextmanager
 async def admin_port(listener: socket.socket, certificate: str, key: str) -> AsyncIterator[None]:
-    port = AdminPort(listener, health_app(lambda: None, lambda: b""), certificate, key)  # type: ignore[arg-type,return-value]
+    port = AdminPortServer(listener, build_health_app(lambda: None, lambda: b""), certificate, key)  # type: ignore[arg-type,return-value]
     await port.start()
     yield
     await port.stop()
@@ -75,7 +75,7 @@ async def node_port(listener: socket.socket, certificate: str, key: str) -> Asyn
     port = listener.getsockname()[1]
     listener.close()
     server = RpcServer({}, name="node")
-    files = server_tls(Path(certificate), Path(key))
+    files = build_server_tls_context(Path(certificate), Path(key))
     await server.listen_tcp("127.0.0.1", port, ClusterKey(bytes(32)), files)
     yield
     await server.close()

@@ -13,7 +13,7 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive.segments import segment_name
 from storage_node.index.index import IndexDamaged
 from storage_node.interface import DriveCondition, ShardId
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.node_calls import put_shards
@@ -68,7 +68,7 @@ def test_compaction_preserves_a_large_shard_recorded_only_in_the_segment(tmp_pat
             await node.run_maintenance()
         shutil.copytree(tmp_path, tmp_path / "killed")
         node = await Node.open(
-            node_config(tmp_path / "killed"), RealFiles(), SystemClock(), SystemRandomness()
+            node_config(tmp_path / "killed"), OsFileLayer(), SystemClock(), SystemRandomness()
         )
 
         async def is_found() -> bool:  # the index may be rebuilt first
@@ -107,7 +107,7 @@ def test_rewritten_large_shard_survives_its_old_deletion_record(
             await node.run_maintenance()
         shutil.copytree(tmp_path, tmp_path / "killed")
         node = await Node.open(
-            node_config(tmp_path / "killed"), RealFiles(), SystemClock(), SystemRandomness()
+            node_config(tmp_path / "killed"), OsFileLayer(), SystemClock(), SystemRandomness()
         )
 
         async def is_found() -> bool:  # the index may be rebuilt first
@@ -141,7 +141,7 @@ def test_completely_full_drive_removes_empty_segments(
         await node.delete([(drives[0], ShardId(BlobId(blob), 0)) for blob in gone])
         files.folder(tmp_path / "drive1").full = True
         if is_quota:
-            monkeypatch.setattr(files, "space", RealFiles().space)
+            monkeypatch.setattr(files, "space", OsFileLayer().space)
             drive.health.mark_full("injected fault")
         for _ in range(2):
             await node.run_maintenance()

@@ -13,8 +13,8 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.formats.segment_record import shard_key
 from storage_node.index.index import ShardIndex
 from storage_node.interface import DriveCondition
-from storage_node.io.files import RealFiles
-from storage_node.io.offload import InlineOffload
+from storage_node.io.files import OsFileLayer
+from storage_node.io.offload import InlineBlockingExecutor
 from storage_node.node import Node
 from tests.support.storage.faulty_nodes import put
 from tests.support.storage.nodes import node_config
@@ -60,10 +60,10 @@ def test_drive_is_opened_without_reading_its_shards(tmp_path: Path) -> None:
     async def open_node(directory: Path) -> Node:
         return await Node.open(
             node_config(directory, drives=1),
-            RealFiles(),
+            OsFileLayer(),
             SystemClock(),
             SystemRandomness(),
-            offload=InlineOffload(),  # in this thread, whose reads are counted
+            offload=InlineBlockingExecutor(),  # in this thread, whose reads are counted
             runs_maintenance=False,
         )
 
@@ -109,7 +109,7 @@ def test_the_metadata_is_opened_without_reading_all_of_it(tmp_path: Path) -> Non
     assert cost[20_000] < cost[100] + 100_000
 
 
-class CountedFiles(RealFiles):
+class CountedFiles(OsFileLayer):
     """A file layer that records opened files and counts stat and listdir calls."""
 
     def __init__(self) -> None:
@@ -157,7 +157,7 @@ SEEK_SECONDS = 0.008
 DISK_BYTES_PER_SECOND = 150e6
 
 
-class BackgroundCountOffload(InlineOffload):
+class BackgroundCountOffload(InlineBlockingExecutor):
     """Runs work in the calling thread, whose reads are counted, except for background counting."""
 
     def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":
@@ -191,7 +191,7 @@ def test_startup_after_a_power_cut_is_fast_regardless_of_drive_contents(tmp_path
     async def cut(directory: Path, shards: int, segments: int) -> Path:
         node = await Node.open(
             node_config(directory / "before", drives=1),
-            RealFiles(),
+            OsFileLayer(),
             SystemClock(),
             SystemRandomness(),
             runs_maintenance=False,
@@ -203,7 +203,7 @@ def test_startup_after_a_power_cut_is_fast_regardless_of_drive_contents(tmp_path
             await put(node, [drive.id], os.urandom(100_000))
         await drive.index_writer.write_back(durably=True)
         # SQLite reads its log (at most 32 MB) sequentially, so those reads are not seeks.
-        drive.index._run("PRAGMA wal_checkpoint(TRUNCATE)")
+        drive.index._execute_sql("PRAGMA wal_checkpoint(TRUNCATE)")
         await put(node, [drive.id])
         shutil.copytree(drive.root, directory / "after" / "drive1")
         await node.close()
@@ -228,7 +228,7 @@ def test_index_without_a_shard_count_is_counted_in_the_background(
     async def scenario() -> None:
         async def open_node() -> Node:
             return await Node.open(
-                config, RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
+                config, OsFileLayer(), SystemClock(), SystemRandomness(), runs_maintenance=False
             )
 
         node = await open_node()
@@ -237,7 +237,7 @@ def test_index_without_a_shard_count_is_counted_in_the_background(
             await put(node, [drive])
         await node.close()
         index = ShardIndex(str(tmp_path / "drive1" / "index.sqlite"))
-        index._run("DELETE FROM meta WHERE name = 'shards'")
+        index._execute_sql("DELETE FROM meta WHERE name = 'shards'")
         index.abandon()
         node = await open_node()
         assert node.reports()[0].shards > 0

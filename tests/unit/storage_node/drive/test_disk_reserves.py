@@ -13,8 +13,8 @@ from placement.metastore.sqlite.reserve import RESERVE_SIZE_BYTES, SpaceReserve,
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive.disk_reserve import RESERVE_NAME
-from storage_node.interface import DriveCondition, Outcome, ShardId
-from storage_node.io.files import DiskSpace, RealFiles
+from storage_node.interface import DriveCondition, ShardId, ShardOutcome
+from storage_node.io.files import DiskSpace, OsFileLayer
 from storage_node.node import Node
 from tests.support.storage.faulty_nodes import put
 from tests.support.storage.nodes import node_config
@@ -91,7 +91,7 @@ def test_space_left_at_close_is_reserved_for_the_next_start(tmp_path: Path, disk
     asyncio.run(scenario())
 
 
-class Drive1Space(RealFiles):
+class Drive1Space(OsFileLayer):
     """A file layer that lets the test set the free space of all drives."""
 
     free_bytes = 1 << 40
@@ -124,7 +124,7 @@ def test_full_drive_releases_its_reserve_and_still_deletes(
         (drive,) = [report.drive for report in node.reports()]
         assert reserve.stat().st_size == 64 << 10
         blob, outcomes = await put(node, [drive])
-        assert outcomes == (Outcome.STORED,)
+        assert outcomes == (ShardOutcome.STORED,)
         files.free_bytes = 100
         await node.run_maintenance()
         assert not reserve.exists()
@@ -132,8 +132,8 @@ def test_full_drive_releases_its_reserve_and_still_deletes(
         assert not reserve.exists()
         node = await opened()
         assert node.reports()[0].condition is DriveCondition.FULL
-        assert (await put(node, [drive]))[1] == (Outcome.DRIVE_FULL,)
-        assert await node.delete([(drive, ShardId(blob, 0))]) == (Outcome.DONE,)
+        assert (await put(node, [drive]))[1] == (ShardOutcome.DRIVE_FULL,)
+        assert await node.delete([(drive, ShardId(blob, 0))]) == (ShardOutcome.DONE,)
         files.free_bytes = (1 << 20) + 1000  # too little space to restore the reserve
         await node.run_maintenance()
         assert not reserve.exists()

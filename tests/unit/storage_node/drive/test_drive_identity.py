@@ -14,7 +14,7 @@ from ops.processes.storage.metadata_opening import are_drives_unused
 from placement.ids import DriveId, Slot
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive import supervisor as drive_supervisor
-from storage_node.drive.identification import DriveDirectory, identify
+from storage_node.drive.identification import DriveDirectory, identify_drive
 from storage_node.drive.segments import segment_name
 from storage_node.formats.identity import (
     IDENTITY_NAME,
@@ -27,7 +27,7 @@ from storage_node.formats.identity import (
 from storage_node.formats.layout import INDEX_NAME, SEGMENTS
 from storage_node.formats.segment_record import SEGMENT_HEADER_SIZE_BYTES, encode_segment_header
 from storage_node.interface import DriveCondition, DriveReport
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from storage_node.node import Node
 from tests.support.doubles.unflushed_files import UnflushedFiles
 from tests.support.storage.nodes import CLUSTER, node_config
@@ -77,7 +77,7 @@ def test_flipped_bit_in_format_1_never_rejects_the_store_or_changes_the_drive_id
     for damaged in [OF_FORMAT_1, *flips(OF_FORMAT_1)]:
         path.write_bytes(damaged)
         try:
-            identity = identify(files, SystemRandomness(), directory)
+            identity = identify_drive(files, SystemRandomness(), directory)
         except IdentityDamaged:
             out += 1  # the file claims a later metadata incarnation
             continue
@@ -92,7 +92,7 @@ def serve(directory: Path, expected: list[DriveId] | None = None) -> list[DriveR
     async def main() -> list[DriveReport]:
         node = await Node.open(
             node_config(directory, expected=expected),
-            RealFiles(),
+            OsFileLayer(),
             SystemClock(),
             SystemRandomness(),
             runs_maintenance=False,
@@ -125,7 +125,7 @@ DAMAGES: dict[str, Callable[[Path], object]] = {
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_damaged_identity_is_restored_from_segment_headers(tmp_path: Path, damage: str) -> None:
     drives = [report.drive for report in serve(tmp_path)]
-    before = read_identity(RealFiles(), str(tmp_path / "drive2"))
+    before = read_identity(OsFileLayer(), str(tmp_path / "drive2"))
     DAMAGES[damage](tmp_path / "drive2" / IDENTITY_NAME)
     reports = serve(tmp_path, drives)
     assert [(report.drive, report.condition) for report in reports] == [
@@ -134,7 +134,7 @@ def test_damaged_identity_is_restored_from_segment_headers(tmp_path: Path, damag
     assert reports[1].shards == 2
     assert [bool(report.repairs) for report in reports] == [False, True, False]
     assert "its identity file" in reports[1].repairs
-    assert read_identity(RealFiles(), str(tmp_path / "drive2")) == before
+    assert read_identity(OsFileLayer(), str(tmp_path / "drive2")) == before
 
 
 def test_identity_is_restored_even_if_one_segment_header_is_damaged(
@@ -165,7 +165,7 @@ def test_running_drive_repairs_its_identity_file_and_segment_headers(
     async def main() -> None:
         node = await Node.open(
             node_config(tmp_path),
-            RealFiles(),
+            OsFileLayer(),
             SystemClock(),
             SystemRandomness(),
             runs_maintenance=False,

@@ -8,7 +8,7 @@ from pathlib import Path
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.formats.identity import IDENTITY_NAME
 from storage_node.interface import DriveCondition
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from storage_node.node import Node
 from tests.support.storage.nodes import node_config
 
@@ -16,7 +16,7 @@ from tests.support.storage.nodes import node_config
 async def open_node(directory, incarnation):
     config = dataclasses.replace(node_config(directory), incarnation=incarnation)
     return await Node.open(
-        config, RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
+        config, OsFileLayer(), SystemClock(), SystemRandomness(), runs_maintenance=False
     )
 
 
@@ -64,7 +64,7 @@ def test_the_lock_survives_replacing_the_identity_file(tmp_path):
 def test_a_drive_that_an_earlier_release_has_locked_is_left_alone(tmp_path):
     async def scenario():
         await (await open_node(tmp_path, 1)).close()
-        files, (file, *_) = RealFiles(), identity_files(tmp_path)
+        files, (file, *_) = OsFileLayer(), identity_files(tmp_path)
         before, lock = file.read_bytes(), files.lock(str(file))
         node = await open_node(tmp_path, 2)
         try:

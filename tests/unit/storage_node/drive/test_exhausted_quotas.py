@@ -25,8 +25,8 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.sqlite_errors import is_out_of_space
 from storage_node.drive.disk_reserve import RESERVE_NAME
 from storage_node.index.index import IndexDamaged, IndexFull, ShardIndex
-from storage_node.interface import DriveCondition, GetShard, Outcome, ShardId
-from storage_node.io.files import RealFiles
+from storage_node.interface import DriveCondition, GetShardRequest, ShardId, ShardOutcome
+from storage_node.io.files import OsFileLayer
 from storage_node.node import Node
 from tests.support.storage.faulty_nodes import put
 from tests.support.storage.nodes import body_of, node_config
@@ -139,7 +139,7 @@ def test_metastore_over_quota_opens_and_accepts_deletes(
     asyncio.run(scenario())
 
 
-class Quota(RealFiles):
+class Quota(OsFileLayer):
     """A file layer that rejects writes that need new space, although the disk is not full."""
 
     used_up = False
@@ -173,8 +173,8 @@ def test_drive_over_quota_is_full_and_releases_its_reserve_for_deletes(
             await node.run_maintenance()
             assert node.reports()[0].condition is DriveCondition.FULL
             assert not reserve.exists()
-        assert await node.get([GetShard(drive, ShardId(blob, 0), 0, 9)]) == (body_of(b"x"),)
-        assert await node.delete([(drive, ShardId(blob, 0))]) == (Outcome.DONE,)
+        assert await node.get([GetShardRequest(drive, ShardId(blob, 0), 0, 9)]) == (body_of(b"x"),)
+        assert await node.delete([(drive, ShardId(blob, 0))]) == (ShardOutcome.DONE,)
         files.used_up = False
         node._supervisor._drive_slots[0].space_probe_at = 0.0
         await node.run_maintenance()
@@ -201,7 +201,7 @@ def test_failed_drive_becomes_readable_again_while_over_quota(tmp_path: Path) ->
         await node.run_maintenance()
         node._supervisor._drive_slots[0].reopen_at = 0.0
         await node.run_maintenance()
-        assert await node.get([GetShard(drive, ShardId(blob, 0), 0, 9)]) == (body_of(b"x"),)
+        assert await node.get([GetShardRequest(drive, ShardId(blob, 0), 0, 9)]) == (body_of(b"x"),)
         await node.close()
 
     asyncio.run(scenario())

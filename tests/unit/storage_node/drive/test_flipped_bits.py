@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.records import BlobRef, MapCurrent, ObjectRecord, encode
+from gateway.metadata.records import BlobRef, CurrentMapEpochRecord, ObjectRecord, encode
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from gateway.s3.checksums import Digests
@@ -30,17 +30,17 @@ from placement.schemes import Scheme
 from storage_node.formats.identity import IDENTITY_NAME
 from storage_node.formats.shard import decode_envelope, encode_envelope
 from storage_node.interface import (
-    CommitShard,
-    GetShard,
+    CommitShardRequest,
+    GetShardRequest,
     NodeInterface,
-    Outcome,
     ShardId,
     ShardInfo,
+    ShardOutcome,
     StagedShard,
 )
 from storage_node.node import Node
 from storage_node.rpc.local_node import LocalNodeClient
-from storage_node.rpc.server import serve_node
+from storage_node.rpc.server import build_node_rpc_handlers
 from tests.support.doubles.object_store import BytesBody
 from tests.support.doubles.sweeps import ImmediateSweep
 from tests.support.doubles.unflushed_files import UnflushedFiles
@@ -73,7 +73,7 @@ class Store:
     async def opened(self) -> "AsyncIterator[RunningStore]":
         config = node_config(self.directory, 6, self.drives or None)
         node = await Node.open(config, UnflushedFiles(), self.clock, SystemRandomness())
-        server = RpcServer(serve_node(node), name="node")
+        server = RpcServer(build_node_rpc_handlers(node), name="node")
         await server.listen_unix(str(self.directory / "s"))
         client = LocalNodeClient(await RpcClient.connect(str(self.directory / "s"), name="test"))
         self.drives = self.drives or [report.drive for report in node.reports()]
@@ -120,8 +120,8 @@ class RunningStore:
 
     async def begin(self) -> None:
         puts = (
-            Put(keys.map_epoch(Epoch(1)), self.map.encode()),
-            Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=1))),
+            Put(keys.map_epoch_key(Epoch(1)), self.map.encode()),
+            Put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=1))),
         )
         await self.store.metastore.txn(Txn((), puts))
         await self.topology.start()
@@ -133,7 +133,7 @@ class RunningStore:
     async def write(self, number: int) -> None:
         store = self.store
         data = store.random.randbytes(SIZES[number % len(SIZES)])
-        key = keys.object_(BucketId(bytes(8)), b"object-%d" % number)
+        key = keys.current_object_key(BucketId(bytes(8)), b"object-%d" % number)
         staged = await self.objects.stage(BytesBody(data), len(data), Digests())
         record = ObjectRecord(
             owner="1", group=staged.ref.blob, size_bytes=len(data), etag=b"", modified_ms=0,
@@ -252,16 +252,16 @@ def test_shards_with_the_wrong_owner_are_rewritten_in_place(
             before = {}
             for drive in store.drives[:1]:
                 for info in await client.list(drive, None, 100):
-                    (body,) = await client.get([GetShard(drive, info.shard, 0, info.length)])
-                    assert not isinstance(body, Outcome)
+                    (body,) = await client.get([GetShardRequest(drive, info.shard, 0, info.length)])
+                    assert not isinstance(body, ShardOutcome)
                     before[info.shard] = info.envelope
                     envelope = decode_envelope(info.envelope)
                     wrong = encode_envelope(msgspec.structs.replace(envelope, owner_key=b"o/other"))
                     (staged,) = await client.open([(drive, info.shard)])
                     assert isinstance(staged, StagedShard)
                     write(staged.path, bytes(body))
-                    commit = CommitShard(drive, staged.token, wrong, info.length)
-                    assert await client.commit([commit]) == (Outcome.STORED,)
+                    commit = CommitShardRequest(drive, staged.token, wrong, info.length)
+                    assert await client.commit([commit]) == (ShardOutcome.STORED,)
             assert len(before) >= 3
             sweep = ImmediateSweep(store.metastore, served.nodes, store.clock)
             await sweep.work()

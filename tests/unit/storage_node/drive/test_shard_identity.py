@@ -9,13 +9,13 @@ import pytest
 
 from placement.ids import DriveId
 from placement.runtime.clock import SystemClock, SystemRandomness
-from storage_node.formats.layout import file_path
+from storage_node.formats.layout import shard_file_path
 from storage_node.formats.segment_record import shard_key
 from storage_node.index.index import IndexEntry, encode_entry
-from storage_node.interface import GetShard, Outcome, ShardId, ShardInfo
-from storage_node.io.blocking_calls import BlockingCalls
-from storage_node.io.files import RealFiles
-from storage_node.io.offload import ThreadOffload
+from storage_node.interface import GetShardRequest, ShardId, ShardInfo, ShardOutcome
+from storage_node.io.blocking_calls import BlockingCallRunner
+from storage_node.io.files import OsFileLayer
+from storage_node.io.offload import ThreadBlockingExecutor
 from storage_node.node import Node
 from storage_node.rpc.local_node import DirectReadStats, _LocalDrive
 from tests.support.storage.faulty_nodes import commit_files
@@ -29,7 +29,7 @@ def run_with_node(directory: Path, scenario: Scenario) -> None:
     async def run() -> None:
         node = await Node.open(
             node_config(directory),
-            RealFiles(),
+            OsFileLayer(),
             SystemClock(),
             SystemRandomness(),
             runs_maintenance=False,
@@ -60,10 +60,10 @@ def flip(path: str, text: bytes, start: int) -> None:
 
 def local_read(node: Node, drive: DriveId, shard: ShardId, length: int) -> bytes | None:
     """Read the shard directly, like a gateway on the node's host."""
-    blocking_calls = BlockingCalls(ThreadOffload(1, waits=False), lambda _: None, 5.0)
-    local = _LocalDrive(node._drives[drive].root, RealFiles(), DirectReadStats(), blocking_calls)
+    blocking_calls = BlockingCallRunner(ThreadBlockingExecutor(1, waits=False), lambda _: None, 5.0)
+    local = _LocalDrive(node._drives[drive].root, OsFileLayer(), DirectReadStats(), blocking_calls)
     try:
-        span = local.find_plausible(GetShard(drive, shard, 0, length))
+        span = local.find_plausible_span(GetShardRequest(drive, shard, 0, length))
         data = None if span is None else local.read_span(span, bytearray(span.skip + span.length))
         return None if data is None else bytes(data)
     finally:
@@ -87,8 +87,8 @@ def test_wrong_index_entry_reports_damage_and_never_returns_another_shard(
             "file": {"segment": 0},
         }[wrong]
         replace_entry(node, drive, shard, **fields)
-        (result,) = await node.get([GetShard(drive, shard, 0, 908)])
-        assert result in (Outcome.DAMAGED, Outcome.MISSING)
+        (result,) = await node.get([GetShardRequest(drive, shard, 0, 908)])
+        assert result in (ShardOutcome.DAMAGED, ShardOutcome.MISSING)
         (info,) = await node.stat([(drive, shard)])
         assert info is result
         listed = {info.shard: info.envelope for info in await node.list(drive, None, 9)}
@@ -98,7 +98,7 @@ def test_wrong_index_entry_reports_damage_and_never_returns_another_shard(
         assert local_read(node, drive, ShardId(two, 1), 908) == body_of(b"2" * 900)
         await node.report_damage(drive, shard)
         assert await node.damaged(9) == ((drive, shard),)
-        (whole,) = await node.get([GetShard(drive, ShardId(two, 1), 0, 908)])
+        (whole,) = await node.get([GetShardRequest(drive, ShardId(two, 1), 0, 908)])
         assert whole == body_of(b"2" * 900)
 
     run_with_node(tmp_path, scenario)
@@ -112,7 +112,7 @@ def test_envelope_with_a_flipped_bit_is_never_returned(tmp_path: Path, in_file: 
         entry = used.find(shard_key(blob, 0))
         assert entry is not None
         flip(used.reader.path_of(shard, entry), b"o/key", entry.length if in_file else entry.offset)
-        assert await node.stat([(drives[0], shard)]) == (Outcome.DAMAGED,)
+        assert await node.stat([(drives[0], shard)]) == (ShardOutcome.DAMAGED,)
         assert [info.envelope for info in await node.list(drives[0], None, 9)] == [b""]
         (whole,) = await node.stat([(drives[1], ShardId(blob, 1))])
         assert isinstance(whole, ShardInfo)
@@ -129,8 +129,10 @@ def test_file_of_another_shard_is_not_served(tmp_path: Path) -> None:
         length = 200_008
         assert local_read(node, drives[0], first, length) is not None
         roots = [node._drives[drive].root for drive in drives]
-        shutil.copyfile(file_path(roots[1], second), file_path(roots[0], first))
-        assert await node.get([GetShard(drives[0], first, 0, length)]) == (Outcome.DAMAGED,)
+        shutil.copyfile(shard_file_path(roots[1], second), shard_file_path(roots[0], first))
+        assert await node.get([GetShardRequest(drives[0], first, 0, length)]) == (
+            ShardOutcome.DAMAGED,
+        )
         assert local_read(node, drives[0], first, length) is None
 
     run_with_node(tmp_path, scenario)

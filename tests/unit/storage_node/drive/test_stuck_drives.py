@@ -15,9 +15,15 @@ from storage_node.drive import supervisor as drive_supervisor
 from storage_node.drive.compaction import SCARCE_DEAD_SHARE
 from storage_node.drive.drive import Drive
 from storage_node.formats.layout import TMP
-from storage_node.interface import DriveCondition, GetShard, Outcome, ShardId, StagedShard
-from storage_node.io.blocking_calls import CALLS_MAX, BlockingCalls
-from storage_node.io.offload import ThreadOffload
+from storage_node.interface import (
+    DriveCondition,
+    GetShardRequest,
+    ShardId,
+    ShardOutcome,
+    StagedShard,
+)
+from storage_node.io.blocking_calls import CALLS_MAX, BlockingCallRunner
+from storage_node.io.offload import ThreadBlockingExecutor
 from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.storage.faulty_nodes import (
@@ -55,7 +61,7 @@ async def assert_loop_responsive(work: Awaitable[object]) -> object:
 
 
 def get(node: Node, drive: DriveId, blob: BlobId, index: int, length: int) -> Awaitable[object]:
-    return node.get([GetShard(drive, ShardId(blob, index), 0, length)])
+    return node.get([GetShardRequest(drive, ShardId(blob, index), 0, length)])
 
 
 Call = Callable[[Node, list[DriveId], BlobId], Awaitable[object]]
@@ -71,7 +77,7 @@ async def open_file(node: Node, drives: list[DriveId], blob: BlobId) -> object:
 
 async def read_small(node: Node, drives: list[DriveId], blob: BlobId) -> object:
     assert await get(node, drives[0], blob, 0, 9) == (body_of(b"x"),)
-    (outcome,) = await node.get([GetShard(drives[1], ShardId(blob, 1), 0, 9)])
+    (outcome,) = await node.get([GetShardRequest(drives[1], ShardId(blob, 1), 0, 9)])
     return outcome
 
 
@@ -166,8 +172,8 @@ def test_large_writes_continue_on_the_responsive_drives(tmp_path: Path) -> None:
         assert outcomes == (STORED, FAILED, STORED)
         assert time.monotonic() - began < 10
         assert report_of(node, 1).condition is DriveCondition.FAILED
-        (data,) = await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)])
-        assert not isinstance(data, Outcome)
+        (data,) = await node.get([GetShardRequest(drives[0], ShardId(blob, 0), 0, 9)])
+        assert not isinstance(data, ShardOutcome)
 
     play(tmp_path, scenario)
 
@@ -197,11 +203,11 @@ def test_a_stuck_drive_holds_few_threads() -> None:
     """Forty concurrent calls to a stuck drive still leave threads for other drives."""
 
     async def scenario() -> None:
-        offload = ThreadOffload(2 * CALLS_MAX)
+        offload = ThreadBlockingExecutor(2 * CALLS_MAX)
         stuck = threading.Event()
         stalled: list[str] = []
-        bad = BlockingCalls(offload, stalled.append, 0.5)
-        good = BlockingCalls(offload, stalled.append, 30.0)
+        bad = BlockingCallRunner(offload, stalled.append, 0.5)
+        good = BlockingCallRunner(offload, stalled.append, 30.0)
         calls = [asyncio.create_task(bad("a call", lambda: stuck.wait(30))) for _ in range(40)]
         await asyncio.sleep(0.05)
         assert await good("a call", lambda: 7) == 7
@@ -220,9 +226,9 @@ def test_busy_drive_is_not_mistaken_for_stuck() -> None:
     """The last call waits in the queue for longer than the timeout of a single call."""
 
     async def scenario() -> None:
-        offload = ThreadOffload(CALLS_MAX)
+        offload = ThreadBlockingExecutor(CALLS_MAX)
         stalled: list[str] = []
-        blocking_calls = BlockingCalls(offload, stalled.append, 0.5)
+        blocking_calls = BlockingCallRunner(offload, stalled.append, 0.5)
         calls = [
             asyncio.create_task(blocking_calls("a read", lambda: time.sleep(0.05)))
             for _ in range(60)
@@ -239,9 +245,9 @@ def test_busy_drive_is_not_mistaken_for_stuck() -> None:
 
 def test_result_that_arrives_after_the_timeout_is_cleaned_up() -> None:
     async def scenario() -> None:
-        offload, stuck = ThreadOffload(1), threading.Event()
+        offload, stuck = ThreadBlockingExecutor(1), threading.Event()
         unwanted: list[bool] = []
-        blocking_calls = BlockingCalls(offload, lambda reason: None, 0.1)
+        blocking_calls = BlockingCallRunner(offload, lambda reason: None, 0.1)
         with pytest.raises(TimeoutError):
             await blocking_calls("opening", lambda: stuck.wait(30), unwanted.append)
         stuck.set()

@@ -6,17 +6,17 @@ from pathlib import Path
 import pytest
 
 from placement.ids import BlobId, DriveId
-from storage_node.drive.health import IndexRisk
+from storage_node.drive.health import IndexDamageRisk
 from storage_node.drive.segments import segment_name
-from storage_node.formats.layout import FILES, SEGMENTS, file_path
+from storage_node.formats.layout import FILES, SEGMENTS, shard_file_path
 from storage_node.formats.segment_record import shard_key
-from storage_node.interface import DriveCondition, GetShard, Outcome, ShardId, ShardInfo
+from storage_node.interface import DriveCondition, GetShardRequest, ShardId, ShardInfo, ShardOutcome
 from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.storage.faulty_nodes import commit_files, play, put, report_of
 from tests.support.storage.nodes import body_of, until, write
 
-DAMAGED = Outcome.DAMAGED
+DAMAGED = ShardOutcome.DAMAGED
 
 
 def make_unreadable(node: Node, files: FaultyFiles, drive_id: DriveId, shard: ShardId) -> None:
@@ -30,7 +30,7 @@ def make_unreadable(node: Node, files: FaultyFiles, drive_id: DriveId, shard: Sh
 
 async def force_index_rebuild(node: Node, drive_id: DriveId) -> None:
     """Fail the drive and wait until it is back with a rebuilt index."""
-    node._supervisor.drives[drive_id].health.fail("injected fault", IndexRisk.WRITES_LOST)
+    node._supervisor.drives[drive_id].health.fail("injected fault", IndexDamageRisk.WRITES_LOST)
 
     async def is_back() -> bool:
         await node.run_maintenance()
@@ -49,7 +49,7 @@ def test_unreadable_shard_is_quarantined_and_its_drive_stays_online(
         blob, _ = await (commit_files(node, drives) if is_large else put(node, drives))
         shard = ShardId(blob, 0)
         make_unreadable(node, files, drives[0], shard)
-        assert await node.get([GetShard(drives[0], shard, 0, 9)]) == (DAMAGED,)
+        assert await node.get([GetShardRequest(drives[0], shard, 0, 9)]) == (DAMAGED,)
         assert await node.stat([(drives[0], shard)], verify=True) == (DAMAGED,)
         if not is_large:
             listed = await node.list(drives[0], None, 9)
@@ -74,12 +74,12 @@ def test_index_rebuild_skips_unreadable_sectors(tmp_path: Path) -> None:
         large, _ = await commit_files(node, drives)
         spoiled, _ = await commit_files(node, drives)
         make_unreadable(node, files, drives[0], ShardId(blob, 0))
-        path = file_path(str(tmp_path / "drive1"), ShardId(spoiled, 0))
+        path = shard_file_path(str(tmp_path / "drive1"), ShardId(spoiled, 0))
         files.unreadable[path] = range(200_008, 1 << 20)  # envelope and footer
         await force_index_rebuild(node, drives[0])
         wanted = [(drives[0], ShardId(BlobId(one), 0)) for one in (first, last, large)]
         assert all(isinstance(info, ShardInfo) for info in await node.stat(wanted, verify=True))
-        got = await node.get([GetShard(drives[0], ShardId(last, 0), 0, 9)])
+        got = await node.get([GetShardRequest(drives[0], ShardId(last, 0), 0, 9)])
         assert got == (body_of(b"x"),)
         assert (drives[0], ShardId(spoiled, 0)) in await node.damaged(9)
 
@@ -92,7 +92,7 @@ def test_file_unreadable_at_startup_is_marked_for_rebuild(tmp_path: Path) -> Non
     async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await commit_files(node, drives)
         shard = ShardId(blob, 0)
-        path = file_path(str(tmp_path / "drive1"), shard)
+        path = shard_file_path(str(tmp_path / "drive1"), shard)
         files.unreadable[path] = range(200_008, 1 << 20)
         node._supervisor.drives[drives[0]].health.fail("injected fault")
 
@@ -137,7 +137,7 @@ def test_damaged_shard_is_still_reported_after_a_power_cut(tmp_path: Path) -> No
     async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await commit_files(node, drives)
         drive, shard = node._supervisor.drives[drives[0]], ShardId(blob, 0)
-        write(file_path(drive.root, shard), b"decayed")
+        write(shard_file_path(drive.root, shard), b"decayed")
         assert drive.log.active is not None
         path = f"{drive.root}/{SEGMENTS}/{segment_name(drive.log.active.id)}"
         files.calls.clear()

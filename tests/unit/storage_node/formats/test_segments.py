@@ -14,14 +14,14 @@ from storage_node.formats.segment_record import (
     RecordKind,
     ScannedRecord,
     decode_segment_header,
-    encode_head,
+    encode_header_and_envelope,
     encode_segment_header,
     parse_record,
     record_size_bytes,
     scan_segment,
     shard_key,
 )
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 
 KEY = shard_key(bytes(range(16)), 2)
 GOLDEN = (
@@ -31,7 +31,7 @@ GOLDEN = (
 
 
 def record(offset: int, payload: bytes, envelope: bytes = b"env", segment: int = 7) -> bytes:
-    head = encode_head(
+    head = encode_header_and_envelope(
         RecordKind.PUT, segment, offset, KEY, envelope, len(payload),
         xxhash.xxh3_64_intdigest(payload),
     )  # fmt: skip
@@ -44,7 +44,7 @@ def scan(directory: Path, data: bytes, segment: int = 7, start: int = 64) -> lis
     path.write_bytes(data)
     fd = os.open(path, os.O_RDONLY)
     try:
-        return list(scan_segment(RealFiles(), fd, segment, start, len(data)))
+        return list(scan_segment(OsFileLayer(), fd, segment, start, len(data)))
     finally:
         os.close(fd)
 

@@ -14,10 +14,10 @@ from storage_node.formats.shard import (
     decode_footer,
     encode_envelope,
     encode_footer,
-    is_intact,
+    envelope_and_footer_length,
+    is_shard_intact,
     make_envelope_encoder,
     shard_size_bytes,
-    tail_length,
 )
 from storage_node.interface import ShardId
 
@@ -70,21 +70,21 @@ def test_the_size_of_a_shard_follows_from_its_geometry(size: int, k: int, stripe
     envelope = ShardEnvelope(b"g", b"b" * 16, 0, k, 1, stripe, size)
     body = body_of(envelope)
     assert len(body) == shard_size_bytes(size, k, stripe)
-    assert is_intact(envelope, len(body), lambda at, length: body[at : at + length])
-    assert not is_intact(envelope, len(body) + 1, lambda at, length: body[at : at + length])
+    assert is_shard_intact(envelope, len(body), lambda at, length: body[at : at + length])
+    assert not is_shard_intact(envelope, len(body) + 1, lambda at, length: body[at : at + length])
 
 
 def test_every_flipped_byte_of_a_shard_is_found() -> None:
     body = body_of(ENVELOPE)
     for at in range(len(body)):
         bad = body[:at] + bytes([body[at] ^ 128]) + body[at + 1 :]
-        assert not is_intact(ENVELOPE, len(bad), lambda o, n, bad=bad: bad[o : o + n])  # type: ignore[misc]
+        assert not is_shard_intact(ENVELOPE, len(bad), lambda o, n, bad=bad: bad[o : o + n])  # type: ignore[misc]
 
 
 def test_a_footer_reads_back_from_the_end_of_its_file() -> None:
     shard = ShardId(BlobId(b"b" * 16), 1)
     tail = encode_footer(shard, b"envelope", 777)
-    assert tail_length(tail[-FOOTER_SIZE_BYTES:]) == len(tail)
+    assert envelope_and_footer_length(tail[-FOOTER_SIZE_BYTES:]) == len(tail)
     footer = decode_footer(tail, 777 + len(tail))
     assert footer is not None
     assert (footer.shard, footer.body_length, footer.envelope) == (shard, 777, b"envelope")

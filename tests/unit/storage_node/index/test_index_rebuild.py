@@ -15,12 +15,12 @@ from placement.ids import DriveId
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive import supervisor as drive_supervisor
 from storage_node.drive.drive import Drive
-from storage_node.drive.health import IndexRisk
+from storage_node.drive.health import IndexDamageRisk
 from storage_node.drive.recovery import rebuild_index
 from storage_node.formats.layout import INDEX_NAME
 from storage_node.index.trust import _is_same_boot
-from storage_node.interface import DriveCondition, GetShard, Outcome, ShardId
-from storage_node.io.files import DiskSpace, RealFiles
+from storage_node.interface import DriveCondition, GetShardRequest, ShardId, ShardOutcome
+from storage_node.io.files import DiskSpace, OsFileLayer
 from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.storage.faulty_nodes import play, put, report_of
@@ -29,7 +29,7 @@ from tests.support.waiting import eventually
 
 
 async def open_node(directory: Path) -> Node:
-    config, files = node_config(directory), RealFiles()
+    config, files = node_config(directory), OsFileLayer()
     return await Node.open(config, files, SystemClock(), SystemRandomness(), runs_maintenance=False)
 
 
@@ -66,14 +66,14 @@ def test_delete_during_a_rebuild_does_not_remove_the_segment(
 
         await until(found)
         deleted = ShardId(blobs.pop(), 0)
-        assert await node.delete([(drives[0], deleted)]) == (Outcome.DONE,)
+        assert await node.delete([(drives[0], deleted)]) == (ShardOutcome.DONE,)
         goes_on.set()
         await until(served)
         await node.run_maintenance()
         for blob in blobs:
-            read = GetShard(drives[0], ShardId(blob, 0), 0, 9)
+            read = GetShardRequest(drives[0], ShardId(blob, 0), 0, 9)
             assert await node.get([read]) == (body_of(b"x"),)
-        assert await node.stat([(drives[0], deleted)]) == (Outcome.MISSING,)
+        assert await node.stat([(drives[0], deleted)]) == (ShardOutcome.MISSING,)
         await node.close()
 
     asyncio.run(scenario())
@@ -122,7 +122,9 @@ def test_new_shards_leave_space_for_an_index_rebuild(
     async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
         await node._supervisor.drives[drives[0]].index_writer.write_back()
-        node._supervisor.drives[drives[0]].health.fail("injected fault", IndexRisk.WRITES_LOST)
+        node._supervisor.drives[drives[0]].health.fail(
+            "injected fault", IndexDamageRisk.WRITES_LOST
+        )
         await node._supervisor._close_slot(node._supervisor._drive_slots[0])
         with (tmp_path / "drive1" / INDEX_NAME).open("ab") as index:
             index.truncate(4 << 20)
@@ -135,12 +137,12 @@ def test_new_shards_leave_space_for_an_index_rebuild(
 
         async def takes_shards() -> bool:
             await node.run_maintenance()
-            return (await put(node, drives))[1] == (Outcome.STORED,) * 3
+            return (await put(node, drives))[1] == (ShardOutcome.STORED,) * 3
 
         await until(is_back)
         assert report_of(node, 0).condition is DriveCondition.RECOVERING
         _, outcomes = await put(node, drives)
-        assert outcomes == (Outcome.DRIVE_FULL, Outcome.STORED, Outcome.STORED)
+        assert outcomes == (ShardOutcome.DRIVE_FULL, ShardOutcome.STORED, ShardOutcome.STORED)
         goes_on.set()
         await until(takes_shards)
 

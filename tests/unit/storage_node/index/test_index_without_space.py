@@ -15,8 +15,8 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.formats.layout import INDEX_NAME
 from storage_node.index import index as index_module
 from storage_node.index.index import IndexDamaged, IndexFull, ShardIndex
-from storage_node.interface import DriveCondition, Outcome
-from storage_node.io.files import RealFiles
+from storage_node.interface import DriveCondition, ShardOutcome
+from storage_node.io.files import OsFileLayer
 from storage_node.io.flush import ThreadFlusher
 from storage_node.node import Node
 from tests.support.node_calls import put_shards
@@ -30,7 +30,7 @@ def killed_drive(directory: Path) -> Path:
     image, drive = directory / "image", directory / "drive1"
 
     async def run() -> None:
-        files = RealFiles()
+        files = OsFileLayer()
         node = await Node.open(
             node_config(directory, drives=1),
             files,
@@ -46,7 +46,7 @@ def killed_drive(directory: Path) -> Path:
                 outcomes = await put_shards(
                     node, copies([report.drive], BlobId(blob), body, 1), [body]
                 )
-                assert list(outcomes) == [Outcome.STORED]
+                assert list(outcomes) == [ShardOutcome.STORED]
             shutil.copytree(report.path, image)
         finally:
             await node.close()
@@ -83,7 +83,7 @@ def test_index_that_cannot_catch_up_on_a_full_disk_is_kept(
     async def scenario(expected: DriveCondition) -> None:
         config = node_config(tmp_path, drives=1)
         node = await Node.open(
-            config, RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
+            config, OsFileLayer(), SystemClock(), SystemRandomness(), runs_maintenance=False
         )
         (drive,) = node._supervisor.drives.values()
         await drive.index_writer.write_back()

@@ -13,18 +13,18 @@ import pytest
 from placement.ids import BlobId, DriveId
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive import supervisor as drive_supervisor
-from storage_node.drive.health import IndexRisk
-from storage_node.formats.layout import FILES, file_path
+from storage_node.drive.health import IndexDamageRisk
+from storage_node.formats.layout import FILES, shard_file_path
 from storage_node.index.index import IndexDamaged, ShardIndex
 from storage_node.index.shard_count import ShardCounter
 from storage_node.interface import (
     DriveCondition,
-    GetShard,
-    Outcome,
+    GetShardRequest,
     ShardId,
     ShardInfo,
+    ShardOutcome,
 )
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.storage.faulty_nodes import (
@@ -63,7 +63,7 @@ def test_drive_that_only_stalled_keeps_its_index(tmp_path: Path, by_write: bool)
         late.set()
         await until(lambda: is_back(node))
         assert not report_of(node, 0).repairs
-        (got,) = await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)])
+        (got,) = await node.get([GetShardRequest(drives[0], ShardId(blob, 0), 0, 9)])
         assert got == body_of(b"x")
 
     play(tmp_path, scenario)
@@ -122,7 +122,7 @@ def test_stalled_drive_removes_a_large_shard_deleted_before_its_rename(
             return bool(drive.file_changes.claims)
 
         await until(is_noted)
-        assert await node.delete([(drives[0], ShardId(blob, 0))]) == (Outcome.DONE,)
+        assert await node.delete([(drives[0], ShardId(blob, 0))]) == (ShardOutcome.DONE,)
         await drive.index_writer.write_back()
         _, outcomes = await storing
         assert outcomes == (FAILED,)
@@ -147,7 +147,7 @@ def test_power_cut_that_undoes_a_rename_leaves_no_index_entry(
             BlobId(os.urandom(16)),
             threading.Event(),
         )
-        path = file_path(drive.root, ShardId(blob, 0))
+        path = shard_file_path(drive.root, ShardId(blob, 0))
         files.folder(Path(path).parent).stalled = late
         drive.directories._durable.add(os.path.dirname(path))
         Path(path).parent.mkdir(exist_ok=True)
@@ -164,7 +164,7 @@ def test_power_cut_that_undoes_a_rename_leaves_no_index_entry(
         late.set()
         assert (await storing)[1] == (STORED,)
         node = await Node.open(
-            node_config(tmp_path / "cut"), RealFiles(), SystemClock(), SystemRandomness()
+            node_config(tmp_path / "cut"), OsFileLayer(), SystemClock(), SystemRandomness()
         )
         found = await node.locate([blob])
         await node.close()
@@ -202,13 +202,13 @@ def test_failed_drive_keeps_its_index_if_it_returns_as_a_new_device(
         first, _ = await put(node, drives)
         await drive.index_writer.write_back()
         second, _ = await put(node, drives)
-        drive.health.fail("injected fault", IndexRisk.WRITES_LOST)
+        drive.health.fail("injected fault", IndexDamageRisk.WRITES_LOST)
         if is_another:
             monkeypatch.setattr(drive_supervisor, "make_boot_name", lambda *_: "boot 7")
         await until(lambda: is_back(node))
         assert bool(report_of(node, 0).repairs) is not is_another
         for blob in (first, second):
-            (got,) = await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)])
+            (got,) = await node.get([GetShardRequest(drives[0], ShardId(blob, 0), 0, 9)])
             assert got == body_of(b"x")
 
     play(tmp_path, scenario)
@@ -223,13 +223,15 @@ def test_possibly_lost_index_writes_are_remembered_across_a_restart(
     async def scenario(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
         await node._supervisor.drives[drives[0]].index_writer.write_back()
-        node._supervisor.drives[drives[0]].health.fail("injected fault", IndexRisk.WRITES_LOST)
+        node._supervisor.drives[drives[0]].health.fail(
+            "injected fault", IndexDamageRisk.WRITES_LOST
+        )
         await node._supervisor._close_slot(node._supervisor._drive_slots[0])
         shutil.copytree(tmp_path, tmp_path / "next")
         if is_another:
             monkeypatch.setattr(drive_supervisor, "make_boot_name", lambda *_: "boot 7")
         node = await Node.open(
-            node_config(tmp_path / "next"), RealFiles(), SystemClock(), SystemRandomness()
+            node_config(tmp_path / "next"), OsFileLayer(), SystemClock(), SystemRandomness()
         )
         is_rebuilt = "index" in report_of(node, 0).repairs
         await node.close()
@@ -246,7 +248,7 @@ def test_disk_failure_soon_after_a_power_cut_rebuilds_the_index(tmp_path: Path) 
         await put(node, drives)
         await drive.index_writer.write_back()
         drive.index.set_meta("boot", f"boot 7/{drives[0].hex()}".encode())
-        drive.health.fail("injected fault", IndexRisk.WRITES_LOST)
+        drive.health.fail("injected fault", IndexDamageRisk.WRITES_LOST)
         await until(lambda: is_back(node))
         assert "index" in report_of(node, 0).repairs
 

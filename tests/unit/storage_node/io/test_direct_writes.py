@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from storage_node.io.direct_writes import DIRECT_SIZE_BYTES_MIN, DirectWriter
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 
 
 def append_all(writer: DirectWriter, path: Path, pieces: list[bytes]) -> tuple[int, bytes]:
@@ -31,7 +31,7 @@ def test_pieces_of_any_length_are_written_contiguously(tmp_path: Path, seed: int
         chance.randbytes(chance.choice([1, 4096, DIRECT_SIZE_BYTES_MIN, chance.randrange(longest)]))
         for _ in range(9)
     ]
-    length, carried = append_all(DirectWriter(RealFiles()), path, pieces)
+    length, carried = append_all(DirectWriter(OsFileLayer()), path, pieces)
     assert path.read_bytes()[:length] + carried == b"".join(pieces)
     assert path.stat().st_size == length
     assert len(carried) < 4096
@@ -49,7 +49,7 @@ def test_long_pieces_bypass_the_page_cache(tmp_path: Path, monkeypatch: pytest.M
 
     monkeypatch.setattr(os, "open", note)
     pieces = [bytes(DIRECT_SIZE_BYTES_MIN + 8), bytes(DIRECT_SIZE_BYTES_MIN + 8), bytes(100)]
-    length, carried = append_all(DirectWriter(RealFiles()), path, pieces)
+    length, carried = append_all(DirectWriter(OsFileLayer()), path, pieces)
     assert flags == [os.O_DIRECT, os.O_DIRECT, 0]
     assert (length, carried) == (sum(map(len, pieces)), b"")
 
@@ -60,11 +60,11 @@ def test_unsupported_direct_io_falls_back_to_buffered_writes(
 ) -> None:
     path = tmp_path / "shard"
     path.touch()
-    files = RealFiles()
-    real_open, real_write = RealFiles.open, RealFiles.pwritev
+    files = OsFileLayer()
+    real_open, real_write = OsFileLayer.open, OsFileLayer.pwritev
     direct: set[int] = set()
 
-    def open_(self: RealFiles, name: str, flags: int) -> int:
+    def open_(self: OsFileLayer, name: str, flags: int) -> int:
         if call == "open" and flags & os.O_DIRECT:
             raise OSError(errno.EINVAL, "no direct I/O here")
         fd = real_open(self, name, flags)
@@ -73,13 +73,13 @@ def test_unsupported_direct_io_falls_back_to_buffered_writes(
             direct.add(fd)
         return fd
 
-    def write(self: RealFiles, fd: int, buffers: list[bytes], offset: int) -> None:
+    def write(self: OsFileLayer, fd: int, buffers: list[bytes], offset: int) -> None:
         if fd in direct:
             raise OSError(errno.EINVAL, "not aligned")
         real_write(self, fd, buffers, offset)
 
-    monkeypatch.setattr(RealFiles, "open", open_)
-    monkeypatch.setattr(RealFiles, "pwritev", write)
+    monkeypatch.setattr(OsFileLayer, "open", open_)
+    monkeypatch.setattr(OsFileLayer, "pwritev", write)
     pieces = [random.Random(n).randbytes(DIRECT_SIZE_BYTES_MIN + 8) for n in range(3)]
     length, carried = append_all(DirectWriter(files), path, pieces)
     assert path.read_bytes()[:length] + carried == b"".join(pieces)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from storage_node.io.flush import AioFlusher, ThreadFlusher, flush_error
 
 
@@ -30,7 +30,7 @@ def test_an_error_from_the_kernel_fails_the_flush(tmp_path: Path) -> None:
 
     async def flush_errors(file: int) -> list[OSError | None]:
         try:
-            flusher = AioFlusher(asyncio.get_running_loop(), ThreadFlusher(RealFiles()))
+            flusher = AioFlusher(asyncio.get_running_loop(), ThreadFlusher(OsFileLayer()))
         except (OSError, ImportError):
             pytest.skip("no AIO on this machine")
         operation = flusher._operation

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from storage_node.io.flush import AioFlusher, ThreadFlusher
 
 
@@ -33,7 +33,7 @@ def test_interrupted_system_call_is_retried(tmp_path: Path) -> None:
     async def scenario() -> None:
         loop = asyncio.get_running_loop()
         try:
-            flusher = AioFlusher(loop, ThreadFlusher(RealFiles()))
+            flusher = AioFlusher(loop, ThreadFlusher(OsFileLayer()))
         except (OSError, ImportError):
             pytest.skip("no AIO on this machine")
         context = Interrupted(flusher._context, times=2)

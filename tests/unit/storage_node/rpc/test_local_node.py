@@ -17,15 +17,21 @@ from storage_node.drive.segments import segment_name
 from storage_node.formats.layout import INDEX_NAME, SEGMENTS
 from storage_node.formats.segment_record import (
     RecordKind,
-    encode_head,
+    encode_header_and_envelope,
     record_size_bytes,
     shard_key,
 )
 from storage_node.index.index import IndexEntry, ShardIndex, encode_entry
-from storage_node.interface import DriveCondition, DriveReport, GetShard, Outcome, ShardId
-from storage_node.io.blocking_calls import BlockingCalls
-from storage_node.io.files import RealFiles
-from storage_node.io.offload import ThreadOffload
+from storage_node.interface import (
+    DriveCondition,
+    DriveReport,
+    GetShardRequest,
+    ShardId,
+    ShardOutcome,
+)
+from storage_node.io.blocking_calls import BlockingCallRunner
+from storage_node.io.files import OsFileLayer
+from storage_node.io.offload import ThreadBlockingExecutor
 from storage_node.io.open_cached import open_if_cached
 from storage_node.rpc import local_node
 from storage_node.rpc.client import NodeClient
@@ -44,8 +50,10 @@ class DriveDirectory:
         self.root = root
         (root / SEGMENTS).mkdir()
         self.index = ShardIndex(str(root / INDEX_NAME))
-        self.blocking_calls = BlockingCalls(ThreadOffload(8, waits=False), lambda _: None, 0.5)
-        self.drive = _LocalDrive(str(root), RealFiles(), DirectReadStats(), self.blocking_calls)
+        self.blocking_calls = BlockingCallRunner(
+            ThreadBlockingExecutor(8, waits=False), lambda _: None, 0.5
+        )
+        self.drive = _LocalDrive(str(root), OsFileLayer(), DirectReadStats(), self.blocking_calls)
 
     def path(self, segment: int) -> Path:
         return self.root / SEGMENTS / segment_name(segment)
@@ -53,7 +61,9 @@ class DriveDirectory:
     def put(self, shard: ShardId, payload: bytes, segment: int = 1, offset: int = OFFSET) -> None:
         """Write the shard's record and add it to the index."""
         key = shard_key(shard.blob, shard.index)
-        head = encode_head(RecordKind.PUT, segment, offset, key, ENVELOPE, len(payload), 0)
+        head = encode_header_and_envelope(
+            RecordKind.PUT, segment, offset, key, ENVELOPE, len(payload), 0
+        )
         record = head + payload
         padded = record.ljust(record_size_bytes(len(ENVELOPE), len(payload)), b"\0")
         path = self.path(segment)
@@ -138,8 +148,8 @@ def client(directory: DriveDirectory, monkeypatch: pytest.MonkeyPatch) -> LocalN
     """Return a client of the test drive. Reads that fall back to the node return OWNER."""
 
     async def read_from_owner(
-        _: NodeClient, reads: Sequence[GetShard]
-    ) -> tuple[Buffer | Outcome, ...]:
+        _: NodeClient, reads: Sequence[GetShardRequest]
+    ) -> tuple[Buffer | ShardOutcome, ...]:
         return (OWNER,) * len(reads)
 
     monkeypatch.setattr(NodeClient, "get", read_from_owner)
@@ -149,8 +159,8 @@ def client(directory: DriveDirectory, monkeypatch: pytest.MonkeyPatch) -> LocalN
     return made
 
 
-def whole(number: int, length: int = 14) -> GetShard:
-    return GetShard(DRIVE, shard(number), 0, length)
+def whole(number: int, length: int = 14) -> GetShardRequest:
+    return GetShardRequest(DRIVE, shard(number), 0, length)
 
 
 def evict(path: Path) -> None:
@@ -252,7 +262,7 @@ def test_read_from_a_stuck_disk_falls_back_to_the_node_without_blocking(
     directory.put(shard(1), b"payload of one")
     monkeypatch.setattr(os, "preadv", stick)
 
-    async def read() -> tuple[int, tuple[Buffer | Outcome, ...]]:
+    async def read() -> tuple[int, tuple[Buffer | ShardOutcome, ...]]:
         reading = asyncio.create_task(client.get([whole(1)]))
         turns = 0
         while not reading.done():

@@ -5,13 +5,13 @@ import asyncio
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.records import MapCurrent, encode
+from gateway.metadata.records import CurrentMapEpochRecord, encode
 from gateway.objects.topology import Topology
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId, Epoch, Slot
 from placement.membership.records import DriveRecord, NodeRecord
-from placement.membership.registrar import Registrar
+from placement.membership.registrar import NodeRegistrar
 from placement.membership.view import MembershipView
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
@@ -50,7 +50,7 @@ class Rig:
         self.clock = SystemClock()
         self.metastore = MemoryMetastore(self.clock)
         self.ports = {f"n{i}": MemoryNode([IDS[i]]) for i in range(3)}
-        self.registrars: dict[str, Registrar] = {}
+        self.registrars: dict[str, NodeRegistrar] = {}
         for i, name in enumerate(self.ports):
             await self.register(name, [IDS[i]])
         cluster = ClusterMap(
@@ -73,7 +73,7 @@ class Rig:
         return self
 
     async def register(self, name: str, drives: list[DriveId], *, tls: bool = False) -> None:
-        self.registrars[name] = Registrar(self.metastore, node(name, tls=tls), self.clock)
+        self.registrars[name] = NodeRegistrar(self.metastore, node(name, tls=tls), self.clock)
         await self.registrars[name].start([drive(one, name) for one in drives])
 
     async def put_map(self, cluster: ClusterMap) -> None:
@@ -81,8 +81,8 @@ class Rig:
             Txn(
                 (),
                 (
-                    Put(keys.map_epoch(cluster.epoch), cluster.encode()),
-                    Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=cluster.epoch))),
+                    Put(keys.map_epoch_key(cluster.epoch), cluster.encode()),
+                    Put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=cluster.epoch))),
                 ),
             )
         )
@@ -188,7 +188,7 @@ def test_a_changed_map_is_followed() -> None:
         )
         await eventually_async(lambda: rig.topology.map.epoch == 2, 10)
         assert rig.topology.map_revision > before
-        assert [len(order) for order in rig.topology.read_orders(BLOB)] == [2, 3]
+        assert [len(order) for order in rig.topology.candidate_drives_per_map(BLOB)] == [2, 3]
         await rig.close()
 
     asyncio.run(scenario())

@@ -9,7 +9,7 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.errors import PreconditionFailed
-from gateway.metadata.records import BlobRef, MapCurrent, ObjectRecord, encode
+from gateway.metadata.records import BlobRef, CurrentMapEpochRecord, ObjectRecord, encode
 from gateway.metadata.transactions.retry import Transactions, TxnOutcome
 from gateway.metadata.transactions.stored_blob import ShardsNotStored, StoredBlob
 from gateway.objects.commit import commit_blob
@@ -18,17 +18,17 @@ from gateway.objects.topology import Topology
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import DuplicateKey, OutcomeUnknown
 from placement.ids import BlobId, DriveId, Epoch, Slot
-from placement.metastore.interface import Put, Txn, TxnResult, exists, unchanged
+from placement.metastore.interface import Put, Txn, TxnResult, exists, key_unchanged_condition
 from placement.rpc.client import RpcClient
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
-from storage_node.interface import Outcome, ShardInfo
+from storage_node.interface import ShardInfo, ShardOutcome
 from storage_node.rpc.client import NodeClient
 from storage_node.rpc.put_and_commit import PutAndCommitClient
 from tests.support.storage.commit_doubles import BLOB, BODY, COMMIT, KEY, Scene, play
 from tests.support.waiting import eventually_async
 
-STORED, FAILED = Outcome.STORED, Outcome.DRIVE_FAILED
+STORED, FAILED = ShardOutcome.STORED, ShardOutcome.DRIVE_FAILED
 
 
 def test_shards_and_record_are_both_stored(tmp_path: Path) -> None:
@@ -230,7 +230,10 @@ class Gateway:
 
         async def publish(record: ObjectRecord, value: bytes, stored: StoredBlob) -> BlobRef:
             self.carried.append(stored.carrier is not None)
-            txn = Txn((unchanged(KEY, previous), *stored.compares), (Put(KEY, value), *stored.puts))
+            txn = Txn(
+                (key_unchanged_condition(KEY, previous), *stored.compares),
+                (Put(KEY, value), *stored.puts),
+            )
             if not (await self.transactions.run(txn, stored.carrier)).succeeded:
                 raise PreconditionFailed("If-Match")
             assert record.data is not None
@@ -246,8 +249,8 @@ def run_with_gateway(directory: Path, scenario: Callable[[Gateway], Awaitable[No
     async def run(one: Scene) -> None:
         gateway = Gateway(one)
         puts = (
-            Put(keys.map_epoch(Epoch(1)), gateway.map.encode()),
-            Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=1))),
+            Put(keys.map_epoch_key(Epoch(1)), gateway.map.encode()),
+            Put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=1))),
         )
         await one.owner.txn(Txn((), puts))
         await gateway.topology.start()

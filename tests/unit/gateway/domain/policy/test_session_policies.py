@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from gateway.domain.access import BucketRules, is_permitted
+from gateway.domain.access import BucketAccessRules, is_permitted
 from gateway.domain.policy.access_request import AccessRequest, PolicyCaller
 from gateway.domain.policy.document import Policy, read_bucket_policy, read_policy
 
@@ -27,7 +27,7 @@ def identity(effect: str, action: str) -> Policy:
     return read_policy(json.dumps(document).encode(), with_principals=False)
 
 
-def bucket(owner: str, *principals: str, effect: str = "Allow") -> BucketRules:
+def bucket(owner: str, *principals: str, effect: str = "Allow") -> BucketAccessRules:
     """Return a bucket whose policy has one statement for each principal."""
     statements = [
         {
@@ -39,10 +39,10 @@ def bucket(owner: str, *principals: str, effect: str = "Allow") -> BucketRules:
         for principal in principals
     ]
     document = json.dumps({"Version": "2012-10-17", "Statement": statements}).encode()
-    return BucketRules(owner, read_bucket_policy(document, "b"))
+    return BucketAccessRules(owner, read_bucket_policy(document, "b"))
 
 
-def may_get(rules: BucketRules, session: Policy | None, *policies: Policy) -> bool:
+def may_get(rules: BucketAccessRules, session: Policy | None, *policies: Policy) -> bool:
     caller = PolicyCaller(OWNER, SESSION, "a" * 64, "AROA:today", ROLE)
     request = AccessRequest(caller, "s3:GetObject", "arn:aws:s3:::b/k", NoConditionKeys())
     return is_permitted(request, rules, None, policies, session)

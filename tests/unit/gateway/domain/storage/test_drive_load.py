@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.domain.storage.drive_load import DriveLoads
-from gateway.domain.storage.read_plan import choose_copy
+from gateway.domain.storage.read_plan import choose_copy_to_read
 from placement.cluster_map import MapDrive
 from placement.ids import DriveId, Slot
 
@@ -16,8 +16,8 @@ SIZE = 10_000
 
 
 def read(loads: DriveLoads, drive: DriveId, seconds: float, *, completed: bool = True) -> None:
-    loads.record_start(drive, SIZE)
-    loads.record_end(drive, SIZE, seconds, completed=completed)
+    loads.record_read_start(drive, SIZE)
+    loads.record_read_end(drive, SIZE, seconds, completed=completed)
 
 
 def busy_minute(loads: DriveLoads, seconds: float) -> None:
@@ -66,10 +66,10 @@ def test_avoided_drive_is_retried_after_a_while() -> None:
 def test_load_reported_by_a_node_counts_like_local_load() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.005)
-    loads.record_busy(DRIVES[1], 40.0)
+    loads.record_operations_in_flight(DRIVES[1], 40.0)
     loads.decay(DRIVES)
     assert loads.loaded == {DRIVES[1]}
-    loads.record_busy(DRIVES[1], 0.5)
+    loads.record_operations_in_flight(DRIVES[1], 0.5)
     loads.decay(DRIVES)
     assert not loads.loaded
 
@@ -77,11 +77,11 @@ def test_load_reported_by_a_node_counts_like_local_load() -> None:
 def test_abandoned_read_only_raises_the_latency_estimate() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.01)
-    before = loads.wait_seconds(DRIVES[0])
+    before = loads.expected_read_seconds(DRIVES[0])
     read(loads, DRIVES[0], 0.0001, completed=False)
-    assert loads.wait_seconds(DRIVES[0]) == before
+    assert loads.expected_read_seconds(DRIVES[0]) == before
     read(loads, DRIVES[0], 1.0, completed=False)
-    assert loads.wait_seconds(DRIVES[0]) > before
+    assert loads.expected_read_seconds(DRIVES[0]) > before
 
 
 def test_a_drive_that_left_the_map_is_forgotten() -> None:
@@ -90,21 +90,21 @@ def test_a_drive_that_left_the_map_is_forgotten() -> None:
         read(loads, DRIVES[0], 1.0)
     loads.decay(DRIVES[1:])
     assert not loads.loaded
-    assert loads.wait_seconds(DRIVES[0]) == 0.0
+    assert loads.expected_read_seconds(DRIVES[0]) == 0.0
 
 
 def test_first_copy_is_preferred_unless_it_is_slower() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.004)
-    assert {choose_copy(ORDER[:3], (), loads) for _ in range(10)} == {0}
+    assert {choose_copy_to_read(ORDER[:3], (), loads) for _ in range(10)} == {0}
 
 
 def test_copies_are_spread_when_the_first_is_busy() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.004)
     for _ in range(6):
-        loads.record_start(DRIVES[0], SIZE)
-    counts = Counter(choose_copy(ORDER[:3], (), loads) for _ in range(10))
+        loads.record_read_start(DRIVES[0], SIZE)
+    counts = Counter(choose_copy_to_read(ORDER[:3], (), loads) for _ in range(10))
     assert counts == {1: 5, 2: 5}
 
 
@@ -113,8 +113,8 @@ def test_choose_copy_skips_unhealthy_and_loaded_drives() -> None:
     busy_minute(loads, 0.002)
     for _ in range(40):
         read(loads, DRIVES[0], 0.5)
-    assert choose_copy(ORDER[:1], (), loads) is None
-    assert choose_copy(ORDER[:3], {Slot(1)}, loads) == 2
+    assert choose_copy_to_read(ORDER[:1], (), loads) is None
+    assert choose_copy_to_read(ORDER[:3], {Slot(1)}, loads) == 2
 
 
 @given(st.lists(st.tuples(st.sampled_from(DRIVES), st.floats(0, 5)), max_size=200))
@@ -123,10 +123,10 @@ def test_finished_reads_leave_nothing_in_flight(
 ) -> None:
     loads = DriveLoads()
     for drive, _ in reads:
-        loads.record_start(drive, SIZE)
+        loads.record_read_start(drive, SIZE)
     for drive, seconds in reads:
-        loads.record_end(drive, SIZE, seconds)
+        loads.record_read_end(drive, SIZE, seconds)
     for _ in range(200):
         loads.decay(DRIVES)
     assert not loads.loaded
-    assert all(loads.wait_seconds(drive) < 1e-6 for drive in DRIVES)
+    assert all(loads.expected_read_seconds(drive) < 1e-6 for drive in DRIVES)

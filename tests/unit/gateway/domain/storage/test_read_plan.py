@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.domain.storage.ranges import StripeGeometry, overlapping_parts, split_into_steps
+from gateway.domain.storage.ranges import StripeGeometry, overlapping_parts, split_into_read_steps
 from gateway.domain.storage.read_plan import ReadPlan, ShardSource
 from placement.cluster_map import MapDrive
 from placement.ids import DriveId, Slot
@@ -65,7 +65,7 @@ def test_slow_shards_trigger_hedged_reads_and_first_k_win() -> None:
     reads = plan.next_reads()
     for read in reads[:3]:
         plan.record_success(read)
-    plan.record_late(reads[3])
+    plan.record_slow_read(reads[3])
     (spare,) = plan.next_reads()
     assert spare.index == 4
     plan.record_success(spare)
@@ -104,7 +104,7 @@ def test_any_failures_end_with_k_good_shards_or_a_search(
                     good.add(read.index)
                     plan.record_success(read)
             if not reads:
-                if not plan.needs_search:
+                if not plan.needs_search_of_all_nodes:
                     break
                 found = [ShardSource(i, DriveId(bytes([100 + i]) * 16), "node") for i in elsewhere]
                 plan.add_search_results(found, failed)
@@ -127,7 +127,7 @@ def test_steps_cover_a_range_exactly_with_the_right_fragments(
     offset = data.draw(st.integers(0, size - 1))
     length = data.draw(st.integers(1, size - offset))
     at = offset
-    for step in split_into_steps(geometry, offset, length, 3 * stripe):
+    for step in split_into_read_steps(geometry, offset, length, 3 * stripe):
         assert step.first * stripe + step.skip == at
         assert step.last * stripe >= at + step.take
         if step.last - step.first == 1:

@@ -14,11 +14,11 @@ from gateway.domain.storage.write_plan import (
     check_quorum,
     plan_write,
     replacement_drives,
-    scheme_for,
+    scheme_for_blob_size,
 )
 from placement.cluster_map import MapDrive
 from placement.ids import DriveId, Slot
-from placement.schemes import Scheme, widest_that_fits
+from placement.schemes import Scheme, widest_scheme_that_fits
 
 LARGE = COPIES_SIZE_BYTES_MAX + 1
 
@@ -33,8 +33,8 @@ def plan_of(
     wanted: Scheme, size_bytes: int, order: tuple[MapDrive, ...], live: Collection[Slot]
 ) -> WritePlan | None:
     """Plan a write as a topology would, with the same drive order for every width."""
-    target = scheme_for(wanted, size_bytes)
-    fitting = widest_that_fits(target, len(live))
+    target = scheme_for_blob_size(wanted, size_bytes)
+    fitting = widest_scheme_that_fits(target, len(live))
     return None if fitting is None else plan_write(target, fitting, order, live)
 
 

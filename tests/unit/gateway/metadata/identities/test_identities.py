@@ -75,8 +75,8 @@ def test_changes_from_two_gateways_are_both_kept() -> None:
     async def test(world: World) -> None:
         other = world.gateway().identities
         await asyncio.gather(
-            grants.put_inline(world.identities, world.account, USER, "bob", "one", ALLOW),
-            grants.put_inline(other, world.account, USER, "bob", "two", ALLOW),
+            grants.put_inline_policy(world.identities, world.account, USER, "bob", "one", ALLOW),
+            grants.put_inline_policy(other, world.account, USER, "bob", "two", ALLOW),
             grants.attach(world.identities, world.account, USER, "bob", world.policy),
             grants.add_to_group(other, world.account, "team", "bob"),
         )
@@ -133,7 +133,7 @@ def test_lost_responses_neither_repeat_nor_lose_a_change(seed: int) -> None:
         await identities.delete(account, USER, "rob")
         await identities.delete(account, GROUP, "team")
         await identities.delete(account, POLICY, "all")
-        within = keys.identities_of(account)
+        within = keys.account_iam_prefix(account)
         left = await world.memory.range(Range(within, prefix_end(within)))
         assert left.kvs == ()
 
@@ -143,7 +143,7 @@ def test_lost_responses_neither_repeat_nor_lose_a_change(seed: int) -> None:
 def test_user_gets_its_own_and_its_groups_policies() -> None:
     async def test(world: World) -> None:
         created = await grants.create_access_key(world.identities, world.account, "bob")
-        await grants.put_inline(world.identities, world.account, GROUP, "team", "g", ALLOW)
+        await grants.put_inline_policy(world.identities, world.account, GROUP, "team", "g", ALLOW)
         await grants.add_to_group(world.identities, world.account, "team", "bob")
         await grants.attach(world.identities, world.account, USER, "bob", world.policy)
         identity = await world.metadata.identity(created.record.access_key)

@@ -12,7 +12,7 @@ from gateway.metadata.errors import (
     AccountInUse,
     AccountInvalid,
     NoSuchAccount,
-    UnsealFailed,
+    SecretDecryptionFailed,
 )
 from gateway.metadata.identities.accounts import IDENTITY_AGE_SECONDS_MAX
 from gateway.metadata.sealing import SealingKey
@@ -187,7 +187,7 @@ def test_secrets_are_sealed_and_open_only_with_the_cluster_key() -> None:
             randomness=rig.randomness,
             sealing_key=SealingKey(bytes(32)),
         )
-        with pytest.raises(UnsealFailed):
+        with pytest.raises(SecretDecryptionFailed):
             await foreign.identity(created.access_key)
 
     run(main)
@@ -197,5 +197,5 @@ def test_a_sealed_secret_cannot_be_moved_to_another_key() -> None:
     sealed = SEALING_KEY.seal(b"secret", b"k/one", SeededRandomness(1))
     assert SEALING_KEY.open(sealed, b"k/one") == b"secret"
     for damaged, name in ((sealed, b"k/two"), (sealed[:-1], b"k/one"), (b"", b"k/one")):
-        with pytest.raises(UnsealFailed):
+        with pytest.raises(SecretDecryptionFailed):
             SEALING_KEY.open(damaged, name)

@@ -47,16 +47,16 @@ ALLOW, DENY = document("Allow"), document("Deny")
 
 
 def test_new_version_becomes_default_only_on_request() -> None:
-    beside = FIRST.with_new(b"second", 20, as_default=False)
+    beside = FIRST.with_new_version(b"second", 20, as_default=False)
     assert beside.default == FIRST.default
     assert [each.version_id for each in beside.newest_first] == ["v2", "v1"]
-    instead = beside.with_new(b"third", 30, as_default=True)
+    instead = beside.with_new_version(b"third", 30, as_default=True)
     assert instead.default == (3, 30, b"third")
     assert [each.number for each in instead.newest_first] == [3, 2, 1]
 
 
 def test_default_version_can_be_changed() -> None:
-    both = FIRST.with_new(b"second", 20, as_default=True)
+    both = FIRST.with_new_version(b"second", 20, as_default=True)
     back = both.with_default(FIRST.default)
     assert back.default == FIRST.default
     assert back.newest_first == both.newest_first
@@ -64,7 +64,7 @@ def test_default_version_can_be_changed() -> None:
 
 
 def test_default_version_cannot_be_deleted() -> None:
-    both = FIRST.with_new(b"second", 20, as_default=True)
+    both = FIRST.with_new_version(b"second", 20, as_default=True)
     with pytest.raises(IamError) as raised:
         both.without(both.default)
     assert raised.value.code is IamErrorCode.DELETE_CONFLICT
@@ -74,12 +74,12 @@ def test_default_version_cannot_be_deleted() -> None:
 def test_at_most_five_versions_and_numbers_are_never_reused() -> None:
     versions = FIRST
     for number in range(2, VERSIONS_MAX + 1):
-        versions = versions.with_new(b"", number, as_default=False)
+        versions = versions.with_new_version(b"", number, as_default=False)
     with pytest.raises(IamError) as raised:
-        versions.with_new(b"", 9, as_default=True)
+        versions.with_new_version(b"", 9, as_default=True)
     assert raised.value.code is IamErrorCode.LIMIT_EXCEEDED
     newest = versions.newest_first[0]
-    again = versions.without(newest).with_new(b"", 9, as_default=False)
+    again = versions.without(newest).with_new_version(b"", 9, as_default=False)
     assert again.newest_first[0].number == newest.number + 1
 
 
@@ -89,7 +89,7 @@ def test_versions_stay_ordered_after_any_operations(steps: list[tuple[str, int, 
     for step, number, as_default in steps:
         try:
             if step == "n":
-                versions = versions.with_new(b"", number, as_default=as_default)
+                versions = versions.with_new_version(b"", number, as_default=as_default)
             elif (found := versions.find(number)) is not None:
                 change = versions.with_default if step == "c" else versions.without
                 versions = change(found)
@@ -112,7 +112,7 @@ def test_version_ids_are_parsed(text: str, expected: int) -> None:
 def test_legacy_policy_record_has_one_version() -> None:
     old = msgspec.structs.replace(BLANK, created_ms=7, document=b"says")
     assert versions_of(old) == PolicyVersions(PolicyVersion(1, 7, b"says"))
-    both = versions_of(old).with_new(b"now", 8, as_default=True)
+    both = versions_of(old).with_new_version(b"now", 8, as_default=True)
     changed = with_versions(old, both)
     assert changed.document == b"now"
     assert versions_of(changed).newest_first == both.newest_first

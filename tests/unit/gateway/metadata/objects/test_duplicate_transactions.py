@@ -13,7 +13,14 @@ from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from placement.errors import OutcomeUnknown
-from placement.metastore.interface import DeleteRange, Put, Txn, TxnResult, prefix_end, unchanged
+from placement.metastore.interface import (
+    DeleteRange,
+    Put,
+    Txn,
+    TxnResult,
+    key_unchanged_condition,
+    prefix_end,
+)
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 
 Step = Callable[[Rig], Awaitable[None]]
@@ -161,7 +168,9 @@ def test_delayed_commit_is_recognized_after_a_map_change(versioning: str) -> Non
         if versioning:
             await set_versioning(rig, versioning)
         (placed,) = await rig.memory.get_many([keys.MAP_CURRENT])
-        precondition = unchanged(keys.MAP_CURRENT, 0 if placed is None else placed.mod_revision)
+        precondition = key_unchanged_condition(
+            keys.MAP_CURRENT, 0 if placed is None else placed.mod_revision
+        )
         record, apply, pause = rig.record(), rig.faulty.txn, rig.metadata.transactions.back_off
         entry, previous = await rig.metadata.lookup("bucket", "k", OWNER)
         record_key, sent = entry.object_key("k"), list[Txn]()

@@ -13,8 +13,8 @@ from gateway.domain.conditions import DeleteConditions, WriteConditions
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import (
+    BlobGroupReclaimed,
     CommitPreconditionFailed,
-    GroupReclaimed,
     MetadataError,
     NoSuchBucket,
     NoSuchKey,
@@ -364,7 +364,7 @@ def test_the_sweep_and_a_slow_upload_cannot_both_win() -> None:
         claim = await rig.claim(record.group, entry.object_key("k"))
         assert claim is not None
         assert (await rig.memory.txn(claim)).succeeded
-        with pytest.raises(GroupReclaimed):
+        with pytest.raises(BlobGroupReclaimed):
             await put(rig, "k", record)
         assert await current(rig, "k") is None
 
@@ -498,7 +498,7 @@ def test_failed_shard_precondition_is_detected_and_identified() -> None:
         assert caught.value.key == mark
         await rig.memory.txn(Txn((), (Put(mark, b""),)))
         await rig.metadata.commits.commit(entry, record_key, record, stored=relying)
-        (narrow,) = await rig.memory.get_many([keys.reduced_width(record_key)])
+        (narrow,) = await rig.memory.get_many([keys.reencode_marker_key(record_key)])
         assert narrow is not None
 
     run(main)

@@ -9,7 +9,7 @@ import pytest
 from gateway.domain.notifications import EventCause
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.objects import object_changes
-from gateway.metadata.objects.object_changes import TooManyFollowers
+from gateway.metadata.objects.object_changes import TooManyChangeStreams
 from gateway.metadata.records import BucketRecord, ObjectRecord
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 
@@ -126,7 +126,7 @@ def test_number_of_listeners_is_limited(monkeypatch: pytest.MonkeyPatch) -> None
         first = changes.follow(None)
         await anext(first)
         full = [changes.is_full]
-        with pytest.raises(TooManyFollowers):
+        with pytest.raises(TooManyChangeStreams):
             await anext(changes.follow(None))
         await first.aclose()
         assert [*full, changes.is_full] == [True, False]

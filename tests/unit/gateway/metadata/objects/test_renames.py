@@ -129,8 +129,8 @@ def test_reencoding_request_moves_to_the_new_key(state: str) -> None:
         await rename(rig, "a", "b")
         entry = await rig.metadata.bucket("bucket", OWNER)
         space = await read_key_space(rig)
-        assert keys.reduced_width(entry.object_key("b")) in space
-        assert keys.reduced_width(entry.object_key("a")) not in space
+        assert keys.reencode_marker_key(entry.object_key("b")) in space
+        assert keys.reencode_marker_key(entry.object_key("a")) not in space
 
     run(main)
 

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from gateway.domain.conditions import WriteConditions
 from gateway.domain.notifications import EventCause
-from gateway.domain.replication import Replica
+from gateway.domain.replication import ReplicaVersionStamp
 from gateway.domain.version_listing import VersionQuery, list_versions
-from gateway.domain.versions import RANDOM_SIZE_BYTES, new_stamp
+from gateway.domain.versions import RANDOM_SIZE_BYTES, new_version_stamp
 from gateway.metadata import keys
 from gateway.metadata.errors import MetadataError, PreconditionFailed
 from gateway.metadata.records import ObjectRecord
@@ -185,11 +185,11 @@ def test_delete_marker_does_not_inherit_a_reencoding_request() -> None:
         assert marker is not None
         after = await put(rig)
         entry = await rig.metadata.bucket("bucket", OWNER)
-        moved = keys.reduced_width(keys.version(entry.object_key("k"), marker.order))
+        moved = keys.reencode_marker_key(keys.version(entry.object_key("k"), marker.order))
         assert moved not in await read_key_space(rig)
         await delete_version(rig, after.version_id)
         marker_key = keys.marker(entry.object_key("k"))
-        assert keys.reduced_width(marker_key) not in await read_key_space(rig)
+        assert keys.reencode_marker_key(marker_key) not in await read_key_space(rig)
 
     run(main)
 
@@ -303,7 +303,7 @@ def test_races_lose_no_acknowledged_write_and_leak_nothing(seed: int, lost: floa
     rig = Rig(seed, lost_responses=lost)
     choose = random.Random(seed)
     elsewhere = [  # replicas from another store, some older than the local versions
-        new_stamp(ENABLED, above=0, now_ns=at, random=rig.randomness.token(16)).version_id
+        new_version_stamp(ENABLED, above=0, now_ns=at, random=rig.randomness.token(16)).version_id
         for at in (5, 6, rig.clock.now_ns(), rig.clock.now_ns() + 10**8, rig.clock.now_ns() + 10**9)
     ]
     known: list[tuple[str, bytes]] = []
@@ -328,7 +328,7 @@ def test_races_lose_no_acknowledged_write_and_leak_nothing(seed: int, lost: floa
                 keep(key, marker)
         elif action in (12, 13):
             version = choose.choice(elsewhere)
-            cause = EventCause("", replica=Replica(version, 1))
+            cause = EventCause("", replica=ReplicaVersionStamp(version, 1))
             if elsewhere.index(version) % 3:
                 created = await put(rig, key, metadata=metadata, narrow=True, cause=cause)
                 if not lost:  # otherwise another client may have written this replica
@@ -345,7 +345,7 @@ def test_races_lose_no_acknowledged_write_and_leak_nothing(seed: int, lost: floa
             stored_ones = [k for k, r in records(await read_key_space(rig)) if not r.delete_marker]
             if stored_ones:
                 record_key = choose.choice(stored_ones)
-                name = keys.key_of_object(keys.object_of(record_key)).decode()
+                name = keys.s3_key_of_record_key(keys.current_key_of_version(record_key)).decode()
                 changed = await reencode(rig, record_key)
                 if changed is not None:
                     _, new = changed

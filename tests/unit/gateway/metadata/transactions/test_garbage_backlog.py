@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.domain.storage import garbage_backlog
-from gateway.domain.storage.garbage_backlog import DELAY_SECONDS_MAX, delay_seconds
+from gateway.domain.storage.garbage_backlog import DELAY_SECONDS_MAX, commit_delay_seconds
 from gateway.metadata import keys
 from gateway.metadata.errors import GarbageBacklogged
 from gateway.metadata.objects.commits import DeleteRequest
@@ -95,11 +95,11 @@ def run(scenario: Callable[[BacklogHarness], Awaitable[None]]) -> None:
 
 @given(st.integers(0, 100), st.integers(0, 100))
 def test_delay_grows_with_the_backlog(waiting: int, more: int) -> None:
-    delay = delay_seconds(waiting, SLOWED, LIMIT)
+    delay = commit_delay_seconds(waiting, SLOWED, LIMIT)
     assert (delay is None) == (waiting > LIMIT)
     if waiting <= SLOWED:
         assert delay == 0
-    later = delay_seconds(waiting + more, SLOWED, LIMIT)
+    later = commit_delay_seconds(waiting + more, SLOWED, LIMIT)
     if delay is not None and later is not None:
         assert delay <= later <= DELAY_SECONDS_MAX
 

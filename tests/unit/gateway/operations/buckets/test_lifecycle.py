@@ -14,13 +14,13 @@ from gateway.domain.lifecycle import (
     Expiry,
     LifecycleRule,
     current_expiry,
-    due_ms,
     is_lone_marker_expired,
     is_noncurrent_expired,
+    midnight_after_days_ms,
     upload_expiry,
 )
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
-from gateway.operations.buckets.lifecycle import PACKED_SIZE_BYTES_MAX, lifecycle_rule
+from gateway.operations.buckets.lifecycle import PACKED_SIZE_BYTES_MAX, build_lifecycle_rule
 from gateway.s3.documents.lifecycle import (
     LIFECYCLE_DOCUMENT_LIMIT_BYTES,
     parse_lifecycle,
@@ -56,14 +56,14 @@ def test_thousand_rules_with_long_prefixes_and_tags_fit() -> None:
 
     document = _document(*map(rule, range(1000)))
     assert len(document) <= LIFECYCLE_DOCUMENT_LIMIT_BYTES
-    packed = pack_lifecycle(tuple(map(lifecycle_rule, parse_lifecycle(document))))
+    packed = pack_lifecycle(tuple(map(build_lifecycle_rule, parse_lifecycle(document))))
     assert len(packed) <= PACKED_SIZE_BYTES_MAX
 
 
 def test_object_expires_at_the_midnight_after_its_days() -> None:
-    assert due_ms(0, 1) == DAY_MS
-    assert due_ms(1, 1) == 2 * DAY_MS
-    assert due_ms(1, 3, day_ms=10) == 31
+    assert midnight_after_days_ms(0, 1) == DAY_MS
+    assert midnight_after_days_ms(1, 1) == 2 * DAY_MS
+    assert midnight_after_days_ms(1, 3, day_ms=10) == 31
 
 
 def test_expiration_is_clamped_to_the_last_representable_date() -> None:

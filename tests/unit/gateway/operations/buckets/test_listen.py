@@ -26,7 +26,7 @@ async def delete_key(rig: Rig, key: str) -> None:
 
 
 async def delete_policy(rig: Rig, _: str) -> None:
-    await grants.delete_inline(rig.metadata.identities, OWNER.account_id, USER, "u", "p")
+    await grants.delete_inline_policy(rig.metadata.identities, OWNER.account_id, USER, "u", "p")
 
 
 @pytest.mark.parametrize("bucket", ["bucket", None])
@@ -45,7 +45,9 @@ def test_stream_ends_when_the_access_key_or_permission_is_removed(
         account = OWNER.account_id
         new = IamRecord(kind="", unique_id="", name="", path="/", created_ms=0)
         await metadata.identities.create(account, USER, "u", new)
-        await grants.put_inline(metadata.identities, account, USER, "u", "p", json.dumps(ALLOW))
+        await grants.put_inline_policy(
+            metadata.identities, account, USER, "u", "p", json.dumps(ALLOW)
+        )
         key = (await grants.create_access_key(metadata.identities, account, "u")).record.access_key
         identity = await metadata.identity(key)
         assert identity is not None

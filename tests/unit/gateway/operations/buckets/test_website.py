@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 
 from gateway.domain.website import (
     Website,
-    directory_location,
-    document_key,
+    build_redirect_url,
+    directory_redirect_location,
     find_routing_rule,
-    location_of,
+    object_key_for_website_path,
 )
 from gateway.metadata.buckets.website import pack_website, unpack_website
-from gateway.operations.buckets.website import build_website, website_fields
+from gateway.operations.buckets.website import build_website, website_to_fields
 from gateway.s3.documents.website import parse_website, website_elements
 from gateway.s3.errors import S3Error
 
@@ -40,7 +40,7 @@ def _read(inside: str) -> Website:
     [("", "index.html"), ("a/", "a/index.html"), ("a", "a"), ("/", "/index.html")],
 )
 def test_directory_path_resolves_to_its_index_document(key: str, document: str) -> None:
-    assert document_key(_read(INDEX), key) == document
+    assert object_key_for_website_path(_read(INDEX), key) == document
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_routing_rules_redirect_matching_requests(
         assert rule is None
     else:
         assert rule is not None
-        assert location_of(rule, key, protocol="http", host="here.test") == location
+        assert build_redirect_url(rule, key, protocol="http", host="here.test") == location
 
 
 @pytest.mark.parametrize(
@@ -86,12 +86,12 @@ def test_redirect_may_have_a_query_or_fragment(redirect: str, location: str) -> 
     rules = f"<RoutingRule>{condition}<Redirect>{redirect}</Redirect></RoutingRule>"
     rule = find_routing_rule(_read(f"{INDEX}<RoutingRules>{rules}</RoutingRules>"), "a/b?#c", 404)
     assert rule is not None
-    assert location_of(rule, "a/b?#c", protocol="http", host="h") == location
+    assert build_redirect_url(rule, "a/b?#c", protocol="http", host="h") == location
 
 
 def test_location_has_no_raw_control_characters() -> None:
-    assert directory_location("a\r\nb é") == "/a%0D%0Ab%20%C3%A9/"
-    assert directory_location("/other.test") == "/%2Fother.test/"
+    assert directory_redirect_location("a\r\nb é") == "/a%0D%0Ab%20%C3%A9/"
+    assert directory_redirect_location("/other.test") == "/%2Fother.test/"
 
 
 @pytest.mark.parametrize(
@@ -105,7 +105,7 @@ def test_location_has_no_raw_control_characters() -> None:
 def test_website_document_round_trips(inside: str) -> None:
     website = _read(inside)
     assert unpack_website(pack_website(website), "bucket") == website
-    rendered = "".join(website_elements(website_fields(website)))
+    rendered = "".join(website_elements(website_to_fields(website)))
     assert _read(rendered) == website
     assert rendered.count("HttpRedirectCode") == inside.count("HttpRedirectCode")
 

@@ -27,7 +27,7 @@ from placement.errors import OutcomeUnknown
 from placement.ids import UploadId
 from placement.metastore.interface import Put, Txn, TxnResult
 from storage_node.formats.shard import decode_envelope
-from storage_node.interface import Outcome
+from storage_node.interface import ShardOutcome
 from tests.support.doubles.multipart_service import (
     BODIES,
     STRIPE,
@@ -416,7 +416,9 @@ def test_manifest_removed_by_the_sweep_is_rewritten(
             assert isinstance(manifest, StoredBlob)
             taken.append(manifest.ref.blob)
             memory = service.rig.memory
-            assert await uploads.claim_blob(memory, upload_key, manifest.ref.blob, now_ms=1)
+            assert await uploads.claim_blob_for_deletion(
+                memory, upload_key, manifest.ref.blob, now_ms=1
+            )
             return await finish(*arguments, **named)  # type: ignore[arg-type]
 
         monkeypatch.setattr(upload_commits, "finish", late)
@@ -435,7 +437,7 @@ def test_a_manifest_that_cannot_be_stored_leaves_the_upload_open(run: Run) -> No
         upload_id = await service.create()
         parts = [(n, await service.part(upload_id, n, b"p" * 4096)) for n in range(1, 30)]
         for drive in service.node.drives.values():
-            drive.fails = Outcome.DRIVE_FAILED
+            drive.fails = ShardOutcome.DRIVE_FAILED
         with pytest.raises(NotEnoughDrives):
             await service.complete(upload_id, parts)
         record = await service.upload(upload_id)

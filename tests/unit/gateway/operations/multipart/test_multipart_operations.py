@@ -22,7 +22,7 @@ from gateway.s3.checksums import ChecksumAlgorithm, compute_checksum
 from gateway.s3.errors import ErrorCode
 from gateway.s3.message import S3Response
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
-from storage_node.interface import Outcome
+from storage_node.interface import ShardOutcome
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.multipart_service import (
     BODIES,
@@ -283,13 +283,13 @@ def test_listing_does_not_read_finished_uploads(run: Run) -> None:
             assert (first.status, first.body) == (again.status, again.body)
         await service.create("open")
         metadata = service.context.metadata
-        source = uploads.BucketUploads(metadata, await metadata.bucket("bucket", OWNER))
+        source = uploads.UploadListingSource(metadata, await metadata.bucket("bucket", OWNER))
         page = await source.page(b"", None, 5)
         assert [item.key for item in page.items] == [b"open"]
         assert not page.more
         assert len(await service.under(keys.FINISHED)) == 20
         assert (
-            await uploads.clean_up_stale(
+            await uploads.clean_up_stale_uploads(
                 service.rig.memory, lambda entry: uploads.DONE_RETENTION_MS
             )
             == 20
@@ -306,14 +306,14 @@ def test_uploads_finished_by_an_older_release_behave_alike_and_are_unlisted(run:
         first = await service.complete(upload_id, parts)
         key = await service.upload_key(upload_id)
         (value,) = await service.under(keys.FINISHED)
-        moved = (DeleteRange(keys.finished_upload(key)), Put(key, value))
+        moved = (DeleteRange(keys.finished_upload_key(key)), Put(key, value))
         await service.rig.memory.txn(Txn((), moved))
         assert (await service.complete(upload_id, parts)).body == first.body
         metadata = service.context.metadata
-        source = uploads.BucketUploads(metadata, await metadata.bucket("bucket", OWNER))
+        source = uploads.UploadListingSource(metadata, await metadata.bucket("bucket", OWNER))
         assert [item.value for item in (await source.page(b"", None, 5)).items] == [None]
         assert (
-            await uploads.clean_up_stale(
+            await uploads.clean_up_stale_uploads(
                 service.rig.memory, lambda entry: uploads.DONE_RETENTION_MS
             )
             == 1
@@ -491,7 +491,7 @@ def test_invalid_part_copies_are_rejected(run: Run) -> None:
 def test_reduced_width_part_marks_the_object_for_reencoding(run: Run) -> None:
     async def scenario(service: Service) -> None:
         for drive in list(service.node.drives.values())[:2]:
-            drive.fails = Outcome.DRIVE_FAILED
+            drive.fails = ShardOutcome.DRIVE_FAILED
         await service.topology.refresh()
         upload_id = await service.create()
         # The first write discovers the failed drives. Later writes plan without them.
@@ -503,6 +503,6 @@ def test_reduced_width_part_marks_the_object_for_reencoding(run: Run) -> None:
             Range(keys.REDUCED_WIDTH, prefix_end(keys.REDUCED_WIDTH))
         )
         entry = await service.context.metadata.bucket("bucket", OWNER)
-        assert [kv.key for kv in found.kvs] == [keys.reduced_width(entry.object_key("key"))]
+        assert [kv.key for kv in found.kvs] == [keys.reencode_marker_key(entry.object_key("key"))]
 
     run(scenario)

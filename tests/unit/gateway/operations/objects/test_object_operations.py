@@ -10,7 +10,14 @@ from lxml import etree
 
 from gateway.metadata import keys
 from gateway.metadata.errors import NoSuchBucket, NoSuchKey, PreconditionFailed
-from gateway.metadata.records import Checksum, MapCurrent, ObjectRecord, PartRef, decode, encode
+from gateway.metadata.records import (
+    Checksum,
+    CurrentMapEpochRecord,
+    ObjectRecord,
+    PartRef,
+    decode,
+    encode,
+)
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.manifest import encode_parts
 from gateway.operations.objects import copy_object
@@ -18,7 +25,7 @@ from gateway.s3.errors import ErrorCode, S3Error
 from placement.ids import GroupId
 from placement.metastore.interface import DeleteRange, Put, Txn
 from storage_node.formats.shard import decode_envelope
-from storage_node.interface import Outcome
+from storage_node.interface import ShardOutcome
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.multipart_service import STRIPE
 from tests.support.doubles.object_service import Run, Service, bytes_of, headers_of, run
@@ -299,7 +306,11 @@ def test_a_copy_moves_no_bytes_and_outlives_its_source(run: Run) -> None:
         assert headers_of(response)["x-amz-meta-m"] == "1"
         record = await s.record("to")
         (reference,) = await s.rig.memory.get_many(
-            [keys.reference(GroupId(record.group), keys.object_(await _bucket_id(s), b"to"))]
+            [
+                keys.reference(
+                    GroupId(record.group), keys.current_object_key(await _bucket_id(s), b"to")
+                )
+            ]
         )
         assert reference is not None
 
@@ -513,7 +524,7 @@ def test_put_survives_drives_failing_during_the_commit(run: Run) -> None:
                     *arguments: Any, real: Any = original, breaking: Any = broken
                 ) -> Any:
                     for drive in breaking:
-                        drive.fails = Outcome.DRIVE_FAILED
+                        drive.fails = ShardOutcome.DRIVE_FAILED
                     s.store.commit = real  # type: ignore[method-assign]
                     return await real(*arguments)
 
@@ -525,7 +536,9 @@ def test_put_survives_drives_failing_during_the_commit(run: Run) -> None:
                 assert record.data is not None
                 assert (record.data.k, record.data.m) == (2, 2)
                 entry, _ = await s.context.metadata.lookup("bucket", "k", OWNER)
-                (queued,) = await s.rig.memory.get_many([keys.reduced_width(entry.object_key("k"))])
+                (queued,) = await s.rig.memory.get_many(
+                    [keys.reencode_marker_key(entry.object_key("k"))]
+                )
                 assert queued is not None
 
     run(scenario)
@@ -534,7 +547,7 @@ def test_put_survives_drives_failing_during_the_commit(run: Run) -> None:
 def test_put_survives_a_new_map_or_removed_mark_before_the_commit(run: Run) -> None:
     async def scenario(s: Service) -> None:
         broken = next(iter(s.node.drives.values()))
-        broken.fails = Outcome.DRIVE_FAILED
+        broken.fails = ShardOutcome.DRIVE_FAILED
         await s.topology.poll()
         original = s.store.commit
         disturbed = 0
@@ -543,7 +556,9 @@ def test_put_survives_a_new_map_or_removed_mark_before_the_commit(run: Run) -> N
             nonlocal disturbed
             stored = await original(*arguments)
             disturbed += 1
-            await s.rig.memory.txn(Txn((), (Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=1))),)))
+            await s.rig.memory.txn(
+                Txn((), (Put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=1))),))
+            )
             for compare in stored.compares:
                 if compare.key.startswith(keys.DAMAGE):
                     await s.rig.memory.txn(Txn((), (DeleteRange(compare.key),)))
@@ -581,7 +596,7 @@ def test_the_record_in_the_envelope_is_the_committed_one(run: Run) -> None:
             for _, envelope in drive.shards.values():
                 returned = decode_envelope(envelope)
                 assert decode(ObjectRecord, returned.record) == record
-                assert returned.owner_key == keys.object_(await _bucket_id(s), b"k")
+                assert returned.owner_key == keys.current_object_key(await _bucket_id(s), b"k")
 
     run(scenario)
 

@@ -13,9 +13,9 @@ import pytest
 from fastapi import Request
 
 from gateway.s3.signing import SigningCredentials, authorization_header
-from ops.admin.api.app import ROUTERS, admin_app
+from ops.admin.api.app import ROUTERS, build_admin_app
 from ops.admin.api.auth import BODY_BYTES_MAX, REGION, authenticate
-from ops.admin.api.routing import Gate, SignedRoute, openapi_schema
+from ops.admin.api.routing import BackendReadinessGate, SignedRoute, openapi_schema
 from ops.admin.errors import AdminError
 from ops.cli.admin.client import signature_timestamp
 from placement.runtime.clock import SystemClock
@@ -27,7 +27,7 @@ def send(method, path, content=b"", *, signed=True):
     """Send one request to an admin application whose backend knows only root."""
     root = SimpleNamespace(secret="secret", principal=SimpleNamespace(is_root=True))
     metadata = SimpleNamespace(identity=AsyncMock(return_value=root))
-    gate = Gate()
+    gate = BackendReadinessGate()
     gate.backend = cast(
         "Any", SimpleNamespace(clients=SimpleNamespace(metadata=metadata, clock=SystemClock()))
     )
@@ -39,7 +39,7 @@ def send(method, path, content=b"", *, signed=True):
         headers["authorization"] = authorization_header(credentials, method, path, headers)
 
     async def request():
-        transport = httpx.ASGITransport(admin_app(gate, lambda: None))
+        transport = httpx.ASGITransport(build_admin_app(gate, lambda: None))
         async with httpx.AsyncClient(transport=transport, base_url="http://admin") as client:
             return await client.request(method, path, content=content, headers=headers)
 

@@ -6,7 +6,7 @@ import pytest
 from ops.cli.admin.iam import IamOptions
 from ops.cli.admin.output import print_items
 from ops.cli.admin.rebuild import _print_object
-from ops.cli.admin.requests import TopSample, show_top
+from ops.cli.admin.requests import TopScreenSample, show_top
 
 
 @pytest.mark.parametrize("length", [10, 254])
@@ -28,7 +28,7 @@ def test_top_keeps_bucket_names_distinct_in_a_narrow_terminal(
     place = {"operation": "GetObject", **dict.fromkeys(numbers, 1000)}
     names = [f"logs-of-customer-number-{number}" for number in (1, 2)]
     sample = {"seconds": 2.0, "drives": [], "places": [{**place, "bucket": n} for n in names]}
-    show_top(msgspec.convert(sample, TopSample))
+    show_top(msgspec.convert(sample, TopScreenSample))
     output = "".join(line.split(" ", 1)[0] for line in capsys.readouterr().out.splitlines())
     assert [name for name in names if name not in output] == []
 

@@ -7,7 +7,13 @@ from pathlib import Path
 import pytest
 
 from ops.admin.drives import adoption
-from ops.admin.drives.adoption import AdoptionError, DeadDrive, Owner, owner_of, require_adoptable
+from ops.admin.drives.adoption import (
+    DeadDrive,
+    DriveReplacementError,
+    Owner,
+    owner_of,
+    require_usable_replacement,
+)
 from ops.cli.admin.adopt import local_nodes
 from ops.runtime import mounts
 from placement.ids import DriveId, Slot
@@ -29,11 +35,11 @@ def test_symlink_to_a_mount_point_counts_as_mounted(tmp_path, monkeypatch):
         mounts, "read_mounts", lambda: [mounts.Mount(str(mount), "/", 1, "xfs", ())]
     )
     link.symlink_to(below)
-    with pytest.raises(AdoptionError, match="nothing is mounted"):
-        require_adoptable(link, dead_drive(tmp_path), no_mount=False)
+    with pytest.raises(DriveReplacementError, match="nothing is mounted"):
+        require_usable_replacement(link, dead_drive(tmp_path), no_mount=False)
     link.unlink()
     link.symlink_to(mount)
-    require_adoptable(link, dead_drive(tmp_path), no_mount=False)
+    require_usable_replacement(link, dead_drive(tmp_path), no_mount=False)
 
 
 def test_identity_written_by_root_belongs_to_the_store_user_from_the_start(
@@ -60,7 +66,7 @@ def test_writable_volume_owned_by_root_is_accepted(
     user = tmp_path.stat().st_uid + 1
     monkeypatch.setattr(os, "geteuid", lambda: user)
     dead = dead_drive(tmp_path)._replace(owner=Owner(user, tmp_path.stat().st_gid))
-    identity = adoption.prepare_successor(tmp_path, dead, no_mount=True)
+    identity = adoption.prepare_replacement_drive(tmp_path, dead, no_mount=True)
     assert (tmp_path / IDENTITY_NAME).stat().st_uid == user - 1, "no owner was changed"
     assert identity != dead.drive
 

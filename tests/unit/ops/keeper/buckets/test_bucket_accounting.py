@@ -84,7 +84,7 @@ class Writer:
     async def step(self) -> None:
         """Commit one random transaction."""
         choice = self._random.random()
-        key = keys.object_(self._bucket, self._random.choice(NAMES).encode())  # type: ignore[arg-type]
+        key = keys.current_object_key(self._bucket, self._random.choice(NAMES).encode())  # type: ignore[arg-type]
         writes: list[Operation]
         if choice < 0.4:
             writes = [Put(key, self._object())]
@@ -104,14 +104,14 @@ class Writer:
             self._open.append((key, upload_id))
             return [Put(key, _upload(upload_id, OPEN))]
         key, upload_id = self._random.choice(self._open)
-        parts = keys.parts_of(UploadId(upload_id))
+        parts = keys.upload_parts_prefix(UploadId(upload_id))
         if choice < 0.9:
             number = self._random.randrange(1, 6)
             return [Put(keys.part(UploadId(upload_id), number), self._part())]
         self._open.remove((key, upload_id))
         if choice < 0.95:
             kept = (
-                keys.finished_upload(key) if choice < 0.93 else key
+                keys.finished_upload_key(key) if choice < 0.93 else key
             )  # the location used by earlier releases
             return [
                 DeleteRange(parts, prefix_end(parts)),
@@ -296,7 +296,7 @@ def test_damaged_record_is_skipped() -> None:
         rig = Rig()
         await rig.ready()
         bucket = (await rig.metadata.bucket("bucket", OWNER)).bucket_id
-        damaged = keys.object_(bucket, b"damaged")
+        damaged = keys.current_object_key(bucket, b"damaged")
         await rig.memory.txn(Txn((), (Put(damaged, b"\x01damaged"),)))
         await set_bucket_quota(rig.metadata, "bucket", Quota(size_bytes_max=1))
         await rig.metadata.quotas.mirror.load()

@@ -15,10 +15,10 @@ from gateway.context import Context
 from gateway.domain.bucket_inventory import (
     OPTIONAL_FIELDS,
     InventoryRule,
-    columns_of,
-    due_ms,
     format_hive_time,
     format_manifest_time,
+    next_report_due_ms,
+    report_column_names,
     reports_prefix,
 )
 from gateway.metadata import keys
@@ -54,15 +54,15 @@ def at(text: str) -> int:
 )
 def test_daily_and_weekly_reports_are_due_at_midnight(weekly: bool, last: str, due: str) -> None:
     rule = InventoryRule(id="r", bucket="b", weekly=weekly)
-    assert due_ms(rule, at(last), DAY_MS) == at(due)
+    assert next_report_due_ms(rule, at(last), DAY_MS) == at(due)
 
 
 def test_column_order_is_independent_of_the_configuration() -> None:
     rule = InventoryRule(id="r", bucket="b", all_versions=True, fields=("ETag", "Size"))
-    assert columns_of(rule) == (
+    assert report_column_names(rule) == (
         *("Bucket", "Key", "VersionId", "IsLatest", "IsDeleteMarker", "Size", "ETag"),
     )
-    assert columns_of(RULE) == ("Bucket", "Key")
+    assert report_column_names(RULE) == ("Bucket", "Key")
 
 
 def test_report_keys_match_those_of_aws() -> None:
@@ -289,14 +289,14 @@ def test_rows_use_canonical_ids_and_whole_seconds() -> None:
     )
     acl = (("1", "FULL_CONTROL"), ("2", "READ"), ("AllUsers", "READ"))
     record = msgspec.structs.replace(Rig().record(), owner="1", acl=acl, modified_ms=1_397)
-    entry = ObjectEntry(keys.object_(BucketId(b"bucket-1"), b"k"), record, 1)
+    entry = ObjectEntry(keys.current_object_key(BucketId(b"bucket-1"), b"k"), record, 1)
     text = (
         inventory_lines.InventoryFormatter("stock", rule, ())
         .format_lines([entry], {"1": "one", "2": "two"})
         .decode()
     )
     (row,) = csv.reader([text])
-    values = dict(zip(columns_of(rule), row, strict=True))
+    values = dict(zip(report_column_names(rule), row, strict=True))
     assert (values["LastModifiedDate"], values["ObjectOwner"]) == (
         "1970-01-01T00:00:01.000Z",
         "one",

@@ -16,7 +16,7 @@ from gateway.metadata.records import BucketRecord
 from ops.config.environment import LIFECYCLE_DAY_SECONDS
 from ops.keeper.buckets import lifecycle
 from ops.keeper.buckets.lifecycle import Lifecycle
-from ops.keeper.repair.scheme_change import SchemeChange
+from ops.keeper.repair.scheme_change import ObjectReencoder
 from ops.keeper.target_workers import PAUSE_SECONDS
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import KeyValue, Put, Range, RangeResult, Txn, TxnResult
@@ -27,7 +27,7 @@ RULES = pack_lifecycle((LifecycleRule(id="r", enabled=True, expire_days=1, noncu
 
 
 def _make_job(rig: Rig) -> Lifecycle:
-    recoding = SchemeChange(rig.memory, None, rig.clock, rig.randomness, lambda: 3)  # type: ignore[arg-type]
+    recoding = ObjectReencoder(rig.memory, None, rig.clock, rig.randomness, lambda: 3)  # type: ignore[arg-type]
     return Lifecycle(rig.metadata, rig.clock, recoding)
 
 
@@ -99,7 +99,7 @@ def test_lone_delete_marker_expires_only_if_it_was_not_overwritten(
 
         async def read_while_a_client_writes(request: Range) -> RangeResult:
             found = await real_read(request)
-            if request.key == keys.versions_of(entry.object_key("written")):
+            if request.key == keys.noncurrent_versions_prefix(entry.object_key("written")):
                 monkeypatch.setattr(rig.faulty, "range", real_read)
                 await _put(rig, "bucket", "written")
             return found

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from gateway.domain.multipart import ListedPart, completion_token
+from gateway.domain.multipart import ListedPart, part_list_digest
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
-from gateway.metadata.errors import CommitPreconditionFailed, GroupReclaimed, MetadataError
+from gateway.metadata.errors import BlobGroupReclaimed, CommitPreconditionFailed, MetadataError
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.multipart.uploads import PartEntry, UploadEntry
 from gateway.metadata.records import (
@@ -27,7 +27,7 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.transactions.stored_blob import StoredBlob
-from ops.keeper.gc.ended_uploads import EndedUploads
+from ops.keeper.gc.ended_uploads import CompletedUploadCleanup
 from placement.errors import OutcomeUnknown
 from placement.ids import Partition, Slot, UploadId
 from placement.metastore.interface import (
@@ -76,7 +76,7 @@ class Case:
 
     async def upload(self) -> UploadEntry | None:
         (found,) = await self.rig.memory.get_many([self.upload_key])
-        return uploads.upload_entry(found)
+        return uploads.decode_upload_entry(found)
 
     def part(self, number: int = 1) -> PartRecord:
         ref = BlobRef(
@@ -113,7 +113,7 @@ class Case:
         parts = await uploads.read_parts(self.rig.faulty, self.upload_id)
         if not parts.entries:
             return None
-        token = completion_token([ListedPart(p.number, "") for p in parts.entries])
+        token = part_list_digest([ListedPart(p.number, "") for p in parts.entries])
         frozen = await upload_commits.freeze(
             self.rig.metadata, self.bucket, upload, parts, token=token, now_ms=7
         )
@@ -162,7 +162,7 @@ class Case:
         )
 
     async def claim(self, part: PartRecord) -> bool:
-        return await uploads.claim_blob(
+        return await uploads.claim_blob_for_deletion(
             self.rig.faulty, self.upload_key, part.data.blob, now_ms=13, record=encode(part)
         )
 
@@ -310,7 +310,7 @@ def test_claimed_blob_cannot_become_a_part() -> None:
         case = await Case.begin()
         part = case.part()
         assert await case.claim(part)
-        with pytest.raises(GroupReclaimed):
+        with pytest.raises(BlobGroupReclaimed):
             await case.commit(part)
         assert await case.used_blobs() == set()
 
@@ -438,7 +438,7 @@ def test_cleanup_deletes_old_results_and_reopens_interrupted_completions() -> No
         await upload_commits.freeze(
             case.rig.metadata, case.bucket, upload, parts, token=b"t", now_ms=1000
         )
-        tidy = uploads.clean_up_stale
+        tidy = uploads.clean_up_stale_uploads
         assert await tidy(case.rig.memory, lambda entry: uploads.STALE_COMPLETION_MS - 1) == 0
         assert await tidy(case.rig.memory, lambda entry: uploads.STALE_COMPLETION_MS) == 1
         assert (now := await case.upload()) is not None
@@ -466,8 +466,8 @@ def test_completion_result_is_kept_for_an_hour_regardless_of_wall_clocks() -> No
         await case.commit(case.part())
         assert await case.complete() is not None
         clock = Clock()
-        job = EndedUploads(case.rig.memory, clock)
-        result_key = keys.finished_upload(case.upload_key)
+        job = CompletedUploadCleanup(case.rig.memory, clock)
+        result_key = keys.finished_upload_key(case.upload_key)
         for clock.seconds in (0.0, 3599.0):
             await job.work()
             assert await case.rig.memory.get_many([result_key]) != (None,)
@@ -501,7 +501,7 @@ def test_completion_commits_nothing_after_its_upload_was_reopened() -> None:
             case.rig.metadata, case.bucket, upload, parts, token=b"t", now_ms=1
         )
         assert frozen is not None
-        assert await upload_commits.reopen(case.rig.metadata, frozen) is not None
+        assert await upload_commits.reopen_upload(case.rig.metadata, frozen) is not None
         replacement = case.part()
         await case.commit(replacement)
         with pytest.raises(CommitPreconditionFailed) as raised:

@@ -17,7 +17,7 @@ from placement.cluster_map import DriveState
 from placement.hashing import Placement
 from placement.ids import BucketId
 from placement.metastore.interface import DeleteRange, Put, Txn
-from placement.metastore.pages import all_under
+from placement.metastore.pages import iter_keys_with_prefix
 from storage_node.interface import DriveCondition
 from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
 
@@ -42,7 +42,7 @@ def start_sweep(cluster: Cluster) -> Sweep:
 
 async def lose_records(cluster: Cluster, *numbers: int) -> Txn:
     """Delete the records of these objects, and return the transaction that brings them back."""
-    names = [keys.object_(BucketId(bytes(8)), b"%d" % number) for number in numbers]
+    names = [keys.current_object_key(BucketId(bytes(8)), b"%d" % number) for number in numbers]
     records = await cluster.metastore.get_many(names)
     await cluster.metastore.txn(Txn((), tuple(map(DeleteRange, names))))
     return Txn((), tuple(Put(kv.key, kv.value) for kv in records if kv is not None))
@@ -81,7 +81,12 @@ def report_full(cluster, drive) -> None:
 
 
 async def ledger_size(cluster: Cluster) -> int:
-    return len([kv async for kv in all_under(cluster.metastore, keys.QUARANTINE, page_keys=100)])
+    return len(
+        [
+            kv
+            async for kv in iter_keys_with_prefix(cluster.metastore, keys.QUARANTINE, page_keys=100)
+        ]
+    )
 
 
 def test_an_orphan_is_kept_for_72_hours_and_then_deleted():

@@ -4,7 +4,7 @@ import asyncio
 
 from gateway.metadata import keys
 from gateway.metadata.transactions.blob_groups import garbage_write
-from gateway.metadata.transactions.write_windows import is_open, window_compare, window_of
+from gateway.metadata.transactions.write_windows import find_window_compare, is_open, window_compare
 from ops.keeper.gc.garbage import GRACE_SECONDS, RETENTION_SECONDS
 from ops.keeper.gc.write_windows import WINDOW_SECONDS, WriteWindowTracker
 from placement.metastore.interface import (
@@ -92,8 +92,8 @@ def test_commit_checks_that_its_window_is_open() -> None:
     assert is_open(absent(keys.WINDOWED), ())
     assert not is_open(absent(keys.WINDOWED), (1,))
     preconditions = (exists(keys.MAP_CURRENT), exists(keys.window(7)))
-    assert window_of(preconditions) == exists(keys.window(7))
-    assert window_of(preconditions[:1]) is None
+    assert find_window_compare(preconditions) == exists(keys.window(7))
+    assert find_window_compare(preconditions[:1]) is None
 
 
 def test_garbage_entry_is_kept_until_windows_open_at_its_claim_are_closed() -> None:
@@ -130,7 +130,7 @@ def test_window_does_not_advance_without_garbage() -> None:
 def test_referenced_blob_is_not_claimed_until_its_last_reference_requeues_it() -> None:
     async def scenario() -> None:
         harness = CollectorHarness()
-        copy_key = keys.object_(b"b" * 8, b"copy")  # type: ignore[arg-type]
+        copy_key = keys.current_object_key(b"b" * 8, b"copy")  # type: ignore[arg-type]
         reference = keys.reference(GROUP, copy_key)
         queued = garbage_write(RECORD_KEY, make_record(), 1)
         await harness.metastore.txn(Txn((), (queued, Put(reference, b""))))

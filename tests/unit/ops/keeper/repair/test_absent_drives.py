@@ -9,17 +9,21 @@ from unittest.mock import MagicMock
 import pytest
 
 from gateway.metadata import keys
-from ops.admin.drives.out import declare_out
+from ops.admin.drives.out import map_with_drives_out
 from ops.errors import OperationFailed
 from ops.keeper.gc.history_compaction import HistoryCompaction
-from ops.keeper.repair.absent_drives import DriveStateTimer, OfflineDrives
-from ops.keeper.repair.epoch_closing import EpochClosing, registered_conditions, reported_conditions
+from ops.keeper.repair.absent_drives import DriveStateTimer, OfflineDriveMonitor
+from ops.keeper.repair.epoch_closing import (
+    EpochClosing,
+    cluster_drive_conditions_reader,
+    local_drive_conditions_reader,
+)
 from ops.keeper.repair.repair import RepairProgress
 from ops.keeper.runner import Job
 from ops.processes.keeper_command import ClusterJobs
 from ops.store.map_store import MapStore
 from placement.cluster_map import DriveState
-from placement.errors import Compacted, MetastoreUnavailable
+from placement.errors import MetastoreUnavailable, RevisionCompacted
 from placement.ids import DriveId
 from placement.map_changes import MapChangeError, add_drives, drain, first_map, mark_out
 from placement.membership.records import DriveRecord, drive_key, encode
@@ -84,7 +88,7 @@ class Rig:
         self.metastore = FailingMetastore(SystemClock())
         self.maps = MapStore(self.metastore)
         view = MembershipView(self.metastore, self.clock)
-        self.departures = OfflineDrives(self.metastore, self.maps, view, self.clock, 10.0)
+        self.departures = OfflineDriveMonitor(self.metastore, self.maps, view, self.clock, 10.0)
 
     async def open(self, count: int = 7) -> "Rig":
         first = first_map([record(i) for i in range(count)], Scheme(4, 2), 16)
@@ -124,7 +128,7 @@ def test_offline_time_counts_only_while_it_is_observed() -> None:
     assert absences.seconds == {drive: 8.0}
     absences.observe(91.0, [])
     assert absences.seconds == {}
-    assert absences.longer_than(0) == frozenset()
+    assert absences.drives_in_state_for(0) == frozenset()
 
 
 def test_drive_is_marked_out_only_after_the_grace_period() -> None:
@@ -270,7 +274,9 @@ def test_drive_that_was_draining_or_marked_out_by_an_operator_stays_out() -> Non
         await rig.set_offline(4)
         await rig.advance(12)
         assert await rig.out() == {3, 4}
-        await rig.maps.change(lambda now: declare_out(now, [declared]))  # it will not come back
+        await rig.maps.change(
+            lambda now: map_with_drives_out(now, [declared])
+        )  # it will not come back
         await rig.set_online(4)
         await rig.advance(30)
         assert await rig.out() == {3, 4}
@@ -284,7 +290,7 @@ def test_epoch_closes_when_its_scan_finds_no_misplaced_shards() -> None:
         await rig.maps.change(lambda now: add_drives(now, [record(9)]))
         progress = RepairProgress(covered=drives(*range(7), 9))
         moves = EpochClosing(
-            registered_conditions(rig.metastore), rig.maps, lambda: progress, tuple
+            cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, tuple
         )
 
         async def epochs() -> tuple[int, ...]:
@@ -316,7 +322,7 @@ def test_epoch_stays_open_while_an_unscanned_drive_may_return() -> None:
         await rig.maps.change(lambda now: drain(now, [DriveId(record(7).drive)]))
         progress = RepairProgress(due=False, epoch=2, covered=drives(*range(7)), unseen=drives(7))
         moves = EpochClosing(
-            registered_conditions(rig.metastore), rig.maps, lambda: progress, tuple
+            cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, tuple
         )
         await moves.work()
         assert moves.status() == {"closed": 0, "waits_for": [record(7).drive.hex()]}
@@ -343,7 +349,7 @@ def test_epoch_stays_open_until_a_draining_drive_was_scanned() -> None:
         await rig.maps.change(lambda now: drain(now, [DriveId(record(7).drive)]))
         progress = RepairProgress(due=False, epoch=2, covered=drives(*range(7)))
         moves = EpochClosing(
-            registered_conditions(rig.metastore), rig.maps, lambda: progress, tuple
+            cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, tuple
         )
         await rig.set_offline(7)
         await moves.work()
@@ -377,7 +383,7 @@ def test_unusable_drive_keeps_the_epoch_open_on_a_single_machine() -> None:
 
         node = cast("NodeInterface", SimpleNamespace(reports=reports))
         progress = RepairProgress(due=False, epoch=2, covered=drives(*range(8)) - {away})
-        moves = EpochClosing(reported_conditions(node), rig.maps, lambda: progress, tuple)
+        moves = EpochClosing(local_drive_conditions_reader(node), rig.maps, lambda: progress, tuple)
         await moves.work()
         assert moves.status() == {"closed": 0, "waits_for": [away.hex()]}
         await rig.maps.change(lambda now: mark_out(now, [away]))
@@ -397,7 +403,7 @@ def test_epoch_stays_open_until_a_scan_covers_a_new_drive() -> None:
         await rig.set_online(9)
         progress = RepairProgress(due=False, epoch=2, covered=drives(*range(7), 8))
         moves = EpochClosing(
-            registered_conditions(rig.metastore), rig.maps, lambda: progress, tuple
+            cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, tuple
         )
         await moves.work()
         assert moves.status() == {"closed": 0, "waits_for": [record(9).drive.hex()]}
@@ -418,7 +424,7 @@ def test_epoch_stays_open_if_the_leader_changed_during_the_scan() -> None:
         progress = RepairProgress(due=False, epoch=2, covered=drives(*range(7), 9))
         led = [absent(keys.MAP_CURRENT)]
         moves = EpochClosing(
-            registered_conditions(rig.metastore), rig.maps, lambda: progress, lambda: led
+            cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, lambda: led
         )
         await moves.work()
         assert moves.status()["closed"] == 0
@@ -461,7 +467,7 @@ def test_old_history_is_compacted_and_recent_history_is_kept() -> None:
             await history.work()
             clock.at += 40
         old = Range(keys.MAP_CURRENT, revision=revisions[0])
-        with pytest.raises(Compacted):
+        with pytest.raises(RevisionCompacted):
             await metastore.range(old)
         found = await metastore.range(Range(keys.MAP_CURRENT, revision=revisions[3]))
         assert found.kvs[0].value == b"\x03"
@@ -481,7 +487,7 @@ def test_history_is_compacted_after_an_older_etcd_was_restored() -> None:
                     await metastore.txn(Txn((), (Put(keys.MAP_CURRENT, b""),)))
                 await history.work()
                 clock.at += 40
-        with pytest.raises(Compacted):
+        with pytest.raises(RevisionCompacted):
             await older.range(Range(keys.MAP_CURRENT, revision=2))
 
     run(scenario())

@@ -76,7 +76,7 @@ def test_damaged_record_can_be_overwritten_or_deleted_and_affects_no_other_key(r
 
 def test_repair_continues_past_a_damaged_record_and_restores_it_from_shards() -> None:
     async def scenario(cluster: Cluster) -> None:
-        key = keys.object_(BucketId(bytes(8)), b"6")
+        key = keys.current_object_key(BucketId(bytes(8)), b"6")
         before = await flip(cluster.metastore, key)
         cluster.wipe(DRIVES[0])
         cluster.live = frozenset(DRIVES)
@@ -97,7 +97,7 @@ def test_repair_continues_past_a_damaged_record_and_restores_it_from_shards() ->
 def test_newly_damaged_record_is_found_by_the_next_count() -> None:
     async def scenario(cluster: Cluster) -> None:
         await cluster.repair.work()
-        key = keys.object_(BucketId(bytes(8)), b"6")
+        key = keys.current_object_key(BucketId(bytes(8)), b"6")
         before = await flip(cluster.metastore, key)
         await cluster.repair.work()
         cluster.clock.seconds += 1000
@@ -112,7 +112,7 @@ def test_newly_damaged_record_is_found_by_the_next_count() -> None:
 
 def test_unrepairable_record_is_reported_and_its_shards_are_kept() -> None:
     async def scenario(cluster: Cluster) -> None:
-        key = keys.object_(BucketId(bytes(8)), b"6")
+        key = keys.current_object_key(BucketId(bytes(8)), b"6")
         await cluster.metastore.txn(Txn((), (Put(key, b"\xffgibberish"),)))
         before = cluster.bodies()
         await cluster.repair.work()

@@ -23,7 +23,7 @@ from placement.metastore.interface import DeleteRange, KeyValue, Put, Range, Ran
 from placement.metastore.memory import MemoryMetastore
 from placement.schemes import Scheme
 from storage_node.formats.shard import decode_envelope
-from storage_node.interface import Outcome, ShardId, ShardInfo
+from storage_node.interface import ShardId, ShardInfo, ShardOutcome
 from tests.support.doubles.repair_cluster import DRIVES, STRIPE, Cluster, run
 from tests.support.doubles.sweeps import ImmediateSweep
 
@@ -50,9 +50,9 @@ def test_drives_that_return_empty_get_all_their_shards_back(pair: tuple[int, int
         cluster.wipe(*(DRIVES[n] for n in pair))
         await cluster.repair.work()
         cluster.live = frozenset(DRIVES)
-        assert cluster.repair.progress.pending_with(cluster.live) > 0
+        assert cluster.repair.progress.pending_shard_count(cluster.live) > 0
         await cluster.repair.work()
-        assert cluster.repair.progress.pending_with(cluster.live) == 0
+        assert cluster.repair.progress.pending_shard_count(cluster.live) == 0
         assert cluster.repair.progress.tolerance == 2
         assert cluster.bodies() == before
         for found in await locate_blobs(cluster.refs, {"local": cluster.node}):
@@ -83,7 +83,7 @@ class UnreadablePartTables:
 
 def test_unreadable_part_table_blocks_only_the_closing_of_the_epoch() -> None:
     async def scenario(cluster: Cluster) -> None:
-        listed = keys.object_(BucketId(bytes(8)), b"0-listed")
+        listed = keys.current_object_key(BucketId(bytes(8)), b"0-listed")
         lost = BlobRef(blob=bytes(16), k=4, m=2, stripe_size_bytes=STRIPE, size_bytes=9)
         record = ObjectRecord(
             owner="1", group=lost.blob, size_bytes=1, etag=b"", modified_ms=0, commit_id=b"",
@@ -131,9 +131,11 @@ def test_duplicate_shard_is_deleted_only_if_the_preferred_copy_is_intact(
         spare.shards[shard] = home.shards[shard]
         if not home_is_whole:
 
-            async def damaged(shards: Sequence[object], *, verify: bool = False) -> list[Outcome]:
+            async def damaged(
+                shards: Sequence[object], *, verify: bool = False
+            ) -> list[ShardOutcome]:
                 assert verify
-                return [Outcome.DAMAGED for _ in shards]
+                return [ShardOutcome.DAMAGED for _ in shards]
 
             cluster.node.stat = damaged  # type: ignore[method-assign,assignment]
         cluster.repair.progress.due = True
@@ -182,7 +184,7 @@ def test_shards_of_an_awaited_drive_are_not_rebuilt_elsewhere() -> None:
         cluster.live = frozenset(DRIVES)
         await cluster.repair.work()
         assert cluster.bodies() == before
-        assert cluster.repair.progress.pending_with(cluster.live) == 0
+        assert cluster.repair.progress.pending_shard_count(cluster.live) == 0
 
     run(scenario)
 
@@ -220,7 +222,7 @@ def test_drive_that_was_briefly_offline_during_a_scan_is_scanned_again(
         await cluster.repair.work()
         assert cluster.repair.progress.missing
         await cluster.repair.work()
-        assert cluster.repair.progress.pending_with(cluster.live) == 0
+        assert cluster.repair.progress.pending_shard_count(cluster.live) == 0
         assert cluster.repair.progress.tolerance == 2
 
     run(scenario)
@@ -381,7 +383,7 @@ def test_swapped_shards_move_to_their_preferred_drives_with_none_missing(
             held[place][shards[index]] = taken[index]
         delete = cluster.node.delete
 
-        async def watched(wanted: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
+        async def watched(wanted: Sequence[tuple[DriveId, ShardId]]) -> tuple[ShardOutcome, ...]:
             done = await delete(wanted)
             (found,) = await locate_blobs([ref], {"local": cluster.node})
             assert found.tolerance == 2
@@ -413,7 +415,7 @@ def test_randomly_placed_shards_reach_preferred_drives_without_losing_tolerance(
             borne[ref.blob] = await tolerated_losses(cluster, ref)
         delete = cluster.node.delete
 
-        async def watched(wanted: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
+        async def watched(wanted: Sequence[tuple[DriveId, ShardId]]) -> tuple[ShardOutcome, ...]:
             done = await delete(wanted)
             for ref in cluster.refs:
                 if any(shard.blob == ref.blob for _, shard in wanted):
@@ -480,7 +482,7 @@ async def tolerated_losses(cluster: Cluster, ref: BlobRef) -> int:
     raise AssertionError("a blob needs some drive")
 
 
-async def _unreachable(*_: object) -> tuple[Outcome, ...]:
+async def _unreachable(*_: object) -> tuple[ShardOutcome, ...]:
     raise PeerUnavailable("the connection broke")
 
 
@@ -563,7 +565,7 @@ def test_damaged_shard_is_rebuilt_if_only_a_copy_uses_its_queued_blob() -> None:
         shard = ShardId(BlobId(ref.blob), 1)
         drive = cluster.node.drives[order[1].drive_id]
         owner = decode_envelope(drive.shards[shard][1]).owner_key
-        copied = keys.object_(BucketId(bytes(8)), b"copy")
+        copied = keys.current_object_key(BucketId(bytes(8)), b"copy")
         (found,) = await cluster.metastore.get_many([owner])
         assert found is not None
         record = msgspec.structs.replace(decode(ObjectRecord, found.value), group_owner=owner)

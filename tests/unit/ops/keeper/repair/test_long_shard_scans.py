@@ -13,7 +13,7 @@ from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import DeleteRange, Txn
-from storage_node.interface import Outcome, PutShard, ShardHolder, ShardId
+from storage_node.interface import PutShardRequest, ShardHolder, ShardId, ShardOutcome
 from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
 
@@ -65,8 +65,11 @@ def test_blobs_with_small_shards_are_repaired_concurrently() -> None:
         put, under_way, most = cluster.node.put, 0, 0
 
         async def flushed(
-            shards: Sequence[PutShard], payload: Sequence[Buffer], *, background: bool = False
-        ) -> tuple[Outcome, ...]:
+            shards: Sequence[PutShardRequest],
+            payload: Sequence[Buffer],
+            *,
+            background: bool = False,
+        ) -> tuple[ShardOutcome, ...]:
             nonlocal under_way, most
             under_way += 1
             most = max(most, under_way)

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from gateway.domain.lifecycle import LifecycleRule, Transition
-from gateway.domain.versions import version_text
+from gateway.domain.versions import format_version_id
 from gateway.metadata import keys
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.metadata.records import BucketRecord, ObjectRecord, decode
@@ -20,17 +20,17 @@ from gateway.objects.manifest import body_blobs, decode_parts, parts_of
 from ops.config.environment import LIFECYCLE_DAY_SECONDS
 from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.repair import scheme_change
-from ops.keeper.repair.scheme_change import SchemeChange
+from ops.keeper.repair.scheme_change import ObjectReencoder
 from ops.keeper.repair.shard_scan import blobs_of
 from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
 from placement.ids import Slot
-from placement.map_changes import with_class, with_scheme, without_class
+from placement.map_changes import with_scheme, with_storage_class_retired, with_storage_class_scheme
 from placement.metastore.interface import OPERATIONS_MAX, DeleteRange, Range, Txn, prefix_end
 from placement.schemes import Scheme
 from storage_node.formats.shard import decode_envelope
-from storage_node.interface import Outcome
+from storage_node.interface import ShardOutcome
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.multipart_service import Run, Service, runner_in
 
@@ -53,7 +53,7 @@ async def change_map(service: Service, edit: Callable[[ClusterMap], ClusterMap])
 
 async def with_rules(service: Service, *rules: LifecycleRule, versioning: str = "") -> None:
     """Define a 5+1 storage class and give the bucket these lifecycle rules."""
-    await change_map(service, lambda now: with_class(now, "COLD", Scheme(5, 1)))
+    await change_map(service, lambda now: with_storage_class_scheme(now, "COLD", Scheme(5, 1)))
 
     def change(record: BucketRecord) -> BucketRecord:
         return msgspec.structs.replace(
@@ -68,9 +68,11 @@ def to_cold(**fields: Any) -> LifecycleRule:
     return LifecycleRule(id="r", enabled=True, **{"transitions": moves, **fields})
 
 
-def scheme_change_of(service: Service, live_drives: int = 6) -> SchemeChange:
+def scheme_change_of(service: Service, live_drives: int = 6) -> ObjectReencoder:
     rig = service.rig
-    return SchemeChange(rig.memory, service.store, rig.clock, rig.randomness, lambda: live_drives)
+    return ObjectReencoder(
+        rig.memory, service.store, rig.clock, rig.randomness, lambda: live_drives
+    )
 
 
 def lifecycle_job(service: Service, live_drives: int = 6) -> Lifecycle:
@@ -156,7 +158,9 @@ def test_data_already_in_the_target_scheme_is_not_rewritten(run: Run) -> None:
         await service.call("PutObject", "PUT", "key", b"small")
         await with_rules(service, to_cold())
         same_tolerance = Scheme(2, 2, service.map.scheme.stripe_size_bytes)
-        await change_map(service, lambda now: with_class(now, "COLD", same_tolerance))
+        await change_map(
+            service, lambda now: with_storage_class_scheme(now, "COLD", same_tolerance)
+        )
         before = await service.record()
         assert before is not None
         await run_full_pass(lifecycle_job(service), service)
@@ -197,7 +201,7 @@ def test_copies_and_transitions_match_the_tolerance_of_a_new_default_scheme(
             await service.call("CopyObject", "PUT", "copy", x_amz_copy_source="/bucket/key")
             assert await tolerances(service, "copy") == {2}  # too large to be re-encoded
         await with_rules(service, to_cold())
-        await change_map(service, lambda now: with_class(now, "COLD", Scheme(3, 3)))
+        await change_map(service, lambda now: with_storage_class_scheme(now, "COLD", Scheme(3, 3)))
         await run_full_pass(lifecycle_job(service), service)
         assert await tolerances(service, "key") == await tolerances(service, "parts") == {3}
 
@@ -318,7 +322,7 @@ def test_lost_response_loses_no_data(run: Run, seed: int) -> None:
         await with_rules(service, to_cold())
         rig = service.rig
         rig.faulty._random.seed(seed)
-        scheme_change = SchemeChange(
+        scheme_change = ObjectReencoder(
             rig.faulty, service.store, rig.clock, rig.randomness, lambda: 6
         )
         job = Lifecycle(rig.metadata, rig.clock, scheme_change)
@@ -342,7 +346,7 @@ def test_a_class_that_lost_its_scheme_or_does_not_fit_moves_nothing(run: Run) ->
         few = lifecycle_job(service, live_drives=5)
         await run_full_pass(few, service)
         assert (few.progress.transitioned, few.progress.skipped) == (0, 1)
-        await change_map(service, lambda now: without_class(now, "COLD"))
+        await change_map(service, lambda now: with_storage_class_retired(now, "COLD"))
         job = lifecycle_job(service)
         await run_full_pass(job, service)
         assert (job.progress.transitioned, job.progress.skipped) == (0, 1)
@@ -360,7 +364,7 @@ def test_noncurrent_transition_includes_locked_versions_and_skips_the_newest(run
         for number in range(4):
             await service.call("PutObject", "PUT", "key", bytes([number]) * 100_000)
         entry = await service.context.metadata.bucket("bucket", OWNER)
-        family = keys.versions_of(entry.object_key("key"))
+        family = keys.noncurrent_versions_prefix(entry.object_key("key"))
 
         async def versions() -> list[ObjectRecord]:
             return [decode(ObjectRecord, value) for value in await service.under(family)]
@@ -374,7 +378,7 @@ def test_noncurrent_transition_includes_locked_versions_and_skips_the_newest(run
         assert [r.version_id for r in after] == [r.version_id for r in before]
         assert job.progress.transitioned_noncurrent == 2
         for record in after:
-            path = f"key?versionId={version_text(record.version_id)}"
+            path = f"key?versionId={format_version_id(record.version_id)}"
             response = await service.call("GetObject", "GET", path)
             assert len(await whole(response.body)) == 100_000
         current = await service.record()
@@ -394,7 +398,7 @@ def test_reduced_width_object_is_restored_to_the_width_of_its_class(run: Run) ->
     async def scenario(service: Service) -> None:
         await with_rules(service)
         for drive in list(service.node.drives.values())[:2]:
-            drive.fails = Outcome.DRIVE_FAILED
+            drive.fails = ShardOutcome.DRIVE_FAILED
         await service.topology.poll()
         await service.call("PutObject", "PUT", "key", BODY, x_amz_storage_class="COLD")
         narrow = await service.record()
@@ -427,9 +431,9 @@ async def prepare_degraded_transition(service: Service) -> None:
     """Make the stored objects due for a transition, then fail two drives."""
     await with_rules(service, to_cold())
     two_copies = Scheme(2, 1, service.map.scheme.stripe_size_bytes)
-    await change_map(service, lambda now: with_class(now, "COLD", two_copies))
+    await change_map(service, lambda now: with_storage_class_scheme(now, "COLD", two_copies))
     for drive in list(service.node.drives.values())[:2]:
-        drive.fails = Outcome.DRIVE_FAILED
+        drive.fails = ShardOutcome.DRIVE_FAILED
     await service.topology.poll()
 
 

@@ -14,21 +14,26 @@ from gateway.metadata.records import BlobRef, ObjectRecord, encode
 from ops.cli.admin.status import scrub_line
 from ops.config.environment import SCRUB_PASS_SECONDS
 from ops.keeper.job_status import ScrubStatus
-from ops.keeper.repair.scrub import Scrub, pass_seconds
+from ops.keeper.repair.scrub import Scrub, scrub_pass_seconds
 from placement.codec import checksum_bytes, codec_for
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemRandomness
-from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_envelope, is_intact
+from storage_node.formats.shard import (
+    ShardEnvelope,
+    decode_envelope,
+    encode_envelope,
+    is_shard_intact,
+)
 from storage_node.interface import (
     DriveCondition,
     DriveReport,
-    Outcome,
-    PutShard,
+    PutShardRequest,
     ShardId,
     ShardInfo,
+    ShardOutcome,
 )
 from tests.support.doubles.manual_clock import ManualClock
 from tests.support.doubles.memory_node import MemoryNode
@@ -55,7 +60,7 @@ class VerifyingNode(MemoryNode):
 
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
-    ) -> tuple[ShardInfo | Outcome, ...]:
+    ) -> tuple[ShardInfo | ShardOutcome, ...]:
         if any(shard in self.stubborn for _, shard in shards):
             raise PeerUnavailable("the node refused STAT")
         results = []
@@ -63,8 +68,8 @@ class VerifyingNode(MemoryNode):
             if isinstance(info, ShardInfo):
                 body, envelope = self.drives[info.drive].shards[info.shard]
                 described = decode_envelope(envelope)
-                if not is_intact(described, len(body), partial(_cut, body)):
-                    info = Outcome.DAMAGED
+                if not is_shard_intact(described, len(body), partial(_cut, body)):
+                    info = ShardOutcome.DAMAGED
             results.append(info)
         return tuple(results)
 
@@ -109,7 +114,7 @@ class Store:
                 ShardEnvelope(ref.blob, ref.blob, index, k, 2, STRIPE, size, b"o/1", encode(record))
             )
             shard = ShardId(BlobId(ref.blob), index)
-            put = PutShard(
+            put = PutShardRequest(
                 DRIVES[(number + index) % 6], shard.blob, shard.index, envelope, 0, len(body)
             )
             await self.node.put([put], [bytes(body)])
@@ -306,7 +311,7 @@ def test_the_length_of_a_pass_comes_from_the_environment(
     value: str, seconds: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(SCRUB_PASS_SECONDS, value)
-    assert pass_seconds() == seconds
+    assert scrub_pass_seconds() == seconds
 
 
 def test_shards_not_yet_indexed_by_a_drive_do_not_count_as_verified() -> None:

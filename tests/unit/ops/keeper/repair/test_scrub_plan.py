@@ -25,23 +25,23 @@ A, B = DriveId(b"a" * 16), DriveId(b"b" * 16)
 def test_partitions_fall_due_evenly_over_a_pass_and_a_batch_is_bounded(
     days: float, until: int
 ) -> None:
-    state = plan.first_pass(1_000 * DAY_MS, 4096)
+    state = plan.first_pass_state(1_000 * DAY_MS, 4096)
     assert plan.next_batch(state, int((1_000 + days) * DAY_MS), PASS).until == until
 
 
 def test_pass_with_a_start_time_in_the_future_starts_now() -> None:
-    state = plan.next_batch(plan.first_pass(9_000 * DAY_MS, 4096), 1_000 * DAY_MS, PASS)
+    state = plan.next_batch(plan.first_pass_state(9_000 * DAY_MS, 4096), 1_000 * DAY_MS, PASS)
     assert plan.next_batch(state, 1_001 * DAY_MS, PASS).until == 256
 
 
 def test_started_batch_finishes_before_the_next_is_due() -> None:
-    state = plan.next_batch(plan.first_pass(0, 4096), DAY_MS // 2, PASS)
+    state = plan.next_batch(plan.first_pass_state(0, 4096), DAY_MS // 2, PASS)
     assert plan.next_batch(state, 9 * DAY_MS, PASS) is state
 
 
 @given(st.integers(0, 16), st.lists(st.integers(0, 5 * DAY_MS), max_size=60))
 def test_every_partition_is_due_once_in_each_pass(power: int, steps: list[int]) -> None:
-    state, now, seen = plan.first_pass(0, 1 << power), 0, list[int]()
+    state, now, seen = plan.first_pass_state(0, 1 << power), 0, list[int]()
     for step in steps:
         now += step
         number = state.number
@@ -66,7 +66,7 @@ def test_batch_contains_only_the_shards_of_its_partitions(
     blob = BlobId(name)
     first = data.draw(st.integers(0, count - 1))
     until = data.draw(st.integers(first + 1, count))
-    state = msgspec.structs.replace(plan.first_pass(0, count), partition=first, until=until)
+    state = msgspec.structs.replace(plan.first_pass_state(0, count), partition=first, until=until)
     where = plan.next_position(state, [A])
     assert where is not None
     after = (b"", -1) if where.after is None else (where.after.blob, where.after.index)
@@ -75,7 +75,7 @@ def test_batch_contains_only_the_shards_of_its_partitions(
 
 
 def test_drives_are_scrubbed_in_turn_and_each_resumes_at_its_position() -> None:
-    state = plan.next_batch(plan.first_pass(0, 4096), DAY_MS, PASS)
+    state = plan.next_batch(plan.first_pass_state(0, 4096), DAY_MS, PASS)
     shard = ShardId(BlobId(b"\x00\x07" + bytes(14)), 3)
     assert plan.next_position(state, [B, A]) == (A, None)
     state = plan.mark_verified(state, A, shard)
@@ -99,7 +99,7 @@ def test_bytes_written_by_the_first_release_are_still_read() -> None:
 
 
 def test_age_is_that_of_the_least_recently_scrubbed_sector() -> None:
-    state = plan.first_pass(0, 64)
+    state = plan.first_pass_state(0, 64)
     assert plan.oldest_age_seconds(state, 5_000) == 5
     for _ in range(64):
         until = state.partition + 1
@@ -139,5 +139,5 @@ def test_throttle_pauses_longer_under_client_load_and_its_baseline_decays_slowly
 
 
 def test_rate_is_twice_what_a_pass_needs_and_has_a_minimum() -> None:
-    assert plan.rate_bytes(1 << 50, PASS) == pytest.approx(2 * (1 << 50) / PASS)
-    assert plan.rate_bytes(0, PASS) == plan.RATE_MIN_BYTES
+    assert plan.scrub_bytes_per_second(1 << 50, PASS) == pytest.approx(2 * (1 << 50) / PASS)
+    assert plan.scrub_bytes_per_second(0, PASS) == plan.RATE_MIN_BYTES

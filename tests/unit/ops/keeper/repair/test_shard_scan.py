@@ -58,13 +58,16 @@ def test_scan_sees_a_part_whose_upload_completes_during_the_scan(
         store = MemoryMetastore(TestClock())
         upload = keys.upload(BUCKET, b"k", UPLOAD)
         part = keys.part(UPLOAD, 1)
-        puts = [Put(keys.object_(BUCKET, name.encode()), object_record(name)) for name in "bcd"]
+        puts = [
+            Put(keys.current_object_key(BUCKET, name.encode()), object_record(name))
+            for name in "bcd"
+        ]
         puts += [
             Put(part, encode(PartRecord(data=ref("P"), etag=b"", modified_ms=1, commit_id=b""))),
             Put(keys.part(UploadId(b"v" * 16), 1), encode(PartRecord(data=ref("Q"), etag=b"", modified_ms=1, commit_id=b""))),
         ]  # fmt: skip
         await store.txn(Txn((), tuple(puts)))
-        become = Put(keys.object_(BUCKET, target), object_record("P"))
+        become = Put(keys.current_object_key(BUCKET, target), object_record("P"))
         done = Txn((), (become, DeleteRange(part), DeleteRange(upload)))
         assert await scan_blobs(store, done, step) == set("bcdPQ")
 
@@ -88,7 +91,9 @@ def test_scan_limits_how_many_multipart_objects_it_loads_at_once() -> None:
 
     async def main() -> list[int]:
         store = MemoryMetastore(TestClock())
-        puts = [Put(keys.object_(BUCKET, b"%d" % name), encode(record)) for name in range(9)]
+        puts = [
+            Put(keys.current_object_key(BUCKET, b"%d" % name), encode(record)) for name in range(9)
+        ]
         await store.txn(Txn((), tuple(puts)))
         return [len(refs) async for refs in inventory.scan_blobs(store, objects=None)]  # type: ignore[arg-type]
 

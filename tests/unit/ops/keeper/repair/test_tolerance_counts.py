@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from gateway.metadata.records import BlobRef
 from gateway.metrics import RequestCounts
-from ops.cli.admin.status import stored_line
+from ops.cli.admin.status import blob_tolerance_line
 from ops.keeper.job_status import JobStatuses, RedundancyCount, RepairStatus
 from ops.keeper.repair.shard_scan import LocatedBlob, ShardLocation
 from ops.keeper.repair.tolerance_counts import (
@@ -23,7 +23,7 @@ from ops.keeper.repair.tolerance_counts import (
     RedundancyCounter,
     totals_by_tolerance,
 )
-from ops.monitoring.metrics import StoreCounts, render
+from ops.monitoring.metrics import StoreCounts, render_store_metrics
 from placement.ids import BlobId, DriveId
 from storage_node.interface import ShardInfo
 from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
@@ -184,7 +184,7 @@ def test_new_writes_are_counted_between_scans_unless_a_drive_is_offline() -> Non
 def gauge_values(counts: StoreCounts) -> dict[tuple[str, str], float]:
     return {
         (sample.name, sample.labels.get("tolerance", "")): sample.value
-        for family in text_string_to_metric_families(render(counts).decode())
+        for family in text_string_to_metric_families(render_store_metrics(counts).decode())
         for sample in family.samples
     }
 
@@ -246,4 +246,4 @@ def test_status_line_shows_totals_by_tolerance(
         "began_at_seconds": 1000.0,
         "by_tolerance": {left: {"blobs": n, "bytes": b} for left, (n, b) in by_tolerance.items()},
     }
-    assert stored_line(msgspec.convert(stored, RedundancyCount), now_seconds=1090.0) == line
+    assert blob_tolerance_line(msgspec.convert(stored, RedundancyCount), now_seconds=1090.0) == line

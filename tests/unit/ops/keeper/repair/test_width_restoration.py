@@ -16,14 +16,14 @@ from gateway.metadata.records import BlobRef, BucketRecord
 from gateway.objects.errors import BlobDamaged, NotEnoughDrives, ObjectsError
 from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.repair import width_restoration
-from ops.keeper.repair.scheme_change import SchemeChange
+from ops.keeper.repair.scheme_change import ObjectReencoder
 from ops.keeper.repair.width_restoration import FUTILE_SECONDS, WidthRestoration
 from ops.store.map_store import MapStore
 from placement.errors import MetastoreUnavailable
 from placement.map_changes import mark_out
 from placement.metastore.interface import Put, Range, Txn, prefix_end
-from placement.schemes import Scheme, Schemes
-from storage_node.interface import Outcome
+from placement.schemes import Scheme, StorageClassSchemes
+from storage_node.interface import ShardOutcome
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 from tests.support.doubles.multipart_service import Run, Service, runner_in
 
@@ -41,7 +41,7 @@ class FailingBlobStore:
     def __init__(self, *errors: Exception) -> None:
         self._errors = errors
         self.attempts = 0
-        self.schemes = Schemes(Scheme(4, 2))
+        self.schemes = StorageClassSchemes(Scheme(4, 2))
 
     async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> None:
         self.attempts += 1
@@ -65,7 +65,7 @@ async def queue(rig: Rig, *names: str) -> None:
 def job_with_store(
     rig: Rig, objects: FailingBlobStore, live: Callable[[], int] = lambda: 6
 ) -> WidthRestoration:
-    recoding = SchemeChange(rig.memory, objects, rig.clock, rig.randomness, live)  # type: ignore[arg-type]
+    recoding = ObjectReencoder(rig.memory, objects, rig.clock, rig.randomness, live)  # type: ignore[arg-type]
     return WidthRestoration(rig.memory, recoding, rig.clock)
 
 
@@ -140,10 +140,10 @@ def test_queue_is_scanned_only_occasionally_while_too_few_drives_are_online() ->
         await rig.ready()
         await queue(rig, "a")
         objects = FailingBlobStore(BlobDamaged("one shard is left"))
-        objects.schemes = Schemes(Scheme(6, 2))
+        objects.schemes = StorageClassSchemes(Scheme(6, 2))
         job = job_with_store(rig, objects)
         assert not await job.work()
-        objects.schemes = Schemes(Scheme(4, 2))  # an operator marks more drives out
+        objects.schemes = StorageClassSchemes(Scheme(4, 2))  # an operator marks more drives out
         rig.clock.seconds += FUTILE_SECONDS / 2
         assert not await job.work()
         assert objects.attempts == 0
@@ -187,7 +187,7 @@ async def put_with_reduced_width(service: Service, key: str, body: bytes = BODY)
 @contextlib.asynccontextmanager
 async def two_drives_offline(service: Service) -> AsyncIterator[None]:
     for drive in list(service.node.drives.values())[:2]:
-        drive.fails = Outcome.DRIVE_FAILED
+        drive.fails = ShardOutcome.DRIVE_FAILED
     await service.topology.poll()
     yield
     for drive in service.node.drives.values():
@@ -197,7 +197,7 @@ async def two_drives_offline(service: Service) -> AsyncIterator[None]:
 
 def restoration_job(service: Service, live: Callable[[], int] = lambda: 6) -> WidthRestoration:
     rig = service.rig
-    recoding = SchemeChange(rig.memory, service.store, rig.clock, rig.randomness, live)
+    recoding = ObjectReencoder(rig.memory, service.store, rig.clock, rig.randomness, live)
     return WidthRestoration(rig.memory, recoding, rig.clock)
 
 
@@ -236,7 +236,7 @@ def test_delete_marker_is_not_reencoded(run: Run) -> None:
         await service.call("DeleteObject", "DELETE", "key")
         entry = await service.context.metadata.bucket("bucket", OWNER)
         marker_key = keys.marker(entry.object_key("key"))
-        await service.rig.memory.txn(Txn((), (Put(keys.reduced_width(marker_key), b""),)))
+        await service.rig.memory.txn(Txn((), (Put(keys.reencode_marker_key(marker_key), b""),)))
         (before,) = await service.under(marker_key)
         assert not await restoration_job(service).work()
         assert await service.under(marker_key) == [before]
@@ -270,7 +270,7 @@ def test_online_drive_that_is_marked_out_does_not_count_toward_width(run: Run) -
         await service.topology.refresh()
         clients = SimpleNamespace(topology=service.topology)
         duties = cast("BackgroundJobs", SimpleNamespace(_clients=clients, _waits=frozenset))
-        job = restoration_job(service, lambda: BackgroundJobs.view(duties).writable_count)
+        job = restoration_job(service, lambda: BackgroundJobs.view(duties).writable_drive_count)
         service.node.calls.clear()
         assert not await job.work()
         assert service.node.calls == []

@@ -3,13 +3,13 @@
 import msgspec
 import pytest
 
-from gateway.domain.versions import order_of
+from gateway.domain.versions import order_from_version_id
 from gateway.metadata.records import Checksum, ObjectRecord
 from ops.keeper.replication.requests import (
     SentPart,
     completion_body,
     content_md5_header,
-    headers_of_upload,
+    multipart_checksum_headers,
     part_checksum,
     replica_version_id,
 )
@@ -40,9 +40,9 @@ def test_every_part_of_a_locked_object_has_a_checksum() -> None:
     """S3 requires this. Source: S3 API Reference, UploadPart, "Content-MD5"."""
     checksum = Checksum(algorithm="CRC64NVME", type="FULL_OBJECT", value=b"12345678")
     free = msgspec.structs.replace(RECORD, checksum=checksum)
-    assert (headers_of_upload(free), part_checksum(free, b"x")) == ({}, ({}, ""))
+    assert (multipart_checksum_headers(free), part_checksum(free, b"x")) == ({}, ({}, ""))
     locked = msgspec.structs.replace(free, legal_hold=True)
-    assert headers_of_upload(locked)["x-amz-checksum-algorithm"] == "CRC64NVME"
+    assert multipart_checksum_headers(locked)["x-amz-checksum-algorithm"] == "CRC64NVME"
     assert part_checksum(locked, b"x")[0] == {"x-amz-checksum-crc64nvme": "eA=="}
 
 
@@ -54,10 +54,10 @@ def test_request_documents_have_a_content_md5_header() -> None:
 
 def test_null_version_has_a_stable_replica_id_that_keeps_its_order() -> None:
     version_id = replica_version_id(RECORD)
-    assert order_of(version_id) == RECORD.modified_ms * 10**6
+    assert order_from_version_id(version_id) == RECORD.modified_ms * 10**6
     assert (
         replica_version_id(msgspec.structs.replace(RECORD, commit_id=b"d", tags=(("a", "b"),)))
         == version_id
     )
     suspended = msgspec.structs.replace(RECORD, order=5)
-    assert order_of(replica_version_id(suspended)) == 5
+    assert order_from_version_id(replica_version_id(suspended)) == 5

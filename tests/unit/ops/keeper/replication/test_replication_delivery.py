@@ -9,7 +9,7 @@ import pytest
 
 from gateway.domain.notifications import NotificationRule, destination_arn
 from gateway.domain.replication import REPLICA_HEADER, ReplicationRule
-from gateway.domain.versions import version_text
+from gateway.domain.versions import format_version_id
 from gateway.http_client.s3_client import RemoteResponse
 from gateway.metadata import keys
 from gateway.metadata.buckets.notifications import pack_notifications
@@ -32,7 +32,7 @@ def test_versions_of_a_key_are_sent_in_order_and_only_once() -> None:
         await harness.delete("a")
         await harness.later()
         assert [version for _, key, version in harness.far.taken if key == "b"] == [
-            version_text(record.version_id) for record in made[1::2]
+            format_version_id(record.version_id) for record in made[1::2]
         ]
         assert [method for method, key, _ in harness.far.taken if key == "a"] == ["PUT"] * 40 + [
             "DELETE"
@@ -122,7 +122,7 @@ def test_retried_version_does_not_supersede_a_newer_one(server: str) -> None:
         await harness.later()
         await harness.later(2 * REJECTED_RETRY_SECONDS)
         sent = [version for _, _, version in harness.far.taken]
-        expected = [version_text(each.version_id) for each in (new, old)]
+        expected = [format_version_id(each.version_id) for each in (new, old)]
         assert sent == (expected if server == "Ostraka" else expected[:1])
         assert await harness.waiting() == 0
 
@@ -222,7 +222,7 @@ def test_backfill_sends_versions_whose_records_move_during_the_scan() -> None:
         await harness.rig.metadata.versions.delete_version(entry, "b", made["b"][1].version_id)
         await harness.later()
         sent = {version for _, _, version in harness.far.taken}
-        assert {version_text(each.version_id) for each in (*made["a"], made["b"][0])} <= sent
+        assert {format_version_id(each.version_id) for each in (*made["a"], made["b"][0])} <= sent
 
     play(scenario)
 

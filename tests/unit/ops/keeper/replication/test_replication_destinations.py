@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from gateway.domain.versions import version_text
+from gateway.domain.versions import format_version_id
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import BackfillRecord
 from gateway.metadata.records import ObjectRecord, decode, encode
@@ -24,7 +24,7 @@ def test_offline_destination_does_not_block_others() -> None:
         harness.other.is_down = True
         made = [await harness.put("a") for _ in range(3)]
         await harness.later()
-        in_order = [version_text(each.version_id) for each in made]
+        in_order = [format_version_id(each.version_id) for each in made]
         assert [version for _, _, version in harness.far.taken] == in_order
         assert await harness.status("a") == "PENDING"
         assert (harness.progress().waiting, harness.progress(OTHER).waiting) == (0, 3)
@@ -149,8 +149,8 @@ async def convert_to_legacy_format(harness: ReplicatedBucket) -> None:
     queues = await harness.rig.memory.range(Range(keys.REPLICATIONS, prefix_end(keys.REPLICATIONS)))
     objects = await harness.rig.memory.range(Range(keys.OBJECTS, prefix_end(keys.OBJECTS)))
     for kv in queues.kvs:
-        queue = keys.queue_of(kv.key)
-        place = keys.replications_of(keys.bucket_of_queue(queue))
+        queue = keys.queue_prefix_of_task(kv.key)
+        place = keys.replication_tasks_prefix(keys.bucket_of_queue(queue))
         moved = Put(place + kv.key.removeprefix(queue), kv.value)
         await harness.rig.memory.txn(Txn((), (DeleteRange(kv.key), moved)))
     for kv in objects.kvs:
@@ -168,7 +168,7 @@ def test_legacy_queue_entries_are_sent_in_order() -> None:
         made.append(await harness.put("a"))
         await harness.later()
         sent = [version for _, _, version in harness.far.taken]
-        assert sent == [version_text(each.version_id) for each in made]
+        assert sent == [format_version_id(each.version_id) for each in made]
         assert (await harness.status("a"), await harness.status("refused")) == (
             "COMPLETED",
             "FAILED",
@@ -191,7 +191,7 @@ def test_legacy_queue_entries_are_handled_before_the_other_queues_of_a_bucket() 
         await harness.put("b")
         await harness.start_backfill()
         entry = await harness.rig.metadata.bucket("bucket", OWNER)
-        first = keys.replications_of(entry.bucket_id)
+        first = keys.replication_tasks_prefix(entry.bucket_id)
         assert await pending_queues(harness.rig.memory) == [first]
 
     play(scenario)
@@ -257,7 +257,7 @@ def test_legacy_backfill_resumes_at_its_position() -> None:
         await harness.configure(msgspec.structs.replace(RULE, existing=True))
         entry = await harness.rig.metadata.bucket("bucket", OWNER)
         begun = BackfillRecord(bucket="bucket", family=3, after=entry.object_key("a"))
-        key = keys.backfill(keys.replications_of(entry.bucket_id))
+        key = keys.backfill(keys.replication_tasks_prefix(entry.bucket_id))
         await harness.rig.memory.txn(Txn((), (Put(key, encode(begun)),)))
         await harness.later()
         assert [

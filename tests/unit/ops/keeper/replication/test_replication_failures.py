@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from gateway.domain.replication import destination_id
-from gateway.domain.versions import version_text
+from gateway.domain.versions import format_version_id
 from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
 from gateway.metadata import keys
 from ops.keeper.replication import replicator as replication
@@ -49,7 +49,7 @@ def test_backfill_restarts_if_its_position_is_unreadable() -> None:
         await harness.put("a")
         await harness.configure(msgspec.structs.replace(RULE, existing=True))
         entry = await harness.rig.metadata.bucket("bucket", OWNER)
-        queue = keys.replication_queue(entry.bucket_id, destination_id(RULE.destination))
+        queue = keys.replication_queue_prefix(entry.bucket_id, destination_id(RULE.destination))
         await harness.rig.memory.txn(Txn((), (Put(keys.backfill(queue), DAMAGED),)))
         await harness.later()
         assert harness.far.methods_and_keys() == [("PUT", "a")]
@@ -169,7 +169,7 @@ def test_slow_version_does_not_block_later_ones(
             while await harness.waiting():
                 await harness.later(PAUSE_SECONDS[0])
         sent = [version for _, key, version in harness.far.taken if key == "huge"]
-        assert sent == [version_text(record.version_id) for record in made]
+        assert sent == [format_version_id(record.version_id) for record in made]
 
     play(scenario)
 

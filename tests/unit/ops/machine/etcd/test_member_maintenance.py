@@ -28,7 +28,12 @@ from ops.machine.etcd.crashes import (
     record_exit,
     write_crashes,
 )
-from ops.machine.etcd.program import describe_mismatch, etcd_environment, find_etcd, install_steps
+from ops.machine.etcd.program import (
+    describe_version_mismatch,
+    etcd_environment,
+    find_etcd,
+    install_steps,
+)
 from ops.machine.etcd.repair import MemberRepair
 from ops.machine.etcd.space import SpaceMaintenance
 from ops.machine.set_up import create_cluster
@@ -213,9 +218,13 @@ def test_etcd_before_3_5_is_rejected_even_for_a_trial(tmp_path):
 
 
 def test_a_mismatch_names_a_version_that_the_cluster_accepts():
-    assert "etcd-v3.7.2-linux" in describe_mismatch("3.6.18", "3.7.2")
-    assert "etcd-v3.5.28-linux" in describe_mismatch("3.7.2", "3.5.1")
-    assert describe_mismatch("3.6.9", "3.6.18") == describe_mismatch("3.6.18", "3.5.28") == ""
+    assert "etcd-v3.7.2-linux" in describe_version_mismatch("3.6.18", "3.7.2")
+    assert "etcd-v3.5.28-linux" in describe_version_mismatch("3.7.2", "3.5.1")
+    assert (
+        describe_version_mismatch("3.6.9", "3.6.18")
+        == describe_version_mismatch("3.6.18", "3.5.28")
+        == ""
+    )
 
 
 def test_etcd_does_not_inherit_proxy_settings():

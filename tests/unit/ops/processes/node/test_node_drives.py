@@ -18,7 +18,7 @@ from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
 from storage_node.formats.identity import create_identity
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from tests.support.doubles.cluster_maps import record
 
 OLD = DriveId(b"o" * 16)
@@ -32,7 +32,7 @@ def expected(directories: list[Path], before: PreviousDrives) -> list[DriveId | 
 
 def test_a_new_drive_takes_over_after_a_restart_until_the_map_names_it(tmp_path: Path) -> None:
     new = create_identity(
-        RealFiles(), SystemRandomness(), str(tmp_path), cluster_id=b"c" * 16, slot=Slot(3),
+        OsFileLayer(), SystemRandomness(), str(tmp_path), cluster_id=b"c" * 16, slot=Slot(3),
         incarnation=0, adopted_by_drives_flag=False, replaces=OLD,
     ).drive  # fmt: skip
     assert expected([tmp_path], PreviousDrives({}, {OLD})) == [OLD]
@@ -47,7 +47,7 @@ def test_dead_drive_is_waited_for_and_does_not_block_others(
     there.mkdir()
     dead.mkdir()
 
-    def read(_: RealFiles, path: str) -> None:
+    def read(_: OsFileLayer, path: str) -> None:
         if path == str(dead):
             raise OSError(5, os.strerror(5))
 
@@ -88,7 +88,7 @@ def test_a_successor_has_the_slot_and_the_share_of_the_dead_drive() -> None:
 def formatted(directory, cluster_id=b"c" * 16):
     directory.mkdir()
     return create_identity(
-        RealFiles(), SystemRandomness(), str(directory), cluster_id=cluster_id, slot=Slot(0),
+        OsFileLayer(), SystemRandomness(), str(directory), cluster_id=cluster_id, slot=Slot(0),
         incarnation=0, adopted_by_drives_flag=False,
     ).drive  # fmt: skip
 

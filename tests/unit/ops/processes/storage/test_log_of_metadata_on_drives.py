@@ -30,12 +30,12 @@ from placement.metastore.commit_log import LogRecord, TermId
 from placement.metastore.interface import KeyValue, Put, Txn
 from placement.metastore.sqlite import commits as sqlite_commits
 from placement.metastore.sqlite.checkpoints import checkpoint
-from placement.metastore.sqlite.log_state import LogPosition, read_position
+from placement.metastore.sqlite.log_state import LogPosition, read_log_position
 from placement.metastore.sqlite.reserve import SpaceReserve
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive.supervisor import DriveConfig, NodeConfig
-from storage_node.io.files import RealFiles
+from storage_node.io.files import OsFileLayer
 from storage_node.metadata_log import recovery as log_recovery
 from storage_node.metadata_log.log import MetadataLog, derive_log_secret
 from storage_node.metadata_log.recovery import LogTail
@@ -79,7 +79,7 @@ class Store:
                 segment_size_bytes=32 << 10,
                 prewrite_size_bytes=8 << 10,
             ),
-            RealFiles(),
+            OsFileLayer(),
             SystemClock(),
             SystemRandomness(),
             runs_maintenance=False,
@@ -119,7 +119,7 @@ def test_reading_drives_for_a_metadata_rebuild_preserves_the_log(store: Store) -
                 assert await appended
         assert store.revisions() == list(range(1, 9))
         async with temporary_node(
-            store.settings, read_drive_identities(store.settings), RealFiles()
+            store.settings, read_drive_identities(store.settings), OsFileLayer()
         ) as (served, _):
             for _ in range(3):
                 await served.run_maintenance()
@@ -183,7 +183,7 @@ def test_records_in_an_unreadable_region_may_be_on_offline_drives() -> None:
     last = LogRecord(1, 5, 0, 1, copies=2, drives=3)
 
     def lacks(here: str, partly: str) -> int:
-        return LogTail(RealFiles(), list(here), b"", since, [last], (), partly).drives_needed
+        return LogTail(OsFileLayer(), list(here), b"", since, [last], (), partly).drives_needed
 
     assert [lacks("ab", ""), lacks("a", "")] == [0, 1]
     assert [lacks("ab", "a"), lacks("abc", "abc")] == [1, 0]
@@ -256,7 +256,7 @@ def test_database_is_intact_after_an_interrupted_checkpoint(store: Store) -> Non
             revision = owner.revision
             await owner.close()
         store.put_back(main[:before], own_log)
-        assert read_position(store.path) == LogPosition(revision, TermId(1, 5))
+        assert read_log_position(store.path) == LogPosition(revision, TermId(1, 5))
 
     asyncio.run(scenario())
 
@@ -290,10 +290,10 @@ def test_start_on_a_full_disk_can_write_required_records(
     put = Txn((), (Put(b"k", b""),))
 
     async def scenario() -> None:
-        opened, _ = await _open(store.settings, RealFiles(), store.path, clock, randomness)
+        opened, _ = await _open(store.settings, OsFileLayer(), store.path, clock, randomness)
         await opened.owner.close()
         monkeypatch.setattr(SpaceReserve, "free_bytes", lambda self: 0)
-        opened, _ = await _open(store.settings, RealFiles(), store.path, clock, randomness)
+        opened, _ = await _open(store.settings, OsFileLayer(), store.path, clock, randomness)
         await _request_repair(opened.owner, now, {b"b" * 16})
         async with store.served() as log:
             await opened.owner.use_log(log, TermId(1, 5))
@@ -396,7 +396,7 @@ def test_only_members_of_the_log_count_as_missing_or_as_present():
 
     def lacks(here, revision=4):
         since = LogPosition(revision, TermId(1, 5))
-        return LogTail(RealFiles(), list(here), b"", since, [last], slots=slots).drives_needed
+        return LogTail(OsFileLayer(), list(here), b"", since, [last], slots=slots).drives_needed
 
     assert lacks("cdef") == 0
     assert lacks("defg") == 1, "g is present, but has none of the records"

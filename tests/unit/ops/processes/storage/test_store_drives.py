@@ -19,7 +19,13 @@ from ops.store.map_store import MapStore
 from ops.store.serve_map import next_map
 from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId, Epoch, Slot
-from placement.map_changes import MapChangeError, close_epochs, drain, replace_in_slot, with_scheme
+from placement.map_changes import (
+    MapChangeError,
+    close_earlier_epochs,
+    drain,
+    replace_in_slot,
+    with_scheme,
+)
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
@@ -46,7 +52,7 @@ def test_drive_removed_from_the_list_leaves_the_map_once_it_is_drained() -> None
     gone, left = Slot(3), ids(0, 1, 2, 4, 5, 6)
     assert next_map(now, left, removed=[gone]) is None, "it is in use"
     emptied = drain(now, [DriveId(b"\x04" * 16)])
-    new = next_map(close_epochs(emptied), left, removed=[gone])
+    new = next_map(close_earlier_epochs(emptied), left, removed=[gone])
     assert new is not None
     assert [drive.slot for drive in new.drives] == list(left)
     assert not new.open_epochs
@@ -79,7 +85,7 @@ def test_replacement_of_a_draining_drive_is_in_use() -> None:
     now, new = map_of(*range(7)), DriveId(b"\xff" * 16)
     same = replace_in_slot(now, Slot(0), new)
     assert (same.drives[0].drive_id, same.open_epochs) == (new, ())
-    emptied = close_epochs(drain(now, [DriveId(b"\x01" * 16)]))
+    emptied = close_earlier_epochs(drain(now, [DriveId(b"\x01" * 16)]))
     back = replace_in_slot(emptied, Slot(0), new)
     assert back.drives[0].state is DriveState.UP
     assert back.open_epochs == (emptied.epoch,), "the shards stay where they were moved"

@@ -232,7 +232,7 @@ def test_flow_control_windows_are_respected() -> None:
 def test_connection_receive_window_is_replenished() -> None:
     async def script(peer: Peer) -> None:
         await peer.greet()
-        opened = frames.read_number((await peer.next(frames.WINDOW_UPDATE)).payload)
+        opened = frames.read_uint31((await peer.next(frames.WINDOW_UPDATE)).payload)
         assert opened > 1 << 29
         for _ in range(2):
             stream, _, _ = await peer.request()

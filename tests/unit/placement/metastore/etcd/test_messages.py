@@ -16,6 +16,8 @@ from placement.metastore.etcd.messages import (
 from placement.metastore.etcd.stubs import kv_pb2, rpc_pb2
 from placement.metastore.interface import (
     Compare,
+    ComparedKeyProperty,
+    CompareOperator,
     DeleteRange,
     DeleteResult,
     Event,
@@ -25,8 +27,6 @@ from placement.metastore.interface import (
     PutResult,
     Range,
     RangeResult,
-    Relation,
-    Target,
     Txn,
     TxnResult,
 )
@@ -39,12 +39,21 @@ COMPARES = st.one_of(
     st.builds(
         Compare,
         BYTES,
-        st.sampled_from([target for target in Target if target is not Target.VALUE]),
-        st.sampled_from(Relation),
+        st.sampled_from(
+            [target for target in ComparedKeyProperty if target is not ComparedKeyProperty.VALUE]
+        ),
+        st.sampled_from(CompareOperator),
         NUMBERS,
         ENDS,
     ),
-    st.builds(Compare, BYTES, st.just(Target.VALUE), st.sampled_from(Relation), BYTES, ENDS),
+    st.builds(
+        Compare,
+        BYTES,
+        st.just(ComparedKeyProperty.VALUE),
+        st.sampled_from(CompareOperator),
+        BYTES,
+        ENDS,
+    ),
 )
 SIMPLE = st.one_of(
     st.builds(Put, BYTES, st.one_of(st.just(b""), BYTES), NUMBERS),
@@ -60,11 +69,11 @@ def txns(operations: st.SearchStrategy[Operation]) -> st.SearchStrategy[Txn]:
 
 TXNS = txns(st.one_of(SIMPLE, txns(SIMPLE)))
 OPERAND = {
-    Target.VERSION: "version",
-    Target.CREATE_REVISION: "create_revision",
-    Target.MOD_REVISION: "mod_revision",
-    Target.VALUE: "value",
-    Target.LEASE: "lease",
+    ComparedKeyProperty.VERSION: "version",
+    ComparedKeyProperty.CREATE_REVISION: "create_revision",
+    ComparedKeyProperty.MOD_REVISION: "mod_revision",
+    ComparedKeyProperty.VALUE: "value",
+    ComparedKeyProperty.LEASE: "lease",
 }
 
 
@@ -133,11 +142,11 @@ def test_reads_are_one_flat_transaction_of_ranges() -> None:
 
 
 def test_interface_enum_values_match_etcd() -> None:
-    for target in Target:
+    for target in ComparedKeyProperty:
         assert rpc_pb2.Compare.CompareTarget.Value(OPERAND[target].split("_")[0].upper()) == (
             target.value
         )
-    for relation in Relation:
+    for relation in CompareOperator:
         assert rpc_pb2.Compare.CompareResult.Value(relation.name) == relation.value
 
 

@@ -90,11 +90,15 @@ def reads_back_correctly(path: Path) -> bool:
         for number in range(0, ROWS, 7):
             key, value = b"%03d" % number, b"%d" % number * 66
             (found,) = reads.get_many([key])
-            if found is None or found.value != value or reads.get_guarded(key, key)[1] != value:
+            if (
+                found is None
+                or found.value != value
+                or reads.get_with_guard_revision(key, key)[1] != value
+            ):
                 return False
         for start in range(0, ROWS, 50):
             first, end = b"%03d" % start, b"%03d" % (start + 50)
-            scanned = reads.scan_guarded(first, end, 99, b"000")
+            scanned = reads.scan_with_guard_revision(first, end, 99, b"000")
             (ranged,) = reads.read([Range(first, end)])
             if not len(scanned.keys) == len(ranged.kvs) == 50:
                 return False

@@ -15,22 +15,22 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from placement.errors import (
-    Compacted,
     LeaseNotFound,
     MetastoreFull,
     MetastoreUnavailable,
     OutcomeUnknown,
     PlacementError,
+    RevisionCompacted,
 )
-from placement.metastore.history import Change, History
+from placement.metastore.history import KeyChangeStates, RevisionHistory
 from placement.metastore.interface import (
     Compare,
+    ComparedKeyProperty,
+    CompareOperator,
     DeleteRange,
     KeyValue,
     Put,
     Range,
-    Relation,
-    Target,
     Txn,
     exists,
 )
@@ -49,11 +49,20 @@ numbers = st.integers(0, 6)
 compares = st.builds(
     Compare,
     keys,
-    st.sampled_from([target for target in Target if target is not Target.VALUE]),
-    st.sampled_from(Relation),
+    st.sampled_from(
+        [target for target in ComparedKeyProperty if target is not ComparedKeyProperty.VALUE]
+    ),
+    st.sampled_from(CompareOperator),
     numbers,
     ends,
-) | st.builds(Compare, keys, st.just(Target.VALUE), st.sampled_from(Relation), values, ends)
+) | st.builds(
+    Compare,
+    keys,
+    st.just(ComparedKeyProperty.VALUE),
+    st.sampled_from(CompareOperator),
+    values,
+    ends,
+)
 leaves = (
     st.builds(Put, keys, values)
     | st.builds(DeleteRange, keys, ends)
@@ -128,9 +137,9 @@ def test_restart_keeps_keys_revision_and_leases_but_not_history(path: str) -> No
         assert store.cluster_id == b"c" * 16
         assert store.revision == revision
         assert (await store.get_many((b"k",)))[0] == KeyValue(b"k", b"2", 2, 3, 2)
-        with pytest.raises(Compacted):
+        with pytest.raises(RevisionCompacted):
             await store.range(Range(b"k", revision=revision - 1))
-        with pytest.raises(Compacted):
+        with pytest.raises(RevisionCompacted):
             await anext(store.watch(b"k", start_revision=revision))
         await store.lease_revoke(lease)
         assert (await store.get_many((b"leased",))) == (None,)
@@ -247,17 +256,17 @@ def test_checkpoints_bound_the_wal(path: str, monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_history_is_bounded_by_count_and_bytes() -> None:
-    history = History(1, changes_max=10, size_bytes_max=10_000)
+    history = RevisionHistory(1, changes_max=10, size_bytes_max=10_000)
     for revision in range(2, 30):
         kv = KeyValue(b"k", b"v", revision, revision, 1)
-        history.append(revision, (Change(b"k", None, kv),))
+        history.append(revision, (KeyChangeStates(b"k", None, kv),))
     assert history.floor == 19
-    with pytest.raises(Compacted):
+    with pytest.raises(RevisionCompacted):
         history.undo(18, 29)
     assert [revision for revision, _ in history.since(20, 29)] == list(range(20, 30))
-    history.append(30, (Change(b"k", None, KeyValue(b"k", bytes(9000), 30, 30, 1)),))
+    history.append(30, (KeyChangeStates(b"k", None, KeyValue(b"k", bytes(9000), 30, 30, 1)),))
     assert history.floor == 27
-    history.append(31, (Change(b"k", None, KeyValue(b"k", bytes(20_000), 31, 31, 1)),))
+    history.append(31, (KeyChangeStates(b"k", None, KeyValue(b"k", bytes(20_000), 31, 31, 1)),))
     assert history.floor == 31
     history.drop_after(30)
     assert history.floor == 30, "who begins to watch now misses nothing"
@@ -265,13 +274,13 @@ def test_history_is_bounded_by_count_and_bytes() -> None:
 
 def test_watcher_is_notified_of_a_change_too_large_for_the_history() -> None:
     async def scenario() -> None:
-        store = MemoryMetastore(SystemClock(), history=History(1, changes_max=2))
+        store = MemoryMetastore(SystemClock(), history=RevisionHistory(1, changes_max=2))
         watch = store.watch(b"a")
         assert not (await anext(watch)).events
         next_batch = asyncio.ensure_future(anext(watch))
         await asyncio.sleep(0)
         await store.txn(Txn(success=tuple(Put(key, b"") for key in (b"a", b"b", b"c"))))
-        with pytest.raises(Compacted):
+        with pytest.raises(RevisionCompacted):
             await asyncio.wait_for(next_batch, 5)
         await store.close()
 

@@ -15,7 +15,7 @@ import pytest
 from gateway.domain.broker_addresses import BrokerAddress
 from gateway.http_client.webhook import DeliveryFailed
 from ops.keeper.notifications.brokers import clients, connections
-from ops.keeper.notifications.brokers.clients import ClientMissing, require_client
+from ops.keeper.notifications.brokers.clients import BrokerLibraryMissing, require_client_library
 from ops.keeper.notifications.brokers.connections import IDLE_SECONDS, BrokerConnections
 from ops.keeper.notifications.brokers.interface import (
     BrokerClient,
@@ -375,8 +375,8 @@ def test_missing_client_library_error_includes_the_install_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(clients._LIBRARIES, "redis", "not_there_at_all")
-    with pytest.raises(ClientMissing, match=r"-m pip install 'redis>=7'$"):
-        require_client("redis")
+    with pytest.raises(BrokerLibraryMissing, match=r"-m pip install 'redis>=7'$"):
+        require_client_library("redis")
 
     async def scenario() -> None:
         brokers = BrokerConnections(TestClock())
