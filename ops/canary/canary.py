@@ -252,7 +252,7 @@ class Canary:
                         "DeleteObject", keys.s3_key_of_record_key(record_key).decode()
                     )
         except (PlacementError, TimeoutError) as error:
-            log.info("objects of earlier canaries are left for the next search: %r", error)
+            log.info("cannot delete leftover canary objects, will retry later: %r", error)
 
 
 def _describe_error(error: Exception) -> str:

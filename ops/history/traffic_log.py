@@ -130,8 +130,8 @@ class TrafficLog:
                 return
             await self._clock.sleep(self._randomness.uniform() * RETRY_SECONDS * (attempt + 1))
         log.info(
-            "the counts of one slot were dropped from the request history: too many concurrent "
-            "writes"
+            "the counts of one time interval were dropped from the request history: too many "
+            "concurrent writes"
         )
 
 

@@ -149,7 +149,11 @@ class _PartCollector:
         try:
             part = decode(SnapshotPart, envelope.record)
         except RecordError as error:
-            log.warning("part %r: %s", envelope.owner_key, error)
+            log.warning(
+                "skipping a shard of metadata snapshot part %r, whose record is damaged: %s",
+                envelope.owner_key,
+                error,
+            )
             return
         if part.cluster_id != self._cluster_id or part.data.blob != envelope.blob:
             return
@@ -166,7 +170,9 @@ def _envelope_of(info: ShardInfo) -> ShardEnvelope | None:
     try:
         return decode_envelope(info.envelope)
     except ValueError as error:
-        log.warning("shard %s.%d: %s", info.shard.blob.hex(), info.shard.index, error)
+        log.warning(
+            "shard %s.%d has a damaged header: %s", info.shard.blob.hex(), info.shard.index, error
+        )
         return None
 
 

@@ -133,7 +133,11 @@ async def _verify_and_describe_write(
     try:
         return _describe_write(verified or listed, names, readable=readable)
     except RecordError as error:
-        log.warning("blob %s: %s", listed.blob.hex(), error)
+        log.warning(
+            "skipping blob %s, because the record in its shards cannot be read: %s",
+            listed.blob.hex(),
+            error,
+        )
         return None
 
 
@@ -208,7 +212,7 @@ async def _verify_shard(node: NodeInterface, info: ShardInfo) -> ShardEnvelope |
                 return envelope
         log.warning("shard %s.%d is damaged", shard.blob.hex(), shard.index)
     except (PeerUnavailable, ValueError) as error:
-        log.warning("shard %s.%d: %s", shard.blob.hex(), shard.index, error)
+        log.warning("shard %s.%d cannot be verified: %s", shard.blob.hex(), shard.index, error)
     return None
 
 

@@ -287,8 +287,9 @@ def _require_newer_incarnation(found: FoundParts, identity: RebuildIdentity) -> 
     newest = max(part.incarnation for part in found.parts.values())
     if newest >= identity.incarnation:
         raise OperationFailed(
-            f"the drives hold a snapshot of incarnation {newest}, but this rebuild would be "
-            f"incarnation {identity.incarnation}: name a drive that has seen the newer incarnation"
+            "the metadata was rebuilt, restored or moved since the named drive was last used (the "
+            f"drives hold a snapshot of incarnation {newest}, but this rebuild would be "
+            f"incarnation {identity.incarnation}): name a drive that was in use after that"
         )
 
 
@@ -352,7 +353,7 @@ def require_cluster_key(value: bytes | None, cluster_key: bytes) -> None:
         raise OperationFailed(str(error)) from error
     if not matches_cluster_key(record, cluster_key):
         raise OperationFailed(
-            "the cluster key is not the one that sealed the secrets in the snapshot: use the "
+            "the cluster key is not the one that encrypted the secrets in the snapshot: use the "
             "store's original key"
         )
 

@@ -90,7 +90,9 @@ async def read_metadata_state(metastore: Metastore) -> MetadataState | None:
             held = decode(MetadataRebuiltRecord, rebuilt.kvs[0].value)
         except RecordError as error:
             log.warning(
-                "the record that holds deletion cannot be read, so the hold stays: %s", error
+                "deletion stays paused, because the record of the last metadata rebuild cannot be "
+                "read: %s",
+                error,
             )
             held = MetadataRebuiltRecord(running=False, incarnation=record.incarnation)
     return MetadataState(mark, record, cluster.kvs[0].mod_revision, held, held_revision, as_of_ms)
@@ -115,8 +117,8 @@ async def hold_deletion_if_rolled_back(
             metastore, current, max(current.record.incarnation, remembered.incarnation) + 1
         ):
             log.error(
-                "the metadata is older than the drives remember (revision %d, they have seen %d)%s:"
-                " nothing is deleted until `ostraka admin rebuild confirm`",
+                "the metadata is older than the drives (it is at revision %d, they have seen %d)%s:"
+                " nothing is deleted until you run `ostraka admin rebuild confirm`",
                 current.mark.revision,
                 remembered.revision,
                 ", and its log is damaged" if is_cut else "",
@@ -136,7 +138,9 @@ async def hold_deletion(metastore: Metastore) -> None:
             metastore, current, current.record.incarnation + 1
         ):
             return
-    raise MetastoreUnavailable("deletion cannot be put on hold: the cluster record keeps changing")
+    raise MetastoreUnavailable(
+        "cannot pause deletion: other processes keep changing the cluster record in the metadata"
+    )
 
 
 async def supersede_incarnations(metastore: Metastore, seen: int) -> int:

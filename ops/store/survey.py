@@ -150,8 +150,8 @@ def survey_directory(directory: StoreDirectory) -> StoreSurvey:
     if survey.is_chosen:
         survey.files.release()
         raise OperationFailed(
-            "the choice of `ostraka admin rebuild keep` has not been carried out: run `ostraka "
-            f"serve` for {directory.path} once"
+            "`ostraka admin rebuild keep` takes effect only when the store next starts: run "
+            f"`ostraka serve` for {directory.path} once, stop it, and try again"
         )
     return survey
 

@@ -217,6 +217,6 @@ def _print_summary(file: Path, about: BackupManifest, written: int, *, as_json: 
         return
     when = time_text(about.as_of_ms)
     typer.echo(
-        f"{file}: metadata as of {when} and its keys, {size_text(size)}; a trial restored"
-        f" {written:,} keys"
+        f"{file} ({size_text(size)}) holds the metadata as of {when} and the store's keys;"
+        f" a trial restored {written:,} metadata records"
     )

@@ -133,8 +133,9 @@ def _print_rebuild(restored: dict[str, int], *, as_json: bool) -> None:
         return
     when = time_text(restored["as_of_ms"])
     typer.echo(
-        f"metadata as of {when}: snapshot {restored['snapshot']}, {restored['parts']} parts,"
-        f" {restored['keys']} writes; incarnation {restored['incarnation']}"
+        f"restored the metadata as of {when}: snapshot {restored['snapshot']},"
+        f" {restored['parts']} parts, {restored['keys']} writes;"
+        f" incarnation {restored['incarnation']}"
     )
     if restored["unreadable_parts"]:
         typer.echo(f"warning: {restored['unreadable_parts']} parts could not be read")

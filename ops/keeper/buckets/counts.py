@@ -219,7 +219,7 @@ class BucketCount:
 
     def _skip_damaged(self, error: RecordError) -> None:
         self.unreadable += 1
-        log.warning("bucket %s: %s", self.name, error)
+        log.warning("a damaged record is left out of the usage of bucket %s: %s", self.name, error)
 
     def _apply_upload_change(self, event: Event) -> None:
         upload_id = event.kv.key[-16:]

@@ -240,7 +240,11 @@ class GarbageCollector:
                 refs += [part.data for part in table]
             except (ObjectsError, RecordError) as error:
                 # The sweep finds the parts by their envelopes.
-                log.warning("manifest %s: %s", record.manifest.blob.hex(), error)
+                log.warning(
+                    "cannot read part table %s, so the sweep will delete its parts later: %s",
+                    record.manifest.blob.hex(),
+                    error,
+                )
             refs.append(record.manifest)  # last, so that deletion can restart after a crash
         for start in range(0, len(refs), BLOBS_PER_CALL):
             await delete_blobs(self._nodes, refs[start : start + BLOBS_PER_CALL])

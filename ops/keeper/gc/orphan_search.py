@@ -83,7 +83,12 @@ class OrphanSearch:
             try:
                 envelope = decode_envelope(info.envelope)
             except ValueError as error:
-                log.warning("shard %d of %s: %s", info.shard.index, info.shard.blob.hex(), error)
+                log.warning(
+                    "shard %d of blob %s has a damaged header: %s",
+                    info.shard.index,
+                    info.shard.blob.hex(),
+                    error,
+                )
                 await node.report_damage(info.drive, info.shard)
                 continue
             if (envelope.blob, envelope.index) == (info.shard.blob, info.shard.index):
@@ -177,7 +182,7 @@ class OrphanSearch:
         try:
             self.corrected += await correct_envelopes(first[0].envelope, found.shards)
         except ShardRebuildError as error:
-            log.info("shards of %s were not corrected: %s", blob, error)
+            log.info("cannot correct the owner in the shard headers of blob %s: %s", blob, error)
 
     async def _filter_candidates(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
         """Return the envelopes that are neither clearly in use nor queued as garbage.

@@ -181,7 +181,12 @@ class DamagedRecordRepair:
             try:
                 changes = decode_changes(await self.objects.read_bytes(part.data))
             except (ObjectsError, RecordError) as error:
-                log.warning("part %d of snapshot %d: %s", part.part, part.number, error)
+                log.warning(
+                    "skipping part %d of metadata snapshot %d, which cannot be read: %s",
+                    part.part,
+                    part.number,
+                    error,
+                )
                 continue
             for key, value in reversed(changes):
                 if value is not None and key in wanted and key not in recovered:

@@ -467,7 +467,10 @@ class Repair:
         shard = ShardId(BlobId(blob.ref.blob), index)
         for location in [location for location in held if location.drive != kept]:
             if self._term == NO_TERM or self._term_now() != self._term:
-                raise ShardRebuildError("another keeper may be the leader")
+                raise ShardRebuildError(
+                    "surplus copies of the shard were not deleted, because this keeper may no "
+                    "longer be the leader"
+                )
             await self._nodes[location.node].delete_surplus(self._term, [(location.drive, shard)])
             held.remove(location)
 
@@ -553,7 +556,10 @@ class Repair:
             first = held
         envelope = await self._find_used_envelope(blob) if first is None else first.envelope
         if envelope is None or blob_ref_from_envelope(envelope) != ref:
-            raise ShardRebuildError("the blob has no trustworthy envelope")
+            raise ShardRebuildError(
+                "cannot rebuild the shard's header: the headers of the blob's other shards are "
+                "missing or inconsistent"
+            )
         return encode_envelope(msgspec.structs.replace(envelope, index=index))
 
     async def _fence_nodes(self) -> Mapping[str, NodeInterface]:
@@ -587,7 +593,12 @@ class Repair:
                     busy = True
                 except (ShardRebuildError, PeerUnavailable) as error:
                     stuck += 1
-                    log.info("shard %d of %s: %s", shard.index, shard.blob.hex(), error)
+                    log.info(
+                        "damaged shard %d of blob %s was not repaired: %s",
+                        shard.index,
+                        shard.blob.hex(),
+                        error,
+                    )
             self._skipped[name] = stuck if len(reported) > skipped and stuck < SKIPPED_MAX else 0
             left += stuck
         self.progress.reported = left

@@ -92,7 +92,7 @@ class _Relay:
                 self._relay_if_needed()
             except (OSError, ValueError, HTTPException) as error:
                 # Either member may not have started yet. The agent reports a lasting lack of quorum.
-                _log.debug("no relay from %s: %s", self._host, error)
+                _log.debug("cannot relay etcd peer traffic from %s: %s", self._host, error)
 
     def _relay_if_needed(self) -> None:
         own = self._settings

@@ -193,7 +193,9 @@ async def _retry_age_check(work: Callable[[], Awaitable[None]]) -> None:
         except MembershipError as error:
             raise OperationFailed(str(error)) from error
         except MetastoreUnavailable as error:
-            log.warning("cannot check the age of the metadata, retrying: %s", error)
+            log.warning(
+                "cannot check whether the metadata is older than the drives, retrying: %s", error
+            )
             await asyncio.sleep(REPORT_SECONDS)
 
 
