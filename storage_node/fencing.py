@@ -38,5 +38,8 @@ class FencingTerms:
         """Keep new terms from starting inside the block. Raises TermEnded if `term` has ended."""
         async with self._turn:
             if term < self._newest:
-                raise TermEnded(f"term {term} has ended; the current term is {self._newest}")
+                raise TermEnded(
+                    "the request comes from a keeper that is no longer the leader"
+                    f" (its leadership term is {term}; the current one is {self._newest})"
+                )
             yield

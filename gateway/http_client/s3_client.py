@@ -288,7 +288,9 @@ def _translate_errors() -> Iterator[None]:
 
 def _require_size(size_bytes: int, expected: int) -> None:
     if size_bytes != expected:
-        raise RemoteRequestError(f"the body has {size_bytes} bytes or more, not {expected}")
+        raise RemoteRequestError(
+            f"the body has the wrong size: expected {expected} bytes, but {size_bytes} were read"
+        )
 
 
 def _target(bucket: str, key: str, query: Sequence[tuple[str, str]]) -> str:

@@ -414,7 +414,9 @@ def encode(record: Record) -> bytes:
 def decode(kind: type[R], data: bytes) -> R:
     """Decode a stored record. Raises RecordError if it is damaged or of a newer version."""
     if not data or data[0] != VERSION:
-        raise RecordError(f"not a version {VERSION} {kind.__name__}")
+        raise RecordError(
+            f"a stored {kind.__name__} is damaged or does not have format version {VERSION}"
+        )
     decoder = _decoders.get(kind)
     if decoder is None:
         decoder = _decoders[kind] = msgspec.msgpack.Decoder(kind)
@@ -444,5 +446,7 @@ def _decode_many(
         raise RecordError(f"damaged ObjectRecord: {error}") from error
     heads = found[1::2]
     if found[::2].count(VERSION) != len(values) or set(map(type, heads)) - {kind}:
-        raise RecordError(f"not a version {VERSION} ObjectRecord")
+        raise RecordError(
+            f"a stored ObjectRecord is damaged or does not have format version {VERSION}"
+        )
     return heads  # type: ignore[return-value]

@@ -351,7 +351,7 @@ class Topology:
             found_current, found_windows = await self._metastore.read([_CURRENT, _WINDOWS])
             if not found_current.kvs:
                 raise MetastoreUnavailable(
-                    "there is no cluster map yet: machines are missing,"
+                    "there is no cluster map yet: not all machines have joined,"
                     " or `ostraka admin init` was not run"
                 )
             (current,) = found_current.kvs

@@ -105,7 +105,7 @@ class Leadership:
         if lease != self._lease:
             return False  # The lease has just expired, and the key expires with it.
         self._held[job] = stored.mod_revision
-        _log.info("%s leads %s", self._name, job)
+        _log.info("%s is now the leader for the job %s", self._name, job)
         return True
 
     async def publish(self, job: str, value: bytes) -> None:

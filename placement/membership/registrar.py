@@ -114,7 +114,7 @@ class NodeRegistrar:
                 await self._renew_lease_and_records()
                 if is_failing:
                     is_failing = False
-                    _log.warning("the node's registration is being renewed again")
+                    _log.warning("renewing the node's registration works again")
             except MetastoreUnavailable as error:
                 if not is_failing:  # Log once per outage.
                     _log.warning("cannot renew the node's registration (retrying): %s", error)

@@ -150,7 +150,7 @@ class Committer:
         Raises NodeBusy if the committer has stopped.
         """
         if self._task.done():
-            raise NodeBusy("the committer has stopped")
+            raise NodeBusy("the task that writes to the drives has stopped")
         self._waiting.extend(records)
         size = 0
         for record in records:
@@ -175,7 +175,8 @@ class Committer:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             log.critical(
-                "the committer crashed; this node cannot write until it is restarted",
+                "the task that writes to the drives crashed;"
+                " this node cannot write until it is restarted",
                 exc_info=error,
             )
 

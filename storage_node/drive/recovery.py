@@ -134,7 +134,7 @@ def _open_index_if_trusted(
         if trust is IndexTrust.WHOLE:
             mark_index_valid_until_reboot(index, boot, drive)
         elif unread and unread[0] < last:
-            raise IndexDamaged("the index does not list an existing segment")
+            raise IndexDamaged("a segment file on the drive is missing from the index")
         elif not segments and not _has_shard_files(files, root):
             return None  # the drive is empty, so a new index is just as good
         # After a power cut, the last segment may contain garbage after its last record.

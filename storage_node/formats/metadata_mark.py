@@ -163,7 +163,11 @@ class MetadataMarkWriter:
             self._written[root] = mark
         except (OSError, DriveRejected) as error:
             # If the drive is failing, its regular writes will detect that.
-            log.info("drive %s: cannot write the metadata mark: %s", root, error)
+            log.info(
+                "drive %s: cannot write the file that records the latest metadata revision: %s",
+                root,
+                error,
+            )
 
     def _open(self, root: str, drive: DriveId) -> int | None:
         """Open the drive's mark file, creating it if necessary.

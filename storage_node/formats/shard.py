@@ -74,13 +74,13 @@ def make_envelope_encoder(envelope: ShardEnvelope) -> Callable[[int], bytes]:
 def decode_envelope(data: Buffer) -> ShardEnvelope:
     """Decode an envelope. Raises ValueError if it is empty, malformed or of an unknown version."""
     if not data:
-        raise ValueError("the envelope is damaged or belongs to another shard")
+        raise ValueError("the shard's header is damaged or belongs to another shard")
     if len(data) < 2 or data[0] != ENVELOPE_VERSION:
-        raise ValueError("unknown shard envelope version")
+        raise ValueError("the shard's header has an unknown format version")
     try:
         return _decoder.decode(memoryview(data)[1:])
     except msgspec.MsgspecError as error:
-        raise ValueError(f"not a shard envelope: {error}") from None
+        raise ValueError(f"the shard's header cannot be decoded: {error}") from None
 
 
 def shard_size_bytes(size_bytes: int, k: int, stripe_size_bytes: int) -> int:

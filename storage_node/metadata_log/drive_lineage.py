@@ -132,8 +132,8 @@ class DivergedDriveGuard:
             self._runs[-1].start.incarnation, flushed
         ):
             raise ForeignDriveContent(
-                "it holds less than it did earlier, as after restoring a snapshot. Put the"
-                " up-to-date drive back, or restart the store to use this one"
+                "the drive has lost recent writes, perhaps because it was restored from a snapshot."
+                " Put the up-to-date drive back, or restart the store to use this one"
             )
 
     def record(self, root: str) -> None:

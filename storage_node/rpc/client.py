@@ -237,7 +237,9 @@ class NodeClient:
             )
         except RemoteError as error:
             if error.code != ErrorCode.UNKNOWN_VERB:
-                raise PeerUnavailable(f"the node rejected the new term: {error.message}") from error
+                raise PeerUnavailable(
+                    f"the node rejected the announcement of a new repair leader: {error.message}"
+                ) from error
 
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]

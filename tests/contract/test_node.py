@@ -352,7 +352,7 @@ def test_a_delete_of_an_earlier_term_is_refused(tmp_path: Path, kind: type[NodeC
         await client.put(copies(drives, blob, body, 1), [body])
         await client.begin_term(5)
         await client.begin_term(4)  # it came late as well
-        with pytest.raises(PeerUnavailable, match="term 4 has ended"):
+        with pytest.raises(PeerUnavailable, match="leadership term is 4;"):
             await client.delete_surplus(4, shards)
         assert all(isinstance(found, ShardInfo) for found in await client.stat(shards))
         assert await client.delete_surplus(5, shards[:1]) == (ShardOutcome.DONE,)

@@ -132,7 +132,7 @@ def test_up_restarts_a_hung_node_keeper_and_agent(tmp_path: Path) -> None:
         machine.environment = {HUNG_SECONDS: "5"}
         machine.up("--machines", "1")
         machine.await_output("ready http://")
-        machine.await_output(" leads ")  # the keeper is ready, so its heartbeat has started
+        machine.await_output(" is now the leader ")  # the heartbeat has started by now
         client = machine.client(machine.state / "credentials.json")
         client.create_bucket(Bucket="hung")
         client.put_object(Bucket="hung", Key="before", Body=b"before")

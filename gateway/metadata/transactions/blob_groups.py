@@ -213,7 +213,10 @@ async def confirm_garbage_claims(metastore: Metastore, garbage_keys: Sequence[by
         return
     for key, value in zip(garbage_keys, await metastore.get_by_majority(garbage_keys), strict=True):
         if value is None or not _permits_deletion(value):
-            raise MetastoreUnavailable(f"most etcd members do not confirm the claim {key.hex()}")
+            raise MetastoreUnavailable(
+                "most etcd members do not confirm that the shards of garbage entry"
+                f" {key.hex()} may be deleted"
+            )
 
 
 def _permits_deletion(garbage_value: bytes) -> bool:

@@ -78,7 +78,10 @@ class GarbageBacklog:
         )
         if delay is None:
             self.rejected += 1
-            raise GarbageBacklogged(f"{self.waiting} garbage entries are waiting to be collected")
+            raise GarbageBacklogged(
+                f"garbage collection is too far behind ({self.waiting} entries are waiting);"
+                " try again later"
+            )
         self._in_flight += entries
         if not delay:
             return

@@ -84,7 +84,9 @@ class WriteLimit:
         ):
             self._checking = asyncio.ensure_future(self._poll_until_below_limit())
         if self.reached and adds_data(txn, self._prefixes):
-            raise MetastoreFull("etcd is nearly at its quota: the rest is reserved for deletes")
+            raise MetastoreFull(
+                "etcd is nearly at its quota: the remaining space is reserved for deletes"
+            )
 
     async def close(self) -> None:
         if self._checking is not None:

@@ -52,7 +52,7 @@ def measure_space(path: str, in_use_bytes: int, *, full: bool) -> SpaceUsage:
         size = sum([os.stat(file).st_size for file in (path, path + "-wal")])
         free = os.statvfs(path)
     except OSError as error:
-        raise MetastoreUnavailable(f"cannot measure {path}: {error}") from error
+        raise MetastoreUnavailable(f"cannot measure the disk usage of {path}: {error}") from error
     return SpaceUsage(size, in_use_bytes, size + free.f_bavail * free.f_frsize, full)
 
 
@@ -156,7 +156,7 @@ def take_lock(path: str) -> int:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         os.close(descriptor)
-        raise MetastoreUnavailable(f"another process holds {path}") from None
+        raise MetastoreUnavailable(f"another process has locked {path}") from None
     return descriptor
 
 

@@ -352,5 +352,5 @@ def _read_term(connection: sqlite3.Connection) -> TermId:
         return _NO_TERM
     place = TermId(*row[:2])
     if row[2] != checksum_fields(numbers=place):
-        raise RowDamaged("the row with the metadata log's term fails its checksum")
+        raise RowDamaged("the row that stores the state of the metadata log fails its checksum")
     return place

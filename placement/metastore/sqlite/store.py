@@ -189,7 +189,11 @@ class SqliteOwner(GroupCommit):
         await self._leases.close()
         await poll_while(lambda: self._has_work and self._stop_reason is None)
         self._stop("closed")
-        _logger.info("%d transactions in %d commits", self.transactions, self.batches)
+        _logger.info(
+            "closing the metadata store; it processed %d transactions in %d commits",
+            self.transactions,
+            self.batches,
+        )
         self._checkpointer.close()
         self._database.close()
 

@@ -52,16 +52,16 @@ def test_bulk_envelope_encoding_matches_single_encoding(
     "data", [b"", b"\x01", b"\x02" + encode_envelope(ENVELOPE)[1:], b"\x01\xc0"]
 )
 def test_malformed_envelope_is_rejected(data: bytes) -> None:
-    with pytest.raises(ValueError, match="envelope"):
+    with pytest.raises(ValueError, match="shard's header"):
         decode_envelope(data)
 
 
 def test_truncated_envelope_and_trailing_bytes_are_rejected() -> None:
     data = encode_envelope(ENVELOPE)
     for cut in range(len(data)):
-        with pytest.raises(ValueError, match="envelope"):
+        with pytest.raises(ValueError, match="shard's header"):
             decode_envelope(data[:cut])
-    with pytest.raises(ValueError, match="envelope"):
+    with pytest.raises(ValueError, match="shard's header"):
         decode_envelope(data + b"\0")
 
 
