@@ -24,7 +24,7 @@ import os, signal
 import ops.rebuild.migration as migration
 from ops.cli.main import main
 migration.BATCH_KEYS = 20
-put, finish = migration._Migration._put, migration._Migration._finish
+put, finish = migration._Migration._write_batch_once, migration._Migration._finish
 
 async def dying_put(self, before, after, puts):
     await put(self, before, after, puts)
@@ -35,7 +35,7 @@ async def dying_finish(self, now):
     await finish(self, now)
     os.kill(os.getpid(), signal.SIGKILL)
 
-migration._Migration._put = dying_put
+migration._Migration._write_batch_once = dying_put
 migration._Migration._finish = dying_finish
 main()
 """

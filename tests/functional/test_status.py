@@ -369,7 +369,9 @@ def test_doctor_notices_a_gateway_of_an_earlier_release(cluster):
     running = cluster()
     assert "versions: fine" in running.through_gateway("doctor")
     # Earlier releases introduce themselves to nodes without a build.
-    running.restart_with("gateway1", "import ops.store.clients as c; c.client_name = str")
+    running.restart_with(
+        "gateway1", "import ops.store.clients as c; c.process_name_for_nodes = str"
+    )
     wait_for(
         lambda: running.through_gateway("doctor"), "an earlier release (gateway at", seconds=30
     )

@@ -134,7 +134,7 @@ def test_etcd_that_exits_unprompted_counts_as_crashed(folder, ending, crashes):
     (folder.etcd_data / "member" / "wal" / "0.wal").touch()
     script = "import sys; from pathlib import Path; from ops.machine import directory;"
     script += "from ops.machine.etcd import runner;"
-    script += f"runner._prepare = lambda *_: ['sh', '-c', {ending!r}];"
+    script += f"runner._prepare_member_start = lambda *_: ['sh', '-c', {ending!r}];"
     script += "f = directory.MachineDirectory(Path(sys.argv[1])); runner.run_member(f, f.settings(), f.state())"
     subprocess.run([sys.executable, "-c", script, folder.path], check=True)
     assert read_crashes(folder).count == crashes
