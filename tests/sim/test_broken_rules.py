@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("every", [12, pytest.param(1, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("every", [40, pytest.param(1, marks=pytest.mark.soak)])
 def test_scenarios_pass_and_detect_their_mutations(every: int) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "tests.sim", "--rules", "--every", str(every)],

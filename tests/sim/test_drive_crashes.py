@@ -94,7 +94,16 @@ FIRST_DETECTING_SEED = {
 """The first seed that detects the omission of a rarely needed flush. Code changes can shift it."""
 
 
-@pytest.mark.parametrize("label", sorted(REQUIRED_FLUSHES))
+SLOW_TO_DETECT = {*FIRST_DETECTING_SEED, "_create_or_adopt fsync drive"}
+
+
+@pytest.mark.parametrize(
+    "label",
+    [
+        pytest.param(label, marks=[pytest.mark.soak] if label in SLOW_TO_DETECT else [])
+        for label in sorted(REQUIRED_FLUSHES)
+    ],
+)
 def test_skipping_any_required_flush_loses_data(tmp_path: Path, label: str) -> None:
     first = FIRST_DETECTING_SEED.get(label, 0)
     for seed in [*range(first, 80), *range(first)]:

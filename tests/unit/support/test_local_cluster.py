@@ -25,7 +25,7 @@ def test_free_ports_are_none_that_a_connection_could_take() -> None:
 def test_free_ports_are_unique_across_processes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Between a call and its process' first listening, and while that is down, the port looks free."""
     monkeypatch.setattr(local_cluster, "_PORTS", range(10_000, 10_100))
-    program = "import sys; from ops import local_cluster as it; it._PORTS = range(10_000, 10_100)\n"
+    program = "import sys; from tests.support import local_cluster as it; it._PORTS = range(10_000, 10_100)\n"
     program += "print(*it.free_ports(20), flush=True); sys.stdin.read()"
     command = [sys.executable, "-c", program]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:

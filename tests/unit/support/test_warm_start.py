@@ -38,7 +38,7 @@ def test_one_that_runs_can_be_waited_for_and_ended(tmp_path: Path) -> None:
 def test_commands_exit_with_the_process_that_started_them(tmp_path: Path) -> None:
     program = f"""
 import os
-from ops import warm_start
+from tests.support import warm_start
 words = ["serve", {str(tmp_path / "data")!r}, "--port", "0", "--admin-port", "0"]
 print(warm_start.start(words, os.environ, 2, 2).pid, flush=True)
 os.kill(os.getpid(), 9)

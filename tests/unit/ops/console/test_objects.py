@@ -47,7 +47,7 @@ def test_download_is_named_after_its_folder() -> None:
 
     pages: Any = BrowsePages(None, TestClock())  # type: ignore[arg-type]
     request = Request({"type": "http", "method": "POST", "headers": []}, receive)
-    disposition = asyncio.run(pages._download(request, Listed())).headers["content-disposition"]
+    disposition = asyncio.run(pages._download_zip(request, Listed())).headers["content-disposition"]
     assert disposition.endswith("; filename*=UTF-8''%D0%A4%D0%BE%D1%82%D0%BE%201.zip")
 
 

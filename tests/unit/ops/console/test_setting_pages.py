@@ -56,7 +56,7 @@ def test_enabling_object_lock_requires_confirmation(lock: str) -> None:
 
     pages: Any = SettingPages(show)  # type: ignore[arg-type]
     scope = {"type": "http", "method": "GET", "headers": [], "query_string": b"bucket=b"}
-    asyncio.run(pages._settings(Request(scope), store))
+    asyncio.run(pages._show_settings(Request(scope), store))
     assert ("Enable object lock for b?" in page) == (not lock)
 
 

@@ -104,7 +104,9 @@ def test_former_leader_sends_nothing_more(monkeypatch: pytest.MonkeyPatch) -> No
     async def scenario() -> None:
         work, drop = AsyncMock(return_value=True), AsyncMock()
         leadership = MagicMock(leads=AsyncMock(side_effect=[True, False]))
-        keeper = MagicMock(_leadership=leadership, _terms={"replication": 7}, _begin=AsyncMock())
+        keeper = MagicMock(
+            _leadership=leadership, _terms={"replication": 7}, _prepare_job_for_term=AsyncMock()
+        )
         keeper._run_while_leader = lambda _, work: work()
         job = ClusterJobs._require_leadership(
             cast("ClusterJobs", keeper), Job("replication", work, 1.0, drop=drop)
