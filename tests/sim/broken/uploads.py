@@ -23,7 +23,7 @@ from tests.sim.world import World
 def parts_ignore_the_upload(world: World) -> None:
     """Commit a part to an upload that is being completed or has ended."""
     module = gateway.metadata.multipart.upload_commits
-    commit_part, unchanged = module.commit_part, module.unchanged
+    commit_part, unchanged = module.commit_part, module.key_unchanged_condition
     within: contextvars.ContextVar[bool] = contextvars.ContextVar("part", default=False)
 
     async def commit_part_unchecked(*arguments: Any, **named: Any) -> None:
@@ -34,7 +34,7 @@ def parts_ignore_the_upload(world: World) -> None:
             within.reset(token)
 
     module.commit_part = commit_part_unchecked
-    module.unchanged = lambda key, revision: (
+    module.key_unchanged_condition = lambda key, revision: (
         ALWAYS if within.get() and key.startswith(keys.UPLOADS) else unchanged(key, revision)
     )
 
