@@ -150,6 +150,8 @@ async def test_a_hung_store_fails_the_canary_until_it_responds_again(quiet_store
             os.killpg(quiet_store.process.pid, signal.SIGCONT)
         monkeypatch.undo()
         await eventually_async(lambda: not canary.result().failures)
+        # The write that timed out may commit late. The next round removes its record.
+        await changes_during_rounds(clients.metastore, 1)
         await canary.close()
         assert await count_under(clients.metastore, keys.CANARY) == 0
 
