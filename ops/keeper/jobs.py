@@ -48,10 +48,10 @@ from ops.keeper.repair.epoch_closing import (
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.repair import Repair
 from ops.keeper.repair.scheme_change import ObjectReencoder
-from ops.keeper.repair.scrub import Scrub
 from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.keeper.replication.replicator import Replicator, remote_client_factory
 from ops.keeper.runner import Job, Keeper
+from ops.keeper.scrub.scrub import Scrub
 from ops.store.clients import Clients, build_context
 from ops.store.map_store import MapStore
 from ops.store.metadata_age import DeletionGuard

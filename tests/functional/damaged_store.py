@@ -29,7 +29,7 @@ FAST_SWEEP = {
     "ops.keeper.gc.sweep.GRACE_SECONDS": 0.5,
     "ops.keeper.gc.orphan_rules.RETENTION_HOURS": 0.0,
 }
-UNTHROTTLED_SCRUB = {"ops.keeper.repair.scrub_plan.REST_SECONDS_MAX": 0.0}
+UNTHROTTLED_SCRUB = {"ops.keeper.scrub.scrub_plan.REST_SECONDS_MAX": 0.0}
 """Constants that keep the scrub from throttling itself for clients."""
 FAST_SCRUB = {"OSTRAKA_SCRUB_PASS_SECONDS": "2"}
 STARTUP_BANNER = re.compile(r"ready |admin |no web console|use it with|  export |  aws s3|$")

@@ -38,7 +38,7 @@ metadata's database file instead of staying in its write-ahead log.
 SMALL_SIZE_BYTES = 900
 FREQUENT_CHECKS = {
     "storage_node.drive.supervisor.IDENTITY_CHECK_SECONDS": 5.0,
-    "ops.keeper.repair.scrub_plan.BATCH_PARTITIONS_MAX": 1 << 16,
+    "ops.keeper.scrub.scrub_plan.BATCH_PARTITIONS_MAX": 1 << 16,
 }
 """Make each scrub pass send only one request per drive, however busy the machine is."""
 SIZES = (0, 1, 900, 16_385, 60_000, 1_100_000, 3_000_000)

@@ -14,7 +14,7 @@ from gateway.metadata.records import BlobRef, ObjectRecord, encode
 from ops.cli.admin.status import scrub_line
 from ops.config.environment import SCRUB_PASS_SECONDS
 from ops.keeper.job_status import ScrubStatus
-from ops.keeper.repair.scrub import Scrub, scrub_pass_seconds
+from ops.keeper.scrub.scrub import Scrub, scrub_pass_seconds
 from placement.codec import checksum_bytes, codec_for
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
@@ -280,8 +280,8 @@ def test_scrub_waits_for_an_offline_node() -> None:
 
 
 def test_large_shards_are_verified_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ops.keeper.repair.scrub.IN_PLACE_SIZE_BYTES_MAX", 100)
-    monkeypatch.setattr("ops.keeper.repair.scrub.CALL_SIZE_BYTES", 100)
+    monkeypatch.setattr("ops.keeper.scrub.scrub.IN_PLACE_SIZE_BYTES_MAX", 100)
+    monkeypatch.setattr("ops.keeper.scrub.scrub.CALL_SIZE_BYTES", 100)
 
     async def scenario(store: Store, refs: list[BlobRef]) -> None:
         drive, shard = store.where(refs[3], 2)

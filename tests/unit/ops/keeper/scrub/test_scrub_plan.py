@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.metadata.records import decode, encode
-from ops.keeper.repair import scrub_plan as plan
+from ops.keeper.scrub import scrub_plan as plan
 from placement.hashing import partition_of
 from placement.ids import BlobId, DriveId
 from storage_node.interface import ShardId

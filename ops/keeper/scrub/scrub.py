@@ -15,9 +15,6 @@ from gateway.metadata.records import RecordError, decode, encode
 from ops.config.environment import SCRUB_PASS_SECONDS
 from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.intervals import seconds_from_environment
-from ops.keeper.repair import scrub_plan
-from ops.keeper.repair.decode_check import DecodeResult, decode_and_compare, expected_md5
-from ops.keeper.repair.scrub_plan import PASS_SECONDS, ScrubRecord, ScrubThrottle
 from ops.keeper.repair.shard_rebuild import (
     STRIPES_PER_STEP,
     RebuildSource,
@@ -25,6 +22,9 @@ from ops.keeper.repair.shard_rebuild import (
     verified_fragments,
 )
 from ops.keeper.repair.shard_scan import locate_blobs
+from ops.keeper.scrub import scrub_plan
+from ops.keeper.scrub.decode_check import DecodeResult, decode_and_compare, expected_md5
+from ops.keeper.scrub.scrub_plan import PASS_SECONDS, ScrubRecord, ScrubThrottle
 from placement.errors import PeerUnavailable
 from placement.ids import DriveId
 from placement.metastore.interface import Metastore, Put, Range, Txn, key_unchanged_condition
