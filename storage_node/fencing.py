@@ -7,10 +7,12 @@ of Kleppmann's "How to do distributed locking".
 """
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 
 from placement.errors import PlacementError
+from placement.ids import BlobId
+from storage_node.interface import ALL_FIRST_BYTES
 
 
 class TermEnded(PlacementError):
@@ -18,28 +20,33 @@ class TermEnded(PlacementError):
 
 
 class FencingTerms:
-    """Tracks the newest keeper term announced to this process.
+    """Tracks the newest keeper term announced to this process, by the first byte of the blob id.
 
     Deletes and term changes are serialized, so no delete of an earlier term is in progress when
     `begin` returns.
     """
 
     def __init__(self) -> None:
-        self._newest = 0
+        self._newest = [0] * len(ALL_FIRST_BYTES)
         self._turn = asyncio.Lock()
 
-    async def begin(self, term: int) -> None:
-        """Start a keeper's leadership term, which ends all earlier terms."""
+    async def begin(self, term: int, first_bytes: range) -> None:
+        """Start a term for the blobs whose ids start with `first_bytes`, ending earlier terms."""
         async with self._turn:
-            self._newest = max(self._newest, term)
+            for byte in first_bytes:
+                self._newest[byte] = max(self._newest[byte], term)
 
     @asynccontextmanager
-    async def within(self, term: int) -> AsyncIterator[None]:
-        """Keep new terms from starting inside the block. Raises TermEnded if `term` has ended."""
+    async def within(self, term: int, blobs: Iterable[BlobId]) -> AsyncIterator[None]:
+        """Keep new terms from starting inside the block.
+
+        Raises TermEnded if `term` has ended for one of the blobs.
+        """
         async with self._turn:
-            if term < self._newest:
+            newest = max((self._newest[blob[0]] for blob in blobs), default=0)
+            if term < newest:
                 raise TermEnded(
                     "the request comes from a keeper that is no longer the leader"
-                    f" (its leadership term is {term}; the current one is {self._newest})"
+                    f" (its leadership term is {term}; the current one is {newest})"
                 )
             yield

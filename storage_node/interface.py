@@ -10,13 +10,15 @@ Each shard is stored with an **envelope** (`ShardEnvelope`, opaque to the node) 
 shard without the metadata store: group, owner key, geometry and the original object record.
 """
 
-from collections.abc import Sequence
+import struct
+from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum
 from typing import Final, NotRequired, Protocol, TypedDict
 
 import msgspec
 
 from placement.buffer import Buffer
+from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
 
 CHECKSUM_SIZE_BYTES = 8
@@ -26,6 +28,19 @@ without reading envelopes.
 """
 SEGMENT_SHARD_SIZE_BYTES_MAX = 128 << 10
 """The largest shard that `put` appends to a segment. Larger shards are stored as separate files."""
+BLOB_IDS_END = b"\xff" * 18
+"""An upper bound for ranges of blob ids that is above every id and every index key."""
+ALL_FIRST_BYTES = range(256)
+SHARD_KEY = struct.Struct("16sB")
+"""The key of a shard in a drive's index: the blob id and the shard's index."""
+
+
+class Superseded(PeerUnavailable):
+    """The node rejected a keeper's request, because another keeper has begun a later term."""
+
+
+class NodeTooOld(PeerUnavailable):
+    """The node runs an earlier release that does not support the request."""
 
 
 class ShardId(msgspec.Struct, frozen=True, gc=False):
@@ -114,6 +129,18 @@ class ShardInfo(msgspec.Struct, frozen=True, gc=False):
 
 ShardHolder = tuple[DriveId, int]
 """A drive that holds a shard of some blob, paired with the shard's index."""
+
+
+class DriveKeys(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The sorted, concatenated keys of a drive's shards. They are complete below the id `end`."""
+
+    drive: DriveId
+    keys: bytes
+    end: bytes
+
+    def shards(self) -> Iterator[tuple[BlobId, int]]:
+        """Yield the blob id and index of each shard."""
+        return SHARD_KEY.iter_unpack(self.keys)
 
 
 class DriveCondition(Enum):
@@ -232,6 +259,23 @@ class NodeInterface(Protocol):
         """Return the drive and index of each blob's shards. This is much cheaper than `locate`."""
         ...
 
+    async def holders_on(
+        self, blobs: Mapping[DriveId, Sequence[BlobId]]
+    ) -> Mapping[BlobId, Sequence[ShardHolder]]:
+        """Like `holders`, but look for each blob only on the drives under which it is listed.
+
+        The result has every requested blob. A node of an earlier release also reports the shards on
+        its other drives.
+        """
+        ...
+
+    async def shard_keys(self, start: bytes, end: bytes, limit: int) -> Sequence[DriveKeys]:
+        """List about `limit` shards of each drive whose blob ids are in [start, end).
+
+        Only the indexes are read. Raises NodeTooOld.
+        """
+        ...
+
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
     ) -> tuple[ShardInfo | ShardOutcome, ...]:
@@ -246,12 +290,12 @@ class NodeInterface(Protocol):
         """Delete shards. Space is reclaimed later. An unknown shard has the outcome MISSING."""
         ...
 
-    async def begin_term(self, term: int) -> None:
-        """Announce that a keeper has started a new term as the repair leader.
+    async def begin_term(self, term: int, first_bytes: range = ALL_FIRST_BYTES) -> None:
+        """Announce a keeper's term as the leader of the blobs whose ids start with `first_bytes`.
 
-        When this call returns, no `delete_surplus` of an earlier term is running, and later ones
-        are rejected. The node forgets the term at a restart, which also closes any connection on
-        which a stale call could arrive.
+        When this call returns, no `delete_surplus` of an earlier term is running for those blobs,
+        and later ones are rejected. The node forgets the term at a restart, which also closes any
+        connection on which a stale call could arrive.
         """
         ...
 
@@ -260,8 +304,8 @@ class NodeInterface(Protocol):
     ) -> tuple[ShardOutcome, ...]:
         """Delete redundant shards of live blobs on behalf of the repair leader of `term`.
 
-        Raises `PeerUnavailable` if a later term has begun, because the other copies that the caller
-        saw may no longer exist.
+        Raises `Superseded` if a later term has begun for one of the blobs, because the other copies
+        that the caller saw may no longer exist.
         """
         ...
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import Any, TypeVar
 
@@ -20,6 +20,7 @@ from storage_node.drive.committer import (
     make_awaitable_ticket,
 )
 from storage_node.drive.drive import Drive, NodeProcessRun
+from storage_node.drive.key_queries import LOOKUP_BLOBS_MIN, keys_between, keys_of_blobs
 from storage_node.drive.recovery import read_boot_id
 from storage_node.drive.segment_usage import SnapshotCoveredRevision
 from storage_node.drive.shard_verification import verify_shard
@@ -35,17 +36,14 @@ from storage_node.formats.segment_record import (
     shard_key,
 )
 from storage_node.formats.shard import ENVELOPE_SIZE_BYTES_MAX
-from storage_node.index.blob_lookup import (
-    LOOKUP_BLOBS_MAX,
-    BlobLookup,
-    IndexRows,
-    encode_shard_key_bounds,
-)
+from storage_node.index.blob_lookup import LOOKUP_BLOBS_MAX, BlobLookup, IndexRows
 from storage_node.index.index import IndexDamaged, IndexEntry, decode_entry
 from storage_node.index.shard_location import ShardMismatch
 from storage_node.interface import (
+    ALL_FIRST_BYTES,
     SEGMENT_SHARD_SIZE_BYTES_MAX,
     CommitShardRequest,
+    DriveKeys,
     DriveReport,
     GetShardRequest,
     NodeStats,
@@ -69,8 +67,6 @@ LIST_LIMIT_MAX = 1000
 ENVELOPE_BATCH_SIZE = 32
 DELETE_BATCH_SIZE = 16
 """The number of deletes per step. A step blocks the event loop for about 0.7 ms."""
-LOOKUP_BLOBS_MIN = 4
-"""Lookups of fewer blobs run on the event loop, which is faster than switching to a thread."""
 OFFLOAD_THREADS = 32
 DRIVE_THREADS = 12
 """The number of pool threads per drive. It is more than a hung drive can occupy."""
@@ -315,8 +311,8 @@ class Node:
                 outcomes[position] = outcome
         return outcomes
 
-    async def begin_term(self, term: int) -> None:
-        await self._terms.begin(term)
+    async def begin_term(self, term: int, first_bytes: range = ALL_FIRST_BYTES) -> None:
+        await self._terms.begin(term, first_bytes)
 
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]
@@ -327,7 +323,7 @@ class Node:
         """
         within = AsyncExitStack()
         # Enter the term outside the task, so that calls enter it in their order of arrival.
-        await within.enter_async_context(self._terms.within(term))
+        await within.enter_async_context(self._terms.within(term, [s.blob for _, s in shards]))
 
         async def work() -> tuple[ShardOutcome, ...]:
             async with within:
@@ -483,23 +479,29 @@ class Node:
 
     async def holders(self, blobs: Sequence[BlobId]) -> list[tuple[DriveId, bytes]]:
         """Return (drive, concatenated shard keys) pairs for the shards of the given blobs."""
+        return await self.holders_on(dict.fromkeys(self._drives, blobs))
+
+    async def holders_on(
+        self, blobs: Mapping[DriveId, Sequence[BlobId]]
+    ) -> list[tuple[DriveId, bytes]]:
+        """Like `holders`, but look for each blob only on the drives under which it is listed."""
         holders: list[tuple[DriveId, bytes]] = []
-        sorted_blobs = sorted(set(blobs))
-        for start in range(0, len(sorted_blobs), LOOKUP_BLOBS_MAX):
-            page = frozenset(sorted_blobs[start : start + LOOKUP_BLOBS_MAX])
-            bounds = encode_shard_key_bounds(page)
-            for drive in list(self._drives.values()):
+        for drive_id, wanted in blobs.items():
+            sorted_blobs = sorted(set(wanted))
+            for start in range(0, len(sorted_blobs), LOOKUP_BLOBS_MAX):
+                if (drive := self._drives.get(drive_id)) is None:
+                    break
                 began = self._clock.monotonic()
-                try:
-                    if len(page) < LOOKUP_BLOBS_MIN:
-                        rows = [row for blob in page for row in drive.index.find_blob(blob)]
-                        holders.append((drive.id, b"".join([key for key, _ in rows])))
-                        continue
-                    holders.append((drive.id, await drive.lookup.keys(page, bounds)))
-                except IndexDamaged as error:
-                    drive.health.handle_index_damage(error)
-                await self.yielding.pause(began)
+                page = sorted_blobs[start : start + LOOKUP_BLOBS_MAX]
+                holders.append((drive_id, await keys_of_blobs(drive, page)))
+                if len(page) >= LOOKUP_BLOBS_MIN:
+                    await self.yielding.pause(began)
         return holders
+
+    async def shard_keys(self, start: bytes, end: bytes, limit: int) -> list[DriveKeys]:
+        return await asyncio.gather(
+            *[keys_between(drive, start, end, limit) for drive in self._drives.values()]
+        )
 
     def _locate_inline(self, blob: BlobId) -> tuple[ShardInfo, ...]:
         infos: list[ShardInfo] = []

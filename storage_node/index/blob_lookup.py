@@ -35,6 +35,10 @@ _AFTER = """
 SELECT count(*), group_concat(hex(key) || hex(entry), '')
 FROM (SELECT key, entry FROM shards WHERE key > ? ORDER BY key LIMIT ?)
 """
+_BETWEEN = """
+SELECT count(*), group_concat(iif(length(entry) = 28, hex(key), ''), '')
+FROM (SELECT key, entry FROM shards WHERE key >= ? AND key < ? ORDER BY key LIMIT ?)
+"""
 _BY_SUFFIX = """
 SELECT count(*), group_concat(hex(key) || hex(entry), '')
 FROM (SELECT key, entry FROM shards WHERE substr(key, 17 - ?2, ?2) = ?1)
@@ -45,6 +49,15 @@ IndexRows = list[tuple[bytes, bytes]]
 
 def encode_shard_key_bounds(blobs: Collection[bytes]) -> bytes:
     return b"".join([blob + b"\x00" + blob + b"\xff" for blob in sorted(blobs)])
+
+
+def _apply_changes(keys: bytes, changes: dict[bytes, bytes]) -> bytes:
+    """Add and remove the changed keys in a concatenation of sorted keys."""
+    if not changes:
+        return keys
+    key_set = {keys[at : at + KEY_SIZE_BYTES] for at in range(0, len(keys), KEY_SIZE_BYTES)}
+    key_set.difference_update(changes)
+    return b"".join(sorted([*key_set, *(key for key, entry in changes.items() if entry)]))
 
 
 class BlobLookup:
@@ -85,11 +98,25 @@ class BlobLookup:
             keys = await self._offload(
                 lambda: self._query_concatenated_rows(_KEYS, KEY_SIZE_BYTES, bounds, len(bounds))
             )
-        if not recent:
-            return keys
-        key_set = {keys[at : at + KEY_SIZE_BYTES] for at in range(0, len(keys), KEY_SIZE_BYTES)}
-        key_set.difference_update(recent)
-        return b"".join(sorted([*key_set, *(key for key, entry in recent.items() if entry)]))
+        return _apply_changes(keys, recent)
+
+    async def keys_between(self, start: bytes, end: bytes, limit: int) -> tuple[bytes, bytes]:
+        """Return the concatenated keys of about `limit` shards with blob ids in [start, end).
+
+        Also returns the id below which the result is complete. Raises IndexDamaged.
+        """
+        async with self._lock:
+            recent = self._index.unwritten_changes_between(start, end)  # first, as in `find`
+            keys = await self._offload(
+                lambda: self._query_concatenated_rows(_BETWEEN, KEY_SIZE_BYTES, start, end, limit)
+            )
+        if len(keys) < limit * KEY_SIZE_BYTES:
+            return _apply_changes(keys, recent), end
+        # The last blob may have more shards on this drive, so it is left for the next call.
+        end = keys[-KEY_SIZE_BYTES:-1]
+        while keys[-KEY_SIZE_BYTES:-1] == end:
+            keys = keys[:-KEY_SIZE_BYTES]
+        return _apply_changes(keys, {key: e for key, e in recent.items() if key < end}), end
 
     async def list_after(self, key: bytes, limit: int) -> IndexRows:
         """Return the written-back (key, entry) pairs after `key`. Raises IndexDamaged."""

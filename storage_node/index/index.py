@@ -290,6 +290,15 @@ class ShardIndex:
             if key[:-1] in blobs
         }
 
+    def unwritten_changes_between(self, start: bytes, end: bytes) -> dict[bytes, bytes]:
+        """Return the in-memory entries with keys in [start, end). Some may be `DELETED`."""
+        return {
+            key: entry
+            for changes in (self._flushing, self._recent)
+            for key, entry in changes.items()
+            if start <= key < end
+        }
+
     def list_after(self, key: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Return up to `limit` (key, entry) pairs after `key`, ignoring in-memory changes."""
         try:

@@ -1,6 +1,7 @@
 """The RPC client for a storage node."""
 
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Mapping, Sequence
 
 from placement.buffer import Buffer
 from placement.errors import OperatorError, PeerUnavailable, ProtocolError
@@ -8,16 +9,20 @@ from placement.ids import BlobId, DriveId
 from placement.rpc.client import Reply, RpcClient
 from placement.rpc.frames import ErrorCode, RemoteError
 from storage_node.interface import (
+    ALL_FIRST_BYTES,
     CommitShardRequest,
+    DriveKeys,
     DriveReport,
     GetShardRequest,
     NodeStats,
+    NodeTooOld,
     PutShardRequest,
     ShardHolder,
     ShardId,
     ShardInfo,
     ShardOutcome,
     StagedShard,
+    Superseded,
 )
 from storage_node.rpc import wire
 from storage_node.rpc.wire import MessageDecoder, NodeVerb
@@ -31,6 +36,7 @@ _read_located: MessageDecoder[list[list[wire.InfoTuple]]] = MessageDecoder(
     list[list[wire.InfoTuple]]
 )
 _read_holders: MessageDecoder[wire.HoldersResponse] = MessageDecoder(wire.HoldersResponse)
+_read_drive_keys: MessageDecoder[list[DriveKeys]] = MessageDecoder(list[DriveKeys])
 _read_stats: MessageDecoder[list[wire.InfoTuple | int]] = MessageDecoder(list[wire.InfoTuple | int])
 _read_shards: MessageDecoder[list[wire.ShardTuple]] = MessageDecoder(list[wire.ShardTuple])
 _read_reports: MessageDecoder[list[wire.DriveReportMessage]] = MessageDecoder(
@@ -47,12 +53,22 @@ SLOW_TIMEOUT_SECONDS = 120.0
 """The timeout for requests that may have to read or flush a lot of data."""
 
 
-_NEVER_BACKGROUND = frozenset({NodeVerb.REPORTS, NodeVerb.STATS, NodeVerb.ABORT})
-"""The requests that always have normal priority, because health checks depend on them."""
+_NEVER_BACKGROUND = frozenset(
+    {
+        NodeVerb.REPORTS,
+        NodeVerb.STATS,
+        NodeVerb.ABORT,
+        NodeVerb.BEGIN_TERM,
+        NodeVerb.BEGIN_RANGE_TERM,
+    }
+)
+"""The requests that always have normal priority, because other work waits for them."""
 
 
-class _UnknownVerb(PeerUnavailable):
-    """The node runs an earlier version that does not support the request."""
+_ERRORS: dict[int, type[PeerUnavailable]] = {
+    ErrorCode.UNKNOWN_VERB: NodeTooOld,
+    wire.NodeErrorCode.TERM_IS_OVER: Superseded,
+}
 
 
 class NodeClient:
@@ -85,7 +101,7 @@ class NodeClient:
                 background=background or (self.background and verb not in _NEVER_BACKGROUND),
             )
         except RemoteError as error:
-            kind = _UnknownVerb if error.code == ErrorCode.UNKNOWN_VERB else PeerUnavailable
+            kind = _ERRORS.get(error.code, PeerUnavailable)
             raise kind(f"the node rejected {verb.name}: {error.message}") from error
 
     async def put(
@@ -202,10 +218,25 @@ class NodeClient:
         """Return the drive and index of each blob's shards, using `locate` on older nodes."""
         try:
             reply = await self._call(NodeVerb.HOLDERS, wire.encode(list(blobs)))
-        except _UnknownVerb:
+        except NodeTooOld:
             located = await self.locate(blobs)
             return [[(info.drive, info.shard.index) for info in infos] for infos in located]
         return wire.holders_from_wire(_read_holders(reply.header), blobs)
+
+    async def holders_on(
+        self, blobs: Mapping[DriveId, Sequence[BlobId]]
+    ) -> Mapping[BlobId, Sequence[ShardHolder]]:
+        wanted = sorted({blob for some in blobs.values() for blob in some})
+        try:
+            reply = await self._call(NodeVerb.HOLDERS_ON, wire.encode(blobs))
+        except NodeTooOld:
+            return dict(zip(wanted, await self.holders(wanted), strict=True))
+        holders = wire.holders_from_wire(_read_holders(reply.header), wanted)
+        return dict(zip(wanted, holders, strict=True))
+
+    async def shard_keys(self, start: bytes, end: bytes, limit: int) -> Sequence[DriveKeys]:
+        reply = await self._call(NodeVerb.SHARD_KEYS, wire.encode((start, end, limit)))
+        return _read_drive_keys(reply.payload)
 
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
@@ -225,21 +256,19 @@ class NodeClient:
             outcomes += wire.decode_outcomes(reply.header, len(batch))
         return tuple(outcomes)
 
-    async def begin_term(self, term: int) -> None:
+    async def begin_term(self, term: int, first_bytes: range = ALL_FIRST_BYTES) -> None:
         """Announce a keeper's term.
 
-        An older node supports neither terms nor `delete_surplus`, and keeps surplus shards until it
-        is upgraded.
+        A node that knows no ranges gets the term for all blobs, so it may reject the deletes of
+        other range leaders. A node that knows no terms does not support `delete_surplus` either.
+        Both keep surplus shards until they are upgraded.
         """
         try:
-            await self._rpc.call(
-                NodeVerb.BEGIN_TERM, wire.encode(term), timeout_seconds=TIMEOUT_SECONDS
-            )
-        except RemoteError as error:
-            if error.code != ErrorCode.UNKNOWN_VERB:
-                raise PeerUnavailable(
-                    f"the node rejected the announcement of a new repair leader: {error.message}"
-                ) from error
+            message = wire.encode((term, first_bytes.start, first_bytes.stop))
+            await self._call(NodeVerb.BEGIN_RANGE_TERM, message)
+        except NodeTooOld:
+            with contextlib.suppress(NodeTooOld):
+                await self._call(NodeVerb.BEGIN_TERM, wire.encode(term))
 
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]

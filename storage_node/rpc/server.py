@@ -9,6 +9,7 @@ from placement.rpc.server import Connection, Handler, Request
 from storage_node.drive.committer import NodeBusy
 from storage_node.fencing import TermEnded
 from storage_node.interface import (
+    ALL_FIRST_BYTES,
     CommitShardRequest,
     GetShardRequest,
     ShardId,
@@ -26,6 +27,9 @@ _read_commit: MessageDecoder[wire.CommitMessage] = MessageDecoder(wire.CommitMes
 _read_abort: MessageDecoder[wire.AbortMessage] = MessageDecoder(wire.AbortMessage)
 _read_get: MessageDecoder[wire.GetMessage] = MessageDecoder(wire.GetMessage)
 _read_locate: MessageDecoder[wire.LocateMessage] = MessageDecoder(wire.LocateMessage)
+_read_holders_on: MessageDecoder[wire.HoldersOnMessage] = MessageDecoder(wire.HoldersOnMessage)
+_read_shard_keys: MessageDecoder[wire.ShardKeysMessage] = MessageDecoder(wire.ShardKeysMessage)
+_read_range_term: MessageDecoder[wire.RangeTermMessage] = MessageDecoder(wire.RangeTermMessage)
 _read_stat: MessageDecoder[wire.StatMessage] = MessageDecoder(wire.StatMessage)
 _read_delete: MessageDecoder[wire.DeleteMessage] = MessageDecoder(wire.DeleteMessage)
 _read_term: MessageDecoder[int] = MessageDecoder(int)
@@ -51,9 +55,12 @@ def build_node_rpc_handlers(node: Node) -> Mapping[int, Handler]:
         NodeVerb.GET: _with_error_frames(handlers.get),
         NodeVerb.LOCATE: _with_error_frames(handlers.locate),
         NodeVerb.HOLDERS: _with_error_frames(handlers.holders),
+        NodeVerb.HOLDERS_ON: _with_error_frames(handlers.holders_on),
+        NodeVerb.SHARD_KEYS: _with_error_frames(handlers.shard_keys),
         NodeVerb.STAT: _with_error_frames(handlers.stat),
         NodeVerb.DELETE: _with_error_frames(handlers.delete),
         NodeVerb.BEGIN_TERM: _with_error_frames(handlers.begin_term),
+        NodeVerb.BEGIN_RANGE_TERM: _with_error_frames(handlers.begin_range_term),
         NodeVerb.DELETE_SURPLUS: _with_error_frames(handlers.delete_surplus),
         NodeVerb.LIST: _with_error_frames(handlers.list),
         NodeVerb.REPORT_DAMAGE: _with_error_frames(handlers.report_damage),
@@ -157,6 +164,16 @@ class _NodeHandlers:
         blobs = [BlobId(blob) for blob in wire.require_batch_size(_read_locate(request.header))]
         request.reply(wire.encode(await self._node.holders(blobs)))
 
+    async def holders_on(self, request: Request) -> None:
+        blobs = _read_holders_on(request.header)
+        wire.require_batch_size([blob for wanted in blobs.values() for blob in wanted])
+        request.reply(wire.encode(await self._node.holders_on(blobs)))
+
+    async def shard_keys(self, request: Request) -> None:
+        # The keys are the payload, because those of many drives can exceed the size of a header.
+        listed = await self._node.shard_keys(*_read_shard_keys(request.header))
+        request.reply(wire.encode(None), [wire.encode(listed)])
+
     async def stat(self, request: Request) -> None:
         message, verify = _read_stat(request.header)
         results = await self._node.stat(_parse_shards(message), verify=verify)
@@ -168,6 +185,13 @@ class _NodeHandlers:
 
     async def begin_term(self, request: Request) -> None:
         await self._node.begin_term(_read_term(request.header))
+        request.reply(wire.encode_outcomes([]))
+
+    async def begin_range_term(self, request: Request) -> None:
+        term, start, end = _read_range_term(request.header)
+        if not 0 <= start <= end <= len(ALL_FIRST_BYTES):
+            raise ValueError("invalid range of blob ids")
+        await self._node.begin_term(term, range(start, end))
         request.reply(wire.encode_outcomes([]))
 
     async def delete_surplus(self, request: Request) -> None:

@@ -15,6 +15,7 @@ from placement.buffer import Buffer
 from placement.errors import ProtocolError
 from placement.ids import BlobId, DriveId
 from storage_node.interface import (
+    SHARD_KEY,
     DriveCondition,
     DriveReport,
     PutShardRequest,
@@ -58,6 +59,9 @@ class NodeVerb(IntEnum):
     ADOPT = 18
     """Served only by the nodes of a cluster (see `ops.processes.node.adoption`)."""
     HOLDERS = 19
+    HOLDERS_ON = 20
+    SHARD_KEYS = 21
+    BEGIN_RANGE_TERM = 22
 
 
 class NodeErrorCode(IntEnum):
@@ -80,6 +84,11 @@ AbortMessage = list[tuple[bytes, int]]
 GetMessage = list[tuple[bytes, bytes, int, int, int]]
 """A GET request: a list of (drive, blob, index, offset, length)."""
 LocateMessage = list[bytes]
+HoldersOnMessage = dict[DriveId, list[BlobId]]
+ShardKeysMessage = tuple[bytes, bytes, int]
+"""A SHARD_KEYS request: the start and the end of a range of blob ids, and the limit per drive."""
+RangeTermMessage = tuple[int, int, int]
+"""A BEGIN_RANGE_TERM request: the term, and the start and the end of a range of first bytes."""
 StatMessage = tuple[list[ShardTuple], bool]
 DeleteMessage = list[ShardTuple]
 DeleteSurplusMessage = tuple[int, list[ShardTuple]]
@@ -119,7 +128,6 @@ class DriveReportMessage(msgspec.Struct, array_like=True, gc=False):
 
 T = TypeVar("T")
 
-_KEY = struct.Struct("16sB")
 _encoder = msgspec.msgpack.Encoder()
 OUTCOMES = tuple(sorted(ShardOutcome, key=lambda outcome: outcome.value))
 _OUTCOME_BYTES = {outcome: outcome.value for outcome in ShardOutcome}
@@ -202,7 +210,7 @@ def holders_from_wire(
     try:
         for drive, keys in response:
             holder = DriveId(drive)
-            for blob, index in _KEY.iter_unpack(keys):
+            for blob, index in SHARD_KEY.iter_unpack(keys):
                 holders[blob].append((holder, index))
     except (KeyError, struct.error):
         raise ProtocolError("the response lists shards that were not requested") from None

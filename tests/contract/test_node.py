@@ -390,7 +390,7 @@ def test_older_node_keeps_surplus_shards(tmp_path: Path, kind: type[NodeClient])
         real = client._rpc.call
 
         async def call(verb: int, *arguments: Any, **options: Any) -> Reply:
-            unknown = verb in {NodeVerb.BEGIN_TERM, NodeVerb.DELETE_SURPLUS}
+            unknown = verb >= NodeVerb.BEGIN_TERM
             return await real(63 if unknown else verb, *arguments, **options)
 
         client._rpc.call = call  # type: ignore[method-assign, assignment]

@@ -18,6 +18,7 @@ from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
 from gateway.objects.manifest import parts_of
 from placement.cluster_map import MapDrive
+from placement.hashing import Placement
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
 from placement.metastore.pages import iter_pages_with_prefix
@@ -36,6 +37,8 @@ BLOBS_PER_CALL = 128
 """The number of blobs per request to a node. It is small, so that client requests are not
 delayed.
 """
+LOOKUPS_PER_CALL = 256
+"""The number of lookups of one blob on one drive per request to a node."""
 
 OnDamagedRecord = Callable[[KeyValue], None] | None
 """A callback for a record that cannot be decoded. With None, such a record aborts the scan."""
@@ -271,15 +274,58 @@ async def blobs_of(record: Record, objects: Objects) -> list[BlobRef]:
 
 
 async def locate_blobs(
-    refs: Sequence[BlobRef], nodes: Mapping[str, NodeInterface]
+    refs: Sequence[BlobRef], nodes: Mapping[str, NodeInterface], placement: Placement | None = None
 ) -> list[LocatedBlob]:
-    """Locate the shards of the blobs on all drives of all nodes. Raises PeerUnavailable."""
+    """Locate the shards of the blobs. Raises PeerUnavailable.
+
+    With a `placement`, the preferred drives are asked first, and all drives only about the blobs
+    that are not complete there. A surplus copy of a complete blob's shard is then not reported.
+    """
     # Sort the blobs, because neighboring ids are adjacent in the drives' indexes.
-    unique = dict(sorted({ref.blob: ref for ref in refs}.items()))
-    wanted = [BlobId(blob) for blob in unique]
-    names = sorted(nodes)
-    responses = await gather_all([_query_shard_holders(nodes[name], wanted) for name in names])
-    return merge_locations(tuple(unique.values()), dict(zip(names, responses, strict=True)))
+    unique = [ref for _, ref in sorted({ref.blob: ref for ref in refs}.items())]
+    nodes = dict(sorted(nodes.items()))
+    complete = [] if placement is None else await _find_complete_blobs(unique, nodes, placement)
+    done = {blob.ref.blob for blob in complete}
+    others = [ref for ref in unique if ref.blob not in done]
+    wanted = [BlobId(ref.blob) for ref in others]
+    responses = await gather_all([_query_shard_holders(node, wanted) for node in nodes.values()])
+    return complete + merge_locations(others, dict(zip(nodes, responses, strict=True)))
+
+
+async def _find_complete_blobs(
+    refs: Sequence[BlobRef], nodes: Mapping[str, NodeInterface], placement: Placement
+) -> list[LocatedBlob]:
+    """Return the blobs whose preferred drives each hold their shard, and no other."""
+    lookups: dict[str, list[tuple[DriveId, BlobId]]] = {name: [] for name in nodes}
+    preferred: list[tuple[BlobRef, Sequence[MapDrive]]] = []
+    for ref in refs:
+        blob = BlobId(ref.blob)
+        drives = placement.preferred_drives(placement.partition(blob), ref.k + ref.m)
+        if all(drive.node in nodes for drive in drives):
+            preferred.append((ref, drives))
+            for drive in drives:
+                lookups[drive.node].append((drive.drive_id, blob))
+    located = {ref.blob: LocatedBlob(ref, {}) for ref, _ in preferred}
+
+    async def look_up(name: str) -> None:
+        pairs = sorted(lookups[name])
+        for start in range(0, len(pairs), LOOKUPS_PER_CALL):
+            wanted: dict[DriveId, list[BlobId]] = {}
+            for drive, blob in pairs[start : start + LOOKUPS_PER_CALL]:
+                wanted.setdefault(drive, []).append(blob)
+            for blob, holders in (await nodes[name].holders_on(wanted)).items():
+                for drive, index in holders:
+                    held = located[blob].shards.setdefault(index, [])
+                    if (location := ShardLocation(name, drive)) not in held:
+                        held.append(location)
+
+    await gather_all(map(look_up, nodes))
+    return [
+        found
+        for ref, drives in preferred
+        if len((found := located[ref.blob]).shards) == len(drives)
+        and found.is_correctly_placed(drives)
+    ]
 
 
 async def _query_shard_holders(

@@ -210,7 +210,7 @@ def expired_terms_are_accepted(world: World) -> None:
     """Make nodes accept requests from any leadership term."""
 
     @asynccontextmanager
-    async def within(self: FencingTerms, term: int) -> AsyncIterator[None]:
+    async def within(self: FencingTerms, term: int, blobs: Any) -> AsyncIterator[None]:
         yield
 
     FencingTerms.within = within

@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -10,8 +10,11 @@ from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
 from storage_node.interface import (
+    ALL_FIRST_BYTES,
+    SHARD_KEY,
     CommitShardRequest,
     DriveCondition,
+    DriveKeys,
     DriveReport,
     GetShardRequest,
     PutShardRequest,
@@ -20,6 +23,7 @@ from storage_node.interface import (
     ShardInfo,
     ShardOutcome,
     StagedShard,
+    Superseded,
 )
 
 
@@ -60,7 +64,7 @@ class MemoryNode:
         self.drives = {drive: MemoryDrive(drive) for drive in drives}
         self.folder = folder
         self.down = False
-        self.term = 0
+        self.terms = [0] * len(ALL_FIRST_BYTES)
         self.staged: dict[int, tuple[DriveId, ShardId, bytearray]] = {}
         self.reported: list[tuple[DriveId, ShardId]] = []
         self.forgotten: set[tuple[DriveId, ShardId]] = set()
@@ -179,6 +183,29 @@ class MemoryNode:
         found = await self.locate(blobs)
         return [[(info.drive, info.shard.index) for info in infos] for infos in found]
 
+    async def holders_on(
+        self, blobs: Mapping[DriveId, Sequence[BlobId]]
+    ) -> Mapping[BlobId, Sequence[ShardHolder]]:
+        wanted = sorted({blob for some in blobs.values() for blob in some})
+        return {
+            blob: [(drive, index) for drive, index in holders if blob in blobs.get(drive, ())]
+            for blob, holders in zip(wanted, await self.holders(wanted), strict=True)
+        }
+
+    async def shard_keys(self, start: bytes, end: bytes, limit: int) -> Sequence[DriveKeys]:
+        self._called("shard_keys")
+        listed = []
+        for drive in self.drives.values():
+            if drive.fails in (None, ShardOutcome.DRIVE_FULL):
+                keys = sorted(
+                    SHARD_KEY.pack(s.blob, s.index) for s in drive.shards if start <= s.blob < end
+                )
+                until = keys[limit][:-1] if len(keys) > limit else end
+                listed.append(
+                    DriveKeys(drive.drive_id, b"".join(key for key in keys if key < until), until)
+                )
+        return listed
+
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
     ) -> tuple[ShardInfo | ShardOutcome, ...]:
@@ -202,15 +229,16 @@ class MemoryNode:
             for drive, shard in shards
         )
 
-    async def begin_term(self, term: int) -> None:
+    async def begin_term(self, term: int, first_bytes: range = ALL_FIRST_BYTES) -> None:
         self._called("begin_term")
-        self.term = max(self.term, term)
+        for byte in first_bytes:
+            self.terms[byte] = max(self.terms[byte], term)
 
     async def delete_surplus(
         self, term: int, shards: Sequence[tuple[DriveId, ShardId]]
     ) -> tuple[ShardOutcome, ...]:
-        if term < self.term:
-            raise PeerUnavailable("another term has begun")
+        if any(term < self.terms[shard.blob[0]] for _, shard in shards):
+            raise Superseded("another term has begun")
         return await self.delete(shards)
 
     async def list(

@@ -356,7 +356,7 @@ def test_former_leader_deletes_no_shard_of_a_blob_in_use() -> None:
 def test_nodes_are_fenced_with_the_term_before_they_are_scanned() -> None:
     async def scenario(cluster: Cluster) -> None:
         await cluster.repair.work()
-        assert cluster.node.term == 7
+        assert set(cluster.node.terms) == {7}
         assert cluster.node.calls.index("begin_term") < cluster.node.calls.index("locate")
         assert cluster.node.calls.count("begin_term") == 1
         cluster.repair.progress.due = True
