@@ -317,8 +317,7 @@ class GroupCommit:
                 fail_promise(txn.promise, AttachedShardsLost(_SHARD_NOT_STORED))
         self._stage = _IDLE
         self._queue.put_back(retries)
-        if self._roll_back_batch(batch):
-            self._schedule_batch()
+        self._roll_back_batch(batch)
 
     def _reject(self, batch: CommitBatch, error: BaseException) -> None:
         """Undo a batch that SQLite did not accept, and fail all its transactions."""
@@ -333,17 +332,18 @@ class GroupCommit:
         self._queue.release_attached_shards(batch.txns)
         for txn in batch.txns:
             fail_promise(txn.promise, kind(f"not applied: {error}"))
-        if self._roll_back_batch(batch) and self._queue.waiting:
-            self._schedule_batch()
+        self._roll_back_batch(batch)
 
-    def _roll_back_batch(self, batch: CommitBatch) -> bool:
-        """Roll a batch back, and return whether the store is still usable."""
+    def _roll_back_batch(self, batch: CommitBatch) -> None:
+        """Roll a batch back. Then start the next one, or fail the queue if the store has stopped."""
         try:
             self._state.discard(batch)
         except sqlite3.Error as error:
             self._stop(f"cannot roll back: {error}")
-            return False
-        return True
+        if self._stop_reason is not None:
+            self._fail_queued(self._stop_reason)
+        elif self._queue.waiting:
+            self._schedule_batch()
 
     def _stop(self, reason: str) -> None:
         """Fail all queued transactions and watches, and reject future writes."""
@@ -351,10 +351,13 @@ class GroupCommit:
             return
         self._stop_reason = reason
         self.broken.set()
+        self._fail_queued(reason)
+        self._state.watches.fail(MetastoreUnavailable(reason))
+
+    def _fail_queued(self, reason: str) -> None:
         waiting, self._queue.waiting = self._queue.waiting, []
         for txn in waiting:
             fail_promise(txn.promise, MetastoreUnavailable(reason))
-        self._state.watches.fail(MetastoreUnavailable(reason))
 
     # -- The log on the drives --
 
@@ -409,9 +412,8 @@ class GroupCommit:
             return None, []
 
         if self._log_writer.mode is CommitDurabilityMode.BEHIND:
-            await self._run_in_batch(
-                trim
-            )  # even the count must wait: a thread may be using the connection
+            # Even the count must wait for a batch, because a thread may be using the connection.
+            await self._run_in_batch(trim)
 
 
 async def poll_while(condition: Callable[[], bool]) -> None:

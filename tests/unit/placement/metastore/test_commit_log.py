@@ -5,6 +5,7 @@ import sqlite3
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -13,6 +14,7 @@ import pytest
 from placement.errors import MetastoreUnavailable
 from placement.metastore.commit_log import (
     AttachedShards,
+    AttachedShardsLost,
     LogDamaged,
     LogRecord,
     TermId,
@@ -252,6 +254,44 @@ def test_full_disk_does_not_stop_the_store_when_drives_return(tmp_path: Path) ->
         owner._database.log_state._connection, owner._log_writer._retry_at = real, 0.0
         await owner.txn(Txn((), (DeleteRange(b"l"), Put(b"m", b""))))
         assert not list(owner._database.log_state.read_backlog())
+        await owner.close()
+
+    asyncio.run(scenario())
+
+
+def test_batch_that_is_undone_after_the_store_stopped_is_rejected(tmp_path: Path) -> None:
+    class SlowLog(RecordingLog):
+        """A log whose drives respond when the test says so."""
+
+        def append(
+            self,
+            record: LogRecord | None,
+            cargo: Sequence[AttachedShards],
+            done: Callable[[bool], None],
+            **_: bool,
+        ) -> None:
+            if cargo:
+                responses.put_nowait(done)
+            else:
+                super().append(record, cargo, done)
+
+    responses: asyncio.Queue[Callable[[bool], None]] = asyncio.Queue()
+
+    async def scenario() -> None:
+        owner = SqliteOwner(str(tmp_path / "m"), SystemClock())
+        await owner.use_log(SlowLog(), TermId(1, 5))
+        with_shards = asyncio.get_running_loop().create_future()
+        lost = SimpleNamespace(blob=b"b" * 16, size_bytes=1, is_stored=False)
+        owner.submit_to(Txn((), (Put(b"a", b""),)), with_shards, lost)
+        without_shards = owner.submit(Txn((), (Put(b"b", b""),)))
+        respond = await responses.get()
+        (tmp_path / "m").unlink()
+        owner.stop_if_damaged()
+        respond(True)
+        with pytest.raises(AttachedShardsLost):
+            await with_shards
+        with pytest.raises(MetastoreUnavailable, match="damaged"):
+            await asyncio.wait_for(without_shards, 2)
         await owner.close()
 
     asyncio.run(scenario())
