@@ -40,17 +40,20 @@ async def add_user(caller: MinioCaller, request: MinioAdminRequest) -> None:
             IamErrorCode.ENTITY_ALREADY_EXISTS,
             f"User {user.record.name} already exists. User names must differ in more than case.",
         )
-    elif name in user.record.access_keys:
+    if user is not None and name in user.record.access_keys:
         await caller.require_permission("CreateAccessKey", UserName=name)
-        await caller.run_action("DeleteAccessKey", UserName=name, AccessKeyId=name)
-    try:
-        await caller.run_action(
-            "CreateAccessKey", UserName=name, AccessKeyId=name, SecretAccessKey=secret
-        )
-    except IamError:
-        if user is None:
-            await caller.run_action("DeleteUser", UserName=name)
-        raise
+        await caller.require_permission("DeleteAccessKey", UserName=name, AccessKeyId=name)
+        key = grants.ImportedKey(name, secret)
+        await grants.replace_access_key(caller.identities, caller.account_id, name, key)
+    else:
+        try:
+            await caller.run_action(
+                "CreateAccessKey", UserName=name, AccessKeyId=name, SecretAccessKey=secret
+            )
+        except IamError:
+            if user is None:
+                await caller.run_action("DeleteUser", UserName=name)
+            raise
     await attach_or_detach_policies(
         caller, USER, name, split_policy_names(body.get("policy")), attaches=True
     )

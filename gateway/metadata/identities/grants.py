@@ -325,6 +325,25 @@ async def _find_existing_key(
     return NewAccessKey(record, given.secret, owner.name)
 
 
+async def replace_access_key(
+    identities: Identities, account_id: str, user: str, given: ImportedKey
+) -> None:
+    """Atomically replace a user's access key with one that has the same ID and a new secret.
+
+    The new key is active and never expires. Raises IamError.
+    """
+    for _ in range(_TRIES):
+        owner = await find_key_holder(identities, account_id, user)
+        _require_held_key(owner, given.access_key)
+        write = identities.credentials.put_access_key(
+            given.access_key, account_id, given.secret, owner.user_id
+        )
+        txn = Txn((key_unchanged_condition(owner.key, owner.mod_revision),), (write,))
+        if (await identities.transactions.run(txn)).succeeded:
+            return
+    raise TooMuchContention("the access keys are being changed by other requests; try again")
+
+
 async def set_access_key_active(
     identities: Identities, account_id: str, user: str | None, access_key: str, active: bool
 ) -> None:
