@@ -68,8 +68,8 @@ class MapStore:
         """Apply `edit` to the current map, retrying after concurrent changes, and return the new
         map.
 
-        Raises whatever `edit` raises, and OperationFailed if the retries run out, as they do if
-        `compares` fail.
+        Raises whatever `edit` raises, and OperationFailed if one of `compares` fails or the retries
+        run out.
         """
         for _ in range(ATTEMPTS_MAX):
             cluster_map, revision = await self.current()
@@ -80,6 +80,11 @@ class MapStore:
             new = edit(cluster_map)
             if await self.replace(new, revision, compares):
                 return new
+            if compares and (await self.current())[1] == revision:
+                raise OperationFailed(
+                    "the cluster map was not changed: a condition of the change no longer holds",
+                    "map_condition_failed",
+                )
         raise OperationFailed(
             "the cluster map keeps changing concurrently: try again", "map_contended"
         )

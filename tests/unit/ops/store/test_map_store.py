@@ -1,13 +1,16 @@
-"""A map change is applied exactly once even if its response is lost."""
+"""Changes of the cluster map: lost responses and failed conditions."""
 
 import asyncio
 
+import pytest
+
+from ops.errors import OperationFailed
 from ops.store.map_store import MapStore
 from placement.cluster_map import PARTITIONS_DEFAULT
 from placement.errors import OutcomeUnknown
 from placement.ids import DriveId
 from placement.map_changes import add_drives, first_map
-from placement.metastore.interface import Txn, TxnResult
+from placement.metastore.interface import Txn, TxnResult, key_unchanged_condition
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
 from tests.support.doubles.membership import drive
@@ -44,5 +47,21 @@ def test_change_that_commits_late_is_applied_once() -> None:
         assert len(changed.drives) == 2
         now, _ = await maps.current()
         assert now == changed
+
+    asyncio.run(scenario())
+
+
+def test_failed_condition_of_the_caller_is_not_reported_as_contention() -> None:
+    async def scenario() -> None:
+        maps = MapStore(MemoryMetastore(SystemClock()))
+        first = first_map([drive()], None, PARTITIONS_DEFAULT)
+        assert await maps.replace(first, 0)
+        other = drive(drive_id=DriveId(b"e" * 16))
+        with pytest.raises(OperationFailed) as raised:
+            await maps.change(
+                lambda now: add_drives(now, [other]), [key_unchanged_condition(b"leader", 7)]
+            )
+        assert raised.value.code == "map_condition_failed"
+        assert (await maps.current())[0] == first
 
     asyncio.run(scenario())
