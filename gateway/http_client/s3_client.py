@@ -5,7 +5,6 @@ import contextlib
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
@@ -22,6 +21,7 @@ from gateway.http_client.client import (
 from gateway.s3.headers import is_header_name, is_header_value
 from gateway.s3.signature import UNSIGNED_PAYLOAD
 from gateway.s3.signing import SigningCredentials, authorization_header, presign_target
+from gateway.s3.sigv4 import format_sigv4_timestamp
 from placement.buffer import Buffer
 from placement.runtime.clock import Clock
 
@@ -304,4 +304,4 @@ def _target(bucket: str, key: str, query: Sequence[tuple[str, str]]) -> str:
 
 
 def _timestamp(clock: Clock) -> str:
-    return datetime.fromtimestamp(clock.now_ns() // 10**9, UTC).strftime("%Y%m%dT%H%M%SZ")
+    return format_sigv4_timestamp(clock.now_ns() // 10**9)

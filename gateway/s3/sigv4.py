@@ -555,10 +555,11 @@ def _parse_request_time(headers: dict[str, str]) -> tuple[str, int]:
     seconds = parse_http_date(text)
     if seconds is None:
         raise S3Error(ErrorCode.DATE_MISSING)
-    return _format_timestamp(seconds), seconds
+    return format_sigv4_timestamp(seconds), seconds
 
 
-def _format_timestamp(seconds: int) -> str:
+def format_sigv4_timestamp(seconds: int) -> str:
+    """Format a Unix time as the value of `x-amz-date`."""
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y%m%dT%H%M%SZ")
 
 

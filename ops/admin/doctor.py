@@ -41,6 +41,8 @@ class DoctorReport(msgspec.Struct, frozen=True):
 
     findings: list[Finding]
     now_seconds: float
+    etcd_version: str | None = None
+    """Empty if there is no etcd or it does not respond. Earlier releases omit the field."""
 
 
 class FilesystemInfo(msgspec.Struct, frozen=True, kw_only=True):

@@ -60,6 +60,12 @@ def test_drive_add_requires_either_drives_or_all() -> None:
         assert "name the drives to add, or use --all" in result.stderr
 
 
+def test_drive_add_all_is_a_usage_error_under_serve(store: StoreProcess) -> None:
+    result = store.run_admin("drive", "add", "--all")
+    assert result.exit_code == 2
+    assert "--all is for clusters" in result.stderr
+
+
 def test_local_store_is_found_by_its_directory(store: StoreProcess) -> None:
     """The store's admin port is not the default, 9001."""
     result = CliRunner().invoke(admin, ["status", "--dir", str(store.directory), "--json"])

@@ -22,9 +22,9 @@ async def get_status(backend: Backend) -> StatusResponse:
 @router.get("/doctor")
 async def run_doctor(backend: Backend) -> DoctorReport:
     """Run the checks of `ostraka admin doctor`."""
-    return DoctorReport(
-        run_checks(await backend.measure_doctor_inputs()), backend.clients.clock.now_ns() / 1e9
-    )
+    inputs = await backend.measure_doctor_inputs()
+    now_seconds = backend.clients.clock.now_ns() / 1e9
+    return DoctorReport(run_checks(inputs), now_seconds, inputs.etcd_version)
 
 
 @router.get("/history")

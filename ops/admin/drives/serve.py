@@ -103,10 +103,10 @@ class ServeDriveService(DriveService):
     ) -> MapChangePlan:
         """Add a new drive, or put a draining or out drive back into use."""
         if len(names) != 1:
-            raise MapChangeError(
-                "name one drive by the directory where it is mounted (--all is for clusters)",
-                "one_drive_required",
-            )
+            remedy = "name one drive by the directory where it is mounted"
+            if not names:
+                raise MapChangeError(f"--all is for clusters: {remedy}", "all_requires_cluster")
+            raise MapChangeError(remedy, "one_drive_required")
         (path,) = names
         in_map = [drive for drive in drives if drive.slot is not None]
         if drive := await asyncio.to_thread(_find_by_id_or_path, in_map, path):

@@ -7,13 +7,13 @@ import os
 import ssl
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 from gateway.http_client.client import USER_AGENT
 from gateway.s3.signing import SigningCredentials, authorization_header
+from gateway.s3.sigv4 import format_sigv4_timestamp
 from ops.cli.admin.cluster_gateway import read_root_credentials, selected_cluster
 from ops.config.credentials import Credentials, credentials_from_environment
 from ops.config.errors import ConfigError
@@ -35,6 +35,10 @@ _NO_BACKUPS = (
 
 class AdminRequestError(Exception):
     """The admin port rejected a request or could not be reached."""
+
+    def __init__(self, message: str, code: str = "") -> None:
+        super().__init__(message)
+        self.code = code
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,11 +143,11 @@ def call(
     if status == 404 and path == _BACKUP_PATH and b'"detail"' in content:
         raise AdminRequestError(f"{url} {_NO_BACKUPS}")
     if status >= 300:
-        raise AdminRequestError(_error_text(status, content))
+        raise _response_error(status, content)
     try:
         return json.loads(content) if content else None
     except ValueError:  # a page of a proxy or of another program
-        raise AdminRequestError(_error_text(status, content)) from None
+        raise _response_error(status, content) from None
 
 
 def _send_with_tls_fallback(
@@ -204,23 +208,27 @@ def _connection_refused_text(admin: AdminAddress) -> str:
     return f"{admin.url} cannot be reached: nothing listens there; name the admin port with --url"
 
 
-def _error_text(status: int, content: bytes) -> str:
-    """Return the message for a response that is an error, or is not from an admin port."""
+def _response_error(status: int, content: bytes) -> AdminRequestError:
+    """Return the exception for a response that is an error, or is not from an admin port."""
     if content.startswith(b"<"):
-        return f"no admin port answers there: --url names another port ({status})"
+        return AdminRequestError(
+            f"no admin port answers there: --url names another port ({status})"
+        )
     try:
         response = json.loads(content)
     except ValueError:
         response = {}
     match response:
         case {"detail": [*faults]}:  # omit the rejected values, which may be secrets
-            return "; ".join(f"{fault['loc'][-1]}: {fault['msg']}" for fault in faults)
+            return AdminRequestError(
+                "; ".join(f"{fault['loc'][-1]}: {fault['msg']}" for fault in faults)
+            )
         case {"code": code, "message": message} if "detail" not in response:
-            return f"{code}: {message}"
+            return AdminRequestError(f"{code}: {message}", str(response.get("reason", "")))
     if status in (307, 404):
-        return "nothing with that name exists"
-    return f"the admin port responded with status {status}"
+        return AdminRequestError("nothing with that name exists")
+    return AdminRequestError(f"the admin port responded with status {status}")
 
 
 def signature_timestamp() -> str:
-    return datetime.fromtimestamp(SystemClock().now_ms() / 1000, UTC).strftime("%Y%m%dT%H%M%SZ")
+    return format_sigv4_timestamp(SystemClock().now_ms() // 1000)

@@ -29,18 +29,21 @@ def doctor(options: AdminOptions) -> None:
     if abs(ahead) > CLOCK_SECONDS_MAX:
         sentence = f"this machine's clock and the store's are {abs(ahead):.0f} s apart"
         findings.append(Finding("clocks", sentence, "sizing.md"))
-    _print_findings(findings, CHECKS, as_json=options.as_json)
+    _print_findings(findings, CHECKS, as_json=options.as_json, has_etcd=report.etcd_version != "")
     if findings:
         raise typer.Exit(1)
 
 
-def _print_findings(findings: list[Finding], checks: Sequence[str], *, as_json: bool) -> None:
+def _print_findings(
+    findings: list[Finding], checks: Sequence[str], *, as_json: bool, has_etcd: bool = True
+) -> None:
     if as_json:
         print_json(findings)
         return
     for check in dict.fromkeys((*checks, *(finding.check for finding in findings))):
         found = [finding for finding in findings if finding.check == check]
-        typer.echo(f"{check}: {'needs attention' if found else 'fine'}")
+        label = "metadata" if check == "etcd" and not has_etcd else check
+        typer.echo(f"{label}: {'needs attention' if found else 'fine'}")
         for finding in found:
             typer.echo(escape_unprintable(f"  {finding.sentence}"))
             typer.echo(f"    see {runbook_path(finding.runbook)}")

@@ -66,7 +66,8 @@ class AdminOptions:
         except ConfigError as error:
             raise exit_with_error(error) from None
         except AdminRequestError as error:
-            raise exit_with_error(error, status=1) from None
+            is_usage_error = error.code == "all_requires_cluster"
+            raise exit_with_error(error, status=2 if is_usage_error else 1) from None
 
     def request(
         self,

@@ -154,7 +154,8 @@ def _job_lines(response: StatusResponse, now_seconds: float) -> Iterator[str]:
             f" disk. To clear this note, remove {former.path}"
         )
     if repair.rebuilt_shards:
-        yield f"{repair.rebuilt_shards:,} shards were damaged or missing, and have been rebuilt"
+        was, has = ("was", "has") if repair.rebuilt_shards == 1 else ("were", "have")
+        yield f"{_count(repair.rebuilt_shards, 'shard')} {was} damaged or missing, and {has} been rebuilt"
     if jobs.sweep and jobs.sweep.disputed:
         yield f"shards of {', '.join(jobs.sweep.disputed)} name different owners: none of them is deleted"
     if response.moving:
@@ -191,6 +192,10 @@ def _drive_table(drives: Sequence[DriveStatus], now_seconds: float) -> Table:
     return table
 
 
+def _count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
 def _format_time_ago(then_seconds: float, now_seconds: float) -> str:
     return f"{duration_text(max(now_seconds - then_seconds, 0))} ago"
 
@@ -198,7 +203,7 @@ def _format_time_ago(then_seconds: float, now_seconds: float) -> str:
 def blob_tolerance_line(stored: RedundancyCount, now_seconds: float) -> str:
     """Describe the stored blobs by the number of drives that they can still lose, worst first."""
     amounts = "; ".join(
-        f"{'unreadable now' if left == 'lost' else left}: {amount.blobs:,} blobs, {amount.bytes / 1e6:,.1f} MB"
+        f"{'unreadable now' if left == 'lost' else left}: {_count(amount.blobs, 'blob')}, {amount.bytes / 1e6:,.1f} MB"
         for left, amount in stored.by_tolerance.items()
         if amount.blobs
     )
@@ -210,7 +215,8 @@ def _damaged_line(damaged: DamagedRecordsStatus) -> str:
     unnamed = damaged.count - len(damaged.keys)
     more = f" and {unnamed} more" if unnamed > 0 else ""
     return (
-        f"{damaged.count} metadata records are damaged and could not be repaired:"
+        f"{_count(damaged.count, 'metadata record')} {'is' if damaged.count == 1 else 'are'}"
+        " damaged and could not be repaired:"
         f" {'; '.join(damaged.keys)}{more}; upload these objects again, or delete them"
     )
 
@@ -240,7 +246,7 @@ def shard_moves_line(drives: Sequence[DriveStatus], waits_for: Collection[str]) 
     offline = [drive.path for drive in drives if drive.id in waits_for]
     line = "shards are moving to their new drives after the last change"
     if left := sum(drive.shards for drive in drives if drive.map_state == "draining"):
-        line += f", {left:,} are still on drives that are draining"
+        line += f", {left:,} {'is' if left == 1 else 'are'} still on drives that are draining"
     if offline:
         line += f"; the moves cannot finish while these drives are offline: {', '.join(offline)}"
     return line
@@ -254,7 +260,7 @@ def state_text(drive: DriveStatus) -> str:
 def scrub_line(scrub: ScrubStatus) -> str:
     share = scrub.partition / max(scrub.partitions, 1)
     return (
-        f"scrub: pass {scrub.number} at {share:.0%}, {scrub.shards} shards verified,"
+        f"scrub: pass {scrub.number} at {share:.0%}, {_count(scrub.shards, 'shard')} verified,"
         f" {scrub.damaged} damaged, {scrub.different} of {scrub.decoded} decoded"
         f" blobs differ, oldest check {scrub.oldest_age_seconds / 86400:.1f} days ago"
     )

@@ -234,7 +234,7 @@ def test_gauges_show_counts_and_map_but_nothing_before_the_first_count() -> None
         ),
         (
             {"lost": (1, 10), "0": (0, 0), "1": (2, 2_000_000), "2": (0, 0)},
-            "stored by tolerance: unreadable now: 1 blobs, 0.0 MB; 1: 2 blobs, 2.0 MB (counted 90 seconds ago)",
+            "stored by tolerance: unreadable now: 1 blob, 0.0 MB; 1: 2 blobs, 2.0 MB (counted 90 seconds ago)",
         ),
         ({"lost": (0, 0), "0": (0, 0)}, "stored by tolerance: nothing (counted 90 seconds ago)"),
     ],
