@@ -12,7 +12,6 @@ from collections.abc import Iterable
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.fair_shares import fair_shares
 from placement.hashing import Placement, takes_writes
-from placement.ids import Partition
 
 TOLERANCE_NEW = 0.025
 """Allowed relative deviation from a drive's fair share when the whole map is balanced."""
@@ -52,9 +51,8 @@ def measure_imbalance(cluster: ClusterMap) -> tuple[float, float]:
     """Return the largest relative deviations above and below a drive's fair share."""
     drives = [drive for drive in cluster.drives if takes_writes(drive)]
     width, count = cluster.scheme.width, cluster.partition_count
-    placement, counts = Placement(cluster), Counter[int]()
-    for partition in map(Partition, range(count)):
-        counts.update([drive.slot for drive in placement.write_order_of(partition)[:width]])
+    rows = Placement(cluster).leading_drives(width)
+    counts = Counter([drive.slot for row in rows for drive in row])
     shares = fair_shares(drives, width)
     deviations = [counts[d.slot] / (s * count) - 1 for d, s in zip(drives, shares, strict=True)]
     return max(deviations, default=0.0), -min(deviations, default=0.0)

@@ -11,10 +11,10 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from placement import partition_tables
 from placement.cluster_map import MapDrive
 from placement.fair_shares import fair_shares
-from placement.hashing import HASH_DOMAIN, SPREAD_MAX, DriveRanking
+from placement.hashing import BLOCK_DRAWS, DriveRanking
+from placement.partition_tables import BulkRanking, Floats
 
 ROUNDS_MAX, ROUNDS_MIN = 24, 4
 DRAWS_MAX = 1 << 31
@@ -28,7 +28,6 @@ WEIGHT_FACTOR_MAX = 16.0
 failure domains prevent a drive from getting its share."""
 ADJUSTMENT_THRESHOLD = 0.8
 """A drive whose deviation is below this fraction of the tolerance is not adjusted."""
-_ROWS = 256
 _CACHED_DRAWS_MAX = 1 << 25
 """The most hash values cached between tuning rounds (256 MiB). Larger maps recompute them."""
 
@@ -44,7 +43,7 @@ def tune_effective_weights(
     `tolerance` or one partition. `width` is the number of shards per blob. If the goal cannot be
     met, return the best weights found.
     """
-    simulation = _PlacementSimulation(DriveRanking(drives), width, partitions)
+    simulation = _PlacementSimulation(DriveRanking(drives).bulk, width, partitions)
     drives = simulation.ranking.drives
     wanted = np.array(fair_shares(drives, width)) * partitions
     tolerated = np.maximum(tolerance * wanted, 1.0)
@@ -79,81 +78,22 @@ def _probability(count: NDArray[np.float64], total: int) -> NDArray[np.float64]:
 class _PlacementSimulation:
     """Simulates the placement of all partitions under candidate effective weights."""
 
-    def __init__(self, ranking: DriveRanking, width: int, partitions: int) -> None:
+    def __init__(self, ranking: BulkRanking, width: int, partitions: int) -> None:
         self.ranking = ranking
         self._width = width
         self._partitions = partitions
-        self._slots = [drive.slot for drive in ranking.drives]
-        self._hosts = _HostRanking(ranking) if _uses_distinct_hosts(ranking, width) else None
         is_cached = partitions * len(ranking.drives) <= _CACHED_DRAWS_MAX
         self._draws = list(self._generate_draws()) if is_cached else None
 
     def count_partitions(self, effective_weights: _Weights) -> NDArray[np.float64]:
         """Return how many partitions each drive would hold with these effective weights."""
-        counts = np.zeros(len(self._slots), dtype=np.int64)
+        counts = np.zeros(len(self.ranking.drives), dtype=np.int64)
         for draws in self._draws if self._draws is not None else self._generate_draws():
-            counts += np.bincount(
-                self._choose_drives(draws / effective_weights).ravel(), minlength=len(counts)
-            )
+            columns, _ = self.ranking.leading_columns(draws / effective_weights, self._width)
+            counts += np.bincount(columns.ravel(), minlength=len(counts))
         return counts.astype(np.float64)
 
-    def _generate_draws(self) -> Iterator[partition_tables.Floats]:
-        for start in range(0, self._partitions, _ROWS):
-            rows = range(start, min(start + _ROWS, self._partitions))
-            yield partition_tables.exponential_draws(HASH_DOMAIN, rows, self._slots)
-
-    def _choose_drives(self, draws: partition_tables.Floats) -> NDArray[np.int64]:
-        if self._hosts is not None:
-            return self._hosts.choose_drives(draws, self._width)
-        order, _ = partition_tables.rank_draws(draws)
-        ranking = self.ranking
-        if not ranking.is_flat:
-            order = partition_tables.spread_over_zones_and_hosts(
-                order, ranking.zones, ranking.hosts, SPREAD_MAX
-            )
-        return order[:, : self._width].astype(np.int64)
-
-
-def _uses_distinct_hosts(ranking: DriveRanking, width: int) -> bool:
-    """Return whether the first `width` drives are always on different hosts, so that ranking hosts
-    by their best drive is enough."""
-    zones, count = ranking.zones, len(ranking.drives)
-    if len(set(ranking.hosts)) == count:
-        return False  # With one drive per host, ranking hosts saves nothing.
-    drives_of = np.bincount(zones)
-    hosts_of = np.bincount([zone for zone, _ in set(zip(zones, ranking.hosts, strict=True))])
-    each = 0
-    while np.minimum(drives_of, each).sum() < min(width, count):
-        each += 1
-    return bool((np.minimum(drives_of, each) <= hosts_of).all())
-
-
-class _HostRanking:
-    """Ranks hosts instead of drives, which is faster because there are far fewer of them."""
-
-    def __init__(self, ranking: DriveRanking) -> None:
-        hosts = np.array(ranking.hosts)
-        self._by_host = np.argsort(hosts, kind="stable")
-        in_order = hosts[self._by_host]
-        self._starts = np.flatnonzero(np.r_[True, in_order[1:] != in_order[:-1]])
-        sizes = np.diff(np.r_[self._starts, len(hosts)])
-        self._zones = [ranking.zones[index] for index in self._by_host[self._starts]]
-        self._is_flat = len(set(self._zones)) in (1, len(self._zones))
-        # Columns of each host's drives. Hosts with fewer drives repeat their last column.
-        reach = np.minimum(np.arange(sizes.max())[None, :], sizes[:, None] - 1)
-        self._columns = self._starts[:, None] + reach
-
-    def choose_drives(self, draws: partition_tables.Floats, width: int) -> NDArray[np.int64]:
-        """Return the indexes of the drives that hold the first `width` shards of each row."""
-        draws = draws[:, self._by_host]
-        order, _ = partition_tables.rank_draws(np.minimum.reduceat(draws, self._starts, axis=1))
-        if not self._is_flat:
-            order = partition_tables.spread_over_zones_and_hosts(
-                order, self._zones, range(len(self._zones)), SPREAD_MAX
-            )
-        columns = self._columns[order[:, :width]]
-        host_draws = np.take_along_axis(draws, columns.reshape(len(draws), -1), axis=1)
-        best = host_draws.reshape(columns.shape).argmin(axis=2)
-        chosen = np.take_along_axis(columns, best[:, :, None], axis=2)[:, :, 0]
-        drive_indexes: NDArray[np.int64] = self._by_host[chosen]
-        return drive_indexes
+    def _generate_draws(self) -> Iterator[Floats]:
+        rows = max(4 * BLOCK_DRAWS // len(self.ranking.drives), 1)
+        for start in range(0, self._partitions, rows):
+            yield self.ranking.draws(range(start, min(start + rows, self._partitions)))

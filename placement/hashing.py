@@ -13,18 +13,26 @@ to even out random variation (see `placement.balance_tuning`).
 The map's lineage determines which shard of a blob a drive holds. A drive that is among the first n
 in two successive maps keeps its shard index, and new drives take the free indexes. Otherwise one
 new drive would shift the index of every drive ranked after it and move nearly every shard.
+
+Only the first few drives of each order are cached, as slots in one flat array (`PrefixTable`). The
+rest of an order is computed whenever a caller reads that far (`DriveOrder`).
 """
 
+import itertools
 import math
 import struct
 from array import array
 from collections.abc import Hashable, Iterable, Iterator, Sequence
-from typing import TypeVar
+from functools import cached_property
+from typing import TYPE_CHECKING, NamedTuple, TypeVar, overload
 
 import xxhash
 
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
-from placement.ids import BlobId, Epoch, Partition, Slot
+from placement.ids import BlobId, Partition, Slot
+
+if TYPE_CHECKING:
+    from placement.partition_tables import BulkRanking
 
 _HASH_HEAD = struct.Struct("<4sI")
 """The hash input starts with the domain and the partition. The slot follows as four bytes."""
@@ -36,12 +44,17 @@ SPREAD_MAX = 64
 """The number of leading drives in an order that are spread over failure domains. It exceeds the
 widest scheme, 32+16.
 """
+PREFIX_LENGTH_MIN = 20
+"""The number of leading drives that are cached for each partition. It is enough for the widest
+default scheme, 10+4. Wider schemes get longer prefixes."""
+CACHED_SPARES_MIN = 4
+"""The cached prefix of an order holds at least this many spares after the preferred drives."""
 BULK_DRIVES = 64
-"""With at least this many drives, orders are computed for a block of partitions at a time."""
+"""With at least this many drives, prefixes are computed with numpy, a block at a time."""
+BULK_DRAWS = 1 << 17
+"""A pass over all partitions uses numpy if it needs this many hashes, which repays loading it."""
 BLOCK_DRAWS = 1 << 15
-"""The approximate number of hashes per block of partitions: one or two milliseconds of work."""
-Block = list["array[int]"]
-"""For each partition in a block, the indexes of the drives in order of preference."""
+"""The approximate number of hashes per block of partitions: about a millisecond of work."""
 
 
 def partition_of(blob: BlobId, count: int) -> Partition:
@@ -63,9 +76,9 @@ class Placement:
     """Computes and caches which drives hold each partition's shards under one cluster map.
 
     `ancestors` are the earlier maps whose shard indexes are preserved, oldest first. `known` is the
-    placement of an earlier map, whose results are reused where they still apply. In the methods,
+    placement of another map, whose results are reused where they still apply. In the methods,
     `width` is a blob's number of shards. The first `width` drives of an order are the preferred
-    drives by shard index, and the rest are spares.
+    drives by shard index, and the rest are spares. With a width of 0, an order is by rank alone.
     """
 
     def __init__(
@@ -75,136 +88,177 @@ class Placement:
         known: "Placement | None" = None,
     ) -> None:
         self.map = cluster
-        self._chain = tuple([ancestor.epoch for ancestor in ancestors])
-        self._previous = _previous_placement(ancestors, known)
-        self._count = cluster.partition_count
-        self._writable = DriveRanking(
-            [drive for drive in cluster.drives if takes_writes(drive)], known
-        )
+        self._shift = _PARTITION_BITS_MAX + 1 - cluster.partition_count.bit_length()
+        self._maps = (*ancestors, cluster)
+        self._tables: list[PrefixTable] = []
+        """The table of each map in `_maps`. Maps that rank their drives alike share a table."""
+        reusable = [] if known is None else known._tables  # noqa: SLF001 - same class
+        for each in self._maps:
+            self._tables.append(_find_or_create_table(each, [*self._tables, *reusable]))
+        self._writable = {drive.slot: drive for drive in cluster.drives if takes_writes(drive)}
         self._draining = DriveRanking([drive for drive in cluster.drives if _is_draining(drive)])
-        # Keyed by width, then by the first two bytes of a blob id, so a lookup costs one slice and
-        # two dictionary accesses. Each width has at most 2^16 entries, which share their
-        # partition's tuple.
-        self._write_by_head: dict[int, dict[bytes, tuple[MapDrive, ...]]] = {0: {}}
-        self._read_by_head: dict[int, dict[bytes, tuple[MapDrive, ...]]] = {0: {}}
-        self._write_by_partition: dict[tuple[Partition, int], tuple[MapDrive, ...]] = {}
-        self._read_by_partition: dict[tuple[Partition, int], tuple[MapDrive, ...]] = {}
-        self._preferred: dict[tuple[Partition, int], tuple[MapDrive, ...]] = {}
+        self._preferred: dict[int, list[tuple[MapDrive, ...] | None]] = {}
+        """The preferred drives by width and then by partition, or None until they are needed."""
 
     def partition(self, blob: BlobId) -> Partition:
-        return partition_of(blob, self._count)
+        return partition_of(blob, self.map.partition_count)
 
-    def write_order(self, blob: BlobId, width: int = 0) -> tuple[MapDrive, ...]:
+    def write_order(self, blob: BlobId, width: int = 0) -> "DriveOrder":
         """Return a blob's writable drives. Shard i prefers drive i, and the rest are spares."""
-        if self._previous is None:
-            width = 0  # Without a lineage, the order does not depend on the width.
-        try:
-            return self._write_by_head[width][blob[:2]]
-        except KeyError:
-            order = self.write_order_for_width(self.partition(blob), width)
-            self._write_by_head.setdefault(width, {})[blob[:2]] = order
-            return order
+        return self.write_order_for_width(self.partition(blob), width)
 
-    def read_order(self, blob: BlobId, width: int = 0) -> tuple[MapDrive, ...]:
-        """Return the drives that may hold a blob's shards: writable ones, then draining ones."""
-        if self._previous is None:
-            width = 0
-        try:
-            return self._read_by_head[width][blob[:2]]
-        except KeyError:
-            order = self.read_order_of(self.partition(blob), width)
-            self._read_by_head.setdefault(width, {})[blob[:2]] = order
-            return order
-
-    def write_order_of(self, partition: Partition) -> tuple[MapDrive, ...]:
-        """Return a partition's writable drives by rank, without preserving earlier shard
-        indexes.
-        """
-        return self.write_order_for_width(partition, 0)
-
-    def read_order_of(self, partition: Partition, width: int = 0) -> tuple[MapDrive, ...]:
-        """Return a partition's readable drives: writable ones, then draining ones."""
-        key = (partition, width)
-        order = self._read_by_partition.get(key)
-        if order is None:
-            order = self.write_order_for_width(partition, width)
-            if self._draining.drives:
-                order += self._draining.order(partition)
-            self._read_by_partition[key] = order
-        return order
-
-    def write_order_for_width(self, partition: Partition, width: int) -> tuple[MapDrive, ...]:
+    def write_order_for_width(self, partition: Partition, width: int = 0) -> "DriveOrder":
         """Return a partition's `width` preferred drives by shard index, then its spares."""
-        key = (partition, width)
-        order = self._write_by_partition.get(key)
-        if order is None:
-            order = self._writable.order(partition)
-            if width and self._previous is not None:
-                order = self.preferred_drives(partition, width) + order[width:]
-            self._write_by_partition[key] = order
-        return order
+        return self._order(partition, width, None)
+
+    def read_order(self, blob: BlobId, width: int = 0) -> "DriveOrder":
+        """Return the drives that may hold a blob's shards: writable ones, then draining ones."""
+        return self._order(self.partition(blob), width, self._draining)
+
+    def expected_drives(self, blob: BlobId, width: int) -> tuple[MapDrive, ...]:
+        """Return the first `width` drives of `read_order`. Every small read calls this."""
+        try:
+            drives = self._preferred[width][(blob[0] << 8 | blob[1]) >> self._shift]
+            if drives is not None and len(drives) == width:
+                return drives
+        except KeyError:
+            pass
+        return self.read_order(blob, width)[:width]
 
     def preferred_drives(self, partition: Partition, width: int) -> tuple[MapDrive, ...]:
         """Return the preferred drive of each of a partition's `width` shards, by shard index."""
-        key = (partition, width)
-        preferred = self._preferred.get(key)
+        cache = self._preferred.get(width)
+        if cache is None:
+            cache = self._preferred[width] = [None] * self.map.partition_count
+        preferred = cache[partition]
         if preferred is None:
-            preferred = self._writable.order(partition, width)
-            if self._previous is not None:
-                previous = self._previous.preferred_drives(partition, width)
-                preferred = _preserve_shard_indexes(
-                    preferred, [drive.slot for drive in previous], width
-                )
-            self._preferred[key] = preferred
+            slots = self._preferred_slots_by_epoch(partition, width)[-1]
+            preferred = cache[partition] = tuple([self._writable[slot] for slot in slots])
         return preferred
 
     def preferred_drives_by_epoch(self, blob: BlobId, width: int) -> Iterator[tuple[MapDrive, ...]]:
         """Yield a blob's preferred drives under this map and then under each ancestor, newest
         first. The results can include drives that have since been marked out or removed."""
-        placement: Placement | None = self
-        while placement is not None:
-            yield placement.preferred_drives(self.partition(blob), width)
-            placement = placement._previous  # noqa: SLF001 - same class
+        by_epoch = self._preferred_slots_by_epoch(self.partition(blob), width)
+        for drives, slots in zip(self._drives_by_epoch[::-1], by_epoch[::-1], strict=True):
+            yield tuple([drives[slot] for slot in slots])
 
-    def reusable_ranking(self, drives: Sequence[MapDrive]) -> "DriveRanking | None":
-        """Return this map's ranking if it would rank `drives` identically, otherwise None."""
-        return self._writable if self._writable.has_same_ranking_inputs(drives) else None
+    def leading_drives(self, width: int) -> list[tuple[MapDrive, ...]]:
+        """Return the first `width` drives by rank of every partition.
 
-    def find_by_lineage(self, chain: tuple[Epoch, ...]) -> "Placement | None":
-        """Return the placement that was computed from exactly the epochs in `chain`, or None.
-
-        Only this placement and its predecessor are considered. All epochs must match: lineages are
-        truncated, so one map can be computed from different sets of earlier maps.
+        These are the preferred drives, but not in the order of their shard indexes. Partitions with
+        the same drives share one tuple.
         """
-        if self._chain == chain:
-            return self._previous
-        return self if (*self._chain, self.map.epoch) == chain else None
+        rows = self._tables[-1].all_rows(width)
+        drives = {row: tuple([self._writable[slot] for slot in row]) for row in set(rows)}
+        return [drives[row] for row in rows]
+
+    @cached_property
+    def _drives_by_epoch(self) -> list[dict[Slot, MapDrive]]:
+        return [{drive.slot: drive for drive in cluster.drives} for cluster in self._maps]
+
+    def _preferred_slots_by_epoch(self, partition: Partition, width: int) -> list[Sequence[Slot]]:
+        """Return the slot for each shard index under each map of the lineage, oldest first."""
+        by_epoch: list[Sequence[Slot]] = []
+        previous = None
+        for table in self._tables:
+            ranked = table.prefix(partition, width)[:width]
+            if previous is None:
+                slots = ranked
+            elif ranked != previous:
+                slots = _preserve_shard_indexes(ranked, slots, width)
+            by_epoch.append(slots)
+            previous = ranked
+        return by_epoch
+
+    def _order(
+        self, partition: Partition, width: int, draining: "DriveRanking | None"
+    ) -> "DriveOrder":
+        preferred = self.preferred_drives(partition, width) if width else ()
+        return DriveOrder(preferred, partition, self._tables[-1], self._writable, draining)
 
 
-def _previous_placement(
-    ancestors: Sequence[ClusterMap], known: Placement | None
-) -> Placement | None:
-    if not ancestors:
-        return None
-    chain = tuple([ancestor.epoch for ancestor in ancestors])
-    reusable = known.find_by_lineage(chain) if known is not None else None
-    return reusable or Placement(ancestors[-1], ancestors[:-1], known)
+class DriveOrder(Sequence[MapDrive]):
+    """A partition's drives in order of preference, computed only as far as they are read.
+
+    The preferred drives and the first few spares are cached. Reading further ranks all drives, which
+    takes about a millisecond for 1,000 drives. Iterate and stop early, rather than slice to the end.
+    """
+
+    __slots__ = ("_draining", "_partition", "_preferred", "_table", "_writable")
+
+    def __init__(
+        self,
+        preferred: tuple[MapDrive, ...],
+        partition: Partition,
+        table: "PrefixTable",
+        writable: dict[Slot, MapDrive],
+        draining: "DriveRanking | None",
+    ) -> None:
+        self._preferred = preferred
+        self._partition = partition
+        self._table = table
+        self._writable = writable
+        self._draining = draining
+
+    def __len__(self) -> int:
+        return len(self._writable) + (len(self._draining.drives) if self._draining else 0)
+
+    def __iter__(self) -> Iterator[MapDrive]:
+        yield from self._preferred
+        prefix = self._table.prefix(self._partition, len(self._preferred))
+        for slot in prefix[len(self._preferred) :]:
+            yield self._writable[slot]
+        if len(prefix) < len(self._writable):
+            for drive in self._table.ranking.order(self._partition)[len(prefix) :]:
+                yield self._writable[drive.slot]  # A shared table has another map's drive entries.
+        if self._draining is not None:
+            yield from self._draining.order(self._partition)
+
+    @overload
+    def __getitem__(self, index: int) -> MapDrive: ...
+    @overload
+    def __getitem__(self, index: slice) -> tuple[MapDrive, ...]: ...
+    def __getitem__(self, index: int | slice) -> MapDrive | tuple[MapDrive, ...]:
+        positions = range(len(self))[index]
+        if isinstance(positions, int):
+            return self._first(positions + 1)[positions]
+        if positions.step < 0:
+            return tuple(self)[index]
+        return self._first(positions.stop)[positions.start : positions.stop : positions.step]
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, DriveOrder | tuple):
+            return NotImplemented
+        return len(self) == len(other) and all(a == b for a, b in zip(self, other, strict=True))
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def _first(self, count: int) -> tuple[MapDrive, ...]:
+        """Return at least the first `count` drives."""
+        if count <= len(self._preferred):
+            return self._preferred
+        return tuple(itertools.islice(self, count))
+
+
+def _find_or_create_table(cluster: ClusterMap, known: Iterable["PrefixTable"]) -> "PrefixTable":
+    drives = [drive for drive in cluster.drives if takes_writes(drive)]
+    table = PrefixTable(DriveRanking(drives), cluster.partition_count)
+    return next((other for other in known if other.has_same_rows(table)), table)
 
 
 def _preserve_shard_indexes(
-    order: tuple[MapDrive, ...], previous: Sequence[Slot], width: int
-) -> tuple[MapDrive, ...]:
-    """Arrange the drives of `order` so that each keeps the index it had in `previous`. New drives
+    ranked: Sequence[Slot], previous: Sequence[Slot], width: int
+) -> list[Slot]:
+    """Arrange the slots of `ranked` so that each keeps the index it had in `previous`. New slots
     take the free indexes in order."""
-    first = {drive.slot: drive for drive in order}
-    retained = {index: slot for index, slot in enumerate(previous) if slot in first}
-    stay = set(retained.values())
-    newcomers = iter([drive for slot, drive in first.items() if slot not in stay])
-    preferred = [
-        first[retained[i]] if i in retained else next(newcomers, None) for i in range(width)
+    newcomers = iter([slot for slot in ranked if slot not in previous])
+    slots = [
+        previous[i] if i < len(previous) and previous[i] in ranked else next(newcomers, None)
+        for i in range(width)
     ]
     # With fewer drives than shards, the last indexes stay empty, as they do without a lineage.
-    return tuple([drive for drive in preferred if drive is not None])
+    return [slot for slot in slots if slot is not None]
 
 
 def takes_writes(drive: MapDrive) -> bool:
@@ -215,10 +269,90 @@ def _is_draining(drive: MapDrive) -> bool:
     return drive.state is DriveState.DRAINING and drive.weight > 0
 
 
-class DriveRanking:
-    """Ranks a fixed set of drives for any partition."""
+class _Prefixes(NamedTuple):
+    """The contents of a `PrefixTable`: `length` slots per partition, and which rows are valid."""
 
-    def __init__(self, drives: Sequence[MapDrive], known: Placement | None = None) -> None:
+    length: int
+    slots: "array[int]"
+    is_computed: bytearray
+
+
+class PrefixTable:
+    """Caches the slots of each partition's leading drives by rank, in 40 bytes per partition.
+
+    Several threads may use a table at once: a row is written before it is flagged as computed.
+    """
+
+    def __init__(self, ranking: "DriveRanking", partition_count: int) -> None:
+        self.ranking = ranking
+        self.partition_count = partition_count
+        drives = ranking.drives
+        self._typecode = "I" if drives and drives[-1].slot >= 1 << 16 else "H"
+        self._block_rows = 1 << max(BLOCK_DRAWS // max(len(drives), 1), 8).bit_length()
+        self._prefixes: _Prefixes | None = None
+
+    def has_same_rows(self, other: "PrefixTable") -> bool:
+        return self.partition_count == other.partition_count and self.ranking.ranks_like(
+            other.ranking
+        )
+
+    def prefix(self, partition: Partition, width: int) -> Sequence[Slot]:
+        """Return a partition's first `width` slots and a few more, as far as there are drives."""
+        length, slots, is_computed = prefixes = self._prefixes_for(width)
+        if not is_computed[partition]:
+            if len(self.ranking.drives) >= BULK_DRIVES and length <= SPREAD_MAX:
+                self._compute_block(prefixes, partition)
+            else:
+                self._compute_row(prefixes, partition)
+        return slots[partition * length : (partition + 1) * length]  # type: ignore[return-value]
+
+    def all_rows(self, width: int) -> list[tuple[Slot, ...]]:
+        """Return the first `width` slots of every partition."""
+        length, slots, is_computed = prefixes = self._prefixes_for(width)
+        is_bulk = (
+            len(self.ranking.drives) * self.partition_count >= BULK_DRAWS and length <= SPREAD_MAX
+        )
+        compute = self._compute_block if is_bulk else self._compute_row
+        partition = 0
+        while (partition := is_computed.find(0, partition)) >= 0:
+            compute(prefixes, Partition(partition))
+        columns = [slots[rank::length] for rank in range(min(width, length))]
+        return list(zip(*columns, strict=True)) if columns else [()] * self.partition_count
+
+    def _prefixes_for(self, width: int) -> _Prefixes:
+        """Return the cached prefixes, after replacing them if they are too short for `width`."""
+        prefixes, drives = self._prefixes, len(self.ranking.drives)
+        wanted = width + CACHED_SPARES_MIN
+        if prefixes is None or (prefixes.length < wanted and prefixes.length < drives):
+            length = min(max(wanted, PREFIX_LENGTH_MIN), drives)
+            slots = array(self._typecode, [0]) * (length * self.partition_count)
+            prefixes = self._prefixes = _Prefixes(length, slots, bytearray(self.partition_count))
+        return prefixes
+
+    def _compute_row(self, prefixes: _Prefixes, partition: Partition) -> None:
+        length, slots, is_computed = prefixes
+        row = [drive.slot for drive in self.ranking.order(partition)[:length]]
+        slots[partition * length : (partition + 1) * length] = array(self._typecode, row)
+        is_computed[partition] = True
+
+    def _compute_block(self, prefixes: _Prefixes, partition: Partition) -> None:
+        """Compute the rows of the block that contains `partition`, many times faster than singly."""
+        length, slots, is_computed = prefixes
+        first = partition - partition % self._block_rows
+        end = min(first + self._block_rows, self.partition_count)
+        block, near_ties = self.ranking.bulk.leading_slots(range(first, end), length)
+        for row in near_ties:
+            order = self.ranking.order(Partition(first + row))
+            block[row] = [drive.slot for drive in order[:length]]
+        packed = block.astype(self._typecode).tobytes()
+        slots[first * length : end * length] = array(self._typecode, packed)
+        is_computed[first:end] = b"\x01" * (end - first)
+
+
+class DriveRanking:
+    """Ranks a fixed set of drives for any partition. This is the reference implementation."""
+
+    def __init__(self, drives: Sequence[MapDrive]) -> None:
         self.drives = tuple(sorted(drives, key=lambda drive: drive.slot))
         self._draws = [
             (drive.slot.to_bytes(4, "little"), drive.effective_weight) for drive in self.drives
@@ -230,51 +364,25 @@ class DriveRanking:
         self.hosts = [hosts[drive.zone, drive.host] for drive in self.drives]
         self._zone_count, self._host_count = len(zones), len(hosts)
         count = len(self.drives)
-        self.is_flat = len(hosts) in (1, count) and len(zones) in (1, count)
+        self._is_flat = len(hosts) in (1, count) and len(zones) in (1, count)
         """Whether the failure domains have no effect on the order."""
-        same = known.reusable_ranking(self.drives) if known is not None else None
-        self.blocks: dict[int, Block] = same.blocks if same is not None else {}
-        """Cached orders by block number."""
-        self._block_rows = 1 << max(BLOCK_DRAWS // max(count, 1), 8).bit_length()
 
-    def has_same_ranking_inputs(self, drives: Sequence[MapDrive]) -> bool:
-        return [_ranking_inputs(drive) for drive in drives] == [
-            _ranking_inputs(drive) for drive in self.drives
-        ]
+    def ranks_like(self, other: "DriveRanking") -> bool:
+        """Return whether both rankings put the same slots in the same order for all partitions."""
+        same_draws = self._draws == other._draws  # noqa: SLF001 - same class
+        return same_draws and (self.zones, self.hosts) == (other.zones, other.hosts)
 
-    def order(self, partition: Partition, width: int | None = None) -> tuple[MapDrive, ...]:
+    def order(self, partition: Partition) -> tuple[MapDrive, ...]:
         drives = self.drives
-        return tuple([drives[index] for index in self._drive_indexes(partition)[:width]])
+        ranked = self._spread_across_failure_domains(self._rank(partition))
+        return tuple([drives[index] for index in ranked])
 
-    def _drive_indexes(self, partition: Partition) -> Sequence[int]:
-        if len(self.drives) < BULK_DRIVES:
-            return self._spread_across_failure_domains(self._rank(partition))
-        number, row = divmod(partition, self._block_rows)
-        block = self.blocks.get(number)
-        if block is None:
-            block = self.blocks[number] = self._rank_partition_block(number)
-        return block[row]
+    @cached_property
+    def bulk(self) -> "BulkRanking":
+        """The same ranking for many partitions at once. The first use loads numpy."""
+        from placement.partition_tables import BulkRanking
 
-    def _rank_partition_block(self, number: int) -> "Block":
-        """Compute the drive orders of a block of partitions, ten times faster than one by one."""
-        from placement import partition_tables
-
-        first = number * self._block_rows
-        rows = range(first, first + self._block_rows)
-        weights = [weight for _, weight in self._draws]
-        draws = partition_tables.exponential_draws(
-            HASH_DOMAIN, rows, [drive.slot for drive in self.drives]
-        )
-        order, near_ties = partition_tables.rank_draws(draws / weights)
-        if not self.is_flat:
-            order = partition_tables.spread_over_zones_and_hosts(
-                order, self.zones, self.hosts, SPREAD_MAX
-            )
-        block = partition_tables.to_arrays(order)
-        for row in near_ties:
-            indexes = self._spread_across_failure_domains(self._rank(Partition(first + row)))
-            block[row] = array(block[row].typecode, indexes)
-        return block
+        return BulkRanking(HASH_DOMAIN, self.drives, self.zones, self.hosts, is_flat=self._is_flat)
 
     def _rank(self, partition: Partition) -> list[int]:
         """Return the drive indexes sorted by a weighted hash of the partition and each drive's
@@ -298,7 +406,7 @@ class DriveRanking:
         drive fits. Under fixed caps this is the greedy algorithm on a laminar matroid, so adding a
         drive changes the first n by at most one exchange.
         """
-        if self.is_flat:
+        if self._is_flat:
             return ranked
         zones, hosts = self.zones, self.hosts
         zone_counts, host_counts = [0] * self._zone_count, [0] * self._host_count
@@ -330,10 +438,6 @@ class DriveRanking:
                 zone_cap += 1
                 host_cap = 1
         return chosen + ranked
-
-
-def _ranking_inputs(drive: MapDrive) -> tuple[Slot, float, str, str]:
-    return drive.slot, drive.effective_weight, drive.zone, drive.host
 
 
 K = TypeVar("K", bound=Hashable)

@@ -1,4 +1,4 @@
-"""Computes the drive orders of many partitions at once with numpy.
+"""Computes the leading drives of many partitions at once with numpy.
 
 A map with hundreds of drives needs millions of draws (hashes of a partition and a drive's slot),
 which take a fraction of a second when vectorized. The results match `placement.hashing` exactly;
@@ -6,14 +6,15 @@ partitions in which rounding could matter are reported so that the caller recomp
 module is imported lazily, so small clusters never load numpy.
 """
 
-from array import array
 from collections.abc import Sequence
 
 import numpy as np
 from numpy.typing import NDArray
 
+from placement.cluster_map import MapDrive
+
 Floats = NDArray[np.float64]
-DriveIndexes = NDArray[np.int32]
+Integers = NDArray[np.int64]
 _Uint64s = NDArray[np.uint64]
 
 # Constants of 64-bit XXH3 for inputs of 9 to 16 bytes: the parts of the default secret that this
@@ -28,7 +29,90 @@ NEAR_TIE = 1e-12
 """Draws within this relative distance could be ordered differently by another log function."""
 
 
-def exponential_draws(domain: bytes, partitions: Sequence[int], slots: Sequence[int]) -> Floats:
+class BulkRanking:
+    """Finds the first drives in the orders of many partitions, without ranking all drives.
+
+    Its arrays have one row per partition and one column per drive, in the order of `self.drives`.
+    A prefix may be at most `placement.hashing.SPREAD_MAX` drives long.
+    """
+
+    def __init__(
+        self,
+        domain: bytes,
+        drives: Sequence[MapDrive],
+        zones: Sequence[int],
+        hosts: Sequence[int],
+        *,
+        is_flat: bool,
+    ) -> None:
+        by_host = np.argsort(hosts, kind="stable")
+        self.drives = [drives[index] for index in by_host]
+        """The drives, with those of each host next to each other."""
+        self._domain = domain
+        self._is_flat = is_flat
+        self._slots = np.array([drive.slot for drive in self.drives])
+        self._weights = np.array([drive.effective_weight for drive in self.drives])
+        self._host_sizes = np.bincount(hosts)
+        self._host_starts = np.cumsum(self._host_sizes) - self._host_sizes
+        self._host_zones = np.asarray(zones)[by_host][self._host_starts]
+        self._column_mask = (1 << len(drives).bit_length()) - 1
+
+    def draws(self, partitions: range) -> Floats:
+        """Return the unweighted draws of these partitions."""
+        return _exponential_draws(self._domain, partitions, self._slots)
+
+    def leading_slots(self, partitions: range, length: int) -> tuple[Integers, list[int]]:
+        """Return each partition's first `length` slots, and the rows that contain a near tie."""
+        columns, near_ties = self.leading_columns(self.draws(partitions) / self._weights, length)
+        return self._slots[columns], near_ties
+
+    def leading_columns(self, weighted: Floats, length: int) -> tuple[Integers, list[int]]:
+        """Return each row's first `length` columns, and the rows that contain a near tie.
+
+        `weighted` holds the weighted draws, and is overwritten.
+        """
+        # Positive floats sort like their bit patterns. With the column in the lowest bits, a
+        # minimum or a sorted value also identifies its drive.
+        mask = self._column_mask
+        keys = weighted.view(np.int64)
+        keys &= ~mask
+        keys |= np.arange(keys.shape[1])
+        if self._is_flat:
+            in_order = leading = np.sort(keys, axis=1)[:, : length + 1]
+        else:
+            # One more drive per host than can be chosen reveals a near tie with the last choice.
+            keys, hosts = self._best_of_each_host(keys, self._drives_per_host(length) + 1)
+            order = np.argsort(keys, axis=1)
+            in_order = np.take_along_axis(keys, order, axis=1)
+            positions = _spread_over_zones_and_hosts(order, self._host_zones[hosts], hosts)
+            leading = np.take_along_axis(in_order, positions[:, :length], axis=1)
+        near = np.diff(in_order, axis=1) <= int(NEAR_TIE * (1 << 53)) + 2 * mask
+        return leading[:, :length] & mask, np.flatnonzero(near.any(axis=1)).tolist()
+
+    def _drives_per_host(self, length: int) -> int:
+        """Return the most drives that one host can have among the first `length` of an order."""
+
+        def zone_sizes(per_host: int) -> Integers:
+            return np.bincount(self._host_zones, np.minimum(self._host_sizes, per_host))
+
+        sizes, limits = zone_sizes(length), range(1, length + 1)
+        per_zone = next((n for n in limits if np.minimum(sizes, n).sum() >= length), length)
+        return next(n for n in limits if (zone_sizes(n) >= np.minimum(sizes, per_zone)).all())
+
+    def _best_of_each_host(self, keys: Integers, count: int) -> tuple[Integers, Integers]:
+        """Return the `count` lowest keys of each host in every row, and each new column's host."""
+        mask, sizes = self._column_mask, self._host_sizes
+        if count >= sizes.max():
+            return keys, np.repeat(np.arange(len(sizes)), sizes)
+        best, hosts = [], []
+        for level in range(count):
+            hosts.append(np.flatnonzero(sizes > level))
+            best.append(np.minimum.reduceat(keys, self._host_starts, axis=1)[:, hosts[-1]])
+            np.put_along_axis(keys, best[-1] & mask, np.iinfo(np.int64).max, axis=1)
+        return np.concatenate(best, axis=1), np.concatenate(hosts)
+
+
+def _exponential_draws(domain: bytes, partitions: range, slots: Integers) -> Floats:
     """Hash each (partition, slot) pair to an exponentially distributed number.
 
     The result has one row per partition and one column per slot, and is not weighted.
@@ -70,18 +154,8 @@ def _hash_partition_slot_pairs(domain: bytes, partitions: _Uint64s, slots: _Uint
     return mixed
 
 
-def rank_draws(draws: Floats) -> tuple[DriveIndexes, list[int]]:
-    """Return each row's columns sorted by draw, and the rows that contain a near tie."""
-    order = np.argsort(draws, axis=1)
-    in_order = np.take_along_axis(draws, order, axis=1)
-    near = (np.diff(in_order, axis=1) <= NEAR_TIE * in_order[:, 1:]).any(axis=1)
-    return order.astype(np.int32), np.flatnonzero(near).tolist()
-
-
-def spread_over_zones_and_hosts(
-    order: DriveIndexes, zones: Sequence[int], hosts: Sequence[int], spread_max: int
-) -> DriveIndexes:
-    """Reorder each row's first `spread_max` drives to spread them over zones and hosts.
+def _spread_over_zones_and_hosts(order: Integers, zone_of: Integers, host_of: Integers) -> Integers:
+    """Return the positions in each row of `order`, rearranged to spread over zones and hosts.
 
     The result matches `placement.hashing`. Let a drive be the r-th of its host by draw, and the
     z-th of its zone by (r, draw). The result is sorted by (z, r, draw). Hosts and zones have the
@@ -89,14 +163,13 @@ def spread_over_zones_and_hosts(
     z.
     """
     count = order.shape[1]
-    zone_of, host_of = np.asarray(zones), np.asarray(hosts)
     levels = int(np.bincount(host_of).max())
     position = np.arange(count)
     # Each sort key packs the primary criterion and the rank by draw into one integer.
     keys = np.sort(host_of[order] * count + position, axis=1)
     by_host = np.argsort(host_of, kind="stable")
     rank_in_host = _positions_in_group(host_of[by_host])
-    if len(set(zones)) == 1:
+    if not zone_of.any():
         keys = np.sort(rank_in_host * count + keys % count, axis=1)
     else:
         zone = zone_of[by_host]
@@ -104,21 +177,11 @@ def spread_over_zones_and_hosts(
         rank_in_zone = _positions_in_group(np.sort(zone))
         level = keys // count % levels
         keys = np.sort((rank_in_zone * levels + level) * count + keys % count, axis=1)
-    positions = keys % count
-    if count > spread_max:
-        passes = keys // count
-        last = passes[:, spread_max - 1 : spread_max]
-        tail = np.where(passes <= last, position, count + positions)
-        positions = np.sort(tail * count + positions, axis=1) % count
-    return np.take_along_axis(order, positions, axis=1)
+    positions: Integers = keys % count
+    return positions
 
 
-def to_arrays(order: DriveIndexes) -> list["array[int]"]:
-    code, kind = ("H", np.uint16) if order.shape[1] <= 1 << 16 else ("I", np.uint32)
-    return [array(code, row.tobytes()) for row in order.astype(kind)]
-
-
-def _positions_in_group(groups: NDArray[np.int64]) -> NDArray[np.int64]:
+def _positions_in_group(groups: Integers) -> Integers:
     """Number the elements 0, 1, 2, … within each run of equal values."""
     starts = np.flatnonzero(np.r_[True, groups[1:] != groups[:-1]])
     return np.arange(len(groups)) - np.repeat(starts, np.diff(np.r_[starts, len(groups)]))

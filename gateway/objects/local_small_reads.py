@@ -53,10 +53,10 @@ class LocalSmallReader:
         if size > READ_NOW_SIZE_BYTES_MAX or size > ref.stripe_size_bytes:
             return None
         blob = BlobId(ref.blob)
-        order = self._topology.candidate_drives_per_map(blob, ref.k + ref.m)[0]
+        order = self._topology.expected_drives(blob, ref.k + ref.m)
         length = CHECKSUM_SIZE_BYTES + -(-size // ref.k)
         if ref.k == 1:
-            return self._read_copy(blob, order[: 1 + ref.m], length)
+            return self._read_copy(blob, order, length)
         return self._read_stripe(ref, blob, order[: ref.k], length)
 
     def _read_copy(self, blob: BlobId, drives: Sequence[MapDrive], length: int) -> bytes | None:

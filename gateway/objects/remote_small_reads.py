@@ -34,7 +34,7 @@ class RemoteSmallReader:
         if ref.k != 1 or not 0 < ref.size_bytes <= ref.stripe_size_bytes:
             return None
         topology, blob = self._topology, BlobId(ref.blob)
-        order = topology.candidate_drives_per_map(blob, 1 + ref.m)[0][: 1 + ref.m]
+        order = topology.expected_drives(blob, 1 + ref.m)
         index = choose_copy_to_read(order, topology.unhealthy, topology.loads)
         if index is None:
             return None

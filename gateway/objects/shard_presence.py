@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
+from itertools import islice
 
 from gateway.metadata.records import BlobRef
 from gateway.objects.errors import BlobDamaged, BlobUnavailable
@@ -62,8 +63,8 @@ class _ShardSearch:
         unhealthy = self._topology.unhealthy
         for ref in self._incomplete:
             width = ref.k + ref.m
-            order = self._topology.candidate_drives_per_map(BlobId(ref.blob), width)[0]
-            names.update([drive.node for drive in order if drive.slot not in unhealthy][:width])
+            order = self._topology.placement.read_order(BlobId(ref.blob), width)
+            names.update(islice((d.node for d in order if d.slot not in unhealthy), width))
         return names & self._nodes.keys()
 
     async def _query_nodes(self, names: Collection[str]) -> None:

@@ -40,6 +40,7 @@ from gateway.objects.topology import MARK, Topology
 from gateway.s3.message import DecodedBody, ResponseStream
 from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
+from placement.hashing import takes_writes
 from placement.ids import BlobId, DriveId, GroupId
 from placement.metastore.interface import Compare, Put, exists
 from placement.runtime.clock import Clock, Randomness
@@ -253,7 +254,7 @@ class ObjectStore:
             raise PlacementChanged("the cluster map has moved the blob to other drives")
         blob.map_compare = self._topology.map_compare
         # Ignore shards on draining drives: the rebalance may already have scanned them.
-        eligible = {drive.drive_id for drive in order}
+        eligible = {drive.drive_id for drive in self._topology.map.drives if takes_writes(drive)}
         stored = {i for i, drive in blob.stored.items() if drive.drive_id in eligible}
         try:
             return await self._require_quorum(blob, stored, marks_in_commit=True)

@@ -28,7 +28,7 @@ from placement.errors import (
     PeerUnavailable,
     RevisionCompacted,
 )
-from placement.hashing import Placement, partition_of, takes_writes
+from placement.hashing import DriveOrder, Placement, partition_of, takes_writes
 from placement.ids import BlobId, DriveId, Epoch, Partition, Slot
 from placement.membership.view import MembershipView
 from placement.metastore.interface import (
@@ -54,7 +54,6 @@ POLL_SECONDS_MAX = 3.0
 RETRY_SECONDS = 0.5
 UPGRADE_REMINDER_SECONDS = 60.0
 """Interval between log messages saying that this program is too old for the cluster map."""
-PLANS_MAX = 1 << 14
 MARKS_MAX = 1 << 16
 SLOW_SECONDS = 5.0
 """How long reads avoid a drive after a slow response."""
@@ -66,6 +65,15 @@ _CURRENT = Range(keys.MAP_CURRENT)
 _WINDOWS = Range(keys.WINDOWS, prefix_end(keys.WINDOWS), keys_only=True)
 _MAPS_PER_READ = 64
 _WRITABLE = (DriveCondition.UP, DriveCondition.RECOVERING)
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class _PlanCache:
+    """Each partition's write plan for one scheme, and the widest form of the scheme that fits."""
+
+    target: Scheme
+    fitting: Scheme
+    plans: list[WritePlan | None]
 
 
 class Topology:
@@ -109,7 +117,8 @@ class Topology:
         self._writable_count = 0
         """The number of writable drives that the newest map places shards on."""
         self._unhealthy: frozenset[Slot] = frozenset()
-        self._plans: dict[tuple[Partition, bool, Scheme | None], WritePlan] = {}
+        self._plans: dict[tuple[bool, Scheme | None], _PlanCache] = {}
+        """Write plans by whether the blob is stored as copies, and by the requested scheme."""
         self._marks: set[bytes] = set()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -202,18 +211,18 @@ class Topology:
         """The placement tables of the newest map."""
         return self._current_placement
 
-    def write_order(self, blob: BlobId, width: int = 0) -> tuple[MapDrive, ...]:
+    def write_order(self, blob: BlobId, width: int = 0) -> DriveOrder:
         """Return the drives for a new blob of `width` shards, in order of preference."""
         return self._current_placement.write_order(blob, width)
 
-    def candidate_drives_per_map(self, blob: BlobId, width: int = 0) -> list[tuple[MapDrive, ...]]:
+    def expected_drives(self, blob: BlobId, width: int) -> tuple[MapDrive, ...]:
+        """Return the drive on which the newest map expects each of a blob's shards."""
+        return self._current_placement.expected_drives(blob, width)
+
+    def candidate_drives_per_map(self, blob: BlobId, width: int = 0) -> list[DriveOrder]:
         """Return the drives that may hold a blob's shards under each map in use, newest first."""
-        orders = [self._current_placement.read_order(blob, width)]
-        for placement in self._earlier:
-            order = placement.read_order(blob, width)
-            if order not in orders:
-                orders.append(order)
-        return orders
+        placements = (self._current_placement, *self._earlier)
+        return [placement.read_order(blob, width) for placement in placements]
 
     def plan_write(
         self, blob: BlobId, size_bytes: int, scheme: Scheme | None = None
@@ -222,18 +231,22 @@ class Topology:
 
         Return None if fewer than m + 1 drives are writable.
         """
-        key = (self.partition(blob), size_bytes <= COPIES_SIZE_BYTES_MAX, scheme)
-        plan = self._plans.get(key)
-        if plan is not None:
-            return plan
-        target = scheme_for_blob_size(scheme or self._current_placement.map.scheme, size_bytes)
-        fitting = widest_scheme_that_fits(target, self._writable_count)
-        if fitting is None:
-            return None
-        if len(self._plans) >= PLANS_MAX:
-            self._plans.clear()
-        order = self.write_order(blob, fitting.width)
-        plan = self._plans[key] = plan_write(target, fitting, order, self._writable)
+        key = (size_bytes <= COPIES_SIZE_BYTES_MAX, scheme)
+        cache = self._plans.get(key)
+        if cache is None:
+            target = scheme_for_blob_size(scheme or self.map.scheme, size_bytes)
+            fitting = widest_scheme_that_fits(target, self._writable_count)
+            if fitting is None:
+                return None
+            cache = self._plans[key] = _PlanCache(
+                target, fitting, [None] * self.map.partition_count
+            )
+        partition = partition_of(blob, len(cache.plans))
+        plan = cache.plans[partition]
+        if plan is None:
+            order = self._current_placement.write_order_for_width(partition, cache.fitting.width)
+            plan = plan_write(cache.target, cache.fitting, order, self._writable)
+            cache.plans[partition] = plan
         return plan
 
     @property

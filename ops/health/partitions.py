@@ -15,13 +15,12 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from placement.cluster_map import ClusterMap, MapDrive
-from placement.hashing import DriveRanking, takes_writes
-from placement.ids import DriveId, Partition
+from placement.hashing import DriveRanking, PrefixTable, takes_writes
+from placement.ids import DriveId
 from placement.schemes import Scheme, widest_scheme_that_fits
 
 _MAPS_CACHED = 12
 """The cache size: the current cluster map, up to eight earlier ones, and some spare."""
-_BLOCKS_KEPT = 4
 _RANKINGS_MAX = 1 << 20
 """The limit on drives times partitions, above which margins are estimated instead of computed."""
 
@@ -101,18 +100,18 @@ class _PartitionTable:
         self._schemes = schemes
         self._width = max(scheme.width for scheme in schemes)
         self._homes = array("I")
-        """One row of `_width` drives for each partition."""
+        """One row of `_width` drives for each distinct placement."""
         self._rows_of = [array("I") for _ in drives]
         numbers = {drive.slot: number for number, drive in enumerate(field.drives)}
         uses_all_drives = all(scheme.width == len(drives) for scheme in schemes)
-        rows = range(1 if uses_all_drives else partition_count)
-        for row in rows:
-            for drive in field.order(Partition(row), self._width):
-                self._homes.append(numbers[drive.slot])
-                self._rows_of[numbers[drive.slot]].append(row)
-            if len(field.blocks) > _BLOCKS_KEPT:
-                field.blocks.clear()  # the full orders of 1,000 drives would take 130 MB
-        self._intact = self._weakest_of(rows, frozenset())
+        rows = PrefixTable(field, 1 if uses_all_drives else partition_count).all_rows(self._width)
+        if len(schemes) == 1:  # Only the set of drives matters, and few drives form few sets.
+            rows = list({tuple(sorted(slots)) for slots in rows})
+        for row, slots in enumerate(rows):
+            for slot in slots:
+                self._homes.append(numbers[slot])
+                self._rows_of[numbers[slot]].append(row)
+        self._intact = self._weakest_of(range(len(rows)), frozenset())
 
     def margins(self, offline: frozenset[DriveId]) -> FailureMargins:
         """Return how many more failures the weakest partition survives."""

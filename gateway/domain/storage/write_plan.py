@@ -8,6 +8,7 @@ marks.
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from itertools import islice
 
 from placement.cluster_map import MapDrive
 from placement.ids import DriveId, Slot
@@ -54,17 +55,18 @@ def scheme_for_blob_size(wanted: Scheme, size_bytes: int) -> Scheme:
 
 
 def plan_write(
-    target: Scheme, scheme: Scheme, order: tuple[MapDrive, ...], writable: Collection[Slot]
+    target: Scheme, scheme: Scheme, order: Sequence[MapDrive], writable: Collection[Slot]
 ) -> WritePlan:
     """Choose the drives for a blob that should be stored under `target`.
 
     `scheme` is the widest form of `target` that fits. `order` must contain at least that many
     writable drives.
     """
-    preferred = order[: scheme.width]
-    spare = (drive for drive in order[scheme.width :] if drive.slot in writable)
-    targets = tuple([drive if drive.slot in writable else next(spare) for drive in preferred])
+    targets = preferred = tuple(order[: scheme.width])
     left_out = tuple([d.slot for d in order[: target.width] if d.slot not in writable])
+    if left_out:
+        spare = (drive for drive in islice(order, scheme.width, None) if drive.slot in writable)
+        targets = tuple([drive if drive.slot in writable else next(spare) for drive in preferred])
     nodes = {drive.node for drive in targets}
     node = nodes.pop() if len(nodes) == 1 else ""
     return WritePlan(scheme, targets, left_out, scheme.k < target.k, node, preferred)

@@ -15,7 +15,7 @@ from ops.admin.errors import Notice, notice
 from ops.store.drive_reports import USABLE_CONDITIONS
 from placement.cluster_map import ClusterMap, DriveState
 from placement.hashing import Placement
-from placement.ids import DriveId, Partition
+from placement.ids import DriveId
 from placement.map_changes import DRIVE_DOMAIN_LENGTH, failure_domain_of
 
 
@@ -52,15 +52,15 @@ def plan_change(
     """
     before, after = before or Placement(current), Placement(new)
     width = current.scheme.width
-    held, received, gained = Counter[DriveId](), Counter[DriveId](), Counter[DriveId]()
-    for partition in map(Partition, range(current.partition_count)):
-        old = before.write_order_of(partition)[:width]
-        fresh = after.write_order_of(partition)[:width]
+    old_rows, new_rows = before.leading_drives(width), after.leading_drives(width)
+    held = Counter([drive.drive_id for row in new_rows for drive in row])
+    gained = held.copy()
+    gained.subtract(Counter([drive.drive_id for row in old_rows for drive in row]))
+    arrivals: list[DriveId] = []
+    for old, fresh in zip(old_rows, new_rows, strict=True):
         old_ids = {drive.drive_id for drive in old}
-        held.update([drive.drive_id for drive in fresh])
-        received.update([d.drive_id for d in fresh if d.drive_id not in old_ids])
-        gained.subtract(old_ids)
-    gained.update(held)
+        arrivals += [drive.drive_id for drive in fresh if drive.drive_id not in old_ids]
+    received = Counter(arrivals)
     total = current.partition_count * width
     share = received.total() / total
     placed = [drive for drive in drives if drive.slot is not None]
@@ -136,9 +136,10 @@ def max_shards_per_domain(cluster: ClusterMap, placement: Placement | None = Non
     """Return the largest number of one object's shards that any failure domain holds."""
     placement = placement or Placement(cluster)
     domains = {drive.slot: failure_domain_of(cluster, drive) for drive in cluster.drives}
-    worst = 0
-    for partition in range(cluster.partition_count):
-        order = placement.write_order_of(Partition(partition))[: cluster.scheme.width]
-        counts = Counter([domains[drive.slot] for drive in order])
-        worst = max(worst, *counts.values()) if counts else worst
-    return worst
+    numbers = {domain: number for number, domain in enumerate(domains.values())}
+    number_of = {slot: numbers[domain] for slot, domain in domains.items()}
+    spreads = {
+        tuple(sorted([number_of[drive.slot] for drive in row]))
+        for row in placement.leading_drives(cluster.scheme.width)
+    }
+    return max((spread.count(domain) for spread in spreads for domain in spread), default=0)

@@ -7,7 +7,7 @@ from typing import Final
 
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.hashing import Placement
-from placement.ids import DriveId, Partition
+from placement.ids import DriveId
 from placement.map_changes import WEIGHT_UNIT_BYTES, add_drives
 from placement.membership.records import DriveRecord
 
@@ -15,9 +15,7 @@ EXAMPLES: Final = 24
 
 
 def preferred_drives(placement: Placement) -> list[tuple[MapDrive, ...]]:
-    width = placement.map.scheme.width
-    partitions = map(Partition, range(placement.map.partition_count))
-    return [placement.write_order_of(partition)[:width] for partition in partitions]
+    return placement.leading_drives(placement.map.scheme.width)
 
 
 def shard_fraction_by_drive(placements: Sequence[Sequence[MapDrive]]) -> dict[DriveId, float]:

@@ -71,7 +71,7 @@ def cluster_of(
 def preferred_slots(cluster: ClusterMap) -> list[set[Slot]]:
     placement, width = placement_of(cluster), cluster.scheme.width
     return [
-        {drive.slot for drive in placement.write_order_of(Partition(partition))[:width]}
+        {drive.slot for drive in placement.write_order_for_width(Partition(partition))[:width]}
         for partition in range(cluster.partition_count)
     ]
 
@@ -249,7 +249,7 @@ def test_bulk_ordering_matches_single_partition_ordering(
     many = ClusterMap(Epoch(1), drives, Scheme(4, 2), 1 << 16, balanced=True)
     placement = Placement(many)
     for each in (partition, partition ^ 1, 0, (1 << 16) - 1):
-        slots = tuple(drive.slot for drive in placement.write_order_of(Partition(each)))
+        slots = tuple(drive.slot for drive in placement.write_order_for_width(Partition(each)))
         assert slots == rank_writable_slots(replace(many, drives=drives), Partition(each))
         assert slots == reference_order(drives, Partition(each))
 
@@ -272,7 +272,7 @@ def test_near_ties_fall_back_to_the_reference_rule(
     monkeypatch.setattr(partition_tables, "NEAR_TIE", 1e-3)
     placement = Placement(ClusterMap(Epoch(1), drives, Scheme(4, 2)))
     for partition in map(Partition, range(200)):
-        slots = tuple(drive.slot for drive in placement.write_order_of(partition))
+        slots = tuple(drive.slot for drive in placement.write_order_for_width(partition))
         assert slots == reference_order(drives, partition)
 
 

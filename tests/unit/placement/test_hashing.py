@@ -1,5 +1,6 @@
 """Placement by hashing: stability, balance and failure domains."""
 
+import tracemalloc
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
@@ -179,10 +180,79 @@ def test_cached_orders_match_the_reference_rule(
         slots = tuple(d.slot for d in placement.write_order(blob))
         assert slots == rank_writable_slots(each, partition_of(blob, partitions))
         assert placement.write_order(blob) == placement.read_order(blob)
-    assert placement.write_order_of(placement.partition(blob)) is placement.write_order(blob)
+    assert placement.write_order_for_width(placement.partition(blob)) == placement.write_order(blob)
 
 
 def test_a_map_without_drives_has_empty_orders() -> None:
     placement = Placement(cluster())
     assert placement.write_order(BlobId(bytes(16))) == ()
     assert placement.read_order(BlobId(bytes(16))) == ()
+
+
+def racks(count: int) -> tuple[MapDrive, ...]:
+    """Return `count` drives, 20 to a host."""
+    return tuple(
+        MapDrive(Slot(slot), DriveId(slot.to_bytes(16)), "n", f"h{slot // 20}", "z")
+        for slot in range(count)
+    )
+
+
+@pytest.mark.parametrize("count", [3, 30, 100])
+def test_an_order_can_be_indexed_and_sliced_like_a_tuple(count: int) -> None:
+    drives = (*racks(count)[1:], replace(racks(1)[0], state=DriveState.DRAINING))
+    placement = Placement(cluster(*drives), [cluster(*racks(count + 1))])
+    blob = BlobId(bytes(16))
+    order = placement.read_order(blob, 6)
+    whole = tuple(order)
+    assert sorted(drive.slot for drive in whole) == list(range(count))
+    assert [order[index] for index in range(-count, count)] == [*whole, *whole]
+    for part in (slice(2), slice(6), slice(5, 25), slice(6, None), slice(None, None, -2)):
+        assert order[part] == whole[part]
+    assert order != whole[::-1]
+    for _ in range(2):
+        assert placement.expected_drives(blob, 6) == whole[:6]
+    with pytest.raises(IndexError):
+        order[count]
+
+
+def test_wide_schemes_and_large_slots_are_placed_by_the_reference_rule() -> None:
+    each = cluster(*[replace(drive, slot=Slot(drive.slot << 12)) for drive in racks(90)])
+    placement, partition = Placement(each), Partition(77)
+    expected = rank_writable_slots(each, partition)
+    for width in (3, 20, 48, 6):
+        order = placement.write_order_for_width(partition, width)
+        assert tuple(drive.slot for drive in order) == expected
+
+
+def test_a_thousand_drives_take_little_memory_and_are_not_all_ranked(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    placement = Placement(cluster(*racks(1000), partitions=1024))
+    placement.preferred_drives(Partition(0), 6)  # loads numpy
+    monkeypatch.delattr(DriveRanking, "order")
+    tracemalloc.start()
+    try:
+        for partition in map(Partition, range(1024)):
+            assert len(placement.write_order_for_width(partition, 6)[:10]) == 10
+        size_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert size_bytes < 1024 * 300
+
+
+def test_a_new_map_reuses_the_rankings_of_its_whole_lineage(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    maps = [cluster(*racks(count)) for count in range(30, 35)]
+    known = Placement(maps[3], maps[:3])
+    known.preferred_drives(Partition(0), 6)
+    expected = Placement(maps[4], maps[1:4]).preferred_drives(Partition(0), 6)
+    ranked, order = [], DriveRanking.order
+
+    def counted(self: DriveRanking, partition: Partition) -> tuple[MapDrive, ...]:
+        ranked.append(len(self.drives))
+        return order(self, partition)
+
+    monkeypatch.setattr(DriveRanking, "order", counted)
+    assert Placement(maps[4], maps[1:4], known).preferred_drives(Partition(0), 6) == expected
+    assert ranked == [34]

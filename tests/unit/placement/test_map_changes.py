@@ -64,7 +64,7 @@ def test_converting_relative_weights_to_sizes_moves_nothing() -> None:
     assert {drive.weight for drive in after.drives} == {16.3}
     for partition in map(Partition, range(64)):
         old, new = (
-            [drive.slot for drive in Placement(cluster).write_order_of(partition)]
+            [drive.slot for drive in Placement(cluster).write_order_for_width(partition)]
             for cluster in (before, after)
         )
         assert old == new
@@ -123,8 +123,8 @@ def test_returning_drive_regains_its_old_placement() -> None:
     assert not any(d.is_auto_out for d in back.drives)
     old, new = Placement(before), Placement(back)
     for partition in map(Partition, range(256)):
-        assert [d.slot for d in old.write_order_of(partition)] == [
-            d.slot for d in new.write_order_of(partition)
+        assert [d.slot for d in old.write_order_for_width(partition)] == [
+            d.slot for d in new.write_order_for_width(partition)
         ]
 
 
@@ -142,7 +142,9 @@ def test_a_replacement_takes_over_the_slot_and_moves_nothing_else() -> None:
     after = replace(before, ids(2)[0], record(9, capacity=9 * TIB))
     old, new = Placement(before), Placement(after)
     for partition in map(Partition, range(256)):
-        pairs = zip(old.write_order_of(partition), new.write_order_of(partition), strict=True)
+        pairs = zip(
+            old.write_order_for_width(partition), new.write_order_for_width(partition), strict=True
+        )
         for a, b in pairs:
             assert a.slot == b.slot
     with pytest.raises(MapChangeError, match="in use already"):
@@ -181,8 +183,8 @@ def test_growing_a_map_that_is_not_balanced_moves_the_new_drives_share_only(
     old, new = Placement(before), Placement(after)
     changed = total = 0
     for partition in map(Partition, range(256)):
-        a = {d.slot for d in old.write_order_of(partition)[:6]}
-        b = {d.slot for d in new.write_order_of(partition)[:6]}
+        a = {d.slot for d in old.write_order_for_width(partition)[:6]}
+        b = {d.slot for d in new.write_order_for_width(partition)[:6]}
         changed += len(b - a)
         total += 6
         assert b - a <= {d.slot for d in after.drives if d not in before.drives}

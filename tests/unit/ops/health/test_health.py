@@ -119,7 +119,7 @@ def test_tolerance_equals_an_exhaustive_search():
         placement = Placement(inputs.map)
         offline = {report.drive for report in inputs.reports if report.condition.value != "up"}
         online = [
-            [d for d in placement.write_order_of(Partition(p))[: k + m] if d.drive_id not in offline]
+            [d for d in placement.write_order_for_width(Partition(p))[: k + m] if d.drive_id not in offline]
             for p in range(16)
         ]  # fmt: skip
         claimed = assess(inputs).tolerance
