@@ -143,6 +143,17 @@ class DriveKeys(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return SHARD_KEY.iter_unpack(self.keys)
 
 
+class DriveArrivals(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The concatenated keys of the shards that a drive received, and the mark to continue from.
+
+    `keys` is None if the drive does not know all shards that it received since the given mark.
+    """
+
+    drive: DriveId
+    keys: bytes | None
+    mark: bytes
+
+
 class DriveCondition(Enum):
     """The state of a drive as reported by its node."""
 
@@ -273,6 +284,14 @@ class NodeInterface(Protocol):
         """List about `limit` shards of each drive whose blob ids are in [start, end).
 
         Only the indexes are read. Raises NodeTooOld.
+        """
+        ...
+
+    async def arrivals(self, marks: Mapping[DriveId, bytes], limit: int) -> Sequence[DriveArrivals]:
+        """List up to `limit` shards that each drive received after its mark, oldest first.
+
+        Start with an empty mark. A mark expires when its drive is reopened or has received very
+        many shards. Offline drives are left out. No disk is read. Raises NodeTooOld.
         """
         ...
 

@@ -43,6 +43,7 @@ from storage_node.interface import (
     ALL_FIRST_BYTES,
     SEGMENT_SHARD_SIZE_BYTES_MAX,
     CommitShardRequest,
+    DriveArrivals,
     DriveKeys,
     DriveReport,
     GetShardRequest,
@@ -502,6 +503,10 @@ class Node:
         return await asyncio.gather(
             *[keys_between(drive, start, end, limit) for drive in self._drives.values()]
         )
+
+    def arrivals(self, marks: Mapping[DriveId, bytes], limit: int) -> Sequence[DriveArrivals]:
+        drives = [self._drives[drive_id] for drive_id in marks if drive_id in self._drives]
+        return [DriveArrivals(d.id, *d.arrivals.read(marks[d.id], limit)) for d in drives]
 
     def _locate_inline(self, blob: BlobId) -> tuple[ShardInfo, ...]:
         infos: list[ShardInfo] = []

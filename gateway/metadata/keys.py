@@ -24,7 +24,8 @@
     d/<partition 2><slot 2>         damage marks: a write to this partition skipped this drive
     e/<key id>                      master keys of the local key ring (sealed)
     h/scrub                         progress of the scrub
-    h/sweep                         state of the sweep between passes
+    h/sweep                         state and position of the sweep
+    h/sweep/suspect/<blob 16>       suspected orphans that are not quarantined yet
     h/aside/<blob 16>               when an orphan was quarantined
     h/lifecycle                     progress of applying lifecycle rules
     h/existing/<bucket 8><0xfe><id 8>  progress of queueing existing versions for a destination
@@ -82,6 +83,7 @@ DAMAGE = b"d/"
 KMS_KEYS = b"e/"
 SCRUB = b"h/scrub"
 SWEEP = b"h/sweep"
+SUSPECTS = SWEEP + b"/suspect/"
 QUARANTINE = b"h/aside/"
 LIFECYCLE = b"h/lifecycle"
 BACKFILLS = b"h/existing/"

@@ -26,6 +26,7 @@ All methods run on the event loop unless they say otherwise. Disk calls that may
 `calls`, which fails the drive on a timeout (decision 0012).
 """
 
+import struct
 from dataclasses import dataclass
 
 from placement.ids import DriveId
@@ -48,6 +49,7 @@ from storage_node.formats.segment_record import (
     parse_shard_key,
     record_size_bytes,
 )
+from storage_node.index.arrivals import ArrivalJournal
 from storage_node.index.blob_lookup import BlobLookup
 from storage_node.index.index import (
     IndexDamaged,
@@ -101,6 +103,7 @@ class Drive:
         self._run = run
 
         self.index = index
+        self.arrivals = ArrivalJournal(struct.pack("<Id", run.token, clock.monotonic()))
         self.log = segment_log
         self.usage = usage
         self.directories = ShardDirectories(files, root)
@@ -146,7 +149,7 @@ class Drive:
         """
         now = int(self._clock.monotonic() - self._run.began)
         put, stored, token = RecordKind.PUT, ShardOutcome.STORED, self._run.token
-        enter = self.index.put
+        enter, add_arrival = self.index.put, self.arrivals.add
         puts = 0
         for record in records:
             if record.kind is not put:
@@ -161,8 +164,10 @@ class Drive:
                     record.segment, record.offset, envelope_length, length, token, now
                 )
                 enter(record.key, entry)
+                add_arrival(record.key)
                 puts += 1
                 record.ticket.settle(record.position, stored)
+        self.arrivals.trim()
         self.counters.puts += puts
         self.counters.put_seconds += puts * seconds
         last = records[-1]
@@ -181,6 +186,7 @@ class Drive:
             length, envelope_length = FILE_LENGTHS.unpack(record.payload)
             entry = encode_entry(0, 0, envelope_length, length, self._run.token, now)
             self.index.put(record.key, entry)
+            self.arrivals.add(record.key)
             self.file_changes.claim(parse_shard_key(record.key), record.key)
             return ShardOutcome.STORED
         self._apply_removal(record, seconds)

@@ -11,6 +11,7 @@ from placement.rpc.frames import ErrorCode, RemoteError
 from storage_node.interface import (
     ALL_FIRST_BYTES,
     CommitShardRequest,
+    DriveArrivals,
     DriveKeys,
     DriveReport,
     GetShardRequest,
@@ -36,6 +37,7 @@ _read_located: MessageDecoder[list[list[wire.InfoTuple]]] = MessageDecoder(
     list[list[wire.InfoTuple]]
 )
 _read_holders: MessageDecoder[wire.HoldersResponse] = MessageDecoder(wire.HoldersResponse)
+_read_arrivals: MessageDecoder[list[DriveArrivals]] = MessageDecoder(list[DriveArrivals])
 _read_drive_keys: MessageDecoder[list[DriveKeys]] = MessageDecoder(list[DriveKeys])
 _read_stats: MessageDecoder[list[wire.InfoTuple | int]] = MessageDecoder(list[wire.InfoTuple | int])
 _read_shards: MessageDecoder[list[wire.ShardTuple]] = MessageDecoder(list[wire.ShardTuple])
@@ -237,6 +239,10 @@ class NodeClient:
     async def shard_keys(self, start: bytes, end: bytes, limit: int) -> Sequence[DriveKeys]:
         reply = await self._call(NodeVerb.SHARD_KEYS, wire.encode((start, end, limit)))
         return _read_drive_keys(reply.payload)
+
+    async def arrivals(self, marks: Mapping[DriveId, bytes], limit: int) -> Sequence[DriveArrivals]:
+        reply = await self._call(NodeVerb.ARRIVALS, wire.encode((dict(marks), limit)))
+        return _read_arrivals(reply.payload)
 
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False

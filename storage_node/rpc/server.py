@@ -28,6 +28,7 @@ _read_abort: MessageDecoder[wire.AbortMessage] = MessageDecoder(wire.AbortMessag
 _read_get: MessageDecoder[wire.GetMessage] = MessageDecoder(wire.GetMessage)
 _read_locate: MessageDecoder[wire.LocateMessage] = MessageDecoder(wire.LocateMessage)
 _read_holders_on: MessageDecoder[wire.HoldersOnMessage] = MessageDecoder(wire.HoldersOnMessage)
+_read_arrivals: MessageDecoder[wire.ArrivalsMessage] = MessageDecoder(wire.ArrivalsMessage)
 _read_shard_keys: MessageDecoder[wire.ShardKeysMessage] = MessageDecoder(wire.ShardKeysMessage)
 _read_range_term: MessageDecoder[wire.RangeTermMessage] = MessageDecoder(wire.RangeTermMessage)
 _read_stat: MessageDecoder[wire.StatMessage] = MessageDecoder(wire.StatMessage)
@@ -57,6 +58,7 @@ def build_node_rpc_handlers(node: Node) -> Mapping[int, Handler]:
         NodeVerb.HOLDERS: _with_error_frames(handlers.holders),
         NodeVerb.HOLDERS_ON: _with_error_frames(handlers.holders_on),
         NodeVerb.SHARD_KEYS: _with_error_frames(handlers.shard_keys),
+        NodeVerb.ARRIVALS: _with_error_frames(handlers.arrivals),
         NodeVerb.STAT: _with_error_frames(handlers.stat),
         NodeVerb.DELETE: _with_error_frames(handlers.delete),
         NodeVerb.BEGIN_TERM: _with_error_frames(handlers.begin_term),
@@ -173,6 +175,10 @@ class _NodeHandlers:
         # The keys are the payload, because those of many drives can exceed the size of a header.
         listed = await self._node.shard_keys(*_read_shard_keys(request.header))
         request.reply(wire.encode(None), [wire.encode(listed)])
+
+    async def arrivals(self, request: Request) -> None:
+        arrived = self._node.arrivals(*_read_arrivals(request.header))
+        request.reply(wire.encode(None), [wire.encode(arrived)])
 
     async def stat(self, request: Request) -> None:
         message, verify = _read_stat(request.header)

@@ -62,6 +62,7 @@ class NodeVerb(IntEnum):
     HOLDERS_ON = 20
     SHARD_KEYS = 21
     BEGIN_RANGE_TERM = 22
+    ARRIVALS = 23
 
 
 class NodeErrorCode(IntEnum):
@@ -87,6 +88,8 @@ LocateMessage = list[bytes]
 HoldersOnMessage = dict[DriveId, list[BlobId]]
 ShardKeysMessage = tuple[bytes, bytes, int]
 """A SHARD_KEYS request: the start and the end of a range of blob ids, and the limit per drive."""
+ArrivalsMessage = tuple[dict[DriveId, bytes], int]
+"""An ARRIVALS request: the mark of each drive, and the limit per drive."""
 RangeTermMessage = tuple[int, int, int]
 """A BEGIN_RANGE_TERM request: the term, and the start and the end of a range of first bytes."""
 StatMessage = tuple[list[ShardTuple], bool]

@@ -43,6 +43,7 @@ MESSAGES = [
     (NodeVerb.GET, [(DRIVE, BLOB, 3, 8, 9)], f"01 91 95 {D} {B} 03 08 09"),
     (NodeVerb.LOCATE, [BLOB], f"01 91 {B}"),
     (NodeVerb.HOLDERS, [BLOB], f"01 91 {B}"),
+    (NodeVerb.ARRIVALS, ({DRIVE: b"m"}, 100), f"01 92 81 {D} c4016d 64"),
     (NodeVerb.STAT, ([(DRIVE, BLOB, 3)], True), f"01 92 91 93 {D} {B} 03 c3"),
     (NodeVerb.DELETE, [(DRIVE, BLOB, 3)], f"01 91 93 {D} {B} 03"),
     (NodeVerb.BEGIN_TERM, 300, "01 cd012c"),
@@ -71,7 +72,8 @@ def test_verbs_and_outcomes_keep_their_numbers() -> None:
         "PUT": 1, "OPEN": 2, "APPEND": 3, "COMMIT": 4, "ABORT": 5, "GET": 6, "LOCATE": 7,
         "STAT": 8, "DELETE": 9, "LIST": 10, "REPORT_DAMAGE": 11, "DAMAGED": 12, "REPORTS": 13,
         "STATS": 14, "PUT_AND_COMMIT": 15, "BEGIN_TERM": 16, "DELETE_SURPLUS": 17,
-        "ADOPT": 18, "HOLDERS": 19,
+        "ADOPT": 18, "HOLDERS": 19, "HOLDERS_ON": 20, "SHARD_KEYS": 21, "BEGIN_RANGE_TERM": 22,
+        "ARRIVALS": 23,
     }  # fmt: skip
     assert {outcome.name: outcome.value for outcome in ShardOutcome} == {
         "STORED": 0, "DRIVE_FAILED": 1, "DRIVE_FULL": 2, "MISSING": 3, "DAMAGED": 4, "DONE": 5,

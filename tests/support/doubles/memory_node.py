@@ -9,10 +9,12 @@ from pathlib import Path
 from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
+from storage_node.index.arrivals import ArrivalJournal
 from storage_node.interface import (
     ALL_FIRST_BYTES,
     SHARD_KEY,
     CommitShardRequest,
+    DriveArrivals,
     DriveCondition,
     DriveKeys,
     DriveReport,
@@ -41,6 +43,11 @@ class MemoryDrive:
     slow_seconds: float = 0.0
     fails_after: int | None = None
     gets: int = 0
+    arrivals: ArrivalJournal = field(default_factory=lambda: ArrivalJournal(b"first"))
+
+    def store(self, shard: ShardId, body: bytes, envelope: bytes) -> None:
+        self.shards[shard] = (body, envelope)
+        self.arrivals.add(SHARD_KEY.pack(shard.blob, shard.index))
 
     def refuses(self) -> ShardOutcome | None:
         if self.fails_after is not None:
@@ -97,7 +104,7 @@ class MemoryNode:
             return refused
         body = payload[shard.offset : shard.offset + shard.length]
         assert len(body) == shard.length
-        drive.shards[ShardId(shard.blob, shard.index)] = (body, shard.envelope)
+        drive.store(ShardId(shard.blob, shard.index), body, shard.envelope)
         return ShardOutcome.STORED
 
     async def open(
@@ -139,7 +146,7 @@ class MemoryNode:
             path = self._path(commit.token)
             data = _taken(path) if path else bytes(body)
             assert len(data) == commit.length
-            drive.shards[shard] = (data, commit.envelope)
+            drive.store(shard, data, commit.envelope)
             results.append(ShardOutcome.STORED)
         return tuple(results)
 
@@ -205,6 +212,10 @@ class MemoryNode:
                     DriveKeys(drive.drive_id, b"".join(key for key in keys if key < until), until)
                 )
         return listed
+
+    async def arrivals(self, marks: Mapping[DriveId, bytes], limit: int) -> Sequence[DriveArrivals]:
+        self._called("arrivals")
+        return [DriveArrivals(d, *self.drives[d].arrivals.read(marks[d], limit)) for d in marks]
 
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False

@@ -1,0 +1,62 @@
+"""A node lists the shards that a drive received since a mark, or reports that it cannot."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from placement.ids import BlobId, DriveId
+from storage_node.index import arrivals
+from storage_node.interface import SHARD_KEY, ShardId
+from storage_node.node import Node
+from storage_node.rpc.client import NodeClient
+from tests.contract.test_node import play, store_file
+from tests.support.storage.nodes import body_of, copies
+
+BODY = body_of(b"data")
+
+
+async def put_blobs(client: NodeClient, drives: list[DriveId], count: int) -> bytes:
+    """Store blobs, and return the keys of their shards on the first drive."""
+    blobs = [os.urandom(16) for _ in range(count)]
+    for blob in blobs:
+        await client.put(copies(drives, blob, BODY, 4), [BODY])
+    return b"".join(SHARD_KEY.pack(blob, 0) for blob in blobs)
+
+
+def test_small_and_large_shards_are_listed_once_until_the_node_restarts(tmp_path: Path) -> None:
+    marks: dict[DriveId, bytes] = {}
+
+    async def first_run(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+        drive, large = drives[0], ShardId(BlobId(os.urandom(16)), 5)
+        (start,) = await client.arrivals({drive: b"", DriveId(bytes(16)): b""}, 2)
+        assert start.keys is None
+        marks[drive] = start.mark
+        small = await put_blobs(client, drives, 2)
+        await store_file(client, drive, large, BODY, b"envelope")
+        mark = start.mark
+        for expected in (small, SHARD_KEY.pack(large.blob, 5), b""):
+            (arrived,) = await client.arrivals({drive: mark}, 2)
+            assert arrived.keys == expected
+            mark = arrived.mark
+
+    async def second_run(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+        assert [arrived.keys for arrived in await client.arrivals(marks, 2)] == [None]
+
+    play(tmp_path, NodeClient, second_run, play(tmp_path, NodeClient, first_run))
+
+
+def test_a_full_journal_expires_only_the_oldest_marks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(arrivals, "ARRIVALS_MAX", 8)
+
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+        (oldest,) = await client.arrivals({drives[0]: b""}, 0)
+        await put_blobs(client, drives, 6)
+        (newer,) = await client.arrivals({drives[0]: b""}, 0)
+        keys = await put_blobs(client, drives, 5)
+        assert (await client.arrivals({drives[0]: oldest.mark}, 100))[0].keys is None
+        assert (await client.arrivals({drives[0]: newer.mark}, 100))[0].keys == keys
+
+    play(tmp_path, NodeClient, scenario)
