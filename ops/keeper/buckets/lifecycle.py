@@ -1,16 +1,17 @@
 """Applies lifecycle rules: expires versions, aborts uploads and changes storage classes.
 
-Every transaction compares the evaluated record and the bucket, so it has no effect if the object or
-the rules have changed since. Locked versions never expire, but may be transitioned. A transition
-changes only the storage class and where the bytes are stored.
+Every action compares the evaluated record and the bucket, so it has no effect if the object or the
+rules have changed since. Expirations are committed in batches, in which each succeeds or fails on
+its own. Locked versions never expire, but may be transitioned. A transition changes only the storage
+class and where the bytes are stored.
 
-A pass runs page by page and saves its position, so that it resumes after an outage or on another
-keeper and always reaches the last buckets. A record that cannot be read, expired or transitioned is
-counted, and evaluated again in the next pass.
+A pass reads only the records under the rules' prefixes. It runs page by page and saves its position,
+so that it resumes after an outage or on another keeper and always reaches the last buckets. A record
+that cannot be read, expired or transitioned is counted, and evaluated again in the next pass.
 """
 
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -47,12 +48,16 @@ from gateway.metadata.records import (
 )
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions import blob_groups
+from gateway.metadata.transactions.garbage_backlog import count_garbage_entries
 from gateway.objects.errors import ObjectsError
 from ops.config.environment import LIFECYCLE_DAY_SECONDS
+from ops.keeper.buckets.lifecycle_ranges import next_range
 from ops.keeper.intervals import seconds_from_environment
 from ops.keeper.repair.scheme_change import ObjectReencoder
+from ops.keeper.txn_batches import BATCH_TXNS, chunks, commit_batch, plan_batches
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import (
+    OPERATIONS_MAX,
     DeleteRange,
     KeyValue,
     Put,
@@ -62,8 +67,10 @@ from placement.metastore.interface import (
     prefix_end,
 )
 from placement.runtime.clock import Clock
+from placement.runtime.supervised_tasks import gather_all
 
-PAGE_RECORDS = 200
+PAGE_RECORDS = 1000
+PAGE_BUCKETS = 200
 DAY_SECONDS = 24 * 60 * 60
 EXPIRATION = EventCause("LifecycleExpiration", SERVICE, SERVICE)
 TRANSITION = EventCause(event_queue.TRANSITION, SERVICE, SERVICE)
@@ -155,7 +162,7 @@ class Lifecycle:
     async def _run_lifecycle_pass(self) -> AsyncIterator[None]:
         start, end = await self._load_checkpoint(), prefix_end(keys.BUCKETS)
         while True:
-            page = await self._metadata.metastore.range(Range(start, end, limit=PAGE_RECORDS))
+            page = await self._metadata.metastore.range(Range(start, end, limit=PAGE_BUCKETS))
             for kv in page.kvs:
                 try:
                     if not decode(BucketRecord, kv.value).lifecycle:
@@ -234,25 +241,26 @@ class Lifecycle:
             yield
 
     async def _scan_record_pages(self, entry: BucketEntry, family: bytes) -> AsyncIterator[_Page]:
-        """Yield pages of the records under `family`, while the bucket and its rules exist."""
-        start, end = self._first_key_to_process(family), prefix_end(family)
+        """Yield pages of the records under `family` that the bucket's rules can affect."""
+        start = self._first_key_to_process(family)
         if start is None:
             return
         position = start
-        while True:
+        while wanted := next_range(entry.lifecycle, family, start):
+            start, end = wanted
             await self._save_checkpoint(entry.name, position)
-            bucket, version = await self._metadata.metastore.read(
+            bucket, found = await self._metadata.metastore.read(
                 (Range(entry.key), Range(start, end, limit=PAGE_RECORDS))
             )
             entry = self._metadata.buckets.require_same_bucket(
                 entry, bucket.kvs[0] if bucket.kvs else None
             )
-            if not entry.lifecycle or not version.kvs:
-                return
-            yield _Page(entry, entry.lifecycle, tuple(version.kvs))
-            if not version.more:
-                return
-            last = version.kvs[-1].key
+            if entry.lifecycle and found.kvs:
+                yield _Page(entry, entry.lifecycle, tuple(found.kvs))
+            if not found.more:
+                position = start = end
+                continue
+            last = found.kvs[-1].key
             position = start = last + b"\x00"
             # a version's expiry depends on the newer versions of its key
             if last.startswith(keys.VERSIONS):
@@ -273,6 +281,7 @@ class Lifecycle:
     async def _expire_current(self, page: _Page) -> list[ObjectEntry]:
         """Expire the current objects that are due, and return those that are not due."""
         staying: list[ObjectEntry] = []
+        expired: list[ObjectEntry] = []
         for kv in page.kvs:
             version = self._read(kv)
             if version is None:
@@ -290,17 +299,18 @@ class Lifecycle:
             )
             if due is None or due.at_ms > self._clock.now_ms():
                 staying.append(version)
-                continue
-            if page.entry.record.versioning:
-                self.progress.expired += await self._add_delete_marker(page.entry, version)
-                continue
-            ending = blob_groups.ObjectToDelete(version.record_key, record, version.mod_revision)
-            events = self._event_writes(page.entry, EXPIRATION, version, DELETED)
-            txn = blob_groups.delete_txn(
-                page.entry.unchanged, (ending,), self._clock.now_ms(), events
-            )
-            self.progress.expired += await self._run_transaction(txn)
+            else:
+                expired.append(version)
+        build = self._add_marker_txn if page.entry.record.versioning else self._delete_object_txn
+        self.progress.expired += await self._expire(page.entry, expired, build)
         return staying
+
+    async def _delete_object_txn(self, entry: BucketEntry, version: ObjectEntry) -> Txn:
+        target = blob_groups.ObjectToDelete(
+            version.record_key, version.record, version.mod_revision
+        )
+        events = self._event_writes(entry, EXPIRATION, version, DELETED)
+        return blob_groups.delete_txn(entry.unchanged, (target,), self._clock.now_ms(), events)
 
     async def _transition_current(
         self, page: _Page, staying: list[ObjectEntry]
@@ -365,13 +375,13 @@ class Lifecycle:
             self.progress.skipped += 1
         return moved
 
-    async def _add_delete_marker(self, entry: BucketEntry, version: ObjectEntry) -> bool:
-        """Add a delete marker unless the object has changed. Return whether that succeeded."""
+    async def _add_marker_txn(self, entry: BucketEntry, version: ObjectEntry) -> Txn | None:
+        """Build the transaction that adds a delete marker. Return None if the object has changed."""
         commits, now_ms = self._metadata.commits.versions, self._clock.now_ms()
         _, slot = await commits.read_key_state(entry, version.record_key)
         if slot.object_revision != version.mod_revision:
             self.progress.skipped += 1
-            return False
+            return None
         marker = commits.with_new_version_id_and_order(
             entry, commits.new_delete_marker(entry), above=slot.order
         )
@@ -381,39 +391,42 @@ class Lifecycle:
             entry, EXPIRATION, version.record_key, marker, now_ms, kind=MARKER_CREATED
         )
         compares = (entry.unchanged, *slot.compares, *null_version_compares(slot))
-        return await self._run_transaction(Txn(compares, writes.operations(events)))
+        return Txn(compares, writes.operations(events))
 
     async def _process_versions(self, entry: BucketEntry, family: bytes) -> AsyncIterator[None]:
         """Expire and transition noncurrent versions. Those of a key are listed newest first."""
         key, succeeded_ms, newer = b"", 0, 0
         async for page in self._scan_record_pages(entry, family):
             staying: list[_NoncurrentVersion] = []
+            expired: list[ObjectEntry] = []
+            current_ms = await self._current_versions_created_ms(page)
             for kv in page.kvs:
                 version = self._read(kv)
                 object_key = keys.current_key_of_version(kv.key)
                 if object_key != key:
-                    key, newer = object_key, 0
-                    succeeded_ms = await self._current_version_created_ms(object_key)
+                    key, succeeded_ms, newer = object_key, current_ms[object_key], 0
                 if version is None:
                     newer += 1  # keep `succeeded_ms`, which is an upper bound for the next version
                     continue
                 waits = is_unreplicated(page.entry, version.record)
                 if not waits and self._is_expired(page.rules, version, succeeded_ms, newer):
-                    compares = (
-                        page.entry.unchanged,
-                        key_unchanged_condition(kv.key, kv.mod_revision),
-                    )
-                    writes = versions.remove(version, self._clock.now_ms())
-                    events = self._event_writes(page.entry, EXPIRATION, version, DELETED)
-                    txn = Txn(compares, writes.operations(events))
-                    self.progress.noncurrent += await self._run_transaction(txn)
+                    expired.append(version)
                 elif not waits and not version.record.delete_marker:
                     staying.append(_NoncurrentVersion(version, succeeded_ms, newer))
                 succeeded_ms, newer = _became_current_ms(version.record), newer + 1
+            self.progress.noncurrent += await self._expire(
+                page.entry, expired, self._delete_version_txn
+            )
             yield
             if has_transitions(page.rules):
                 async for _ in self._transition_noncurrent(page, staying):
                     yield
+
+    async def _delete_version_txn(self, entry: BucketEntry, version: ObjectEntry) -> Txn:
+        unchanged = key_unchanged_condition(version.record_key, version.mod_revision)
+        writes = versions.remove(version, self._clock.now_ms())
+        events = self._event_writes(entry, EXPIRATION, version, DELETED)
+        return Txn((entry.unchanged, unchanged), writes.operations(events))
 
     def _is_expired(
         self, rules: LifecycleRules, version: ObjectEntry, succeeded_ms: int, newer: int
@@ -432,40 +445,49 @@ class Lifecycle:
             day_ms=self._day_ms,
         )
 
-    async def _current_version_created_ms(self, object_key: bytes) -> int:
-        """Return when the current version was created. Without one, return the present time."""
-        version = await self._metadata.metastore.get_many((object_key, keys.marker(object_key)))
-        for kv in version:
-            entry = None if kv is None else self._read(kv)
-            if entry is not None:
-                return _became_current_ms(entry.record)
-        return self._clock.now_ms()
+    async def _current_versions_created_ms(self, page: _Page) -> dict[bytes, int]:
+        """Return when the current version of each key in a page of noncurrent versions was created.
+
+        A key without a current version gets the present time.
+        """
+        object_keys = [keys.current_key_of_version(kv.key) for kv in page.kvs]
+        created_ms = dict.fromkeys(object_keys, self._clock.now_ms())
+        for some in chunks(list(created_ms), OPERATIONS_MAX // 2):
+            for kv in await self._metadata.metastore.get_many([*some, *map(keys.marker, some)]):
+                if kv is not None and (current := self._read(kv)) is not None:
+                    created_ms[keys.current_key_of_version(kv.key)] = _became_current_ms(
+                        current.record
+                    )
+        return created_ms
 
     async def _expire_markers(self, page: _Page) -> None:
+        expired: list[ObjectEntry] = []
         for kv in page.kvs:
             version = self._read(kv)
             if version is None or is_unreplicated(page.entry, version.record):
                 continue
             modified_ms, now_ms = version.record.modified_ms, self._clock.now_ms()
-            if not is_lone_marker_expired(
+            if is_lone_marker_expired(
                 page.rules, version.key, modified_ms=modified_ms, now_ms=now_ms, day_ms=self._day_ms
             ):
-                continue
-            behind = keys.noncurrent_versions_prefix(keys.current_key_of_version(kv.key))
-            others = await self._metadata.metastore.range(
-                Range(behind, prefix_end(behind), limit=1, keys_only=True)
-            )
-            if others.kvs:
-                continue
-            # Compare the marker's revision, not its id, which a new object in a suspended bucket
-            # would share.
-            slot = versions.KeyState(
-                keys.current_key_of_version(kv.key), 0, kv.mod_revision, version
-            )
-            writes = versions.promote(slot, None, reduced_width=False, now_ms=now_ms)
-            events = self._event_writes(page.entry, EXPIRATION, version, DELETED)
-            txn = Txn((page.entry.unchanged, *slot.compares), writes.operations(events))
-            self.progress.markers += await self._run_transaction(txn)
+                expired.append(version)
+        self.progress.markers += await self._expire(page.entry, expired, self._delete_marker_txn)
+
+    async def _delete_marker_txn(self, entry: BucketEntry, marker: ObjectEntry) -> Txn | None:
+        """Build the transaction that deletes a marker. Return None if its key has other versions."""
+        object_key = keys.current_key_of_version(marker.record_key)
+        behind = keys.noncurrent_versions_prefix(object_key)
+        others = await self._metadata.metastore.range(
+            Range(behind, prefix_end(behind), limit=1, keys_only=True)
+        )
+        if others.kvs:
+            return None
+        # Compare the marker's revision, not its id, which a new object in a suspended bucket would
+        # share.
+        slot = versions.KeyState(object_key, 0, marker.mod_revision, marker)
+        writes = versions.promote(slot, None, reduced_width=False, now_ms=self._clock.now_ms())
+        events = self._event_writes(entry, EXPIRATION, marker, DELETED)
+        return Txn((entry.unchanged, *slot.compares), writes.operations(events))
 
     async def _abort_uploads(self, page: _Page) -> None:
         for kv in page.kvs:
@@ -493,13 +515,47 @@ class Lifecycle:
             entry, cause, version.record_key, version.record, self._clock.now_ms(), kind=kind
         )
 
-    async def _run_transaction(self, txn: Txn) -> bool:
-        try:
-            done = (await self._metadata.transactions.run(txn)).succeeded
-        except (GarbageBacklogged, OutcomeUnknown):
-            done = False
-        self.progress.skipped += not done
+    async def _expire(
+        self,
+        entry: BucketEntry,
+        expired: Sequence[ObjectEntry],
+        build: Callable[[BucketEntry, ObjectEntry], Awaitable[Txn | None]],
+    ) -> int:
+        """Commit the transaction that `build` returns for each version. Count the successes."""
+        done = 0
+        for some in chunks(expired, BATCH_TXNS):
+            built = await gather_all(build(entry, version) for version in some)
+            txns = [txn for txn in built if txn is not None]
+            for positions in plan_batches(txns):
+                succeeded = await self._commit([txns[at] for at in positions])
+                self.progress.skipped += len(positions) - succeeded
+                done += succeeded
         return done
+
+    async def _commit(self, batch: Sequence[Txn]) -> int:
+        """Commit a batch within the limits of the garbage backlog. Count the successes."""
+        backlog = self._metadata.transactions.backlog
+        queued = [count_garbage_entries(txn.success) for txn in batch]
+        revisions = [0] * len(batch)
+        try:
+            if any(queued):
+                await backlog.begin(sum(queued))
+            try:
+                revisions = await commit_batch(self._metadata.metastore, batch)
+            finally:
+                for entries, revision in zip(queued, revisions, strict=True):
+                    if entries:
+                        backlog.end(entries, revision)
+        except (GarbageBacklogged, OutcomeUnknown):
+            # Some may succeed on their own. One that was already applied fails its comparisons.
+            return sum([await self._commit_alone(txn) for txn in batch])
+        return len(batch) - revisions.count(0)
+
+    async def _commit_alone(self, txn: Txn) -> bool:
+        try:
+            return (await self._metadata.transactions.run(txn)).succeeded
+        except (GarbageBacklogged, OutcomeUnknown):
+            return False
 
 
 def _became_current_ms(record: ObjectRecord) -> int:

@@ -266,7 +266,9 @@ def test_lost_response_does_not_block_the_rest_of_the_bucket(
         transact = rig.faulty.txn
 
         async def lose(txn: Txn) -> TxnResult:
-            if any(compare.key == entry.object_key("a") for compare in txn.compares):
+            children = [child for child in txn.success if isinstance(child, Txn)]
+            compared = {compare.key for each in (txn, *children) for compare in each.compares}
+            if entry.object_key("a") in compared:
                 raise OutcomeUnknown("lost")
             return await transact(txn)
 

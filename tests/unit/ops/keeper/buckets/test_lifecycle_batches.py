@@ -1,0 +1,176 @@
+"""The lifecycle job reads only what its rules cover, and commits expirations in batches."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+import pytest
+
+from gateway.domain.lifecycle import DAY_MS, LifecycleRule
+from gateway.domain.notifications import NotificationRule
+from gateway.metadata import keys
+from gateway.metadata.buckets.lifecycle import pack_lifecycle
+from gateway.metadata.buckets.notifications import pack_notifications
+from gateway.metadata.records import encode
+from ops.keeper.buckets import lifecycle
+from ops.keeper.buckets.lifecycle import Lifecycle
+from placement.metastore.interface import Put, Range, RangeResult, Txn, TxnResult, prefix_end
+from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
+
+EVENTS = NotificationRule(
+    id="n", kind="Queue", arn="arn:aws:sqs:::hook", events=("s3:LifecycleExpiration:*",)
+)
+
+
+def rule(prefix: str = "", **actions: Any) -> LifecycleRule:
+    return LifecycleRule(**{"id": prefix, "enabled": True, "prefix": prefix, **actions})
+
+
+class Bucket(Rig):
+    """A bucket whose objects are old enough to expire."""
+
+    async def fill(self, names: Sequence[str], *rules: LifecycleRule, versioning: str = "") -> None:
+        await self.ready()
+        self.entry = await self.metadata.change_bucket(
+            "bucket",
+            OWNER,
+            lambda record: msgspec.structs.replace(
+                record,
+                lifecycle=pack_lifecycle(rules),
+                versioning=versioning,
+                notifications=pack_notifications((EVENTS,)),
+            ),
+        )
+        for name in names:
+            await self.put(name)
+        self.clock.wall_ms += 3 * DAY_MS
+
+    async def put(self, name: str) -> None:
+        record, key = self.record(), self.entry.object_key(name)
+        await self.metadata.commits.commit(self.entry, key, record, stored=stored(record))
+
+    async def run_pass(self) -> lifecycle.LifecycleProgress:
+        self.faulty.transactions.clear()
+        job = Lifecycle(self.metadata, self.clock, None)  # type: ignore[arg-type]
+        while await job.work():
+            pass
+        return job.progress
+
+    async def keys_under(self, prefix: bytes) -> list[bytes]:
+        return [kv.key for kv in (await self.memory.range(Range(prefix, prefix_end(prefix)))).kvs]
+
+    async def names(self) -> list[str]:
+        return [keys.s3_key_of_record_key(k).decode() for k in await self.keys_under(keys.OBJECTS)]
+
+
+def test_only_records_under_the_rules_prefixes_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lifecycle, "PAGE_RECORDS", 2)
+    expiring = ["log", "log/1", "log/2", "log/old/1", "logs", "n\x00", "n\x00a", "é1"]
+    staying = ["a", "lo", "loh", "n", "n\x01", "off/1", "uploads/1", "ê"]
+
+    async def scenario() -> None:
+        bucket = Bucket()
+        await bucket.fill(
+            expiring + staying,
+            *(rule(prefix, expire_days=1) for prefix in ("é", "log/old/", "log", "n\x00", "none")),
+            rule("off/", expire_days=1, enabled=False),
+            rule("uploads/", abort_days=1),
+        )
+        read = bucket.faulty.read
+        names_read: list[str] = []
+
+        async def record_reads(requests: Sequence[Range]) -> tuple[RangeResult, ...]:
+            results = await read(requests)
+            names_read.extend(keys.s3_key_of_record_key(kv.key).decode() for kv in results[1].kvs)
+            return results
+
+        monkeypatch.setattr(bucket.faulty, "read", record_reads)
+        await bucket.run_pass()
+        assert names_read == expiring
+        assert await bucket.names() == staying
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("saved", "left"), [("b", ["a/1", "b", "d"]), ("c/2", ["a/1", "b", "c/1", "d"])]
+)
+def test_pass_resumes_at_a_saved_position_inside_or_outside_the_prefixes(
+    saved: str, left: list[str]
+) -> None:
+    """Earlier releases scan the whole bucket, and so save positions that no rule covers."""
+
+    async def scenario() -> None:
+        bucket = Bucket()
+        rules = [rule(prefix, expire_days=1) for prefix in ("a/", "c/", "e/")]
+        await bucket.fill(["a/1", "b", "c/1", "c/2", "d", "e/1"], *rules)
+        position = b"\x01" + msgspec.msgpack.encode(["bucket", bucket.entry.object_key(saved)])
+        await bucket.memory.txn(Txn((), (Put(keys.LIFECYCLE, position),)))
+        await bucket.run_pass()
+        assert await bucket.names() == left
+        await bucket.run_pass()
+        assert await bucket.names() == ["b", "d"]
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("versioning", ["", "Enabled", "Suspended"])
+def test_overwritten_object_does_not_hold_up_its_batch(
+    versioning: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario() -> None:
+        bucket = Bucket()
+        names = [f"{number:03}" for number in range(200)]
+        await bucket.fill(names, rule(expire_days=1), versioning=versioning)
+        commit = bucket.faulty.txn
+
+        async def overwrite_first(txn: Txn) -> TxnResult:
+            monkeypatch.setattr(bucket.faulty, "txn", commit)
+            await bucket.put("050")
+            bucket.faulty.transactions.clear()
+            return await commit(txn)
+
+        monkeypatch.setattr(bucket.faulty, "txn", overwrite_first)
+        progress = await bucket.run_pass()
+        assert await bucket.names() == ["050"]
+        assert (progress.expired, progress.skipped, len(bucket.faulty.transactions)) == (199, 1, 2)
+        assert len(await bucket.keys_under(keys.EVENTS)) == 199
+        queued = len(await bucket.keys_under(keys.GARBAGE))
+        assert queued == (0 if versioning == "Enabled" else 200)
+        assert bucket.metadata.transactions.backlog.waiting == queued
+
+    asyncio.run(scenario())
+
+
+def test_versions_and_then_their_markers_expire_in_batches() -> None:
+    async def scenario() -> None:
+        bucket = Bucket()
+        names = [f"{number:03}" for number in range(100)]
+        await bucket.fill(names * 2, rule(expire_days=1, noncurrent_days=1), versioning="Enabled")
+        first = await bucket.run_pass()
+        bucket.clock.wall_ms += 3 * DAY_MS
+        second = await bucket.run_pass()
+        assert (first.expired, first.noncurrent + second.noncurrent) == (100, 200)
+        assert (second.markers, len(bucket.faulty.transactions)) == (100, 2)
+        assert not await bucket.keys_under(keys.VERSIONS) + await bucket.keys_under(keys.MARKERS)
+
+    asyncio.run(scenario())
+
+
+def test_copies_of_one_object_expire_in_the_same_pass() -> None:
+    """Each of them writes the same garbage entry, which one transaction may not do twice."""
+
+    async def scenario() -> None:
+        bucket = Bucket()
+        await bucket.fill(["source"], rule(expire_days=1))
+        _, source = await bucket.metadata.lookup("bucket", "source", OWNER)
+        assert source is not None
+        copy = msgspec.structs.replace(source.record, group_owner=source.record_key)
+        for key in map(bucket.entry.object_key, "ab"):
+            reference = Put(keys.reference(copy.group, key), b"")
+            await bucket.memory.txn(Txn((), (Put(key, encode(copy)), reference)))
+        assert (await bucket.run_pass()).expired == 3
+        assert not await bucket.keys_under(keys.REFERENCES)
+
+    asyncio.run(scenario())
