@@ -15,22 +15,7 @@ from gateway.http.request_watch import (
 from ops.cli.admin.requests import drive_activity_between, request_line
 from ops.monitoring.metrics import DriveCounts
 from tests.support.doubles.http_doubles import finished_request
-
-
-class ManualClock:
-    """A clock that the test advances manually."""
-
-    def __init__(self) -> None:
-        self.now = 100.0
-
-    def monotonic(self) -> float:
-        return self.now
-
-    def now_ns(self) -> int:
-        return int(self.now * 1e9)
-
-    def now_ms(self) -> int:
-        return self.now_ns() // 1_000_000
+from tests.support.doubles.manual_clock import ManualClock
 
 
 def test_watcher_gets_matching_requests_once_without_secrets() -> None:

@@ -21,26 +21,8 @@ from gateway.kms.interface import (
 from gateway.kms.settings import VaultSettings
 from gateway.kms.vault import VaultTransit
 from placement.runtime.clock import SystemRandomness
+from tests.support.doubles.manual_clock import ManualClock
 from tests.support.doubles.vault_double import TOKEN, FakeVault, FallbackKeyService
-
-
-class ManualClock:
-    """A monotonic clock that the test sets manually."""
-
-    def __init__(self) -> None:
-        self.seconds = 0.0
-
-    def now_ns(self) -> int:
-        return 0
-
-    def now_ms(self) -> int:
-        return self.now_ns() // 1_000_000
-
-    def monotonic(self) -> float:
-        return self.seconds
-
-    async def sleep(self, seconds: float) -> None:
-        self.seconds += seconds
 
 
 @pytest.fixture
@@ -89,7 +71,7 @@ def run(
 def test_concurrent_requests_each_get_their_own_response(double: FakeVault, tmp_path: Path) -> None:
     async def scenario(harness: VaultHarness) -> None:
         keys = await asyncio.gather(*(harness.vault.new_data_key("team-a", b"") for _ in range(12)))
-        harness.clock.seconds += 61
+        harness.clock.now += 61
         for key in keys:
             assert key.wrapped.startswith(b"vault:v1:")
             assert await harness.vault.unwrap_data_key("team-a", key.wrapped, b"") == key.key
@@ -131,7 +113,7 @@ def test_default_key_gets_a_valid_vault_name(double: FakeVault, tmp_path: Path) 
 
     async def scenario(harness: VaultHarness) -> None:
         data_key = await harness.vault.new_data_key("aws/s3", b"")
-        harness.clock.seconds += 61
+        harness.clock.now += 61
         assert await harness.vault.unwrap_data_key("aws/s3", data_key.wrapped, b"") == data_key.key
         assert {path.rpartition("/")[2] for path, _ in double.requests} == {"aws-s3"}
 
@@ -151,7 +133,7 @@ def test_standby_redirect_to_the_active_server_is_followed(double, tmp_path, mon
 
         async def scenario(harness: VaultHarness) -> None:
             data_key = await harness.vault.new_data_key("team-a", b"")
-            harness.clock.seconds += 61
+            harness.clock.now += 61
             assert (
                 await harness.vault.unwrap_data_key("team-a", data_key.wrapped, b"") == data_key.key
             )
@@ -173,7 +155,7 @@ def test_unwrapped_key_is_cached_for_a_minute(double: FakeVault, tmp_path: Path)
                 await harness.vault.unwrap_data_key("team-a", data_key.wrapped, b"") == data_key.key
             )
         assert len(double.requests) == 1
-        harness.clock.seconds += 61
+        harness.clock.now += 61
         await harness.vault.unwrap_data_key("team-a", data_key.wrapped, b"")
         assert [path for path, _ in double.requests][1:] == ["/v1/transit/decrypt/team-a"]
 

@@ -7,30 +7,14 @@ from ops.admin.status import DriveStatus
 from ops.cli.admin.status import progress_line, shard_moves_line, state_text
 from ops.keeper.job_status import JobRateStatus
 from ops.keeper.progress import JobWorkCounts, ProgressEstimates
-
-
-class ManualClock:
-    def __init__(self) -> None:
-        self.seconds = 100.0
-
-    def now_ns(self) -> int:
-        raise AssertionError("rates use monotonic time")
-
-    def now_ms(self) -> int:
-        return self.now_ns() // 1_000_000
-
-    def monotonic(self) -> float:
-        return self.seconds
-
-    async def sleep(self, seconds: float) -> None:
-        raise AssertionError("nothing sleeps in these tests")
+from tests.support.doubles.manual_clock import ManualClock
 
 
 def test_steady_rate_is_reported_with_remaining_work_and_time() -> None:
     clock = ManualClock()
     estimates = ProgressEstimates(clock)
     for second in range(301):
-        clock.seconds = 100.0 + second
+        clock.now = 1_000.0 + second
         estimate = estimates.estimate(
             "repair", JobWorkCounts("objects", 20 * second, 10_000 - 20 * second)
         )
@@ -55,7 +39,7 @@ def test_pause_or_rate_change_shows_within_two_minutes() -> None:
     done, rates = 0.0, []
     for pace in (100, 0, 50):
         for _ in range(24):
-            clock.seconds += 5
+            clock.now += 5
             done += 5 * pace
             rates.append(estimates.estimate("moves", JobWorkCounts("bytes", done)).per_second)
     assert rates[23] == pytest.approx(100, rel=0.05)
@@ -89,10 +73,10 @@ def test_repeated_estimates_and_counter_resets_are_harmless() -> None:
     clock = ManualClock()
     estimates = ProgressEstimates(clock)
     estimates.estimate("sweep", JobWorkCounts("shards", 0))
-    clock.seconds += 30
+    clock.now += 30
     first = estimates.estimate("sweep", JobWorkCounts("shards", 300))
     assert estimates.estimate("sweep", JobWorkCounts("shards", 300)) == first
-    clock.seconds += 30
+    clock.now += 30
     again = estimates.estimate("sweep", JobWorkCounts("shards", 0))
     assert again.per_second == first.per_second > 0
 
