@@ -32,6 +32,7 @@ from ops.store.directory import (
 from ops.store.root_credentials import mark_credentials_printed, root_credentials
 from ops.store.running_store import RunningStoreUrls, write_ports
 from placement.runtime.clock import SystemRandomness
+from placement.schemes import Scheme
 
 
 def run_store(config: ServeConfig, given_credentials: Credentials | None) -> int:
@@ -64,37 +65,10 @@ def run_store(config: ServeConfig, given_credentials: Credentials | None) -> int
             _console_child(config, settings, ports.console[0].fileno(), port, admin_port)
         )
     supervisor = Supervisor(children, print_error)
-    # Write the marker before any data, so that the cluster ID survives a first start that fails.
     try:
-        # If DIR was lost, wait until the metadata has confirmed that the list of drives is
-        # complete.
-        if not directory.has_marker and not directory.removed:
-            write_marker(directory)
-            if not directory.is_new:
-                print_status(f"{directory.path}/ostraka.json was recreated from the drives")
-        elif directory.is_path_assumed:
-            # If too many drives are missing, the error tells the operator to run `drive out` with
-            # these paths.
-            recorded = load_directory(directory.path)
-            moved = {drive.slot: drive for drive in directory.moved}
-            drives = tuple(moved.get(drive.slot, drive) for drive in recorded.drives)
-            write_marker(replace(recorded, drives=drives))
+        _write_marker_before_start(directory)
         supervisor.start()
-        write_marker(directory)  # records added drives, now that they are in use
-        for drive in write_or_delete_drive_secrets(directory, wanted=config.key_on_drives):
-            print_error(
-                f"cannot {'store' if config.key_on_drives else 'delete'} the copy of the cluster "
-                f"key on drive {drive}. Check that the drive is writable"
-            )
-        write_ports(
-            directory.run,
-            RunningStoreUrls(
-                s3_url=config.gateway.local_client_url(port),
-                admin_url=config.gateway.local_client_url(admin_port),
-                region=config.gateway.region,
-                tls_cert=settings.tls_cert,
-            ),
-        )
+        _record_running_store(config, directory, settings, port, admin_port)
     except StartFailed as error:
         supervisor.stop()
         print_error(str(error))
@@ -103,19 +77,7 @@ def run_store(config: ServeConfig, given_credentials: Credentials | None) -> int
         supervisor.stop()
         print_error(f"{error.filename or directory.path} cannot be used: {error.strerror}")
         return 1
-    if directory.is_new:
-        print_status(
-            f"new store in {directory.path}: {len(directory.drives)} drives, scheme {scheme}"
-        )
-        if scheme.m == 0:
-            print_status("warning: a single drive has no redundancy. If it fails, all data is lost")
-    for moved_drive in directory.moved:
-        print_status(f"drive {moved_drive.slot + 1} is now at {moved_drive.path}")
-    for path in directory.skipped_paths:
-        print_status(
-            f"{path} was removed from this store and is not used. Omit its --drive option. To use "
-            f"a new drive there, run: ostraka admin drive add {path}"
-        )
+    _print_drive_changes(directory, scheme)
     print_website_url(config.gateway, ports)
     if ports.console:
         print_status(
@@ -135,6 +97,64 @@ def run_store(config: ServeConfig, given_credentials: Credentials | None) -> int
     ports.stop_accepting()
     supervisor.stop()
     return 0
+
+
+def _write_marker_before_start(directory: StoreDirectory) -> None:
+    """Write ostraka.json before any data, so that the cluster ID survives a failed first start."""
+    # If DIR was lost, wait until the metadata has confirmed that the list of drives is complete.
+    if not directory.has_marker and not directory.removed:
+        write_marker(directory)
+        if not directory.is_new:
+            print_status(f"{directory.path}/ostraka.json was recreated from the drives")
+    elif directory.is_path_assumed:
+        # If too many drives are missing, the error tells the operator to run `drive out` with
+        # these paths.
+        recorded = load_directory(directory.path)
+        moved = {drive.slot: drive for drive in directory.moved}
+        drives = tuple(moved.get(drive.slot, drive) for drive in recorded.drives)
+        write_marker(replace(recorded, drives=drives))
+
+
+def _record_running_store(
+    config: ServeConfig,
+    directory: StoreDirectory,
+    settings: ProcessSettings,
+    port: int,
+    admin_port: int,
+) -> None:
+    """Record the drives and URLs of a store that has started, and update the drives' key copies."""
+    write_marker(directory)  # records added drives, now that they are in use
+    for drive in write_or_delete_drive_secrets(directory, wanted=config.key_on_drives):
+        print_error(
+            f"cannot {'store' if config.key_on_drives else 'delete'} the copy of the cluster "
+            f"key on drive {drive}. Check that the drive is writable"
+        )
+    write_ports(
+        directory.run,
+        RunningStoreUrls(
+            s3_url=config.gateway.local_client_url(port),
+            admin_url=config.gateway.local_client_url(admin_port),
+            region=config.gateway.region,
+            tls_cert=settings.tls_cert,
+        ),
+    )
+
+
+def _print_drive_changes(directory: StoreDirectory, scheme: Scheme) -> None:
+    """Report a new store, and the drives that have moved or are skipped."""
+    if directory.is_new:
+        print_status(
+            f"new store in {directory.path}: {len(directory.drives)} drives, scheme {scheme}"
+        )
+        if scheme.m == 0:
+            print_status("warning: a single drive has no redundancy. If it fails, all data is lost")
+    for moved_drive in directory.moved:
+        print_status(f"drive {moved_drive.slot + 1} is now at {moved_drive.path}")
+    for path in directory.skipped_paths:
+        print_status(
+            f"{path} was removed from this store and is not used. Omit its --drive option. To use "
+            f"a new drive there, run: ostraka admin drive add {path}"
+        )
 
 
 def print_website_url(config: GatewayConfig, ports: ListeningPorts) -> None:

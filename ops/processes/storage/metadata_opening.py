@@ -8,7 +8,7 @@ import sqlite3
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
@@ -31,6 +31,7 @@ from ops.processes.storage.store_drives import out_or_drained_slots
 from ops.store.directory import cluster_key_recovery_advice
 from ops.store.metadata_age import hold_deletion_if_rolled_back, read_metadata_state
 from ops.store.survey import StoreSurvey
+from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable
 from placement.membership.records import (
     CLUSTER,
@@ -54,6 +55,9 @@ from storage_node.formats.metadata_mark import MetadataMark, read_newest_mark
 from storage_node.interface import LOST, READABLE, DriveReport
 from storage_node.io.files import OsFileLayer
 from storage_node.metadata_log.recovery import apply_log_to_draft, apply_log_to_metadata_file
+
+if TYPE_CHECKING:
+    from ops.rebuild.plan import RestorePlan
 
 log = logging.getLogger("ostraka.metadata")
 
@@ -262,48 +266,14 @@ async def _restore_from_drives(
             copied = await apply_snapshot_to_draft(
                 draft, newest, nodes, settings.cluster_key, report_progress
             )
-            if any(drive.node != NODE for drive in copied.map.drives):
-                raise OperationFailed(
-                    "the drives belong to newer metadata, because this store was "
-                    "moved to a cluster. Start the cluster instead of `ostraka serve`"
-                )
-            unneeded = out_or_drained_slots(copied.map)
-            offline = [
-                drive.path
-                for drive in settings.drives
-                if drive.slot not in unneeded
-                and (drive.path not in reports or reports[drive.path].condition in LOST)
-            ]
-            # The newest copy may be only on the offline drives, and an older copy would look
-            # complete.
-            if (needed := len(offline) - copied.map.scheme.m) > 0:
-                fail_unless_drives_marked_lost(
-                    settings, offline, needed, "they may hold the only copy of the newest metadata"
-                )
+            _require_usable_snapshot(settings, copied.map, reports)
             if await _replay_log(settings, draft, since, drives_mark):
                 draft.finish(path + REPLACED_SUFFIX)
                 return
             if end.incarnation <= older.incarnation and end.last_revision <= older.revision:
                 draft.drop()
                 return
-            incarnations = [identity.incarnation for _, identity in drives]
-            later = max(*incarnations, end.incarnation, older.incarnation) + 1
-            highest_revision = max(
-                end.last_revision, older.revision, drives_mark.revision if drives_mark else 0
-            )
-            held = MetadataRebuiltRecord(
-                running=False,
-                incarnation=later,
-                number=newest.plan.parts[0].number,
-                revision=end.last_revision,
-                as_of_ms=end.as_of_ms,
-                behind=True,
-            )
-            record = cluster_record(settings.cluster_id, later, settings.cluster_key)
-            revision = highest_revision + REVISIONS_SKIPPED
-            draft.apply(
-                [(CLUSTER, encode_membership(record)), (keys.REBUILT, encode(held))], revision
-            )
+            _start_new_incarnation(settings, draft, newest.plan, drives, drives_mark, older)
             draft.finish(path + REPLACED_SUFFIX)
         except (UnreadableBlob, RecordError, MetastoreUnavailable) as error:
             draft.drop()
@@ -313,6 +283,57 @@ async def _restore_from_drives(
         except BaseException:
             draft.drop()
             raise
+
+
+def _require_usable_snapshot(
+    settings: ProcessSettings, cluster_map: ClusterMap, reports: Mapping[str, DriveReport]
+) -> None:
+    """Raise OperationFailed if the snapshot with this map is a cluster's or may not be the newest."""
+    if any(drive.node != NODE for drive in cluster_map.drives):
+        raise OperationFailed(
+            "the drives belong to newer metadata, because this store was "
+            "moved to a cluster. Start the cluster instead of `ostraka serve`"
+        )
+    unneeded = out_or_drained_slots(cluster_map)
+    offline = [
+        drive.path
+        for drive in settings.drives
+        if drive.slot not in unneeded
+        and (drive.path not in reports or reports[drive.path].condition in LOST)
+    ]
+    # The newest copy may be only on the offline drives, and an older copy would look complete.
+    if (needed := len(offline) - cluster_map.scheme.m) > 0:
+        fail_unless_drives_marked_lost(
+            settings, offline, needed, "they may hold the only copy of the newest metadata"
+        )
+
+
+def _start_new_incarnation(
+    settings: ProcessSettings,
+    draft: MetadataDraft,
+    plan: "RestorePlan",
+    drives: Sequence[tuple[str, DriveIdentity]],
+    drives_mark: MetadataMark | None,
+    older: _StalePosition,
+) -> None:
+    """Give a restored snapshot a new incarnation, and record that it lacks recent changes."""
+    end = plan.end
+    incarnations = [identity.incarnation for _, identity in drives]
+    later = max(*incarnations, end.incarnation, older.incarnation) + 1
+    highest_revision = max(
+        end.last_revision, older.revision, drives_mark.revision if drives_mark else 0
+    )
+    held = MetadataRebuiltRecord(
+        running=False,
+        incarnation=later,
+        number=plan.parts[0].number,
+        revision=end.last_revision,
+        as_of_ms=end.as_of_ms,
+        behind=True,
+    )
+    record = cluster_record(settings.cluster_id, later, settings.cluster_key)
+    revision = highest_revision + REVISIONS_SKIPPED
+    draft.apply([(CLUSTER, encode_membership(record)), (keys.REBUILT, encode(held))], revision)
 
 
 def are_drives_unused(drives: Sequence[DriveEntry], reports: Mapping[str, DriveReport]) -> bool:

@@ -88,46 +88,21 @@ async def run_storage(
         drives = StoreDrives(settings, owner, node, clock)
         mark_writer = MetadataMarkTask(settings.cluster_id, incarnation, owner, node)
         try:
-            reports = node.reports()
-            _reject_lost_metadata(cluster_map, reports)
-            requested_scheme = Scheme(*settings.scheme) if settings.scheme else None
-            (
-                cluster_map,
-                revision,
-            ) = await maps.current()  # opening the drives may have changed the map
-            new = next_map(cluster_map, node.slots, requested_scheme, removed, drive_sizes(node))
-            # Check before writing anything, because the latest changes may be on the missing
-            # drives.
-            _require_enough_drives(new or cluster_map, reports, settings)
-            if new is not None:
-                replaced = await maps.replace(new, revision)
-                assert replaced, "no other client can change the map before this process is ready"
+            cluster_map = await _update_map(settings, maps, node, cluster_map, removed)
             await _ensure_root_account(settings, owner)
             await drives.start()
             drives.metadata_log = await _start_metadata_log(
                 settings,
                 owner,
                 node,
-                new or cluster_map,
+                cluster_map,
                 TermId(incarnation, clock.now_ms()),
                 admission.run_id,
             )
             admission.flushed = drives.metadata_log.flushed
             clear_history_choice(settings, survey)
             watch = ProcessWatch("storage").start()
-            server = RpcServer(
-                {
-                    **build_node_rpc_handlers(node),
-                    **serve_metastore(owner),
-                    **build_put_and_commit_handlers(node, owner),
-                    StorageVerb.PROCESS_STATS: watch.handler(
-                        lambda: {"metadata": _commit_stats(owner)}, lambda: _metadata_stats(owner)
-                    ),
-                    StorageVerb.RELOAD_DRIVES: drives.handler(),
-                },
-                name="storage",
-            )
-            node.yielding.calls = lambda: server.calls
+            server = _build_rpc_server(node, owner, drives, watch)
             await server.listen_unix(settings.storage_socket)
             if held is not None:
                 await recover_recent_objects(settings)
@@ -148,6 +123,48 @@ async def run_storage(
         raise SystemExit("the metadata store failed and must be reopened")
 
 
+async def _update_map(
+    settings: ProcessSettings,
+    maps: ServeMapStore,
+    node: Node,
+    map_at_start: ClusterMap | None,
+    removed: Collection[Slot],
+) -> ClusterMap:
+    """Check the opened drives, and return the cluster map after creating or updating it for them."""
+    reports = node.reports()
+    _reject_lost_metadata(map_at_start, reports)
+    requested_scheme = Scheme(*settings.scheme) if settings.scheme else None
+    current, revision = await maps.current()  # opening the drives may have changed the map
+    new = next_map(current, node.slots, requested_scheme, removed, drive_sizes(node))
+    cluster_map = new or current
+    assert cluster_map is not None
+    # Check before writing anything, because the latest changes may be on the missing drives.
+    _require_enough_drives(cluster_map, reports, settings)
+    if new is not None:
+        replaced = await maps.replace(new, revision)
+        assert replaced, "no other client can change the map before this process is ready"
+    return cluster_map
+
+
+def _build_rpc_server(
+    node: Node, owner: SqliteOwner, drives: StoreDrives, watch: ProcessWatch
+) -> RpcServer:
+    server = RpcServer(
+        {
+            **build_node_rpc_handlers(node),
+            **serve_metastore(owner),
+            **build_put_and_commit_handlers(node, owner),
+            StorageVerb.PROCESS_STATS: watch.handler(
+                lambda: {"metadata": _commit_stats(owner)}, lambda: _metadata_stats(owner)
+            ),
+            StorageVerb.RELOAD_DRIVES: drives.handler(),
+        },
+        name="storage",
+    )
+    node.yielding.calls = lambda: server.calls
+    return server
+
+
 async def _request_repair(
     owner: Metastore, cluster_map: ClusterMap, blobs: Collection[bytes]
 ) -> None:
@@ -164,12 +181,11 @@ async def _start_metadata_log(
     settings: ProcessSettings,
     owner: SqliteOwner,
     node: Node,
-    cluster_map: ClusterMap | None,
+    cluster_map: ClusterMap,
     place: TermId,
     run: bytes,
 ) -> MetadataLog:
     """Start writing the metadata log to the drives. Raises OperationFailed."""
-    assert cluster_map is not None
     copies = required_log_copy_count(cluster_map)
     try:
         await asyncio.to_thread(upgrade_marker_format, Path(settings.directory))
@@ -274,9 +290,8 @@ def _reject_lost_metadata(cluster_map: ClusterMap | None, reports: tuple[DriveRe
 
 
 def _require_enough_drives(
-    cluster_map: ClusterMap | None, reports: tuple[DriveReport, ...], settings: ProcessSettings
+    cluster_map: ClusterMap, reports: tuple[DriveReport, ...], settings: ProcessSettings
 ) -> None:
-    assert cluster_map is not None
     unneeded = out_or_drained_slots(cluster_map)
     out = {drive.drive_id for drive in cluster_map.drives if drive.slot in unneeded}
     offline = [r.path for r in reports if r.condition in LOST and r.drive not in out]
