@@ -19,7 +19,7 @@ from tests.support.doubles.manual_clock import ManualClock
 
 
 def test_watcher_gets_matching_requests_once_without_secrets() -> None:
-    watch = RequestTraceCollector(ManualClock())  # type: ignore[arg-type]
+    watch = RequestTraceCollector(ManualClock())
     slow = TracePoll(
         "slow", filter=TraceFilter(bucket="b", key_prefix="a/", status="5", slower_ms=100)
     )
@@ -41,7 +41,7 @@ def test_watcher_gets_matching_requests_once_without_secrets() -> None:
 
 def test_watch_is_bounded_and_expires() -> None:
     clock = ManualClock()
-    watch = RequestTraceCollector(clock)  # type: ignore[arg-type]
+    watch = RequestTraceCollector(clock)
     for number in range(WATCHERS_MAX + 5):
         watch.collect(TracePoll(str(number)))
     last = TracePoll(str(WATCHERS_MAX + 4))
@@ -55,7 +55,7 @@ def test_watch_is_bounded_and_expires() -> None:
 
 
 def test_counts_are_by_operation_and_bucket_and_bounded() -> None:
-    watch = RequestTraceCollector(ManualClock())  # type: ignore[arg-type]
+    watch = RequestTraceCollector(ManualClock())
     poll = TracePoll("top", counts=True)
     watch.collect(poll)
     for number in range(STATS_ENTRIES_MAX + 10):
