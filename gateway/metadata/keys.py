@@ -28,6 +28,7 @@
     h/sweep/suspect/<blob 16>       suspected orphans that are not quarantined yet
     h/aside/<blob 16>               when an orphan was quarantined
     h/lifecycle                     progress of applying lifecycle rules
+    h/usage                         a revision at which the published usage of buckets was correct
     h/existing/<bucket 8><0xfe><id 8>  progress of queueing existing versions for a destination
     h/report/<bucket 8><id>         progress of a configuration's latest S3 Inventory report
     h/snapshot                      progress of the newest metadata snapshot
@@ -54,6 +55,7 @@
     z/u/<bucket 8>                  usage of buckets
     z/s                             store-wide settings
     z/g                             number of uncollected garbage entries
+    z/m                             rewritten by the keeper to see how far its watch of usage has got
     C/<8 zeros><key><end>           short-lived objects of the canary
 
 <key><end>: the key's UTF-8 bytes with 0x00 written as 0x00 0xff, then 0x00 0x01. So any key works,
@@ -86,6 +88,7 @@ SWEEP = b"h/sweep"
 SUSPECTS = SWEEP + b"/suspect/"
 QUARANTINE = b"h/aside/"
 LIFECYCLE = b"h/lifecycle"
+USAGE_CHECKPOINT = b"h/usage"
 BACKFILLS = b"h/existing/"
 REPORTS = b"h/report/"
 SNAPSHOT = b"h/snapshot"
@@ -104,6 +107,7 @@ ACCOUNT_QUOTAS = b"z/q/a/"
 USAGE = b"z/u/"
 STORE_SETTINGS = b"z/s"
 GARBAGE_WAITING = b"z/g"
+USAGE_WATCH_MARK = b"z/m"
 DRIVE_MARKS = b"m/mark/"
 RESTORED_DRIVES = b"m/restored/"
 LINEAGE = b"m/lineage"

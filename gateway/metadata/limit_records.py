@@ -37,6 +37,10 @@ class UsageRecord(Record, frozen=True, kw_only=True):
     noncurrent_bytes: int = 0
     parts: int = 0
     parts_bytes: int = 0
+    incarnation: int | None = None
+    """The metadata's incarnation if the count is exact at `revision`, so that another keeper can
+    continue it. None if it skipped a damaged record or comes from an earlier release.
+    """
 
     @property
     def amount(self) -> UsageAmount:

@@ -50,6 +50,8 @@ _EXCLUDED_PREFIXES = (
     keys.SPACE,
     keys.SIZES,
     keys.USAGE,
+    keys.USAGE_CHECKPOINT,
+    keys.USAGE_WATCH_MARK,
     keys.GARBAGE_WAITING,
     keys.WINDOWS,
     keys.WINDOWED,

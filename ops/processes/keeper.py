@@ -59,7 +59,7 @@ async def run_keeper(
         if stop.is_set():
             await duties.last_seen.finish()
             await duties.snapshot.finish()
-        await duties.close()
         await port.stop()
         await backend.close()
+        await duties.close()  # its usage checkpoint must be the last write
         await clients.close()

@@ -300,3 +300,16 @@ def test_aws_cli_reports_quota_exceeded(aws: Aws, limited: str, tmp_path: Path) 
         aws("s3", "cp", str(file), f"s3://{limited}/file")
     file.write_bytes(bytes(99 * KIB))
     aws("s3", "cp", str(file), f"s3://{limited}/file")
+
+
+@pytest.mark.soak
+def test_usage_is_not_counted_again_after_a_clean_restart(tmp_path: Path) -> None:
+    with served(tmp_path / "data") as first:
+        first.client().create_bucket(Bucket="counted")
+        call_api(first, "PUT", "buckets/counted/quota", {"max_objects": 10})
+        eventually(lambda: usage_of(first, "counted") is not None, NOTICED_SECONDS)
+        first.client().put_object(Bucket="counted", Key="before", Body=b"x")
+    with served(tmp_path / "data", ("--log-level", "info")) as second:
+        second.client().put_object(Bucket="counted", Key="after", Body=b"x")
+        eventually(lambda: has_usage(second, "counted", objects=2), NOTICED_SECONDS)
+    assert "continuing the usage counts of 1 of 1 buckets" in second.output

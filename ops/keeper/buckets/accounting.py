@@ -3,9 +3,13 @@
 Each counted bucket is scanned once, and then kept current by watching all changes of objects,
 versions, uploads and parts. Changed counts are published every `PUBLISH_SECONDS`. While no bucket
 needs counting, nothing is scanned or watched.
+
+After a restart, a change of leader or a broken watch, counting continues from the published usage
+if the store still has the history since then (`usage_checkpoint`).
 """
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -16,14 +20,19 @@ from gateway.metadata.records import BucketRecord, RecordError, decode
 from gateway.metadata.store import Metadata
 from gateway.metadata.watch import PrefixWatcher
 from ops.keeper.buckets.counts import BucketCount, RecountNeeded
+from ops.keeper.buckets.usage_checkpoint import (
+    find_resume_points,
+    read_incarnation,
+    save_checkpoint,
+)
 from ops.keeper.published_counts import CountUpdate, publish_counts, published_revision
-from placement.errors import PlacementError
+from placement.errors import MetastoreUnavailable, PlacementError
 from placement.metastore.interface import (
     DeleteRange,
     Event,
+    Put,
     Txn,
     WatchBatch,
-    prefix_end,
 )
 from placement.metastore.pages import iter_keys_with_prefix
 from placement.runtime.clock import Clock, Randomness
@@ -32,7 +41,17 @@ from placement.runtime.supervised_tasks import cancel_and_wait
 PUBLISH_SECONDS = 0.5
 IDLE_SECONDS_MAX = 30.0
 """If the job has not run for this long, this keeper has lost leadership and stops watching."""
-_WATCHED_RANGE = (keys.OBJECTS, prefix_end(keys.VERSIONS))
+CHECKPOINT_SECONDS = 30.0
+"""The interval between checkpoints. A cluster keeps five minutes of history."""
+CHECKPOINT_CHANGES = 2000
+"""A checkpoint is also due after this many changes, because the embedded store's history is limited
+by size.
+"""
+CHECKPOINT_SECONDS_PER_BUCKET = 0.001
+"""The minimum interval between checkpoints per counted bucket, because each reads all usage."""
+WATCH_WAIT_SECONDS = 2.0
+"""How long to wait for the watch to catch up, and for the last checkpoint when stopping."""
+_WATCHED_RANGE = (keys.OBJECTS, keys.USAGE_WATCH_MARK + b"\x00")
 _BUCKETS_PER_TXN = 50
 _PAGE_RECORDS = 500
 
@@ -67,7 +86,13 @@ class BucketAccounting:
         self._uploads: dict[bytes, BucketCount] = {}
         self._following: asyncio.Task[None] | None = None
         self._is_watch_live = False
+        self._watch_changed = asyncio.Event()
         self._revision = 0
+        self._incarnation = 0
+        self._checkpoint_at = clock.monotonic()
+        self._changes_since_checkpoint = 0
+        self._checkpointed_revision = 0
+        """The store needs no new checkpoint while it stays at this revision."""
         self._published_at = float("-inf")
         self._worked_at = 0.0
         self._known: tuple[object, ...] = ()
@@ -87,6 +112,15 @@ class BucketAccounting:
         self._buckets_changed = True
 
     async def close(self) -> None:
+        """Save a last checkpoint and stop watching.
+
+        The counts of `serve` survive a restart only if that checkpoint is the store's last write.
+        """
+        with contextlib.suppress(MetastoreUnavailable, TimeoutError):
+            async with asyncio.timeout(WATCH_WAIT_SECONDS):
+                for _ in range(2):  # the first round may still have counts to publish
+                    if self._is_watch_live:
+                        await self._save_checkpoint()
         await self._stop_watch()
         if self._watches_buckets:
             await self._watcher.close()
@@ -110,6 +144,8 @@ class BucketAccounting:
         if self._clock.monotonic() - self._published_at >= PUBLISH_SECONDS:
             self._published_at = self._clock.monotonic()
             await self._publish()
+            if self._is_checkpoint_due():
+                await self._save_checkpoint()
         return more
 
     # Bucket selection
@@ -187,14 +223,26 @@ class BucketAccounting:
     # Watching changes
 
     async def _restart_watch(self) -> None:
-        """Restart the watch and recount every bucket, because changes may have been missed."""
+        """Restart the watch. Continue the published counts where possible, and recount the rest."""
+        ended = self._following
+        has_crashed = ended is not None and not ended.cancelled() and ended.exception() is not None
         await self._stop_watch()
+        self._incarnation, _ = await read_incarnation(self._metastore)
+        # Replaying the changes that crashed the watch could crash it again.
+        points = {} if has_crashed else await find_resume_points(self._metastore, self._incarnation)
+        resumed = {each: points[each] for each in self._counts if each in points}
+        log.info("continuing the usage counts of %d of %d buckets", len(resumed), len(self._counts))
         if self._revision:
-            self.progress.recounts += len(self._counts)
+            self.progress.recounts += len(self._counts) - len(resumed)
             self._revision = 0  # the store may have been replaced by an older one
         for bucket_id in list(self._counts):
             self._recount(bucket_id)
-        self._following = asyncio.create_task(self._watch_metadata_changes(), name="accounting")
+        for bucket_id, point in resumed.items():
+            self._counts[bucket_id].resume(point.totals, point.revision)
+        start_revision = min((point.revision + 1 for point in resumed.values()), default=0)
+        self._following = asyncio.create_task(
+            self._watch_metadata_changes(start_revision), name="accounting"
+        )
 
     def _recount(self, bucket_id: bytes) -> None:
         old = self._counts[bucket_id]
@@ -207,10 +255,12 @@ class BucketAccounting:
             await cancel_and_wait(self._following)
             self._following = None
 
-    async def _watch_metadata_changes(self) -> None:
+    async def _watch_metadata_changes(self, start_revision: int) -> None:
         start, end = _WATCHED_RANGE
         try:
-            async for batch in self._metastore.watch(start, end, previous=True):
+            async for batch in self._metastore.watch(
+                start, end, start_revision=start_revision, previous=True
+            ):
                 self._apply_batch(batch)
                 if self._clock.monotonic() - self._worked_at > IDLE_SECONDS_MAX:
                     log.info("bucket accounting stops: another keeper is the leader")
@@ -219,6 +269,19 @@ class BucketAccounting:
             log.info("the watch for bucket accounting ended: %s", error)
         finally:
             self._is_watch_live = False
+            self._watch_changed.set()
+
+    async def _catch_up(self) -> None:
+        """Wait briefly until the watch has delivered all changes so far.
+
+        A watch reports its revision only with a change, so this writes a key in the watched range.
+        """
+        mark = await self._metastore.txn(Txn((), (Put(keys.USAGE_WATCH_MARK, b""),)))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(WATCH_WAIT_SECONDS):
+                while self._is_watch_live and self._revision < mark.revision:
+                    self._watch_changed.clear()
+                    await self._watch_changed.wait()
 
     def _apply_batch(self, batch: WatchBatch) -> None:
         for event in batch.events:
@@ -232,7 +295,9 @@ class BucketAccounting:
                 self.progress.recounts += 1
                 self._recount(count.bucket_id)
         self._revision = max(self._revision, batch.revision)
+        self._changes_since_checkpoint += len(batch.events)
         self._is_watch_live = True
+        self._watch_changed.set()
         for count in self._counts.values():
             count.settle(batch.revision)
 
@@ -255,11 +320,11 @@ class BucketAccounting:
         request = count.begin()
         assert request is not None
         try:
-            page = await self._metastore.range(request)
-        except BaseException:
-            count.abandon()
-            raise
-        try:
+            try:
+                page = await self._metastore.range(request)
+            except BaseException:
+                count.abandon()
+                raise
             count.read(page)
         except RecountNeeded:
             log.warning("recounting bucket %s", count.name)
@@ -268,19 +333,26 @@ class BucketAccounting:
         return True
 
     async def _publish(self) -> None:
-        due = [count for count in self._counts.values() if count.is_changed and count.is_whole]
+        """Publish the changed counts, each once the watch has reached the end of its scan."""
+        changed = [count for count in self._counts.values() if count.is_changed and count.is_whole]
+        if not all(count.is_scanned_by(self._revision) for count in changed):
+            await self._catch_up()
+        due = [count for count in changed if count.is_scanned_by(self._revision)]
         for start in range(0, len(due), _BUCKETS_PER_TXN):
             await self._publish_due_counts(due[start : start + _BUCKETS_PER_TXN])
 
     async def _publish_due_counts(self, due: Sequence[BucketCount]) -> None:
         now_ms = self._clock.now_ms()
         known = await self._metastore.get_many([keys.usage(count.bucket_id) for count in due])
+        if not self._is_watch_live:
+            return  # it may have ended in the middle of a revision
         included: list[BucketCount] = []
         publications: list[CountUpdate] = []
         for count, kv in zip(due, known, strict=True):
-            if published_revision(UsageRecord, kv) <= self._revision:
+            is_replaced = self._counts.get(count.bucket_id) is not count  # by a recount
+            if not is_replaced and published_revision(UsageRecord, kv) <= self._revision:
                 included.append(count)
-                usage = count.usage(self._revision, now_ms)
+                usage = count.usage(self._revision, now_ms, self._incarnation)
                 publications.append(CountUpdate(keys.usage(count.bucket_id), kv, usage))
         if not included:
             return
@@ -291,3 +363,28 @@ class BucketAccounting:
             if not succeeded:
                 for count in included:
                     count.is_changed = True
+
+    # Checkpoints
+
+    def _is_checkpoint_due(self) -> bool:
+        waited = self._clock.monotonic() - self._checkpoint_at
+        if waited < len(self._counts) * CHECKPOINT_SECONDS_PER_BUCKET:
+            return False
+        return waited >= CHECKPOINT_SECONDS or self._changes_since_checkpoint >= CHECKPOINT_CHANGES
+
+    async def _save_checkpoint(self) -> None:
+        self._checkpoint_at, self._changes_since_checkpoint = self._clock.monotonic(), 0
+        incarnation, revision = await read_incarnation(self._metastore)
+        if incarnation != self._incarnation:
+            await self._stop_watch()  # the next step recounts
+            return
+        if revision == self._checkpointed_revision:
+            return
+        await self._catch_up()
+        if not self._is_watch_live:
+            return
+        revision = self._revision
+        totals = {each: count.exact_totals(revision) for each, count in self._counts.items()}
+        await self._publish()
+        if await save_checkpoint(self._metastore, incarnation, revision, totals) == revision + 1:
+            self._checkpointed_revision = revision + 1

@@ -9,7 +9,7 @@ import logging
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from gateway.metadata import keys
 from gateway.metadata.limit_records import UsageRecord
@@ -30,11 +30,24 @@ R = TypeVar("R", bound=Record)
 log = logging.getLogger("ostraka.keeper.accounting")
 
 
+class ObjectTotals(NamedTuple):
+    """The numbers and sizes of a bucket's current objects and noncurrent versions."""
+
+    objects: int
+    size_bytes: int
+    noncurrent: int
+    noncurrent_bytes: int
+
+
+def object_totals(count: "UsageRecord | BucketCount") -> ObjectTotals:
+    return ObjectTotals(count.objects, count.size_bytes, count.noncurrent, count.noncurrent_bytes)
+
+
 class ScanCoverage:
     """Tracks which part of a key range has been scanned, and at which revisions."""
 
     def __init__(self, prefix: bytes, *, read_at: int = 0) -> None:
-        """A nonzero `read_at` is a revision at which the range is known to be empty."""
+        """A nonzero `read_at` is a revision at which the range's contents are already known."""
         self.start = prefix
         self.end = prefix_end(prefix)
         self.is_done = read_at > 0
@@ -53,9 +66,13 @@ class ScanCoverage:
         place = bisect_left(self._ends, key + b"\x00")
         return place < len(self._ends) and revision > self._revisions[place]
 
+    def is_scanned_by(self, revision: int) -> bool:
+        """Return whether the scan is complete and includes no change after `revision`."""
+        return self.is_done and max(self._revisions) <= revision
+
     def settle(self, revision: int) -> None:
         """Merge the pages of a finished scan once all changes up to `revision` have arrived."""
-        if self.is_done and len(self._ends) > 1 and max(self._revisions) <= revision:
+        if len(self._ends) > 1 and self.is_scanned_by(revision):
             self._ends, self._revisions = [self.end], [revision]
 
 
@@ -99,12 +116,22 @@ class BucketCount:
         for family in (keys.OBJECTS, keys.VERSIONS, keys.UPLOADS):
             self._families[family] = ScanCoverage(family + self.bucket_id)
 
+    def resume(self, totals: ObjectTotals, revision: int) -> None:
+        """Start from the totals at `revision`, so that only the open uploads are scanned."""
+        self.objects, self.size_bytes, self.noncurrent, self.noncurrent_bytes = totals
+        for family in (keys.OBJECTS, keys.VERSIONS):
+            self._families[family] = ScanCoverage(family + self.bucket_id, read_at=revision)
+
     # The initial scan
 
     @property
     def is_whole(self) -> bool:
         """Whether the initial scan is complete."""
         return all(coverage.is_done for coverage in self._coverages())
+
+    def is_scanned_by(self, revision: int) -> bool:
+        """Return whether the scan is complete and includes no change after `revision`."""
+        return all(coverage.is_scanned_by(revision) for coverage in self._coverages())
 
     def begin(self) -> Range | None:
         """Return the next range to scan, or None at the end. Follow it with `read` or `abandon`."""
@@ -247,7 +274,13 @@ class BucketCount:
         for coverage in self._coverages():
             coverage.settle(revision)
 
-    def usage(self, revision: int, now_ms: int) -> UsageRecord:
+    def exact_totals(self, revision: int) -> ObjectTotals | None:
+        """Return the totals after the changes up to `revision`, or None if they may be wrong."""
+        scans = (self._families[keys.OBJECTS], self._families[keys.VERSIONS])
+        is_exact = not self.unreadable and all(scan.is_scanned_by(revision) for scan in scans)
+        return object_totals(self) if is_exact else None
+
+    def usage(self, revision: int, now_ms: int, incarnation: int | None = None) -> UsageRecord:
         """Return the bucket's usage as of `revision`, and clear `is_changed`."""
         self.is_changed = False
         return UsageRecord(
@@ -261,6 +294,7 @@ class BucketCount:
             noncurrent_bytes=self.noncurrent_bytes,
             parts=sum(upload.parts for upload in self.uploads.values()),
             parts_bytes=sum(upload.size_bytes for upload in self.uploads.values()),
+            incarnation=None if self.exact_totals(revision) is None else incarnation,
         )
 
 

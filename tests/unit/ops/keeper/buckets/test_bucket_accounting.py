@@ -4,6 +4,7 @@ import asyncio
 import random
 from typing import Any
 
+import msgspec
 import pytest
 
 from gateway.domain.quotas import Quota
@@ -21,9 +22,10 @@ from gateway.metadata.records import (
 )
 from gateway.metadata.store import Metadata
 from ops.keeper.buckets import counts as bucket_counts
-from ops.keeper.buckets.accounting import BucketAccounting
+from ops.keeper.buckets.accounting import CHECKPOINT_SECONDS, BucketAccounting
 from ops.keeper.buckets.counts import BucketCount
 from placement.ids import UploadId
+from placement.membership import records as membership
 from placement.metastore.interface import (
     DeleteRange,
     Event,
@@ -157,6 +159,11 @@ def counts_of(usage: UsageRecord | None) -> tuple[int, ...]:
     )
 
 
+async def compact(rig: Rig) -> None:
+    """Discard the whole history, as a restart of the embedded store does."""
+    await rig.memory.compact((await rig.memory.range(Range(keys.MAP_CURRENT))).revision)
+
+
 async def settle(rig: Rig, job: BucketAccounting) -> None:
     for _ in range(2000):
         rig.clock.seconds += 1.0
@@ -218,7 +225,8 @@ def test_counts_are_correct_with_concurrent_writes(
     asyncio.run(main())
 
 
-def test_broken_watch_triggers_a_recount() -> None:
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_broken_watch_triggers_a_recount_only_without_history(is_compacted: bool) -> None:
     async def main() -> None:
         rig = Rig()
         await rig.ready()
@@ -232,9 +240,11 @@ def test_broken_watch_triggers_a_recount() -> None:
         job._following.cancel()
         for _ in range(40):
             await writer.step()
+        if is_compacted:
+            await compact(rig)
         await settle(rig, job)
         assert counts_of(await read_usage(rig.metadata, bucket)) == await recount(rig, bucket)
-        assert job.progress.recounts == 1
+        assert job.progress.recounts == is_compacted
         await job.close()
 
     asyncio.run(main())
@@ -384,5 +394,169 @@ def test_late_counts_from_a_former_leader_are_replaced() -> None:
         assert counts_of(await read_usage(rig.metadata, bucket)) == await recount(rig, bucket)
         await old.close()
         await new.close()
+
+    asyncio.run(main())
+
+
+class Takeover(Rig):
+    """Two buckets with quotas, counted by one keeper after another."""
+
+    async def start(self, seed: int = 0) -> None:
+        await self.ready("busy")
+        await self.metadata.create_bucket("idle", OWNER, "us-east-1")
+        self.writers: dict[str, Writer] = {}
+        self.ids: dict[str, bytes] = {}
+        for name in ("busy", "idle"):
+            self.ids[name] = (await self.metadata.bucket(name, OWNER)).bucket_id
+            self.writers[name] = Writer(self, self.ids[name], seed * 2 + len(self.writers))
+            await self.write(name, 20)
+            await set_bucket_quota(self.metadata, name, Quota(size_bytes_max=1))
+        await self.metadata.quotas.mirror.load()
+        self.job = BucketAccounting(self.metadata, self.clock, self.randomness)
+        await settle(self, self.job)
+
+    async def write(self, name: str, steps: int) -> None:
+        for _ in range(steps):
+            await self.writers[name].step()
+
+    async def kill(self) -> None:
+        await self.job._stop_watch()
+        await self.job.close()
+
+    async def take_over(self) -> set[str]:
+        """Run a new keeper, check its counts, and return the buckets whose objects it read."""
+        scanned: set[bytes] = set()
+        read = self.faulty.range
+
+        async def record_scan(request: Range) -> RangeResult:
+            if request.key.startswith((keys.OBJECTS, keys.VERSIONS)):
+                scanned.add(request.key[2:10])
+            return await read(request)
+
+        self.job = BucketAccounting(self.metadata, self.clock, self.randomness)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(self.faulty, "range", record_scan)
+            await settle(self, self.job)
+        for bucket_id in self.ids.values():
+            usage = await read_usage(self.metadata, bucket_id)
+            assert counts_of(usage) == await recount(self, bucket_id)
+        return {name for name, bucket_id in self.ids.items() if bucket_id in scanned}
+
+
+@pytest.mark.parametrize("seed", range(15))
+def test_counts_stay_correct_when_keepers_are_killed_during_writes(seed: int) -> None:
+    async def main() -> None:
+        rig, chance = Takeover(seed), random.Random(seed)
+        await rig.start(seed)
+
+        async def write() -> None:
+            for _ in range(200):
+                await rig.write("busy" if chance.random() < 0.95 else "idle", 1)
+                for _ in range(chance.randrange(6)):
+                    await asyncio.sleep(0)
+
+        writing = asyncio.create_task(write())
+        while not writing.done():
+            rig.clock.seconds += chance.random() * CHECKPOINT_SECONDS / 2
+            await rig.job.work()
+            await asyncio.sleep(0)
+            if chance.random() < 0.1:
+                await rig.kill()
+                rig.job = BucketAccounting(rig.metadata, rig.clock, rig.randomness)
+        await rig.kill()
+        assert await rig.take_over() == set()
+        await rig.job.close()
+
+    asyncio.run(main())
+
+
+def test_idle_bucket_is_not_recounted_after_its_revision_is_compacted() -> None:
+    async def main() -> None:
+        rig = Takeover()
+        await rig.start()
+        await rig.write("busy", 20)
+        await compact(rig)
+        await rig.write("busy", 20)
+        await rig.kill()
+        assert await rig.take_over() == {"busy", "idle"}
+        await rig.write("busy", 20)
+        await settle(rig, rig.job)
+        await compact(rig)
+        rig.clock.seconds += CHECKPOINT_SECONDS - 2
+        await settle(rig, rig.job)
+        await settle(rig, rig.job)
+        await rig.kill()
+        await rig.write("busy", 20)
+        assert await rig.take_over() == set()
+        await rig.job.close()
+
+    asyncio.run(main())
+
+
+def test_counts_survive_a_clean_restart_that_loses_all_history() -> None:
+    async def main() -> None:
+        rig = Takeover()
+        await rig.start()
+        await rig.write("busy", 20)
+        await rig.job.close()
+        await compact(rig)
+        await rig.write("idle", 5)
+        assert await rig.take_over() == set()
+        await rig.job.close()
+
+    asyncio.run(main())
+
+
+def test_checkpoint_does_not_cover_a_bucket_that_is_being_recounted() -> None:
+    async def main() -> None:
+        rig = Takeover()
+        await rig.start()
+        rig.job._recount(rig.ids["busy"])
+        await rig.write("busy", 20)
+        await rig.job.close()
+        await compact(rig)
+        assert await rig.take_over() == {"busy"}
+        await rig.job.close()
+
+    asyncio.run(main())
+
+
+def test_unchanged_store_gets_no_more_checkpoints() -> None:
+    async def main() -> None:
+        rig = Takeover()
+        await rig.start()
+        for writes in (2, 0, 0):
+            rig.faulty.transactions.clear()
+            rig.clock.seconds += CHECKPOINT_SECONDS
+            await rig.job.work()
+            assert len(rig.faulty.transactions) == writes
+        await rig.job.close()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("cause", ["incarnation", "old release", "damaged count", "damaged object"])
+def test_untrusted_count_is_not_continued(cause: str) -> None:
+    async def main() -> None:
+        rig = Takeover()
+        await rig.start()
+        key = keys.usage(rig.ids["idle"])
+        if cause == "damaged object":
+            damaged = keys.current_object_key(rig.ids["idle"], b"damaged")  # type: ignore[arg-type]
+            await rig.memory.txn(Txn((), (Put(damaged, b"\x01damaged"),)))
+            await rig.memory.txn(Txn((), (DeleteRange(damaged),)))
+        await rig.job.close()
+        (published,) = await rig.memory.get_many([key])
+        assert published is not None
+        cluster = membership.encode(membership.cluster_record(b"id", 2, b"key"))
+        old_format = msgspec.msgpack.encode(msgspec.msgpack.decode(published.value[1:])[:10])
+        writes = {
+            "incarnation": (Put(membership.CLUSTER, cluster),),
+            "old release": (Put(key, b"\x01" + old_format),),
+            "damaged count": (Put(key, b"\x01damaged"),),
+        }
+        await rig.memory.txn(Txn((), writes.get(cause, ())))
+        assert await rig.take_over() == ({"busy", "idle"} if cause == "incarnation" else {"idle"})
+        await rig.job.close()
 
     asyncio.run(main())

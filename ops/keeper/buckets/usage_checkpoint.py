@@ -1,0 +1,141 @@
+"""Finds the revisions from which a keeper can continue the published usage counts.
+
+A count continues by replaying the store's history from its revision. An idle bucket's usage is not
+published again, so its revision soon leaves the history. One checkpoint for all buckets therefore
+records a recent revision at which the published counts were still correct.
+"""
+
+import logging
+from collections.abc import AsyncIterator, Mapping
+from typing import NamedTuple
+
+import msgspec
+
+from gateway.metadata import keys
+from gateway.metadata.limit_records import UsageRecord
+from gateway.metadata.records import Record, RecordError, decode, encode
+from ops.keeper.buckets.counts import ObjectTotals, object_totals
+from placement.errors import RevisionCompacted
+from placement.membership import records as membership
+from placement.metastore.interface import Metastore, Put, Range, Txn
+from placement.metastore.pages import iter_keys_with_prefix
+
+OUTDATED_MAX = 10_000
+"""The most buckets that a checkpoint can exclude. With more, the previous checkpoint is kept."""
+_PAGE_RECORDS = 500
+
+log = logging.getLogger("ostraka.keeper.accounting")
+
+
+class UsageCheckpoint(Record, frozen=True, kw_only=True):
+    """States that the published totals of objects and versions are correct at `revision`.
+
+    It covers the usage records that were written up to `checked_revision`, except those of the
+    `outdated` buckets. The statement stays true, so any keeper may write it at any time.
+    """
+
+    incarnation: int
+    revision: int
+    checked_revision: int
+    outdated: tuple[bytes, ...]
+
+
+class ResumePoint(NamedTuple):
+    """A bucket's totals, and a revision at which they were correct."""
+
+    totals: ObjectTotals
+    revision: int
+
+
+async def read_incarnation(metastore: Metastore) -> tuple[int, int]:
+    """Return the metadata's incarnation and its current revision.
+
+    A rebuild, a migration and a restored backup each begin a new incarnation.
+    """
+    found = await metastore.range(Range(membership.CLUSTER))
+    if not found.kvs:
+        return 0, found.revision
+    cluster = membership.decode(membership.ClusterRecord, found.kvs[0].value)
+    return cluster.incarnation, found.revision
+
+
+async def save_checkpoint(
+    metastore: Metastore,
+    incarnation: int,
+    revision: int,
+    totals: Mapping[bytes, ObjectTotals | None],
+) -> int | None:
+    """Compare the published counts with the `totals` at `revision`, and save the result.
+
+    Return the revision of the write, or None if too many counts are outdated.
+    """
+    _, checked_revision = await read_incarnation(metastore)
+    outdated = [
+        bucket_id
+        async for bucket_id, usage, _ in _trusted_usage(metastore, incarnation)
+        if usage.revision <= revision and totals.get(bucket_id) != object_totals(usage)
+    ]
+    if len(outdated) > OUTDATED_MAX:
+        return None
+    checkpoint = UsageCheckpoint(
+        incarnation=incarnation,
+        revision=revision,
+        checked_revision=checked_revision,
+        outdated=tuple(outdated),
+    )
+    # A nested transaction is never batched with others, so its revision contains no other change.
+    put = Txn((), (Put(keys.USAGE_CHECKPOINT, encode(checkpoint)),))
+    return (await metastore.txn(Txn((), (put,)))).revision
+
+
+async def find_resume_points(metastore: Metastore, incarnation: int) -> dict[bytes, ResumePoint]:
+    """Return, by bucket id, the published counts that the store's history can bring up to date."""
+    checkpoint = await _read_checkpoint(metastore, incarnation)
+    outdated = frozenset(checkpoint.outdated)
+    points: dict[bytes, ResumePoint] = {}
+    async for bucket_id, usage, written in _trusted_usage(metastore, incarnation):
+        is_covered = written <= checkpoint.checked_revision and bucket_id not in outdated
+        revision = max(usage.revision, checkpoint.revision if is_covered else 0)
+        points[bucket_id] = ResumePoint(object_totals(usage), revision)
+    while points:
+        oldest = min(point.revision for point in points.values())
+        try:
+            await metastore.range(Range(keys.USAGE_CHECKPOINT, revision=oldest))
+            break
+        except RevisionCompacted as compacted:
+            floor = max(compacted.revision, oldest + 1)
+            points = {each: point for each, point in points.items() if point.revision >= floor}
+    return points
+
+
+async def _read_checkpoint(metastore: Metastore, incarnation: int) -> UsageCheckpoint:
+    """Return the checkpoint of this incarnation, or one that covers no record."""
+    empty = UsageCheckpoint(incarnation=incarnation, revision=0, checked_revision=0, outdated=())
+    (stored,) = await metastore.get_many([keys.USAGE_CHECKPOINT])
+    if stored is None:
+        return empty
+    try:
+        checkpoint = decode(UsageCheckpoint, stored.value)
+    except RecordError as error:
+        log.warning("the usage checkpoint cannot be read, so idle buckets are recounted: %s", error)
+        return empty
+    if checkpoint.incarnation != incarnation:
+        return empty
+    if stored.mod_revision == checkpoint.revision + 1:
+        # Nothing else was written in between, so the counts are also correct after this write.
+        # After a restart, the embedded store's history begins there.
+        return msgspec.structs.replace(checkpoint, revision=stored.mod_revision)
+    return checkpoint
+
+
+async def _trusted_usage(
+    metastore: Metastore, incarnation: int
+) -> AsyncIterator[tuple[bytes, UsageRecord, int]]:
+    """Yield each exact usage record of this incarnation with its bucket id and mod_revision."""
+    async for kv in iter_keys_with_prefix(metastore, keys.USAGE, page_keys=_PAGE_RECORDS):
+        try:
+            usage = decode(UsageRecord, kv.value)
+        except RecordError:
+            continue  # the bucket is recounted, which replaces the record
+        if usage.incarnation == incarnation and 0 < usage.revision < kv.mod_revision:
+            yield kv.key[len(keys.USAGE) :], usage, kv.mod_revision
