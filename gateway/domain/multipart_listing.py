@@ -7,7 +7,7 @@ order of initiation). Source: S3 API Reference, ListMultipartUploads.
 from dataclasses import dataclass, field
 from typing import Generic, Protocol, TypeVar
 
-from gateway.domain.listing import common_prefix
+from gateway.domain.listing import FIRST_PAGE_WITH_DELIMITER, SMALLEST_PAGE, common_prefix
 
 UPLOADS_MAX = 1000
 """Maximum number of uploads and common prefixes in one response."""
@@ -110,11 +110,16 @@ async def list_uploads(source: UploadPageSource[T], query: UploadQuery) -> Uploa
         return listing
     position = query.after
     last: PositionAfterUpload | PositionAfterPrefix | None = None
+    limit = FIRST_PAGE_WITH_DELIMITER if query.delimiter else query.uploads_max + 1
     while True:
-        page = await source.page(query.prefix, position, query.uploads_max + 1)
+        limit = min(limit, query.uploads_max + 1)
+        page = await source.page(query.prefix, position, limit)
+        was_wasted = False
         for item in page.items:
             if isinstance(position, PositionAfterPrefix) and item.key.startswith(position.prefix):
+                was_wasted = True
                 continue
+            was_wasted = False
             position = PositionAfterUpload(item.key, item.upload_id)
             if item.value is None:
                 continue
@@ -132,3 +137,5 @@ async def list_uploads(source: UploadPageSource[T], query: UploadQuery) -> Uploa
                 last = position = PositionAfterPrefix(rolled)
         if not page.more:
             return listing
+        # A page that ended inside a common prefix was mostly wasted, so read less next time.
+        limit = max(limit // 4, SMALLEST_PAGE) if was_wasted else limit * 4

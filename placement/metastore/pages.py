@@ -35,8 +35,7 @@ async def list_key_groups_with_prefix(
     """Return the distinct groups of the keys under a prefix, in order.
 
     `group_of` maps a key to its group's prefix. After each page, the rest of its last group is
-    skipped. Reading just one key per group would make etcd scan all following keys each time (see
-    `placement.metastore.etcd.paging`).
+    skipped. Reading whole pages finds many small groups in one request.
     """
     groups: dict[bytes, None] = {}
     start, end = prefix, prefix_end(prefix)

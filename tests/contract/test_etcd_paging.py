@@ -8,9 +8,9 @@ import pytest
 import uvloop
 
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
-from placement.metastore.etcd.paging import LIMIT_MIN, PageEstimator
-from placement.metastore.interface import DeleteRange, KeyValue, Put, Range, Txn, prefix_end
+from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
 from tests.support.etcd_process import EtcdCluster
+from tests.support.key_shapes import make_keys
 
 
 def run(cluster: EtcdCluster, scenario: Callable[[EtcdMetastore], Awaitable[None]]) -> None:
@@ -81,7 +81,7 @@ def test_a_listing_by_pages_is_whole_whatever_the_keys(
     async def scenario(store: EtcdMetastore) -> None:
         keys = names()
         await fill(store, [*keys, b"q/after"])
-        for limit in (LIMIT_MIN, 100, len(keys) // 4, len(keys), len(keys) + 1):
+        for limit in (32, 100, len(keys) // 4, len(keys), len(keys) + 1):
             pages = await listed(store, b"p/", limit, beside=beside)
             assert [key for page in pages for key in page] == keys
 
@@ -111,29 +111,24 @@ def test_a_page_that_was_guessed_too_short_is_completed_at_its_revision(
     run(etcd_cluster, scenario)
 
 
-def page_of(keys: Sequence[bytes]) -> list[KeyValue]:
-    return [KeyValue(key, b"", 1, 1, 1) for key in keys]
+def test_random_reads_of_several_ranges_equal_unlimited_reads(etcd_cluster: EtcdCluster) -> None:
+    rng = random.Random(3)
 
+    async def scenario(store: EtcdMetastore) -> None:
+        keys = [b"p/" + key for key in make_keys("uneven", 6000)]
+        await fill(store, keys)
+        for turn in range(6):
+            whole = await store.range(Range(b"p/", b"\x00"))
+            for _ in range(15):
+                requests = [
+                    Range(rng.choice(keys)[: rng.randrange(2, 14)], end, rng.choice((1, 16, 200)))
+                    for end in (b"p0", b"\x00")
+                ]
+                for request, page in zip(requests, await store.read(requests), strict=True):
+                    rest = [kv for kv in whole.kvs if kv.key >= request.key]
+                    assert list(page.kvs) == rest[: request.limit]
+                    assert (page.revision, page.more) == (whole.revision, len(rest) > request.limit)
+            gone = DeleteRange(keys[1000 * turn], keys[1000 * turn + 700])
+            await store.txn(Txn(success=(gone,)))
 
-def test_only_large_ranges_are_guessed_and_never_beyond_their_end() -> None:
-    pages = PageEstimator()
-    request = Range(b"p/", prefix_end(b"p/"), limit=100)
-    keys = numbered()
-    assert pages.estimate_ends(request) == ()
-    pages.learn(request, page_of(keys[:100]), 300, is_partial=False)
-    assert pages.estimate_ends(request) == ()
-    pages.learn(request, page_of(keys[:100]), 3000, is_partial=False)
-    ends = pages.estimate_ends(Range(keys[99], prefix_end(b"p/"), limit=100))
-    assert ends
-    assert list(ends) == sorted(ends)
-    assert all(keys[99] < end < prefix_end(b"p/") for end in ends)
-    for other in (
-        Range(b"p/", prefix_end(b"p/"), limit=LIMIT_MIN - 1),
-        Range(b"p/", prefix_end(b"p/"), limit=100, count_only=True),
-        Range(b"p/", b"p/1", limit=100),
-        Range(b"p/", prefix_end(b"p/")),
-        Range(b"p/"),
-    ):
-        assert pages.estimate_ends(other) == ()
-    pages.learn(request, page_of(keys[:5]), 5, is_partial=False)  # it has become small
-    assert pages.estimate_ends(request) == ()
+    run(etcd_cluster, scenario)

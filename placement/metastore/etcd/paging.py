@@ -1,89 +1,259 @@
-"""Estimates where a page of a large range ends, so that etcd need not scan the whole range.
+"""Reads a page of a large range without making etcd count the rest of the range.
 
-etcd counts every key of a range regardless of the limit (treeIndex.Revisions), so one page out of a
-million keys takes 0.2 s. Each page is therefore requested with a closer end, estimated from the key
-density of the previous page. If that yields too few keys, the rest is read at the same revision
-with a wider estimate. The first page of a range pays the full cost. A wrong estimate affects only
-speed.
+etcd visits every key of a range to count it, whatever the limit (treeIndex.Revisions). A page is
+therefore read in parts with closer ends, all at one revision, until it is full. The ends come from
+a histogram of the key space, which is built from the keys and counts that etcd has returned. A wrong
+histogram affects only speed.
+
+The first read of a range still counts all of it. That cannot be avoided: if the keys share an
+unknown prefix, every range that the client can name contains either all of them or none.
+
+Distances between keys treat a key as a fraction in base 256. A *scale* is the binary logarithm of a
+distance, so 0 spans all keys and -8 spans the keys with the same first byte.
 """
 
-from collections.abc import Sequence
+from bisect import bisect_left, bisect_right
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from placement.metastore.interface import KeyValue, Range
+import msgspec
+
+from placement.metastore.interface import KeyValue, Range, RangeResult
 from placement.metastore.transactions import EVERYTHING_AFTER
 
-LIMIT_MIN = 32
-"""The smallest page size for which an end key is estimated. Smaller reads are usually short ranges
-or existence checks.
-"""
-WIDTH_FACTORS = (2, 32, 1024, 1 << 20)
-"""Multiples of the estimated page width that are tried in turn before the whole range."""
-_LARGE_RANGE_PAGES = 8
-"""Page ends are estimated only for ranges of at least this many pages."""
-_RANGES_MAX = 1024
-_DIGITS = 8
+REQUEST_COST_KEYS = 2000
+"""The number of keys that etcd counts in about the time that one more request takes."""
+PARTS_MAX = 64
+"""The maximum number of requests for one page. The last one reads to the end of the range."""
+INTERVALS_MAX = 32_768
+"""The size at which the histogram is discarded, to be learned again."""
+_GUESSES_MAX = 48
+_STEP_SCALE = 3
+"""Each guess is at least 2 ** 3 times as far away as the previous one."""
+_GAP_SCALE = 9
+"""A page crossed a wide gap if it is 2 ** 9 times as wide as the density of its keys suggests."""
+_SPARE_KEYS = 64
+"""Keys beyond a page that a part may cover, in case some of the page's keys have been deleted."""
+_LAST_KEY = b"\xff" * 2048
+"""Stands for the end of an unbounded range in the histogram."""
+
+SnapshotReader = Callable[[Sequence[Range]], Awaitable[tuple[RangeResult, ...]]]
+"""Reads ranges in one request to etcd."""
 
 
-class _KeyDensity(NamedTuple):
-    """The key density of a page: its keys share `depth` leading bytes, and the following bytes
-    differ by `spread` per key on average."""
+class _Interval(NamedTuple):
+    """What is known about the keys between two neighboring bounds of the histogram.
 
-    depth: int
-    spread: float
+    `size` is the estimated number of keys. `key_scale` is the distance between neighboring keys in
+    the page that was read just before the interval. `jump_scales` are the distances that were
+    covered by the last two pages that skipped keys or crossed a wide gap, as between two folders.
+    """
+
+    size: int
+    key_scale: int = 0
+    jump_scales: tuple[int, ...] = ()
 
 
-class PageEstimator:
-    """Estimates where a page of keys ends from the key density of recently read ranges."""
+_EMPTY = _Interval(0)
+
+
+class KeyHistogram:
+    """Estimates how many keys lie where. Ranges that were never found to be large count as empty."""
 
     def __init__(self) -> None:
-        self._known: dict[bytes, _KeyDensity] = {}
+        self._starts = [b""]
+        self._intervals = [_EMPTY]
 
-    def estimate_ends(self, request: Range) -> tuple[bytes, ...]:
-        """Return estimates of the key at which the requested page ends, in ascending order, if
-        any.
-        """
-        end = request.range_end
-        known = self._known.get(end) if end and request.limit >= LIMIT_MIN else None
-        if known is None or end is None or request.count_only:
-            return ()
-        size = known.depth + _DIGITS
-        begin = int.from_bytes(request.key[:size].ljust(size, b"\x00"))
-        ends = []
-        for times in WIDTH_FACTORS:
-            # An overflow carries into the shared prefix, such as the next directory or the next ten
-            # thousand.
-            beyond = begin + int(known.spread * request.limit * times) + 1
-            if beyond >= 1 << 8 * size:
-                break
-            guess = beyond.to_bytes(size)
-            if guess >= end != EVERYTHING_AFTER:
-                break
-            ends.append(guess)
-        return tuple(ends)
+    def __len__(self) -> int:
+        return len(self._starts)
 
-    def learn(
-        self, request: Range, kvs: Sequence[KeyValue], count: int, *, is_partial: bool
-    ) -> None:
-        """Update the density estimate from a page of a range that contains `count` keys."""
-        end = request.range_end
-        if not end or request.limit < LIMIT_MIN or request.count_only:
-            return
-        if not is_partial and count < request.limit * _LARGE_RANGE_PAGES:
-            self._known.pop(end, None)
-            return
-        if len(kvs) < LIMIT_MIN:
-            return
-        first, last = kvs[0].key, kvs[-1].key
-        depth = next(
-            (at for at, (a, b) in enumerate(zip(first, last, strict=False)) if a != b), len(first)
+    def plan_ends(self, begin: bytes, end: bytes, wanted: int) -> Iterator[bytes]:
+        """Yield ascending keys up to which to read until `wanted` keys are found. `end` is last."""
+        parts = 0
+        skips = self._starts[bisect_right(self._starts, begin) - 1] < begin
+        while begin < end:
+            # The more requests a page has taken, the more counting is worth saving another one.
+            affordable = 2 * wanted + _SPARE_KEYS + REQUEST_COST_KEYS * parts
+            for stop in self._next_ends(begin, end, wanted, affordable, skips=skips):
+                parts += 1
+                begin = stop if parts < PARTS_MAX else end
+                yield begin
+                if begin == end:
+                    return
+
+    def _next_ends(
+        self, begin: bytes, end: bytes, wanted: int, affordable: int, *, skips: bool
+    ) -> Iterator[bytes]:
+        """Return one end that is known to be cheap, or guesses inside the next large interval."""
+        starts = self._starts
+        index = bisect_right(starts, begin) - 1
+        expected = 0
+        # An interval that extends beyond `end` says nothing about the number of keys before `end`.
+        while index + 1 < len(starts) and starts[index + 1] <= end:
+            start, stop, interval = starts[index], starts[index + 1], self._intervals[index]
+            if expected >= wanted and expected + interval.size > affordable:
+                return iter((start,))
+            if interval.size > affordable + REQUEST_COST_KEYS:
+                return _guess_ends(max(begin, start), stop, interval, wanted, skips=skips)
+            if start >= begin:
+                expected += interval.size
+            index += 1
+        return iter((starts[index] if expected >= wanted else end,))
+
+    def record(self, begin: bytes, end: bytes, kvs: Sequence[KeyValue], count: int) -> None:
+        """Record that [begin, end) contains `count` keys, of which `kvs` are the first."""
+        starts, intervals = self._starts, self._intervals
+        first, last = bisect_right(starts, begin) - 1, bisect_right(starts, end) - 1
+        is_new_range = first == last and starts[first] < begin
+        is_page_of_large_range = count > len(kvs) and intervals[first].size > REQUEST_COST_KEYS
+        if is_new_range and count <= REQUEST_COST_KEYS and not is_page_of_large_range:
+            return  # Small ranges are not worth remembering.
+        if len(starts) >= INTERVALS_MAX:
+            starts[1:], intervals[:] = [], [_EMPTY]
+            first = last = 0
+        head, tail = intervals[first], intervals[last]
+        if first == last:  # The other keys of the interval may be on either side.
+            head = tail = head._replace(size=max(head.size - count, 0))
+        learned = {begin: _Interval(count)}
+        if len(kvs) > 1 and (after := kvs[-1].key + b"\x00") <= end:
+            key_scale, width = _key_scale(kvs), _scale_between(begin, after)
+            jump_scales = head.jump_scales or tail.jump_scales
+            is_wide = width > key_scale + len(kvs).bit_length() + _GAP_SCALE
+            if is_wide and (head.key_scale or tail.key_scale):
+                jump_scales = (*jump_scales[-1:], width)
+            rest = _Interval(count - len(kvs), key_scale, jump_scales)
+            learned = {begin: _Interval(len(kvs)), after: rest}
+            if starts[last] < end:
+                tail = rest._replace(size=tail.size)
+        learned[end] = tail
+        intervals[first] = head
+        replaced = slice(bisect_left(starts, begin), last + 1)
+        starts[replaced], intervals[replaced] = learned.keys(), learned.values()
+
+
+def _guess_ends(
+    begin: bytes, end: bytes, interval: _Interval, wanted: int, *, skips: bool
+) -> Iterator[bytes]:
+    """Yield ends at growing distances from `begin` inside a large interval, and finally `end`.
+
+    `skips` means that the read does not continue where an earlier one stopped. The guesses
+    together cost no more than counting the interval would.
+    """
+    scale = interval.key_scale + wanted.bit_length() + 1
+    scales = [] if skips else list(range(scale, scale + _GAP_SCALE + 1, _STEP_SCALE))
+    jump = min(interval.jump_scales, default=-8 * len(begin))
+    scale = max(scales[-1] + _STEP_SCALE if scales else scale, jump)
+    scales += range(scale, scale + _GAP_SCALE, _STEP_SCALE)
+    guesses, widest = (
+        min(interval.size // REQUEST_COST_KEYS, _GUESSES_MAX),
+        _scale_between(begin, end),
+    )
+    step = max((widest - scales[-1]) // max(guesses - len(scales), 1), _STEP_SCALE)
+    scales += range(scales[-1] + step, widest, step)
+    for scale in scales[:guesses]:
+        guess = _advance(begin, scale)
+        if guess >= end:
+            break
+        yield guess
+    yield end
+
+
+def _key_scale(kvs: Sequence[KeyValue]) -> int:
+    """Return the scale of the distance between neighboring keys among at least two.
+
+    The denser half is used, because one jump, such as to the next folder, dwarfs all other gaps.
+    """
+    half = len(kvs) // 2
+    lower = _scale_between(kvs[0].key, kvs[half].key)
+    upper = _scale_between(kvs[-1 - half].key, kvs[-1].key)
+    return min(lower, upper) - half.bit_length() + 1
+
+
+def _scale_between(low: bytes, high: bytes) -> int:
+    size = max(len(low), len(high))
+    return (_to_number(high, size) - _to_number(low, size)).bit_length() - 8 * size
+
+
+def _advance(key: bytes, scale: int) -> bytes:
+    """Return the key at the distance `scale` after `key`, or `_LAST_KEY` if there is none."""
+    size = max(len(key), -(scale // 8))
+    number = _to_number(key, size) + (1 << 8 * size + scale)
+    return _LAST_KEY if number >> 8 * size else number.to_bytes(size)
+
+
+def _to_number(key: bytes, size: int) -> int:
+    return int.from_bytes(key.ljust(size, b"\x00"))
+
+
+class _PageRead:
+    """The progress of one limited range read. `part` is the next request, or None when complete.
+
+    One key more than the limit is read, to learn whether more follow.
+    """
+
+    def __init__(self, request: Range, histogram: KeyHistogram) -> None:
+        self._request = request
+        self._histogram = histogram
+        self._end = _end_of(request)
+        self._ends = histogram.plan_ends(request.key, self._end, request.limit + 1)
+        self._kvs: list[KeyValue] = []
+        self._position = request.key
+        self.part: Range | None = self._next_part(request.revision)
+
+    def _next_part(self, revision: int) -> Range:
+        begin, self._position = self._position, next(self._ends)
+        return msgspec.structs.replace(
+            self._request,
+            key=begin,
+            range_end=self._request.range_end if self._position == self._end else self._position,
+            limit=self._request.limit + 1 - len(self._kvs),
+            revision=revision,
         )
-        spread = (_number(last[depth:]) - _number(first[depth:])) / (len(kvs) - 1)
-        self._known.pop(end, None)
-        if len(self._known) >= _RANGES_MAX:
-            del self._known[next(iter(self._known))]
-        self._known[end] = _KeyDensity(depth, spread)
+
+    def add(self, result: RangeResult, revision: int) -> None:
+        """Add the result of `part`. `revision` is the revision of the first request."""
+        count = len(self._kvs) + result.count
+        self._kvs += result.kvs
+        if count > self._request.limit or self._position == self._end:
+            self._histogram.record(self._request.key, self._position, self._kvs, count)
+            self.part = None
+        else:
+            self.part = self._next_part(self._request.revision or revision)
+
+    def result(self, revision: int) -> RangeResult:
+        kvs, limit = self._kvs, self._request.limit
+        return RangeResult(revision, tuple(kvs[:limit]), len(kvs) > limit, len(kvs))
 
 
-def _number(key: bytes) -> int:
-    return int.from_bytes(key[:_DIGITS].ljust(_DIGITS, b"\x00"))
+def _end_of(request: Range) -> bytes:
+    return _LAST_KEY if request.range_end == EVERYTHING_AFTER else request.range_end or b""
+
+
+async def read_in_parts(
+    read: SnapshotReader, histogram: KeyHistogram, requests: Sequence[Range]
+) -> tuple[RangeResult, ...]:
+    """Read ranges from one snapshot, with closer ends for those that have a limit.
+
+    Raises RevisionCompacted if the snapshot is compacted between two parts.
+    """
+    pages = {
+        index: _PageRead(request, histogram)
+        for index, request in enumerate(requests)
+        if request.limit > 0 and not request.count_only and request.key < _end_of(request)
+    }
+    if not pages:
+        return await read(requests)
+    first_parts = list(requests)
+    for index, page in pages.items():
+        assert page.part is not None
+        first_parts[index] = page.part
+    results = list(await read(first_parts))
+    revision = results[0].revision
+    for index, page in pages.items():
+        page.add(results[index], revision)
+    while parts := {page: page.part for page in pages.values() if page.part is not None}:
+        for page, result in zip(parts, await read(list(parts.values())), strict=True):
+            page.add(result, revision)
+    for index, page in pages.items():
+        results[index] = page.result(revision)
+    return tuple(results)

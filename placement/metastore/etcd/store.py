@@ -4,8 +4,6 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from typing import Any, NamedTuple
 
-import msgspec
-
 from placement.errors import (
     DuplicateKey,
     LeaseNotFound,
@@ -47,7 +45,7 @@ from placement.metastore.etcd.messages import (
 )
 from placement.metastore.etcd.no_space import SpaceAlarm
 from placement.metastore.etcd.options import EtcdOptions
-from placement.metastore.etcd.paging import PageEstimator
+from placement.metastore.etcd.paging import KeyHistogram, SnapshotReader, read_in_parts
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.metastore.etcd.write_limit import WriteLimit, write_limit_bytes
 from placement.metastore.interface import (
@@ -64,8 +62,9 @@ from placement.metastore.transactions import check_txn
 from placement.runtime.clock import Clock, Randomness, SystemClock, SystemRandomness
 from placement.runtime.cpu_pressure import CpuPressureMeter
 
-SHARED_READ_KEYS_MAX = 16
-"""Reads that may return more keys are not batched, so that they do not delay small reads."""
+SHARED_READ_KEYS_MAX = 17
+"""Reads that may return more keys are not batched, so that they do not delay small reads. This is a
+page of 16 and the key that shows whether more follow."""
 
 
 class BatchStats(NamedTuple):
@@ -113,7 +112,7 @@ class EtcdMetastore:
         """Whether written values get a checksum, which earlier releases cannot read. It is turned
         on when this client reads a value that has one.
         """
-        self._pages = PageEstimator()
+        self._histogram = KeyHistogram()
         self._reads: RequestCoalescer[QueuedRead] = RequestCoalescer(
             pop_read_batch, self._send_reads, in_flight_max=options.reads_in_flight
         )
@@ -163,7 +162,7 @@ class EtcdMetastore:
 
     async def list_without_checksum(self, request: Range) -> tuple[list[KeyValue], bytes | None]:
         """Return a page's records that lack a checksum, and its last key if more follow."""
-        page = await self._read(UnaryMethod.RANGE, encode_range(request))
+        (page,) = await self._read_in_parts(self._read_stored, (request,))
         unchecked = [decode_key_value(kv) for kv in page.kvs if not has_checksum(kv.value)]
         return unchecked, page.kvs[-1].key if page.more else None
 
@@ -176,24 +175,34 @@ class EtcdMetastore:
         if not requests:
             return ()
         try:
-            return await self._read_verified(requests)
+            return await self._read_in_parts(self._read_verified, requests)
         except ChecksumMismatch as mismatch:
             return await reread_from_intact_member(self._members, requests, mismatch)
 
-    async def _read_verified(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
-        if all(map(_can_batch_read, requests)):
-            responses, revision = await self._reads.submit(
-                QueuedRead(list(map(encode_range, requests)))
-            )
-            return tuple([decode_range(one, revision, strict=True) for one in responses])
-        guesses = [self._pages.estimate_ends(request) for request in requests]
-        if not any(guesses):
-            return await self._read_pages(requests, requests)
+    async def _read_in_parts(
+        self, read: SnapshotReader, requests: Sequence[Range]
+    ) -> tuple[RangeResult, ...]:
         try:
-            return await self._read_with_estimates(requests, guesses)
+            return await read_in_parts(read, self._histogram, requests)
         # Retry in one request, in case the compaction happened between the parts.
         except RevisionCompacted:
-            return await self._read_pages(requests, requests)
+            return await read(requests)
+
+    async def _read_verified(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
+        """Read ranges in one request. Raise ChecksumMismatch if a record is damaged."""
+        messages = list(map(encode_range, requests))
+        if all(map(_can_batch_read, requests)):
+            responses, revision = await self._reads.submit(QueuedRead(messages))
+        else:
+            pinned = [request.revision > 0 for request in requests]
+            responses, revision = await self._read_snapshot(messages, pinned)
+        return tuple([decode_range(one, revision, strict=True) for one in responses])
+
+    async def _read_stored(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
+        """Read one range, and return etcd's own messages, whose values include their checksums."""
+        (request,) = requests
+        page = await self._read(UnaryMethod.RANGE, encode_range(request))
+        return (RangeResult(page.header.revision, tuple(page.kvs), page.more, page.count),)
 
     async def txn(self, txn: Txn) -> TxnResult:
         """Apply a transaction atomically and durably. Raise MetastoreFull if etcd is full."""
@@ -282,63 +291,6 @@ class EtcdMetastore:
             return await self._members.read(call, request)
         except RevisionUnavailable as error:
             raise await watch.compacted_error(self._members, self._options, error) from error
-
-    async def _read_pages(
-        self, requests: Sequence[Range], parts: Sequence[Range]
-    ) -> tuple[RangeResult, ...]:
-        """Read the ranges in `parts` and update the key density estimates.
-
-        Each part is the corresponding range in `requests`, or a leading portion of that range.
-        """
-        pinned = [request.revision > 0 for request in parts]
-        responses, revision = await self._read_snapshot(list(map(encode_range, parts)), pinned)
-        results = [decode_range(one, revision, strict=True) for one in responses]
-        for request, part, result in zip(requests, parts, results, strict=True):
-            is_partial = part is not request
-            self._pages.learn(request, result.kvs, result.count, is_partial=is_partial)
-        return tuple(results)
-
-    async def _read_with_estimates(
-        self, requests: Sequence[Range], guesses: Sequence[tuple[bytes, ...]]
-    ) -> tuple[RangeResult, ...]:
-        """Read each range to its estimated end, then fill short pages at the same revision."""
-        parts = [
-            msgspec.structs.replace(request, range_end=ends[0]) if ends else request
-            for request, ends in zip(requests, guesses, strict=True)
-        ]
-        results = await self._read_pages(requests, parts)
-        return tuple(
-            [
-                await self._complete_page(request, ends, result) if ends else result
-                for request, ends, result in zip(requests, guesses, results, strict=True)
-            ]
-        )
-
-    async def _complete_page(
-        self, request: Range, ends: tuple[bytes, ...], result: RangeResult
-    ) -> RangeResult:
-        """Fill a page that was read only up to `ends[0]`, by reading on to each later end in
-        turn.
-        """
-        kvs, more = list(result.kvs), result.more
-        begin, revision = ends[0], request.revision or result.revision
-        for end in (*ends[1:], request.range_end):
-            if more:
-                break
-            part = msgspec.structs.replace(
-                request,
-                key=begin,
-                range_end=end,
-                limit=max(request.limit - len(kvs), 1),
-                revision=revision,
-            )
-            (remainder,) = await self._read_pages((part,), (part,))
-            missing = request.limit - len(kvs)
-            kvs += remainder.kvs[:missing]
-            more = remainder.more or len(remainder.kvs) > missing
-            begin = end or b""
-        count = request.limit + 1 if more else len(kvs)
-        return RangeResult(result.revision, tuple(kvs), more, count)
 
     async def _read_snapshot(
         self, messages: Sequence[bytes], pinned: Sequence[bool]

@@ -88,6 +88,7 @@ class UploadSource:
 
     uploads: list[tuple[bytes, bytes, bool]]
     pages: int = 0
+    items: int = 0
 
     async def page(
         self, prefix: bytes, after: UploadPosition | None, limit: int
@@ -106,6 +107,7 @@ class UploadSource:
                     behind = True
             if behind and key.startswith(prefix):
                 found.append(UploadItem(key, upload_id, "open" if is_open else None))
+        self.items += len(found[:limit])
         return UploadPage(found[:limit], len(found) > limit)
 
 
@@ -188,3 +190,11 @@ def test_zero_max_uploads_is_not_truncated() -> None:
     listing = asyncio.run(list_uploads(source, UploadQuery(uploads_max=0)))
     assert (listing.items, listing.prefixes, listing.next) == ([], [], None)
     assert source.pages == 0
+
+
+def test_listing_folders_of_uploads_reads_few_uploads_of_each_folder() -> None:
+    folders = [b"%02d/" % number for number in range(10)]
+    source = UploadSource([(b"%b%d" % (at, n), b"id", True) for at in folders for n in range(300)])
+    listing = asyncio.run(list_uploads(source, UploadQuery(delimiter=b"/")))
+    assert (listing.prefixes, listing.items, listing.next) == (folders, [], None)
+    assert source.items < 400
