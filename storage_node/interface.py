@@ -20,6 +20,7 @@ import msgspec
 from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
+from placement.rpc.frames import LAST_PRIORITY
 
 CHECKSUM_SIZE_BYTES = 8
 SNAPSHOT_ID_SUFFIX = b"metadata"
@@ -28,6 +29,10 @@ without reading envelopes.
 """
 SEGMENT_SHARD_SIZE_BYTES_MAX = 128 << 10
 """The largest shard that `put` appends to a segment. Larger shards are stored as separate files."""
+ROUTINE_PRIORITY: Final = LAST_PRIORITY
+"""The priority of background calls that name none, such as those of the scrub and the sweep."""
+MOVE_PRIORITY: Final = ROUTINE_PRIORITY - 1
+"""The priority of shard moves. A rebuild uses its blob's remaining tolerance, and so goes first."""
 BLOB_IDS_END = b"\xff" * 18
 """An upper bound for ranges of blob ids that is above every id and every index key."""
 ALL_FIRST_BYTES = range(256)
@@ -227,6 +232,14 @@ class NodeInterface(Protocol):
     Methods raise `PeerUnavailable` if the node is unreachable or times out. Results are in request
     order.
     """
+
+    def at_priority(self, priority: int) -> "NodeInterface":
+        """Return a view of this connection whose calls are background work at `priority`.
+
+        The node queues these calls for each drive, and serves lower numbers first. Do not close the
+        view.
+        """
+        ...
 
     async def put(
         self,

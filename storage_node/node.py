@@ -2,7 +2,8 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import Any, TypeVar
 
@@ -10,9 +11,9 @@ import xxhash
 
 from placement.buffer import Buffer
 from placement.ids import BlobId, DriveId, Slot
-from placement.runtime.background_throttle import BackgroundThrottle
 from placement.runtime.clock import Clock, Randomness
-from placement.runtime.cpu_pressure import CpuPressure, CpuPressureMeter
+from placement.runtime.cpu_pressure import BUSY_CPU_PRESSURE, CpuPressure, CpuPressureMeter
+from storage_node.drive.budget.turns import NodeBudget
 from storage_node.drive.committer import (
     Committer,
     PendingRecord,
@@ -65,7 +66,6 @@ log = logging.getLogger("ostraka.node")
 T = TypeVar("T")
 
 LIST_LIMIT_MAX = 1000
-ENVELOPE_BATCH_SIZE = 32
 DELETE_BATCH_SIZE = 16
 """The number of deletes per step. A step blocks the event loop for about 0.7 ms."""
 OFFLOAD_THREADS = 32
@@ -93,7 +93,7 @@ class Node:
         boot_id: str,
         on_adopted: OnAdopted | None,
         timeouts: DiskTimeouts | None,
-        cpu_pressure: CpuPressure,
+        cpu_pressure: CpuPressure | None,
         keeps_log: bool,
     ) -> None:
         """Build a node without opening its drives. Callers use `Node.open` instead."""
@@ -104,6 +104,11 @@ class Node:
         self._offload = offload
         timeouts = timeouts or DiskTimeouts()
         watchdog = FlushWatchdog(timeouts)
+        if cpu_pressure is None:
+            cpu_pressure = meter = CpuPressureMeter()
+            self.budget = NodeBudget(meter.is_cpu_short)
+        else:
+            self.budget = NodeBudget(lambda: cpu_pressure() > BUSY_CPU_PRESSURE)
         self._committer = Committer(flusher, watchdog, cpu_pressure=cpu_pressure)
         self._terms = FencingTerms()
         run = NodeProcessRun(int.from_bytes(randomness.token(4), "little") | 1, clock.monotonic())
@@ -119,13 +124,12 @@ class Node:
             run=run,
             call_seconds=timeouts.call_seconds,
             on_adopted=on_adopted,
-            on_dropped=self._stager.drop_drive,
+            on_dropped=self._drop_drive,
             log_floor=self.log_floor,
         )
         self._drives: dict[DriveId, Drive] = self._supervisor.drives
         self.leaving: frozenset[DriveId] = frozenset()
         """The drives that are being drained. They take no metadata log records."""
-        self.yielding = BackgroundThrottle(clock, cpu_pressure)
         self._tasks: set[asyncio.Task[Any]] = set()
 
     @classmethod
@@ -162,7 +166,7 @@ class Node:
             boot_id=read_boot_id() if boot_id is None else boot_id,
             on_adopted=on_adopted,
             timeouts=timeouts,
-            cpu_pressure=CpuPressureMeter() if cpu_pressure is None else cpu_pressure,
+            cpu_pressure=cpu_pressure,
             keeps_log=keeps_log,
         )
         try:
@@ -181,6 +185,22 @@ class Node:
     async def remove_drive(self, slot: Slot) -> None:
         """Stop using a slot's drive, so that it can be unplugged."""
         await self._supervisor.remove_drive(slot)
+
+    def _drop_drive(self, drive: Drive) -> None:
+        self._stager.drop_drive(drive)
+        self.budget.drop_drive(drive.id)
+
+    @property
+    def drives(self) -> Mapping[DriveId, Drive]:
+        """The drives that are open."""
+        return self._drives
+
+    def record_client_access(self, drives: Iterable[DriveId]) -> None:
+        """Make background work yield on the drives that a client uses."""
+        self.budget.record_client_request()
+        for drive in drives:
+            if drive in self._drives:
+                self.budget.record_client_access(drive)
 
     @property
     def slots(self) -> dict[Slot, DriveId | None]:
@@ -410,11 +430,11 @@ class Node:
 
     async def get(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | ShardOutcome, ...]:
         if len(reads) == 1:
-            return (await self._read_shard(reads[0]),)
+            return (await self.read_shard(reads[0]),)
         results: list[Buffer | ShardOutcome | None] = [self._try_get_cached(read) for read in reads]
         waiting = [position for position, result in enumerate(results) if result is None]
         # Read concurrently, so that a slow drive does not delay the others.
-        fetched = await asyncio.gather(*[self._read_shard(reads[position]) for position in waiting])
+        fetched = await asyncio.gather(*[self.read_shard(reads[position]) for position in waiting])
         for position, result in zip(waiting, fetched, strict=True):
             results[position] = result
         return tuple([result for result in results if result is not None])
@@ -432,29 +452,27 @@ class Node:
         except (OSError, ShardMismatch):
             return None
 
-    async def _read_shard(self, read: GetShardRequest) -> Buffer | ShardOutcome:
+    async def read_shard(
+        self, read: GetShardRequest, *, is_background: bool = False
+    ) -> Buffer | ShardOutcome:
         drive = self._drives.get(read.drive)
         if drive is None:
             return ShardOutcome.DRIVE_FAILED
         entry = drive.find(shard_key(read.shard.blob, read.shard.index))
         if entry is None:
             return ShardOutcome.DRIVE_FAILED if drive.health.has_failed else ShardOutcome.MISSING
-        return await self._read(drive, read, entry)
-
-    async def _read(
-        self, drive: Drive, read: GetShardRequest, entry: IndexEntry
-    ) -> Buffer | ShardOutcome:
         began = self._clock.monotonic()
         try:
             return await drive.reader.read(read.shard, entry, read.offset, read.length)
         except (FileNotFoundError, ShardMismatch) as error:
-            return await _classify_missing_shard(
-                drive, read.shard, entry, error
-            ) or await self._read_shard(read)
+            outcome = await _classify_missing_shard(drive, read.shard, entry, error)
+            return outcome or await self.read_shard(read, is_background=is_background)
         except OSError as error:
             return await drive.probe.handle_read_error(error)
         finally:
-            drive.counters.get_seconds += self._clock.monotonic() - began
+            seconds = self._clock.monotonic() - began
+            drive.counters.get_seconds += seconds
+            drive.counters.background_get_seconds += seconds * is_background
 
     async def locate(self, blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
         if len(blobs) < LOOKUP_BLOBS_MIN:
@@ -475,7 +493,7 @@ class Node:
                         _make_shard_info(drive, key, decode_entry(data), b"")
                         for key, data in rows[blob]
                     ]
-                await self.yielding.pause(began)
+                await self.budget.pause(drive.id, self._clock.monotonic() - began)
         return tuple([tuple(by_blob[blob]) for blob in blobs])
 
     async def holders(self, blobs: Sequence[BlobId]) -> list[tuple[DriveId, bytes]]:
@@ -496,7 +514,7 @@ class Node:
                 page = sorted_blobs[start : start + LOOKUP_BLOBS_MAX]
                 holders.append((drive_id, await keys_of_blobs(drive, page)))
                 if len(page) >= LOOKUP_BLOBS_MIN:
-                    await self.yielding.pause(began)
+                    await self.budget.pause(drive.id, self._clock.monotonic() - began)
         return holders
 
     async def shard_keys(self, start: bytes, end: bytes, limit: int) -> list[DriveKeys]:
@@ -572,21 +590,13 @@ class Node:
             drive.health.handle_index_damage(error)
             raise KeyError(drive_id) from error
         results: list[ShardInfo] = []
-        began = self._clock.monotonic()
-        for number, (row_key, data) in enumerate(rows):
-            entry = decode_entry(data)
-            try:
-                envelope = await drive.reader.read_envelope(parse_shard_key(row_key), entry)
-            except (FileNotFoundError, ShardMismatch):
-                envelope = b""
-            except OSError as error:
-                if await drive.probe.handle_read_error(error) is not ShardOutcome.DAMAGED:
-                    raise KeyError(drive.id) from error
-                envelope = b""
-            results.append(_make_shard_info(drive, row_key, entry, envelope))
-            if number % ENVELOPE_BATCH_SIZE == ENVELOPE_BATCH_SIZE - 1:
-                await self.yielding.pause(began)
-                began = self._clock.monotonic()
+        pending = deque(rows)
+        while pending:
+            async with self.budget.turn(drive_id) as step:
+                while pending:
+                    results.append(await _describe_listed_shard(drive, *pending.popleft()))
+                    if step.is_over:
+                        break
         return tuple(results)
 
     # -- Damage --
@@ -663,6 +673,19 @@ async def _classify_missing_shard(
     if drive.find(shard_key(shard.blob, shard.index)) != entry:
         return None
     return ShardOutcome.DAMAGED if isinstance(error, ShardMismatch) else ShardOutcome.MISSING
+
+
+async def _describe_listed_shard(drive: Drive, key: bytes, data: bytes) -> ShardInfo:
+    """Read the envelope for a row of the index. Raises KeyError if the drive fails."""
+    entry, envelope = decode_entry(data), b""
+    try:
+        envelope = await drive.reader.read_envelope(parse_shard_key(key), entry)
+    except (FileNotFoundError, ShardMismatch):
+        pass
+    except OSError as error:
+        if await drive.probe.handle_read_error(error) is not ShardOutcome.DAMAGED:
+            raise KeyError(drive.id) from error
+    return _make_shard_info(drive, key, entry, envelope)
 
 
 def _make_shard_info(drive: Drive, key: bytes, entry: IndexEntry, envelope: bytes) -> ShardInfo:

@@ -100,6 +100,15 @@ class RepairStatus(JobRateStatus):
     walked: int = 0
     expected: int | None = None
     known: int = 0
+    bytes_left: int | None = None
+    """The shard bytes that remain to be rebuilt or moved, or None while that is unknown."""
+    bytes_done: int = 0
+    bytes_per_second: float = 0.0
+    bytes_eta_seconds: float | None = None
+    partitions_left: int = 0
+    """The partitions that still need rebuilds or moves."""
+    keepers: int = 0
+    """The number of keepers that share the repair work."""
 
 
 class ShardMovesStatus(JobRateStatus):

@@ -12,7 +12,6 @@ from placement.buffer import Buffer
 from placement.errors import PeerUnavailable, ProtocolError
 from placement.rpc.frame_streams import FramedProtocol
 from placement.rpc.frames import (
-    BACKGROUND,
     JOB,
     FrameKind,
     Hello,
@@ -20,6 +19,7 @@ from placement.rpc.frames import (
     ResponseLost,
     ResponseTimeout,
     decode_error,
+    encode_background_flags,
 )
 from placement.rpc.handshake import Handshake, Role, TcpEndpoint
 from placement.rpc.sockets import configure_tcp
@@ -156,15 +156,15 @@ class RpcClient:
         payload: Sequence[Buffer] = (),
         *,
         timeout_seconds: float = 30,
-        background: bool = False,
+        priority: int | None = None,
         is_job: bool = False,
     ) -> "asyncio.Future[Reply]":
         """Send a request and return a future for its reply.
 
         The future fails with RemoteError, RequestNotSent or ResponseLost, and cancelling it notifies the
-        peer. The buffers must not change until it completes. A `background` request may be queued
-        behind client requests. An `is_job` request starts at once but does not count as client
-        traffic. Raise ValueError if the request exceeds the frame size limit.
+        peer. The buffers must not change until it completes. A request with a `priority` is
+        background work, which the peer may queue. An `is_job` request starts at once but does not
+        count as client traffic. Raise ValueError if the request exceeds the frame size limit.
         """
         future: asyncio.Future[Reply] = self._loop.create_future()
         protocol = self._protocol
@@ -172,7 +172,9 @@ class RpcClient:
             future.set_exception(self._not_sent_error())
             return future
         self._last_id = request_id = self._last_id + 1
-        flags = (BACKGROUND if background else 0) | (JOB if is_job else 0)
+        flags = JOB if is_job else 0
+        if priority is not None:
+            flags |= encode_background_flags(priority)
         deadline_ms = min(int(timeout_seconds * 1000), 0xFFFFFFFF)
         if not protocol.send(FrameKind.CALL, request_id, verb, flags, deadline_ms, header, payload):
             future.set_exception(self._not_sent_error())

@@ -29,6 +29,9 @@ BACKGROUND = 1
 """Frame flag: no client is waiting for this call, so it may be queued."""
 JOB = 2
 """Frame flag: a short call from a background job, which need not queue behind client calls."""
+LAST_PRIORITY = 63
+"""The least urgent priority of a background call. Lower numbers go first."""
+_PRIORITY_SHIFT = 2
 
 _HELLO = struct.Struct("<8sHHQ")
 _MAGIC = b"OSTRAKA\x00"
@@ -95,6 +98,22 @@ class Hello(NamedTuple):
     features: int
     name: str
     nonce: bytes = b""
+
+
+def encode_background_flags(priority: int) -> int:
+    """Return the flags of a background call. Raise ValueError if the priority is out of range.
+
+    The upper six bits hold the distance from `LAST_PRIORITY`. Earlier releases ignore these bits
+    and send zeros, which give their calls the last priority.
+    """
+    if not 0 <= priority <= LAST_PRIORITY:
+        raise ValueError(f"priority {priority} is not between 0 and {LAST_PRIORITY}")
+    return BACKGROUND | (LAST_PRIORITY - priority) << _PRIORITY_SHIFT
+
+
+def decode_priority(flags: int) -> int | None:
+    """Return the priority of a background call, or None for any other call."""
+    return LAST_PRIORITY - (flags >> _PRIORITY_SHIFT) if flags & BACKGROUND else None
 
 
 def encode_hello(name: str, features: int = 0, nonce: bytes = b"") -> tuple[bytes, bytes]:

@@ -3,12 +3,10 @@
 import asyncio
 import inspect
 import logging
-import math
 import os
 import socket
 import ssl
 import stat
-from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -23,6 +21,7 @@ from placement.rpc.frames import (
     FrameKind,
     Hello,
     RemoteError,
+    decode_priority,
     encode_error,
 )
 from placement.rpc.handshake import ClusterKey, Handshake, Role
@@ -35,11 +34,6 @@ REQUESTS_SIZE_BYTES_MAX = 64 << 20
 """The server stops reading from a connection whose pending requests total this size."""
 UNAUTHENTICATED_MAX = 256
 """Maximum number of connections in the handshake at once. Further connections are closed."""
-BACKGROUND_MAX = 16
-"""Maximum number of background requests that a server runs at once. The others are queued."""
-BACKGROUND_BUSY_MAX = 2
-"""The background request limit while more than `BUSY_REQUESTS` client requests are pending."""
-BUSY_REQUESTS = 8
 
 
 class Request:
@@ -53,14 +47,13 @@ class Request:
         "_id",
         "_open",
         "_task",
-        "background",
         "connection",
         "deadline_ms",
         "header",
         "is_job",
-        "is_stream",
         "on_cancel",
         "payload",
+        "priority",
         "size_bytes",
         "verb",
     )
@@ -79,15 +72,14 @@ class Request:
         self.verb = verb
         self.header = header
         self.payload = payload
-        self.background = bool(flags & BACKGROUND)
+        self.priority = decode_priority(flags)
+        """The priority of a background request, or None if a client waits for the response."""
         self.is_job = bool(flags & JOB)
         self.deadline_ms = deadline_ms
         """The caller's timeout in milliseconds from when it sent the request, or 0 for no limit."""
         self.on_cancel: Callable[[], None] | None = None
         """Called once if the caller cancels the request or disconnects."""
         self.size_bytes = len(header) + len(payload)
-        self.is_stream = False
-        """Whether the response is a stream, which does not count as a waiting client."""
         self._id = request_id
         self._open = True
         self._task: asyncio.Task[None] | None = None
@@ -108,7 +100,6 @@ class Request:
     def push(self, header: Buffer, payload: Sequence[Buffer] = ()) -> None:
         """Send one element of a streamed response."""
         if self._open:
-            self.is_stream = True
             self.connection.send(FrameKind.PUSH, self._id, self.verb, header, payload)
 
     def end(self) -> None:
@@ -153,7 +144,7 @@ class Request:
     def _finish(self, kind: FrameKind, header: Buffer, payload: Sequence[Buffer]) -> None:
         if self._open:
             self._open = False
-            flags = BACKGROUND if self.background else 0
+            flags = 0 if self.priority is None else BACKGROUND
             self.connection.finish(kind, self._id, self.verb, header, payload, flags)
 
 
@@ -174,7 +165,8 @@ class Connection:
         self._requests: dict[int, Request] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._requests_size_bytes = 0
-        self._congested = False
+        self._writable = asyncio.Event()
+        self._writable.set()
         self._reading = True
         self.is_authenticated = False
         self.protocol = FramedProtocol(
@@ -194,10 +186,16 @@ class Connection:
     def pending_request_count(self) -> int:
         return len(self._requests)
 
-    @property
-    def client_request_count(self) -> int:
-        """The number of pending requests, excluding streams and background work."""
-        return sum([not r.is_stream and not r.background for r in self._requests.values()])
+    async def wait_until_writable(self) -> None:
+        """Wait until the peer has read most earlier responses.
+
+        A handler that may send many large responses at once calls this right before each `reply`.
+        Otherwise they would overflow the send queue, which closes the connection.
+        """
+        self.protocol.flush()
+        while not self._writable.is_set():
+            await self._writable.wait()
+            self.protocol.flush()
 
     def send(
         self,
@@ -231,8 +229,6 @@ class Connection:
         self.send(kind, request_id, verb, header, payload, flags)
         if request is not None:
             self._requests_size_bytes -= request.size_bytes
-            if request.background:
-                self._server.finish_background(request)
         if not self._reading:
             self._update_flow_control()
 
@@ -265,11 +261,7 @@ class Connection:
             request = Request(self, request_id, verb, flags, deadline_ms, header, payload)
             self._requests[request_id] = request
             self._requests_size_bytes += request.size_bytes
-            if request.background:
-                self._server.queue_background_request(request)
-            else:
-                self._server.calls += not request.is_job
-                self._server.dispatch(request)
+            self._server.dispatch(request)
             if (
                 len(self._requests) >= REQUESTS_MAX
                 or self._requests_size_bytes >= REQUESTS_SIZE_BYTES_MAX
@@ -280,19 +272,20 @@ class Connection:
             if cancelled is not None:
                 self._requests_size_bytes -= cancelled.size_bytes
                 cancelled.cancel()
-                if cancelled.background:
-                    self._server.finish_background(cancelled)
                 self._update_flow_control()
         else:
             raise ProtocolError(f"the peer sent a frame of unexpected kind {kind}")
 
     def _set_congested(self, congested: bool) -> None:
-        self._congested = congested
+        if congested:
+            self._writable.clear()
+        else:
+            self._writable.set()
         self._update_flow_control()
 
     def _update_flow_control(self) -> None:
         should_read = (
-            not self._congested
+            self._writable.is_set()
             and len(self._requests) < REQUESTS_MAX
             and self._requests_size_bytes < REQUESTS_SIZE_BYTES_MAX
         )
@@ -311,8 +304,6 @@ class Connection:
         requests, self._requests = self._requests, {}
         for request in requests.values():
             request.cancel()
-            if request.background:
-                self._server.finish_background(request)
         self._server.forget(self)
         for callback in self.on_close:
             callback()
@@ -323,16 +314,11 @@ class RpcServer:
 
     def __init__(self, handlers: Mapping[int, Handler], *, name: str) -> None:
         self.name = name
-        self.calls = 0
-        """The number of client requests received so far, excluding background work."""
         self._handlers = dict(handlers)
         self._connections: set[Connection] = set()
         self._listeners: list[asyncio.Server] = []
         self._paths: list[str] = []
         self._closing = False
-        self._background: set[Request] = set()
-        self._waiting: deque[tuple[Request, float]] = deque()
-        self._starting = False
 
     @property
     def connections(self) -> tuple[Connection, ...]:
@@ -418,39 +404,6 @@ class RpcServer:
             return
         if work is not None:
             request.run(work)
-
-    def queue_background_request(self, request: Request) -> None:
-        """Queue a background request until the client load leaves room for it."""
-        loop = asyncio.get_running_loop()
-        end = loop.time() + request.deadline_ms / 1000 if request.deadline_ms else math.inf
-        if len(self._waiting) >= REQUESTS_MAX:
-            self._waiting = deque(waiting for waiting in self._waiting if waiting[0].open)
-        self._waiting.append((request, end))
-        self._start_background()
-
-    def finish_background(self, request: Request) -> None:
-        """Record that a background request finished or was cancelled, and start the next one."""
-        self._background.discard(request)
-        self._start_background()
-
-    def _start_background(self) -> None:
-        # Reentered from a handler that responded at once; the outer loop continues.
-        if self._starting:
-            return
-        self._starting = True
-        now = asyncio.get_running_loop().time()
-        while self._waiting:
-            busy = sum([c.client_request_count for c in self._connections])
-            limit = BACKGROUND_BUSY_MAX if busy > BUSY_REQUESTS else BACKGROUND_MAX
-            if len(self._background) >= limit:
-                break
-            request, end = self._waiting.popleft()
-            if now >= end:
-                request.fail(ErrorCode.CANCELLED, "the request timed out in the background queue")
-            elif request.open:
-                self._background.add(request)
-                self.dispatch(request)
-        self._starting = False
 
     def admit(self, connection: Connection) -> bool:
         """Register a connection, unless the server is closing or has too many handshakes."""

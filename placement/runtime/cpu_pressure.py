@@ -7,6 +7,10 @@ from pathlib import Path
 SAMPLE_INTERVAL_SECONDS = 0.1
 AVERAGED_SAMPLES = 4
 """Approximate number of samples in the moving average."""
+BUSY_CPU_PRESSURE = 0.2
+"""The CPU pressure above which the machine counts as short of CPU."""
+BUSY_USAGE = 0.7
+"""The fraction of time that a thread may run before it counts as short of CPU."""
 
 CpuPressure = Callable[[], float]
 """A function that returns the current CPU pressure, from 0 to 1."""
@@ -29,18 +33,24 @@ class CpuPressureMeter:
         self._sampled_at = time.monotonic()
         self._ran, self._waited = self._read()
         self._share = 0.0
+        self._usage = 0.0
 
     def __call__(self) -> float:
         """Return the CPU pressure, reading the kernel's statistics at most ten times per second."""
         now = time.monotonic()
-        if now - self._sampled_at >= SAMPLE_INTERVAL_SECONDS:
+        if (passed := now - self._sampled_at) >= SAMPLE_INTERVAL_SECONDS:
             self._sampled_at = now
             ran, waited = self._read()
             if runnable_ns := ran - self._ran + waited - self._waited:
                 newest = (waited - self._waited) / runnable_ns
                 self._share += (newest - self._share) / AVERAGED_SAMPLES
+            self._usage += ((ran - self._ran) / 1e9 / passed - self._usage) / AVERAGED_SAMPLES
             self._ran, self._waited = ran, waited
         return self._share
+
+    def is_cpu_short(self) -> bool:
+        """Return whether the thread often waits for a processor, or is rarely idle itself."""
+        return self() > BUSY_CPU_PRESSURE or self._usage > BUSY_USAGE
 
     def _read(self) -> tuple[int, int]:
         """Return the nanoseconds that the thread has spent running and waiting to run."""

@@ -14,6 +14,8 @@ class DriveCounters:
     put_seconds: float = 0.0
     gets: int = 0
     get_seconds: float = 0.0
+    background_get_seconds: float = 0.0
+    """The part of `get_seconds` that background work took."""
     commits: int = 0
     commit_seconds: float = 0.0
     deletes: int = 0

@@ -39,7 +39,9 @@ class DriveSpaceMonitor:
 
     async def measure(self, slot: DriveSlot, drive: Drive) -> None:
         """Update a slot's load and free space, and mark its drive full or writable accordingly."""
-        now, read_seconds = self._clock.monotonic(), drive.counters.get_seconds
+        now = self._clock.monotonic()
+        # Background reads yield to clients, so they are no reason to avoid the drive.
+        read_seconds = drive.counters.get_seconds - drive.counters.background_get_seconds
         # Read time per second equals the mean number of reads in progress (Little's law).
         since, before = slot.measured_at, min(slot.read_seconds, read_seconds)
         slot.busy = (read_seconds - before) / (now - since) if now > since > 0 else 0.0

@@ -1,7 +1,9 @@
 """The RPC client for a storage node."""
 
 import contextlib
+import copy
 from collections.abc import Mapping, Sequence
+from typing import Self
 
 from placement.buffer import Buffer
 from placement.errors import OperatorError, PeerUnavailable, ProtocolError
@@ -10,6 +12,7 @@ from placement.rpc.client import Reply, RpcClient
 from placement.rpc.frames import ErrorCode, RemoteError
 from storage_node.interface import (
     ALL_FIRST_BYTES,
+    ROUTINE_PRIORITY,
     CommitShardRequest,
     DriveArrivals,
     DriveKeys,
@@ -26,6 +29,7 @@ from storage_node.interface import (
     Superseded,
 )
 from storage_node.rpc import wire
+from storage_node.rpc.send_window import SendWindow
 from storage_node.rpc.wire import MessageDecoder, NodeVerb
 
 _read_staged: MessageDecoder[list[tuple[int, str] | int]] = MessageDecoder(
@@ -53,6 +57,10 @@ _read_counters: MessageDecoder[NodeStats] = MessageDecoder(dict)  # keeps unknow
 TIMEOUT_SECONDS = 30.0
 SLOW_TIMEOUT_SECONDS = 120.0
 """The timeout for requests that may have to read or flush a lot of data."""
+BACKGROUND_TIMEOUT_SECONDS = 900.0
+"""The timeout for background requests, which may wait long for their turn on a drive. A dead node
+or a stalled drive is detected much sooner, by pings and by the node's own timeouts.
+"""
 
 
 _NEVER_BACKGROUND = frozenset(
@@ -82,8 +90,17 @@ class NodeClient:
     background = False
     """Whether reads, writes and lookups get background priority and yield to S3 clients."""
 
+    priority = ROUTINE_PRIORITY
+    """The priority of background requests."""
+
     def __init__(self, rpc: RpcClient) -> None:
         self._rpc = rpc
+        self._window = SendWindow()
+
+    def at_priority(self, priority: int) -> Self:
+        view = copy.copy(self)
+        view.background, view.priority = True, priority
+        return view
 
     async def _call(
         self,
@@ -94,17 +111,22 @@ class NodeClient:
         background: bool = False,
         timeout_seconds: float = TIMEOUT_SECONDS,
     ) -> Reply:
+        priority = None
+        if background or (self.background and verb not in _NEVER_BACKGROUND):
+            priority, timeout_seconds = self.priority, BACKGROUND_TIMEOUT_SECONDS
         try:
             return await self._rpc.call(
-                verb,
-                header,
-                payload,
-                timeout_seconds=timeout_seconds,
-                background=background or (self.background and verb not in _NEVER_BACKGROUND),
+                verb, header, payload, timeout_seconds=timeout_seconds, priority=priority
             )
         except RemoteError as error:
             kind = _ERRORS.get(error.code, PeerUnavailable)
             raise kind(f"the node rejected {verb.name}: {error.message}") from error
+
+    async def _write_in_background(
+        self, verb: NodeVerb, header: bytes, payload: Sequence[Buffer], drive: DriveId
+    ) -> Reply:
+        async with self._window.reserve(drive, len(header) + sum(map(len, payload))):
+            return await self._call(verb, header, payload, background=True)
 
     async def put(
         self,
@@ -114,7 +136,10 @@ class NodeClient:
         background: bool = False,
     ) -> tuple[ShardOutcome, ...]:
         message = wire.encode(shards)
-        reply = await self._call(NodeVerb.PUT, message, payload, background=background)
+        if shards and (background or self.background):
+            reply = await self._write_in_background(NodeVerb.PUT, message, payload, shards[0].drive)
+        else:
+            reply = await self._call(NodeVerb.PUT, message, payload)
         return wire.decode_outcomes(reply.header, len(shards))
 
     async def open(
@@ -123,29 +148,36 @@ class NodeClient:
         reply = await self._call(
             NodeVerb.OPEN, wire.encode(_shard_tuples(shards)), background=background
         )
+        # Background writes must pass through the node, which schedules them.
+        is_direct = self.shares_files and not self.background
         results: list[StagedShard | ShardOutcome] = []
         for (drive, shard), value in zip(shards, _read_staged(reply.header), strict=True):
             if isinstance(value, int):
                 results.append(wire.outcome_from_wire(value))
             else:
                 token, path = value
-                results.append(StagedShard(drive, shard, token, path if self.shares_files else ""))
+                results.append(StagedShard(drive, shard, token, path if is_direct else ""))
         return tuple(results)
 
     async def append(self, drive: DriveId, token: int, payload: Sequence[Buffer]) -> ShardOutcome:
-        header = wire.encode((drive, token))
-        outcome = ShardOutcome.DONE
         if sum(map(len, payload)) <= wire.READ_SIZE_BYTES_MAX:
-            reply = await self._call(NodeVerb.APPEND, header, payload)
-            return wire.decode_outcomes(reply.header, 1)[0]
+            return await self._append(drive, token, payload)
+        outcome = ShardOutcome.DONE
         data = memoryview(b"".join(payload))
         for start in range(0, len(data), wire.READ_SIZE_BYTES_MAX):
             piece = data[start : start + wire.READ_SIZE_BYTES_MAX]
-            reply = await self._call(NodeVerb.APPEND, header, [piece])
-            (outcome,) = wire.decode_outcomes(reply.header, 1)
+            outcome = await self._append(drive, token, [piece])
             if outcome is not ShardOutcome.DONE:
                 break
         return outcome
+
+    async def _append(self, drive: DriveId, token: int, payload: Sequence[Buffer]) -> ShardOutcome:
+        header = wire.encode((drive, token))
+        if self.background:
+            reply = await self._write_in_background(NodeVerb.APPEND, header, payload, drive)
+        else:
+            reply = await self._call(NodeVerb.APPEND, header, payload)
+        return wire.decode_outcomes(reply.header, 1)[0]
 
     async def commit(self, shards: Sequence[CommitShardRequest]) -> tuple[ShardOutcome, ...]:
         message = [(s.drive, s.token, s.envelope, s.length) for s in shards]

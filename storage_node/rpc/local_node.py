@@ -47,7 +47,9 @@ from storage_node.io.files import OsFileLayer
 from storage_node.io.offload import ThreadBlockingExecutor
 from storage_node.io.open_cached import open_if_cached
 from storage_node.io.uninitialized_memory import allocate_buffer
+from storage_node.rpc import wire
 from storage_node.rpc.client import NodeClient
+from storage_node.rpc.direct_read_notices import DirectReadNotices
 
 DRIVE_FILES_MAX = 32
 """The most descriptors cached per drive."""
@@ -247,11 +249,16 @@ class LocalNodeClient(NodeClient):
         self._threads = ThreadBlockingExecutor(READ_THREADS, waits=False)
         self._drives: dict[DriveId, _LocalDrive] = {}
         self._needs_refresh = True
+        self._notices = DirectReadNotices(
+            lambda drives: self._call(wire.NodeVerb.CLIENT_READS, wire.encode(drives))
+        )
         self.direct_reads: dict[DriveId, DirectReadStats] = {}
         """Statistics of the reads that bypassed the node, by drive."""
 
     def get_now(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | None, ...]:
         """Read shards from the page cache. Never blocks or raises. For None results, call `get`."""
+        if not self.background:
+            self._notices.record_cached_read()
         return tuple([self._try_direct_read(read) for read in reads])
 
     def forget(self, drive: DriveId, shard: ShardId) -> None:
@@ -260,6 +267,8 @@ class LocalNodeClient(NodeClient):
             local_drive.forget(shard)
 
     async def get(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | ShardOutcome, ...]:
+        if self.background:  # the node schedules background reads
+            return await super().get(reads)
         if self._needs_refresh:
             await self.reports()
         by_drive: dict[DriveId, list[int]] = {}
@@ -318,6 +327,7 @@ class LocalNodeClient(NodeClient):
         drive = self._drives.get(drive_id)
         if drive is None:  # direct reads were disabled in the meantime
             return [None] * len(reads)
+        self._notices.record_disk_read(drive_id)
         began = monotonic()
         try:
             spans = [drive.find_plausible_span(read) for read in reads]
@@ -387,6 +397,7 @@ class LocalNodeClient(NodeClient):
     async def close(self) -> None:
         for drive_id in list(self._drives):
             self._drop_local_drive(drive_id)
+        self._notices.close()
         self._threads.close()
         await super().close()
 

@@ -16,6 +16,7 @@ from placement.membership.view import MembershipView
 from placement.rpc.client import Reply
 from storage_node.interface import NodeInterface
 from storage_node.rpc.client import NodeClient
+from storage_node.rpc.send_window import SendWindow
 from storage_node.rpc.wire import NodeVerb
 
 UNREGISTERED_CLIENTS_MAX = 256
@@ -33,6 +34,7 @@ class UnregisteredNode(NodeClient):
 
     def __init__(self, name: str) -> None:
         self._name = name
+        self._window = SendWindow()
 
     async def _call(
         self,

@@ -116,6 +116,7 @@ def build_put_and_commit_handlers(node: Node, owner: MetadataOwner) -> Mapping[i
     ) -> None:
         """Store a write's shards and submit its transaction. Raises ValueError if invalid."""
         shards = wire.require_batch_size(message.shards)
+        node.record_client_access([shard.drive for shard in shards])
         txn = Txn(message.compares, message.success, message.failure)
         if shards and owner.takes_cargo:
             cargo = LogAttachedShards(node, shards, payload)

@@ -1,11 +1,12 @@
 """The RPC handlers of a storage node."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import wraps
 
 from placement.errors import ProtocolError
 from placement.ids import BlobId, DriveId
 from placement.rpc.server import Connection, Handler, Request
+from storage_node.background import BackgroundRequests
 from storage_node.drive.committer import NodeBusy
 from storage_node.fencing import TermEnded
 from storage_node.interface import (
@@ -39,6 +40,7 @@ _read_delete_surplus: MessageDecoder[wire.DeleteSurplusMessage] = MessageDecoder
 )
 _read_list: MessageDecoder[wire.ListMessage] = MessageDecoder(wire.ListMessage)
 _read_shard: MessageDecoder[wire.ShardTuple] = MessageDecoder(wire.ShardTuple)
+_read_drives: MessageDecoder[list[DriveId]] = MessageDecoder(list[DriveId])
 _read_limit: MessageDecoder[int] = MessageDecoder(int)
 _read_reports: MessageDecoder[wire.ReportsMessage] = MessageDecoder(wire.ReportsMessage)
 
@@ -54,6 +56,7 @@ def build_node_rpc_handlers(node: Node) -> Mapping[int, Handler]:
         NodeVerb.COMMIT: _with_error_frames(handlers.commit),
         NodeVerb.ABORT: _with_error_frames(handlers.abort),
         NodeVerb.GET: _with_error_frames(handlers.get),
+        NodeVerb.CLIENT_READS: _with_error_frames(handlers.client_reads),
         NodeVerb.LOCATE: _with_error_frames(handlers.locate),
         NodeVerb.HOLDERS: _with_error_frames(handlers.holders),
         NodeVerb.HOLDERS_ON: _with_error_frames(handlers.holders_on),
@@ -94,32 +97,57 @@ class _NodeHandlers:
 
     def __init__(self, node: Node) -> None:
         self._node = node
+        self._put_in_background = _with_error_frames(self._queue_put)
 
-    def put(self, request: Request) -> None:
-        """Handle PUT. On this hot path the committer replies from a callback, without a task."""
+    def _serve(self, request: Request, drives: Iterable[DriveId]) -> Node | BackgroundRequests:
+        """Return the node for a client's request, or its queues for a background request."""
+        if request.priority is not None:
+            return BackgroundRequests(self._node, request.priority)
+        self._node.record_client_access(drives)
+        return self._node
+
+    def put(self, request: Request) -> Awaitable[None] | None:
+        """Handle PUT. For a client, the committer replies from a callback, without a task."""
+        if request.priority is not None:
+            return self._put_in_background(request)
 
         def done(outcomes: list[ShardOutcome]) -> None:
             request.reply(wire.encode_outcomes(outcomes))
 
         try:
-            self._node.put(
-                wire.require_batch_size(_read_put(request.header)), request.payload, done
-            )
+            shards = wire.require_batch_size(_read_put(request.header))
+            self._node.record_client_access([shard.drive for shard in shards])
+            self._node.put(shards, request.payload, done)
         except NodeBusy as error:
             request.fail(NodeErrorCode.BUSY, str(error))
         except (ProtocolError, ValueError) as error:
             request.fail(NodeErrorCode.BAD_REQUEST, str(error))
+        return None
+
+    async def _queue_put(self, request: Request) -> None:
+        assert request.priority is not None
+        shards = wire.require_batch_size(_read_put(request.header))
+        queues = BackgroundRequests(self._node, request.priority)
+        request.reply(wire.encode_outcomes(await queues.put(shards, request.payload)))
 
     async def open(self, request: Request) -> None:
+        """Handle OPEN. It takes no turn in the budget, because creating a file flushes nothing."""
         shards = _parse_shards(_read_open(request.header))
+        if request.priority is None:
+            self._node.record_client_access([drive for drive, _ in shards])
         opened = await self._node.open_shards(shards)
         tokens = self._staged_tokens(request.connection)
         tokens.update(staged.token for staged in opened if isinstance(staged, StagedShard))
         request.reply(wire.encode([wire.staged_to_wire(staged) for staged in opened]))
 
     async def append(self, request: Request) -> None:
-        _, token = _read_append(request.header)
-        request.reply(wire.encode_outcomes([await self._node.append(token, request.payload)]))
+        drive, token = _read_append(request.header)
+        server = self._serve(request, [DriveId(drive)])
+        if isinstance(server, BackgroundRequests):
+            outcome = await server.append(DriveId(drive), token, request.payload)
+        else:
+            outcome = await server.append(token, request.payload)
+        request.reply(wire.encode_outcomes([outcome]))
 
     async def commit(self, request: Request) -> None:
         message = wire.require_batch_size(_read_commit(request.header))
@@ -128,7 +156,8 @@ class _NodeHandlers:
             for drive, token, envelope, length in message
         ]
         self._staged_tokens(request.connection).difference_update(c.token for c in commits)
-        request.reply(wire.encode_outcomes(await self._node.commit(commits)))
+        server = self._serve(request, [commit.drive for commit in commits])
+        request.reply(wire.encode_outcomes(await server.commit(commits)))
 
     async def abort(self, request: Request) -> None:
         tokens = [token for _, token in wire.require_batch_size(_read_abort(request.header))]
@@ -147,13 +176,19 @@ class _NodeHandlers:
             raise ValueError("the requested reads exceed the maximum response size")
         sizes: list[int] = []
         payload = []
-        for part in await self._node.get(reads):
+        for part in await self._serve(request, [read.drive for read in reads]).get(reads):
             if isinstance(part, ShardOutcome):
                 sizes.append(-1 - part.value)
             else:
                 sizes.append(len(part))
                 payload.append(part)
+        if request.priority is not None:
+            await request.connection.wait_until_writable()
         request.reply(wire.encode(sizes), payload)
+
+    async def client_reads(self, request: Request) -> None:
+        self._node.record_client_access(wire.require_batch_size(_read_drives(request.header)))
+        request.reply(wire.encode_outcomes([]))
 
     async def locate(self, request: Request) -> None:
         blobs = [BlobId(blob) for blob in wire.require_batch_size(_read_locate(request.header))]
@@ -182,7 +217,9 @@ class _NodeHandlers:
 
     async def stat(self, request: Request) -> None:
         message, verify = _read_stat(request.header)
-        results = await self._node.stat(_parse_shards(message), verify=verify)
+        shards = _parse_shards(message)
+        server = self._serve(request, [drive for drive, _ in shards])
+        results = await server.stat(shards, verify=verify)
         request.reply(wire.encode([wire.info_or_outcome_to_wire(value) for value in results]))
 
     async def delete(self, request: Request) -> None:

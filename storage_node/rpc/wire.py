@@ -63,6 +63,8 @@ class NodeVerb(IntEnum):
     SHARD_KEYS = 21
     BEGIN_RANGE_TERM = 22
     ARRIVALS = 23
+    CLIENT_READS = 30
+    """Names the drives that a gateway has just read directly (see `direct_read_notices`)."""
 
 
 class NodeErrorCode(IntEnum):
@@ -169,7 +171,7 @@ def require_batch_size(messages: list[T]) -> list[T]:
     return messages
 
 
-def encode_outcomes(outcomes: "list[ShardOutcome] | tuple[ShardOutcome, ...]") -> bytes:
+def encode_outcomes(outcomes: Sequence[ShardOutcome]) -> bytes:
     count = len(outcomes)
     if count < len(_ALL_STORED) and outcomes.count(_STORED) == count:
         return _ALL_STORED[count]

@@ -442,7 +442,7 @@ def test_a_background_client_marks_its_work_and_nothing_that_status_needs(
         real = client._rpc.call
 
         def call(verb: int, *arguments: Any, **options: Any) -> Any:
-            seen[verb] = options["background"]
+            seen[verb] = options["priority"] is not None
             return real(verb, *arguments, **options)
 
         client._rpc.call = call  # type: ignore[method-assign]

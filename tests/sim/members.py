@@ -175,7 +175,9 @@ class SimNode:
                 disk.forget_descriptors()
 
 
-async def connect(process: Process, network: Network, etcd: Etcd) -> Clients:
+async def connect(
+    process: Process, network: Network, etcd: Etcd, *, background: bool = False
+) -> Clients:
     """Connect to the cluster like `ops.store.clients.connect_cluster`, over the simulated
     network.
     """
@@ -185,7 +187,9 @@ async def connect(process: Process, network: Network, etcd: Etcd) -> Clients:
     await _start_with_retries(view.start, patient=True)
 
     def dial(node: NodeRecord) -> RemoteNodeClient:
-        return RemoteNodeClient(Link(network, process, node.address))  # type: ignore[arg-type]
+        client = RemoteNodeClient(Link(network, process, node.address))  # type: ignore[arg-type]
+        client.background = background
+        return client
 
     nodes = NodeDirectory(view, dial)
     topology = Topology(nodes, metastore, process, view=view)
@@ -263,7 +267,7 @@ class SimKeeper:
         process.start(self._live())
 
     async def _live(self) -> None:
-        clients = await connect(self.process, self._network, self._etcd)
+        clients = await connect(self.process, self._network, self._etcd, background=True)
         leadership = Leadership(clients.metastore, self.process.name, self.process)
         leadership.start()
         self.jobs = ClusterJobs(clients, leadership, self._grace_seconds)

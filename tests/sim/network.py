@@ -93,6 +93,9 @@ class Connection:
         self.state: dict[str, Any] = {}
         self.on_close: list[Callable[[], None]] = []
 
+    async def wait_until_writable(self) -> None:
+        """Return at once, because simulated connections have no send queue."""
+
 
 class Call:
     """An RPC request, as passed to a handler."""
@@ -104,7 +107,7 @@ class Call:
         self.verb = verb
         self.header = memoryview(header)
         self.payload = memoryview(payload)
-        self.background = False
+        self.priority: int | None = None
         self.deadline_ms = 0
         self.on_cancel = None
         self.open = True
@@ -140,7 +143,7 @@ class Link:
         payload: Sequence[Buffer] = (),
         *,
         timeout_seconds: float | None = 30.0,
-        background: bool = False,
+        priority: int | None = None,
     ) -> Reply:
         """Send a request and return the reply. Raise PeerUnavailable or RemoteError on failure."""
         network, process = self._network, self._process
@@ -161,7 +164,7 @@ class Link:
         if not lost:
             at = max(loop.time() + network.delay(process), self._sent_until)
             self._sent_until = at
-            arguments = (server, self._connection, verb, header, data, pending)
+            arguments = (server, self._connection, verb, header, data, priority, pending)
             delayed = network.match_delayed_call(verb, process)
             if delayed is None:
                 loop.call_at(at, self._arrive, *arguments, context=server.process.context)
@@ -209,6 +212,7 @@ class Link:
         verb: int,
         header: bytes,
         payload: bytes,
+        priority: int | None,
         pending: "asyncio.Future[Any]",
     ) -> None:
         """Pass a request to its handler. This runs in the context of the server's process."""
@@ -223,6 +227,7 @@ class Link:
             network.loop.call_at(at, _settle, pending, result, context=self._process.context)
 
         call = Call(connection, verb, header, payload, respond)
+        call.priority = priority
         working = server.handlers[verb](call)
         if working is not None:
             process.start(_run_handler(working, call))

@@ -131,7 +131,6 @@ async def _serve_node(
             NodeVerb.STATS: build_stats_handler(node),
         }
         server = RpcServer(verbs, name="node")
-        node.yielding.calls = lambda: server.calls
         try:
             port = await server.listen_tcp(
                 options.listen_host,

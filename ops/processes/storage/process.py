@@ -149,7 +149,7 @@ async def _update_map(
 def _build_rpc_server(
     node: Node, owner: SqliteOwner, drives: StoreDrives, watch: ProcessWatch
 ) -> RpcServer:
-    server = RpcServer(
+    return RpcServer(
         {
             **build_node_rpc_handlers(node),
             **serve_metastore(owner),
@@ -161,8 +161,6 @@ def _build_rpc_server(
         },
         name="storage",
     )
-    node.yielding.calls = lambda: server.calls
-    return server
 
 
 async def _request_repair(

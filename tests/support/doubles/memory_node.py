@@ -78,6 +78,9 @@ class MemoryNode:
         self.calls: list[str] = []
         self._tokens = 0
 
+    def at_priority(self, priority: int) -> "MemoryNode":
+        return self
+
     def _called(self, name: str) -> None:
         self.calls.append(name)
         if self.down:

@@ -77,7 +77,7 @@ def handlers(seen: list[Request]) -> dict[int, Callable[[Request], Awaitable[Non
         seen.append(request)
         for index in range(int(bytes(request.header))):
             request.push(str(index).encode())
-        if not request.background and bytes(request.payload) != b"open":
+        if request.priority is None and bytes(request.payload) != b"open":
             request.end()
 
     def never(request: Request) -> None:

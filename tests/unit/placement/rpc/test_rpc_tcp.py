@@ -22,11 +22,14 @@ from placement.rpc import server as server_module
 from placement.rpc.client import RpcClient
 from placement.rpc.frames import (
     AUTHENTICATES,
+    BACKGROUND,
     FRAME_HEADER,
     HANDSHAKE_FRAME_SIZE_BYTES_MAX,
+    LAST_PRIORITY,
     FrameKind,
     RequestNotSent,
     ResponseLost,
+    encode_background_flags,
     encode_hello,
 )
 from placement.rpc.handshake import (
@@ -259,76 +262,39 @@ def test_unauthenticated_connections_are_limited(monkeypatch: pytest.MonkeyPatch
     run(scenario())
 
 
-def test_background_requests_leave_room_for_clients() -> None:
+def test_priority_reaches_the_handler_in_flags_that_earlier_releases_ignore() -> None:
     async def scenario() -> None:
         seen: list[Request] = []
         async with listening(seen) as (_, port):
             client = await RpcClient.connect(TcpEndpoint("127.0.0.1", port, KEY), name="g")
-            clients = [client.call(NEVER, b"c") for _ in range(server_module.BUSY_REQUESTS + 1)]
-            await eventually_async(lambda: len(seen) == len(clients))
-            later = [client.call(NEVER, b"b", background=True) for _ in range(40)]
-            await eventually_async(lambda: sum(r.background for r in seen) == 2)
-            await client.call(ECHO, b"")
-            assert sum(r.background for r in seen) == server_module.BACKGROUND_BUSY_MAX
-            for request in [r for r in seen if not r.background]:
-                request.reply(b"")
-            await asyncio.gather(*clients)
-            next(r for r in seen if r.background).reply(b"")
-            await eventually_async(
-                lambda: sum(r.background for r in seen) == server_module.BACKGROUND_MAX + 1
-            )
-            # Canceled requests free their slots, and no slot leaks.
-            while len([r for r in seen if r.background]) < 40 or any(r.open for r in seen):
-                for request in [r for r in seen if r.open]:
-                    request.reply(b"")
-                await asyncio.sleep(0)
-            await asyncio.gather(*later)
+            priorities = [None, *range(LAST_PRIORITY + 1)]
+            calls = [client.call(NEVER, b"", priority=priority) for priority in priorities]
+            await eventually_async(lambda: len(seen) == len(calls))
+            assert [request.priority for request in seen] == priorities
+            assert not any(request.is_job for request in seen)
+            assert encode_background_flags(LAST_PRIORITY) == BACKGROUND
+            for call in calls:
+                call.cancel()
             await client.close()
 
     run(scenario())
 
 
-def test_client_watches_leave_room_for_background_requests() -> None:
+def test_many_large_responses_at_once_do_not_close_the_connection() -> None:
     async def scenario() -> None:
         seen: list[Request] = []
         async with listening(seen) as (_, port):
             client = await RpcClient.connect(TcpEndpoint("127.0.0.1", port, KEY), name="g")
-            watches = [client.call(NEVER, b"w") for _ in range(server_module.BUSY_REQUESTS + 1)]
-            await eventually_async(lambda: len(seen) == len(watches))
-            for request in seen:
-                request.push(b"the first change")
-            later = [client.call(NEVER, b"b", background=True) for _ in range(40)]
-            await eventually_async(
-                lambda: sum(r.background for r in seen) == server_module.BACKGROUND_MAX
-            )
-            for each in (*watches, *later):
-                each.cancel()
-            await client.close()
+            calls = [client.call(NEVER, b"", priority=0) for _ in range(24)]
+            await eventually_async(lambda: len(seen) == len(calls))
+            body = bytes(4 << 20)
 
-    run(scenario())
+            async def respond(request: Request) -> None:
+                await request.connection.wait_until_writable()
+                request.reply(b"", [body])
 
-
-def test_background_request_that_times_out_in_the_queue_never_starts() -> None:
-    async def scenario() -> None:
-        seen: list[Request] = []
-        async with listening(seen) as (_, port):
-            client = await RpcClient.connect(TcpEndpoint("127.0.0.1", port, KEY), name="g")
-            first = [
-                client.call(NEVER, b"", background=True)
-                for _ in range(server_module.BACKGROUND_MAX)
-            ]
-            late = client.call(NEVER, b"late", background=True, timeout_seconds=0.05)
-            with pytest.raises(ResponseLost):
-                await late
-            # The server's timeout starts on arrival. A completed call proves that "late" has
-            # arrived, and the wait after it lets the timeout expire.
-            await client.call(ECHO, b"")
-            await asyncio.sleep(0.06)
-            for request in [request for request in seen if request.open]:
-                request.reply(b"")
-            await asyncio.gather(*first)
-            await client.call(ECHO, b"")
-            assert all(bytes(request.header) != b"late" for request in seen)
+            await asyncio.gather(*[respond(request) for request in seen])
+            assert {len(reply.payload) for reply in await asyncio.gather(*calls)} == {len(body)}
             await client.close()
 
     run(scenario())

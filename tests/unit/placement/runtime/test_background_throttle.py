@@ -11,7 +11,6 @@ from ops.keeper.metadata_snapshots import SnapshotWriter
 from placement.ids import BlobId
 from placement.metastore.interface import Range, RangeResult
 from placement.runtime.background_throttle import (
-    BUSY_CALLS_PER_SECOND,
     PAUSE_FACTOR,
     PAUSE_SECONDS_MAX,
     BackgroundThrottle,
@@ -42,16 +41,10 @@ class SleeplessClock(SystemClock):
         self.slept += seconds
 
 
-@pytest.mark.parametrize(
-    ("calls_a_second", "pressure", "rests"),
-    [(0, 0.0, False), (BUSY_CALLS_PER_SECOND / 2, 0.0, False), (500, 0.0, True), (0, 0.9, True)],
-)
-def test_background_work_is_throttled_only_under_client_load(
-    calls_a_second: float, pressure: float, rests: bool
-) -> None:
+@pytest.mark.parametrize(("pressure", "rests"), [(0.1, False), (0.9, True)])
+def test_metadata_work_is_throttled_only_under_cpu_pressure(pressure: float, rests: bool) -> None:
     clock = SleeplessClock()
     yielding = BackgroundThrottle(clock, lambda: pressure)
-    yielding.calls = lambda: int(calls_a_second * clock.at)
 
     async def work(steps: int) -> float:
         clock.slept = 0.0

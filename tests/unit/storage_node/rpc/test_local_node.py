@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -35,6 +36,7 @@ from storage_node.io.offload import ThreadBlockingExecutor
 from storage_node.io.open_cached import open_if_cached
 from storage_node.rpc import local_node
 from storage_node.rpc.client import NodeClient
+from storage_node.rpc.direct_read_notices import DirectReadNotices
 from storage_node.rpc.local_node import DirectReadStats, LocalNodeClient, _LocalDrive
 from tests.support.open_files import open_files
 from tests.support.waiting import eventually_async
@@ -156,6 +158,7 @@ def client(directory: DriveDirectory, monkeypatch: pytest.MonkeyPatch) -> LocalN
     made = LocalNodeClient(cast("RpcClient", None))
     made._drives[DRIVE] = directory.drive
     made._needs_refresh = False
+    made._notices = Mock(DirectReadNotices)
     return made
 
 

@@ -1,0 +1,164 @@
+"""Runs a node's background requests in steps, each of which takes a turn in the drive's budget."""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
+
+from placement.buffer import Buffer
+from placement.ids import DriveId
+from storage_node.drive.budget.turn_queue import NO_POSITION, DiskPosition
+from storage_node.formats.segment_record import record_size_bytes, shard_key
+from storage_node.interface import (
+    CommitShardRequest,
+    GetShardRequest,
+    PutShardRequest,
+    ShardId,
+    ShardInfo,
+    ShardOutcome,
+)
+from storage_node.node import Node
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+COMMIT_ACCESSES = 3
+"""A commit flushes the file, the segment and the directory."""
+ACCESS_BYTES = 1 << 20
+"""A verification is charged one disk access for each this many bytes."""
+
+
+class BackgroundRequests:
+    """The shard operations of `Node` at one background priority.
+
+    The drives of a request work independently of each other. A drive that is offline takes no turn.
+    """
+
+    def __init__(self, node: Node, priority: int) -> None:
+        self._node = node
+        self._budget = node.budget
+        self._priority = priority
+
+    async def get(self, reads: Sequence[GetShardRequest]) -> Sequence[Buffer | ShardOutcome]:
+        return await _gather([self._read(read) for read in reads])
+
+    async def _read(self, read: GetShardRequest) -> Buffer | ShardOutcome:
+        position, shard_length = self._locate(read.drive, read.shard)
+        at, end = read.offset, min(read.offset + read.length, shard_length)
+        if at >= end:
+            return await self._node.read_shard(read, is_background=True)
+        pieces: list[Buffer] = []
+        while at < end:
+            async with self._budget.turn(read.drive, self._priority, position):
+                length = self._next_step_bytes(read.drive, end - at)
+                piece = await self._node.read_shard(
+                    GetShardRequest(read.drive, read.shard, at, length), is_background=True
+                )
+            if isinstance(piece, ShardOutcome):
+                return piece
+            pieces.append(piece)
+            if len(piece) < length:
+                break
+            at += length
+        return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+
+    async def stat(
+        self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
+    ) -> Sequence[ShardInfo | ShardOutcome]:
+        async def stat_on(
+            drive: DriveId, wanted: list[tuple[DriveId, ShardId]]
+        ) -> Sequence[ShardInfo | ShardOutcome]:
+            located = [(*self._locate(*shard), number) for number, shard in enumerate(wanted)]
+            results: dict[int, ShardInfo | ShardOutcome] = {}
+            pending = deque(sorted(located))
+            while pending:
+                position, length, _ = pending[0]
+                accesses = 1 + length // ACCESS_BYTES if verify else 1
+                turn = self._budget.turn(drive, self._priority, position, accesses=accesses)
+                async with turn as step:
+                    while pending:
+                        number = pending.popleft()[2]
+                        (results[number],) = await self._node.stat([wanted[number]], verify=verify)
+                        if step.is_over:
+                            break
+            return [results[number] for number in range(len(wanted))]
+
+        return await self._by_drive(shards, lambda s: s[0], stat_on, ShardOutcome.DRIVE_FAILED)
+
+    async def put(
+        self, shards: Sequence[PutShardRequest], payload: memoryview
+    ) -> Sequence[ShardOutcome]:
+        async def put_on(drive: DriveId, batch: list[PutShardRequest]) -> Sequence[ShardOutcome]:
+            size = sum([record_size_bytes(len(shard.envelope), shard.length) for shard in batch])
+            stored: asyncio.Future[list[ShardOutcome]] = asyncio.get_running_loop().create_future()
+            async with self._budget.turn(drive, self._priority, flush_bytes=size):
+                self._node.put(batch, payload, stored.set_result)
+                return await asyncio.shield(stored)
+
+        return await self._by_drive(shards, lambda s: s.drive, put_on, ShardOutcome.DRIVE_FAILED)
+
+    async def append(self, drive: DriveId, token: int, payload: memoryview) -> ShardOutcome:
+        if drive not in self._node.drives:
+            return await self._node.append(token, payload)
+        while True:
+            async with self._budget.turn(drive, self._priority):
+                length = self._next_step_bytes(drive, len(payload))
+                outcome = await self._node.append(token, payload[:length])
+            payload = payload[length:]
+            if not payload or outcome is not ShardOutcome.DONE:
+                return outcome
+
+    async def commit(self, shards: Sequence[CommitShardRequest]) -> Sequence[ShardOutcome]:
+        async def commit_on(
+            drive: DriveId, batch: list[CommitShardRequest]
+        ) -> Sequence[ShardOutcome]:
+            async with self._budget.turn(drive, self._priority, accesses=COMMIT_ACCESSES):
+                return await self._node.commit(batch)
+
+        try:
+            return await self._by_drive(shards, lambda s: s.drive, commit_on, ShardOutcome.MISSING)
+        finally:
+            # Discard the files that never got their turn. Committed tokens are no longer known.
+            self._node.abort([shard.token for shard in shards])
+
+    async def _by_drive(
+        self,
+        items: Sequence[T],
+        drive_of: Callable[[T], DriveId],
+        work: Callable[[DriveId, list[T]], Awaitable[Sequence[R]]],
+        offline: R,
+    ) -> list[R]:
+        """Run `work` for each drive's items at once, and return the results in request order."""
+        numbers: dict[DriveId, list[int]] = {}
+        for number, item in enumerate(items):
+            if (drive := drive_of(item)) in self._node.drives:
+                numbers.setdefault(drive, []).append(number)
+        done = await _gather([work(d, [items[n] for n in some]) for d, some in numbers.items()])
+        results = [offline] * len(items)
+        for some, drive_results in zip(numbers.values(), done, strict=True):
+            for number, result in zip(some, drive_results, strict=True):
+                results[number] = result
+        return results
+
+    def _locate(self, drive_id: DriveId, shard: ShardId) -> tuple[DiskPosition, int]:
+        """Return a shard's disk position and length. The length of a missing shard is 0."""
+        drive = self._node.drives.get(drive_id)
+        entry = None if drive is None else drive.find(shard_key(shard.blob, shard.index))
+        if entry is None:
+            return NO_POSITION, 0
+        return (entry.segment, entry.offset) if entry.segment else NO_POSITION, entry.length
+
+    def _next_step_bytes(self, drive: DriveId, left_bytes: int) -> int:
+        return min(left_bytes, self._budget.step_bytes(drive))
+
+
+async def _gather(work: Sequence[Awaitable[R]]) -> Sequence[R]:
+    """Await all of `work` concurrently. If one part raises, cancel the others."""
+    if len(work) == 1:
+        return [await work[0]]
+    tasks = [asyncio.ensure_future(part) for part in work]
+    try:
+        return await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()

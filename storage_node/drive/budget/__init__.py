@@ -1,0 +1,1 @@
+"""The scheduling of background work on each drive."""

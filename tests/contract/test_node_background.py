@@ -1,0 +1,86 @@
+"""Background requests return what client requests do, and yield on the drives that clients use."""
+
+import asyncio
+import os
+
+import pytest
+
+from placement.ids import BlobId, DriveId
+from placement.recovery_speed import RecoverySpeed
+from storage_node.interface import (
+    CommitShardRequest,
+    GetShardRequest,
+    ShardId,
+    ShardOutcome,
+)
+from storage_node.rpc.client import NodeClient
+from storage_node.rpc.local_node import LocalNodeClient
+from tests.contract.test_node import play
+from tests.support.storage.nodes import body_of, copies
+from tests.support.waiting import eventually_async
+
+BODY = body_of(b"x")
+STEP_BYTES = RecoverySpeed.NORMAL.step_bytes
+
+
+@pytest.mark.parametrize("kind", [NodeClient, LocalNodeClient])
+def test_large_shard_is_written_and_read_in_short_steps_on_a_busy_drive(tmp_path, kind):
+    async def scenario(client, drives, node):
+        drive, shard = drives[0], ShardId(BlobId(os.urandom(16)), 0)
+        await client.put(copies(drives, os.urandom(16), BODY, 1), [BODY])
+        rebuild, body = client.at_priority(0), os.urandom(2 * STEP_BYTES + 5)
+        (staged,) = await rebuild.open([(drive, shard)])
+        assert staged.path == ""
+        assert await rebuild.append(drive, staged.token, [body]) is ShardOutcome.DONE
+        commit = CommitShardRequest(drive, staged.token, b"envelope", len(body))
+        assert await rebuild.commit([commit]) == (ShardOutcome.STORED,)
+        reads = [
+            GetShardRequest(drive, shard, 3, 4 << 20),
+            GetShardRequest(drive, shard, len(body), 1),
+            GetShardRequest(drives[1], shard, 0, 1),
+            GetShardRequest(DriveId(bytes(16)), shard, 0, 1),
+        ]
+        expected = (body[3:], b"", ShardOutcome.MISSING, ShardOutcome.DRIVE_FAILED)
+        assert await rebuild.get(reads) == expected
+        counters = node.drives[drive].counters
+        assert counters.gets == 4
+        assert counters.background_get_seconds == counters.get_seconds > 0
+        assert not client.background
+
+    play(tmp_path, kind, scenario)
+
+
+def test_blocked_drive_delays_neither_clients_nor_other_drives(tmp_path):
+    async def scenario(client, drives, node):
+        blobs = [BlobId(os.urandom(16)) for _ in range(40)]
+        await client.put(copies(drives, blobs[0], BODY, 1), [BODY])
+        move = client.at_priority(5)
+        async with node.budget.turn(drives[0]):
+            puts = [move.put(copies(drives, blob, BODY, 1), [BODY]) for blob in blobs[1:]]
+            waiting = asyncio.gather(*puts)
+            await eventually_async(lambda: node.drives[drives[1]].counters.puts == len(blobs))
+            assert await client.get([GetShardRequest(drives[0], ShardId(blobs[0], 0), 0, 99)]) == (
+                BODY,
+            )
+            flushes = node.drives[drives[0]].counters.flushes
+            assert node.drives[drives[0]].counters.puts == 1
+        assert set(await waiting) == {(ShardOutcome.STORED,) * len(drives)}
+        assert node.drives[drives[0]].counters.flushes == flushes + 1
+        shards = [(drives[n % 2], ShardId(blob, 0)) for n, blob in enumerate(reversed(blobs))]
+        found = [getattr(info, "shard", info) for info in await move.stat(shards)]
+        assert found == [s if d == drives[0] else ShardOutcome.MISSING for d, s in shards]
+
+    play(tmp_path, NodeClient, scenario)
+
+
+def test_node_learns_of_reads_that_bypass_it(tmp_path):
+    async def scenario(client, drives, node):
+        blob = BlobId(os.urandom(16))
+        await client.at_priority(0).put(copies(drives, blob, BODY, 1), [BODY])
+        await node.drives[drives[0]].index_writer.write_back()
+        assert node.budget.step_bytes(drives[0]) > STEP_BYTES
+        assert await client.get([GetShardRequest(drives[0], ShardId(blob, 0), 0, 99)]) == (BODY,)
+        assert node.drives[drives[0]].counters.gets == 0
+        await eventually_async(lambda: node.budget.step_bytes(drives[0]) == STEP_BYTES)
+
+    play(tmp_path, LocalNodeClient, scenario)
