@@ -1,8 +1,9 @@
 """Follows the cluster map and the health of its drives, to decide where shards go.
 
-A gateway learns of a failed drive immediately from its own operations, and once a second from the
-nodes' reports. A drive that failed an operation is avoided until a report requested after the
-failure shows that it is up.
+A gateway learns of a failed drive immediately from its own operations, and otherwise from the
+nodes' reports. It polls once a second: every node of a small cluster, and in a large one the nodes
+that its operations or the membership records call into question (see `poll_schedule`). A drive that
+failed an operation is avoided until a report requested after the failure shows that it is up.
 """
 
 import asyncio
@@ -12,6 +13,7 @@ import logging
 from collections.abc import Mapping, Sequence
 
 from gateway.domain.storage.drive_load import DriveLoads
+from gateway.domain.storage.poll_schedule import PollSchedule
 from gateway.domain.storage.write_plan import (
     COPIES_SIZE_BYTES_MAX,
     WritePlan,
@@ -105,6 +107,9 @@ class Topology:
         self._map_compare = absent(keys.MAP_CURRENT)
         self._windows: frozenset[int] = frozenset()
         self._window_compare = window_compare(())
+        self._drives: dict[DriveId, MapDrive] = {}
+        """The drives of the newest map, with the nodes that currently serve them."""
+        self._schedule = PollSchedule(start=int(clock.monotonic() * 1e6))
         self._conditions: dict[DriveId, DriveCondition] = {}
         self._failed_at: dict[DriveId, float] = {}
         self._full_at: dict[DriveId, float] = {}
@@ -265,25 +270,31 @@ class Topology:
     def record_outcome(self, drive: DriveId, outcome: ShardOutcome) -> None:
         """Record an operation's outcome on a drive, so that failed and full drives are avoided."""
         if outcome is ShardOutcome.DRIVE_FAILED:
-            self._failed_at[drive] = self._clock.monotonic()
+            self._record_failures(self._failed_at, [drive])
         elif outcome is ShardOutcome.DRIVE_FULL:
-            self._full_at[drive] = self._clock.monotonic()
-        else:
-            return
-        self._recompute_health()
+            self._record_failures(self._full_at, [drive])
 
     def record_unreachable(self, node: str) -> None:
         """Avoid an unreachable node's drives until the node reports again."""
-        now = self._clock.monotonic()
-        for drive in self._current_placement.map.drives:
-            if drive.node == node:
-                self._failed_at[drive.drive_id] = now
-        self._recompute_health()
+        drives = [drive.drive_id for drive in self._drives.values() if drive.node == node]
+        self._record_failures(self._failed_at, drives)
 
     def record_slow(self, drive: DriveId) -> None:
         """Record a slow read, so that reads prefer other drives for `SLOW_SECONDS`."""
-        self._slow_until[drive] = self._clock.monotonic() + SLOW_SECONDS
-        self._recompute_health()
+        if (placed := self._drives.get(drive)) is not None:
+            self._slow_until[drive] = self._clock.monotonic() + SLOW_SECONDS
+            self._unhealthy |= {placed.slot}
+            self._schedule.request(placed.node)
+
+    def _record_failures(self, times: dict[DriveId, float], drives: Sequence[DriveId]) -> None:
+        """Record the time of a failure of these drives, and have their nodes polled."""
+        is_new = any(drive not in times for drive in drives)
+        for drive in drives:
+            times[drive] = self._clock.monotonic()
+            if (placed := self._drives.get(drive)) is not None:
+                self._schedule.request(placed.node)
+        if is_new:
+            self._recompute_health()
 
     # Damage marks
 
@@ -310,17 +321,40 @@ class Topology:
         await self._load_cluster_maps()
 
     async def poll(self) -> None:
-        """Fetch the state of every node's drives concurrently."""
-        nodes = list(self._nodes.items())
+        """Fetch the state of every node's drives."""
+        await self._poll_nodes(list(self._nodes))
+
+    async def poll_due_nodes(self) -> None:
+        """Fetch the state of the drives of those nodes that are due in this round."""
+        for name, node in self._nodes.items():
+            # A client that reads a local node's files uses the reports to close deleted files.
+            if hasattr(node, "get_now"):
+                self._schedule.request(name)
+        for drive in self._drives.values():
+            if self._contradicts_membership(drive):
+                self._schedule.request(drive.node)
+        await self._poll_nodes(self._schedule.next_round(list(self._nodes)))
+
+    def _contradicts_membership(self, drive: MapDrive) -> bool:
+        """Return whether a drive's node has lost its lease or published another condition."""
+        if self._view is None:
+            return False
+        record = self._view.drives.get(drive.drive_id)
+        if record is None:
+            return drive.node not in self._view.nodes
+        condition = self._conditions.get(drive.drive_id)
+        return condition is None or condition.value != record.condition
+
+    async def _poll_nodes(self, names: Sequence[str]) -> None:
+        nodes = [(name, self._nodes[name]) for name in names]
         if len(nodes) == 1:
             await self._poll_node(*nodes[0])
         else:
             await asyncio.gather(*(self._poll_node(name, node) for name, node in nodes))
-        known = {drive.drive_id for drive in self._current_placement.map.drives}
         for table in (self._conditions, self._failed_at, self._full_at, self._slow_until):
-            for drive in [drive for drive in table if drive not in known]:
+            for drive in table.keys() - self._drives.keys():
                 del table[drive]
-        self.loads.decay(known)
+        self.loads.decay(self._drives)
         self._recompute_health()
 
     async def _poll_node(self, name: str, node: NodeInterface) -> None:
@@ -336,10 +370,11 @@ class Topology:
                 continue
             self._conditions[report.drive] = report.condition
             self.loads.record_operations_in_flight(report.drive, report.busy)
-            if self._failed_at.get(report.drive, requested_at) < requested_at:
-                del self._failed_at[report.drive]
-            if self._full_at.get(report.drive, requested_at) < requested_at:
-                del self._full_at[report.drive]
+            for times in (self._failed_at, self._full_at):
+                if times.get(report.drive, requested_at) < requested_at:
+                    del times[report.drive]
+                elif report.drive in times:
+                    self._schedule.request(name)
 
     def _is_served_elsewhere(self, node: str, drive: DriveId) -> bool:
         """Return whether another node serves the drive, so that `node` has a stale copy."""
@@ -422,6 +457,7 @@ class Topology:
             list(self._earlier) if self._placement is None else [self._placement, *self._earlier]
         )
         self._placement = self._placement_of(newest, known)
+        self._drives = {drive.drive_id: drive for drive in self._placement.map.drives}
         self._earlier = tuple([self._placement_of(cluster, known) for cluster in earlier])
 
     def _placement_of(self, cluster: ClusterMap, known: Sequence[Placement]) -> Placement:
@@ -498,7 +534,7 @@ class Topology:
     async def _poll_forever(self) -> None:
         while True:
             await self._clock.sleep(POLL_SECONDS)
-            await self.poll()
+            await self.poll_due_nodes()
 
 
 def _is_map_or_window_key(key: bytes) -> bool:

@@ -24,7 +24,8 @@ COPY_SECONDS = 0.002
 BYTES_PER_SECOND = 100e6
 """The assumed transfer rate for bytes in flight, which is that of a slow disk."""
 IDLE_DECAY = 0.8
-"""An idle drive's latency estimate is multiplied by this each second, so that it is tried again."""
+"""An idle drive's latency estimate is multiplied by this each second, so that it is tried again.
+So is the load that its node reported, while no newer report arrives."""
 _DRIVE_WEIGHT, _OVERALL_WEIGHT = 1 / 8, 1 / 64
 """The weight of one sample in the moving averages of one drive and of all drives."""
 _OUTLIER_FACTOR = 4.0
@@ -37,6 +38,8 @@ class _DriveLoad:
     outstanding_bytes: int = 0
     seconds: float = 0.0
     busy: float = 0.0
+    is_reported: bool = False
+    """Whether `busy` was reported since the last call of `decay`."""
     samples: int = 0
     """Number of latency samples since the last call of `decay`."""
 
@@ -82,7 +85,7 @@ class DriveLoads:
         state = self._drives.get(drive)
         if state is None:
             state = self._drives[drive] = _DriveLoad()
-        state.busy = busy
+        state.busy, state.is_reported = busy, True
 
     def decay(self, known: Iterable[DriveId]) -> None:
         """Lower idle drives' latency estimates and forget unknown drives. Call every second."""
@@ -92,7 +95,9 @@ class DriveLoads:
         for drive, state in self._drives.items():
             if not state.samples:
                 state.seconds *= IDLE_DECAY
-            state.samples = 0
+            if not state.is_reported:
+                state.busy *= IDLE_DECAY
+            state.samples, state.is_reported = 0, False
             self._update_loaded_flag(drive, state)
 
     def expected_read_seconds(self, drive: DriveId) -> float:

@@ -89,13 +89,13 @@ def test_drive_polling_resumes_after_an_unexpected_error(
     monkeypatch.setattr("gateway.objects.topology.POLL_SECONDS", 0.01)
 
     async def scenario(f: Fixture) -> None:
-        fault, poll = Faulty(), f.topology.poll
+        fault, poll = Faulty(), f.topology.poll_due_nodes
 
         async def faulty() -> None:
             fault()
             await poll()
 
-        monkeypatch.setattr(f.topology, "poll", faulty)
+        monkeypatch.setattr(f.topology, "poll_due_nodes", faulty)
         await eventually_async(lambda: fault.calls > 2)
 
     run_store(one_node(tmp_path), scenario)

@@ -74,6 +74,16 @@ def test_load_reported_by_a_node_counts_like_local_load() -> None:
     assert not loads.loaded
 
 
+def test_reported_load_fades_while_the_node_is_not_polled() -> None:
+    loads = DriveLoads()
+    busy_minute(loads, 0.005)
+    loads.record_operations_in_flight(DRIVES[1], 40.0)
+    for _ in range(20):
+        read(loads, DRIVES[1], 0.005)
+        loads.decay(DRIVES)
+    assert not loads.loaded
+
+
 def test_abandoned_read_only_raises_the_latency_estimate() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.01)

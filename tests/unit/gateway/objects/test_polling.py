@@ -1,0 +1,160 @@
+"""In a large cluster, a process polls few nodes and still notices what happens to the drives."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import msgspec
+import pytest
+
+from gateway.domain.storage.poll_schedule import SMALL_CLUSTER_NODES, PollSchedule
+from gateway.metadata import keys
+from gateway.metadata.records import CurrentMapEpochRecord, encode
+from gateway.objects.topology import Topology
+from placement.cluster_map import ClusterMap, MapDrive
+from placement.ids import DriveId, Epoch, Slot
+from placement.membership.records import DriveRecord, NodeRecord
+from placement.membership.view import MembershipView
+from placement.metastore.interface import Put, Txn
+from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import SystemClock
+from placement.schemes import Scheme
+from storage_node.interface import DriveReport, ShardOutcome
+from tests.support.doubles.memory_node import MemoryNode
+
+NAMES = [f"n{number}" for number in range(50)]
+DRIVES = [DriveId(bytes([number + 1]) * 16) for number in range(50)]
+ALL_SLOTS = frozenset(range(50))
+
+
+class CountedNode(MemoryNode):
+    polls = 0
+
+    async def reports(self) -> tuple[DriveReport, ...]:
+        self.polls += 1
+        return await super().reports()
+
+
+class LargeCluster:
+    """Fifty nodes with one drive each. The rotation reaches the last node last."""
+
+    def __init__(self) -> None:
+        self.metastore = MemoryMetastore(SystemClock())
+        self.nodes = {name: CountedNode([drive]) for name, drive in zip(NAMES, DRIVES, strict=True)}
+        self.last = self.nodes[NAMES[-1]]
+        self.view = MembershipView(self.metastore, SystemClock())
+        for name, drive in zip(NAMES, DRIVES, strict=True):
+            place: dict[str, Any] = {"address": name, "host": name, "zone": "z"}
+            self.view.nodes[name] = NodeRecord(name=name, run=b"r", started_ms=0, **place)
+            self.view.drives[drive] = DriveRecord(
+                drive=drive, node=name, path="/d", condition="up", capacity_bytes=1, **place
+            )
+        self.topology = Topology(self.nodes, self.metastore, SystemClock(), view=self.view)
+        self.topology._schedule = PollSchedule(start=0)
+
+    def publish_last_condition(self, condition: str) -> None:
+        record = self.view.drives[DRIVES[-1]]
+        self.view.drives[DRIVES[-1]] = msgspec.structs.replace(record, condition=condition)
+
+
+def run(scenario: Callable[[LargeCluster], Awaitable[None]]) -> None:
+    async def main() -> None:
+        cluster = LargeCluster()
+        drives = tuple(
+            MapDrive(Slot(slot), DRIVES[slot], name, name, "z") for slot, name in enumerate(NAMES)
+        )
+        puts = (
+            Put(keys.map_epoch_key(Epoch(1)), ClusterMap(Epoch(1), drives, Scheme(4, 2)).encode()),
+            Put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=1))),
+        )
+        await cluster.metastore.txn(Txn((), puts))
+        await cluster.topology.start()
+        await cluster.topology.close()  # The scenario runs the rounds itself.
+        assert cluster.topology.writable == ALL_SLOTS
+        await scenario(cluster)
+
+    asyncio.run(main())
+
+
+def test_every_round_polls_all_nodes_of_a_small_cluster() -> None:
+    for count in range(SMALL_CLUSTER_NODES + 1):
+        schedule = PollSchedule(start=12345)
+        for _ in range(3):
+            assert schedule.next_round(NAMES[:count]) == NAMES[:count]
+
+
+def test_processes_spread_their_polls_over_the_nodes() -> None:
+    polls = Counter(node for start in range(800) for node in PollSchedule(start).next_round(NAMES))
+    assert set(polls.values()) == {16}
+
+
+def test_a_healthy_large_cluster_is_polled_one_node_at_a_time() -> None:
+    async def scenario(cluster: LargeCluster) -> None:
+        for _ in range(50):
+            await cluster.topology.poll_due_nodes()
+        assert {node.polls for node in cluster.nodes.values()} == {2}  # one poll was at the start
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "condition"),
+    [(ShardOutcome.DRIVE_FAILED, "failed"), (ShardOutcome.DRIVE_FULL, "full")],
+)
+def test_a_published_condition_is_noticed_in_one_round(
+    outcome: ShardOutcome, condition: str
+) -> None:
+    async def scenario(cluster: LargeCluster) -> None:
+        cluster.last.drives[DRIVES[-1]].fails = outcome
+        cluster.publish_last_condition(condition)
+        for _ in range(3):
+            await cluster.topology.poll_due_nodes()
+            assert cluster.topology.writable == ALL_SLOTS - {49}
+        assert cluster.last.polls == 2
+        cluster.last.drives[DRIVES[-1]].fails = None
+        cluster.publish_last_condition("up")
+        await cluster.topology.poll_due_nodes()
+        assert cluster.topology.writable == ALL_SLOTS
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("outcome", [ShardOutcome.DRIVE_FAILED, ShardOutcome.DRIVE_FULL])
+def test_a_drive_that_failed_one_operation_is_used_again_after_one_round(
+    outcome: ShardOutcome,
+) -> None:
+    async def scenario(cluster: LargeCluster) -> None:
+        cluster.topology.record_outcome(DRIVES[-1], outcome)
+        assert cluster.topology.writable == ALL_SLOTS - {49}
+        await cluster.topology.poll_due_nodes()
+        assert cluster.topology.writable == ALL_SLOTS
+
+    run(scenario)
+
+
+def test_a_slow_read_has_its_node_polled_until_the_node_responds() -> None:
+    async def scenario(cluster: LargeCluster) -> None:
+        cluster.last.down = True
+        cluster.topology.record_slow(DRIVES[-1])
+        assert cluster.topology.unhealthy == {49}
+        for _ in range(3):
+            await cluster.topology.poll_due_nodes()
+            assert cluster.topology.offline == {DRIVES[-1]}
+        cluster.last.down = False
+        await cluster.topology.poll_due_nodes()
+        assert cluster.topology.writable == ALL_SLOTS
+
+    run(scenario)
+
+
+def test_a_node_that_lost_its_lease_is_offline_only_if_it_does_not_respond() -> None:
+    async def scenario(cluster: LargeCluster) -> None:
+        del cluster.view.nodes[NAMES[-1]], cluster.view.drives[DRIVES[-1]]
+        await cluster.topology.poll_due_nodes()
+        assert not cluster.topology.offline
+        cluster.last.down = True
+        await cluster.topology.poll_due_nodes()
+        assert cluster.topology.offline == {DRIVES[-1]}
+
+    run(scenario)
