@@ -37,6 +37,8 @@ _BACKOFF_SECONDS_MAX = 2.0
 DIAL_SECONDS = 5.0
 """Time limit for connecting and completing the handshake."""
 PING_SECONDS = 1.0
+SILENT_CHECKS_BEFORE_PING = 2
+"""A peer is pinged only after it has been silent for this many checks in a row."""
 SILENCE_SECONDS_MAX = 6.0
 """A TCP peer that ignores pings for this long is considered dead or hung."""
 
@@ -327,7 +329,7 @@ class RpcClient:
             self._reconnecting = self._loop.create_task(self._dial_until_open())
 
     def _ping(self, protocol: FramedProtocol) -> None:
-        """Send a ping, or abort the connection if the peer has been silent for too long."""
+        """Ping a silent peer, or abort the connection if it has been silent for too long."""
         if protocol.received_data:
             protocol.received_data, self._silent_seconds = False, 0.0
         else:
@@ -335,7 +337,8 @@ class RpcClient:
         if self._silent_seconds > SILENCE_SECONDS_MAX:
             protocol.abort(PeerUnavailable(f"the peer was silent for {self._silent_seconds:.0f} s"))
             return
-        protocol.send(FrameKind.PING, 0, 0, 0, 0, b"", ())
+        if self._silent_seconds >= SILENT_CHECKS_BEFORE_PING * PING_SECONDS:
+            protocol.send(FrameKind.PING, 0, 0, 0, 0, b"", ())
         self._pinging = self._loop.call_later(PING_SECONDS, self._ping, protocol)
 
     def _stop_pinging(self) -> None:
