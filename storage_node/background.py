@@ -52,13 +52,13 @@ class BackgroundRequests:
             async with self._budget.turn(read.drive, self._priority, position):
                 length = self._next_step_bytes(read.drive, end - at)
                 piece = await self._node.read_shard(
-                    GetShardRequest(read.drive, read.shard, at, length), is_background=True
+                    GetShardRequest(read.drive, read.shard, at, length),
+                    is_background=True,
+                    is_partial=at + length < end,
                 )
             if isinstance(piece, ShardOutcome):
                 return piece
             pieces.append(piece)
-            if len(piece) < length:
-                break
             at += length
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 

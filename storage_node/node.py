@@ -453,7 +453,7 @@ class Node:
             return None
 
     async def read_shard(
-        self, read: GetShardRequest, *, is_background: bool = False
+        self, read: GetShardRequest, *, is_background: bool = False, is_partial: bool = False
     ) -> Buffer | ShardOutcome:
         drive = self._drives.get(read.drive)
         if drive is None:
@@ -463,7 +463,9 @@ class Node:
             return ShardOutcome.DRIVE_FAILED if drive.health.has_failed else ShardOutcome.MISSING
         began = self._clock.monotonic()
         try:
-            return await drive.reader.read(read.shard, entry, read.offset, read.length)
+            return await drive.reader.read(
+                read.shard, entry, read.offset, read.length, is_partial=is_partial
+            )
         except (FileNotFoundError, ShardMismatch) as error:
             outcome = await _classify_missing_shard(drive, read.shard, entry, error)
             return outcome or await self.read_shard(read, is_background=is_background)

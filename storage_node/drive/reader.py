@@ -53,9 +53,23 @@ class ShardReader:
             return segment_path(self._root, entry.segment)
         return shard_file_path(self._root, shard)
 
-    async def read(self, shard: ShardId, entry: IndexEntry, offset: int, length: int) -> Buffer:
-        """Read a byte range of a shard. Raises FileNotFoundError if its file was removed."""
+    async def read(
+        self,
+        shard: ShardId,
+        entry: IndexEntry,
+        offset: int,
+        length: int,
+        *,
+        is_partial: bool = False,
+    ) -> Buffer:
+        """Read a byte range of a shard. Raises FileNotFoundError if its file was removed.
+
+        `is_partial` saves the seek to a shard file's footer. The caller must then finish with
+        another read of the shard, which checks that the file is the right one.
+        """
         span = locate_span(self.path_of(shard, entry), shard, entry, offset, length)
+        if is_partial and not entry.segment:
+            span = span.without_proof()
         self._counters.gets += 1
         self._counters.read_bytes += span.length
         return await self._read_file(span.path, span.read)

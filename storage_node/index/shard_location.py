@@ -22,6 +22,9 @@ from storage_node.interface import ShardId
 Pread = Callable[[int, int], Buffer | None]
 """A function that reads (length, offset) from a file, or returns None if the read would block."""
 
+PROOF_GAP_BYTES_MAX = 64 << 10
+"""The most unwanted bytes that a read includes in order to reach a shard file's footer."""
+
 
 class ShardMismatch(Exception):
     """The bytes at a shard's indexed location do not belong to that shard."""
@@ -41,19 +44,31 @@ class ShardSpan(NamedTuple):
     proof: bytes
     proof_at: int
 
+    @property
+    def read_bytes(self) -> int:
+        """The size of the read at `offset`. It includes a proof that is near, to save a seek."""
+        size, proof_start = self.skip + self.length, self.proof_at - self.offset
+        is_near = 0 <= proof_start <= size + PROOF_GAP_BYTES_MAX
+        return max(size, proof_start + len(self.proof)) if is_near else size
+
+    def without_proof(self) -> "ShardSpan":
+        return self._replace(proof=b"", proof_at=self.offset)
+
     def read(self, pread: Pread) -> Buffer | None:
         """Return the bytes, or None if reading would block. Raises ShardMismatch and OSError."""
-        size = self.skip + self.length
+        size = self.read_bytes
         data = pread(size, self.offset)
         if data is None:
             return None
-        view = memoryview(data)
-        proof_bytes = view if self.skip else pread(len(self.proof), self.proof_at)
+        view, proof_start = memoryview(data), self.proof_at - self.offset
+        proof_bytes: Buffer | None = view[proof_start:]
+        if not 0 <= proof_start <= size - len(self.proof):
+            proof_bytes = pread(len(self.proof), self.proof_at)
         if proof_bytes is None:
             return None
         if len(view) != size or memoryview(proof_bytes)[: len(self.proof)] != self.proof:
             raise ShardMismatch(self.path)
-        return view[self.skip :] if self.skip else data
+        return data if size == self.length else view[self.skip : self.skip + self.length]
 
 
 def locate_span(

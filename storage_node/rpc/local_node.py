@@ -335,8 +335,7 @@ class LocalNodeClient(NodeClient):
             # Allocate on the loop's thread: each worker thread has its own malloc arena, which
             # would retain the freed memory.
             targets = [
-                None if span is None else (span, allocate_buffer(span.skip + span.length))
-                for span in spans
+                None if span is None else (span, allocate_buffer(span.read_bytes)) for span in spans
             ]
 
             def work() -> list[Buffer | None]:

@@ -7,6 +7,7 @@ import pytest
 
 from placement.ids import BlobId, DriveId
 from placement.recovery_speed import RecoverySpeed
+from storage_node.formats.layout import shard_file_path
 from storage_node.interface import (
     CommitShardRequest,
     GetShardRequest,
@@ -84,3 +85,27 @@ def test_node_learns_of_reads_that_bypass_it(tmp_path):
         await eventually_async(lambda: node.budget.step_bytes(drives[0]) == STEP_BYTES)
 
     play(tmp_path, LocalNodeClient, scenario)
+
+
+def test_read_in_steps_seeks_once_for_each_step_and_detects_a_wrong_file(tmp_path, monkeypatch):
+    async def scenario(client, drives, node):
+        drive, body = node.drives[drives[0]], os.urandom(2 * STEP_BYTES)
+        shard, other = (ShardId(BlobId(os.urandom(16)), 0) for _ in range(2))
+        for staged in await client.open([(drive.id, shard), (drive.id, other)]):
+            await client.append(drive.id, staged.token, [body])
+            await client.commit([CommitShardRequest(drive.id, staged.token, b"x", len(body))])
+        offsets, pread = [], drive.files.pread
+
+        def record(fd, length, at):
+            offsets.append(at)
+            return pread(fd, length, at)
+
+        monkeypatch.setattr(drive.files, "pread", record)
+        rebuild = client.at_priority(0)
+        assert await rebuild.get([GetShardRequest(drive.id, shard, 0, len(body))]) == (body,)
+        assert offsets == [0, STEP_BYTES]
+        os.rename(shard_file_path(drive.root, shard), shard_file_path(drive.root, other))
+        read = GetShardRequest(drive.id, other, 0, len(body))
+        assert await rebuild.get([read]) == (ShardOutcome.DAMAGED,)
+
+    play(tmp_path, NodeClient, scenario)
