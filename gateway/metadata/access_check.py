@@ -1,4 +1,4 @@
-"""Checks a caller's access to a bucket or object that was just read."""
+"""Authorizes a request against the bucket or object record that was just read for it."""
 
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import NotBucketOwner

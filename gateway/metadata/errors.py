@@ -117,7 +117,8 @@ def contention_error(
 class CommitPreconditionFailed(MetadataError):
     """Metadata that a commit depends on has changed, so the commit must be prepared again.
 
-    `key` is the changed key: that of the cluster map, a damage mark, a copy's source or an upload.
+    `key` is the changed key: that of the cluster map, of a request to repair a skipped drive (a
+    damage mark), of a copy's source or of an upload.
     """
 
     def __init__(self, key: bytes) -> None:
@@ -136,7 +137,7 @@ class NewKeyPredictionFailed(MetadataError):
 
 
 class BlobGroupReclaimed(MetadataError):
-    """A new blob was claimed for deletion as an orphan before its commit. Store it again."""
+    """A new blob was taken for an orphan and scheduled for deletion. It must be stored again."""
 
     def __init__(self, group: bytes) -> None:
         super().__init__(f"group {group.hex()} was reclaimed before its commit")

@@ -1,9 +1,15 @@
 """Metadata snapshots on the drives: their parts, the keys they hold, and how many are kept.
 
-A snapshot is a sequence of parts. Each part is a blob whose shards' envelopes describe it. Applying
-the parts in order gives the key space at one revision. Page parts hold ranges of keys, each read at
-the revision current at that time. Change parts, between and after the pages, hold every change
-since the first page in order.
+A snapshot is a sequence of parts. Each part is stored as a blob, and is described in the envelopes
+of its shards. Applying the parts in order gives all keys as of one revision. There are two kinds:
+
+- A page part holds a range of keys, as they were when that range was read.
+- A change part holds writes in the order of their revisions. Change parts come between and after
+  the page parts, and together hold every write since the first page was read.
+
+The snapshot is complete once its change parts reach the revision of its last page. Each further
+change part brings it to a later revision. The next snapshot continues the changes where the
+previous one stopped, so its change parts can also update the earlier snapshot.
 
 Once the changes reach the last page's revision the snapshot is complete, and each further change
 part advances it. The next snapshot continues the changes where the previous one stopped, so its
@@ -133,7 +139,7 @@ class SnapshotState(Record, frozen=True, kw_only=True):
 
 
 class MetadataRebuiltRecord(Record, frozen=True, kw_only=True):
-    """Marks metadata that was rebuilt from the drives or is older than the drives expect.
+    """Records that the metadata was rebuilt from the drives, or is older than the drives expect.
 
     Garbage collection and the sweep pause until an operator confirms. `running` means that the
     rebuild is not finished. `as_of_ms` and `revision` give the state that was rebuilt or found.

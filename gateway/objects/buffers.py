@@ -187,7 +187,7 @@ class WriteBuffers:
         self.buffers: BufferPool = BufferPool(buffer, count, late_max)
         self.regions: BufferPool = BufferPool(region, max(1, count * 3 // 4))
 
-    def fits(self, scheme: Scheme) -> bool:
+    def is_large_enough_for(self, scheme: Scheme) -> bool:
         """Return whether the pools' buffers are large enough for this scheme."""
         buffer, region = _buffer_sizes(scheme)
         return buffer <= self.buffers.size_bytes and region <= self.regions.size_bytes

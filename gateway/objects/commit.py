@@ -30,8 +30,8 @@ async def commit_blob(
 
     `publish(record, encoded record, stored)` runs the metadata transaction. With `use_carrier` it
     must run it through `stored.carrier`, which sends the shards in the same call. If drives fail or
-    the map changes, the blob is staged again (with a new `BlobRef`) or its compares are renewed.
-    The blob is discarded after a definite failure, but never after an unknown outcome.
+    the map changes, the blob is staged again (with a new `BlobRef`) or its commit conditions are
+    renewed. The blob is discarded after a definite failure, but never after an unknown outcome.
     """
     stored: StoredBlob | None = None
     publishing = False

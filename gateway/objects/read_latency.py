@@ -7,7 +7,7 @@ HEDGE_FACTOR = 6.0
 
 
 class ReadLatency:
-    """The moving average duration of a read step in this process."""
+    """The moving average of the time that this process takes to fetch one batch of stripes."""
 
     def __init__(self) -> None:
         self._seconds = HEDGE_SECONDS_MIN / HEDGE_FACTOR

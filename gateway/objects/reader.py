@@ -1,8 +1,9 @@
 """Reads blobs, using data shards first and spares for failed or slow ones.
 
-Every fragment is verified. A blob is read in steps of whole stripes. The output consists of views
-of the buffers that the drives returned, and only missing data fragments are decoded. A read holds
-one step (about `STEP_SIZE_BYTES`) in memory, and one more while that is being sent.
+Every fragment is verified. A blob is read in steps, each of which fetches a batch of whole stripes.
+The output consists of views of the buffers that the drives returned, and only missing data
+fragments are decoded. A read holds one step (about `STEP_SIZE_BYTES`) in memory, and one more while
+that is being sent.
 """
 
 import asyncio
@@ -53,7 +54,7 @@ class ReadContext:
 
 
 class BlobReader:
-    """Reads one blob step by step, remembering which shard locations worked."""
+    """Reads one blob a few stripes at a time, remembering which shard locations worked."""
 
     def __init__(self, ref: BlobRef, context: ReadContext) -> None:
         self.geometry = geometry_of(ref)
@@ -67,14 +68,14 @@ class BlobReader:
             first = choose_copy_to_read(orders[0][: 1 + ref.m], topology.unhealthy, loads)
         self._plan = ReadPlan(ref.k, ref.m, orders, topology.unhealthy, loads.loaded, first or 0)
         self._failed: set[ShardSource] = set()
-        """Failures of the current step only, because a long read outlives node restarts and shard
-        moves.
+        """The failures while fetching the current batch of stripes. Earlier ones are forgotten,
+        because a long read outlives node restarts and shard moves.
         """
         self._bad: list[ShardSource] = []
         self._degraded = False
 
     async def read(self, step: ReadStep) -> list[Buffer]:
-        """Read one step and return its decoded data as a list of buffers.
+        """Read one batch of stripes and return its decoded data as a list of buffers.
 
         Raises `BlobDamaged` if fewer than k shards are readable, or its subclass `BlobUnavailable`
         if offline drives may hold enough. Missing shards are not reported then, because the blob
@@ -140,7 +141,7 @@ class BlobReader:
 
 
 class _StepFetch:
-    """Fetches the fragments for one step of a `BlobReader`, using spare shards where needed."""
+    """Fetches the fragments of one batch of stripes, using spare shards where needed."""
 
     def __init__(self, reader: BlobReader, step: ReadStep) -> None:
         self._reader = reader
@@ -158,7 +159,7 @@ class _StepFetch:
         self._resent: set[ShardSource] = set()
 
     async def run(self) -> dict[int, memoryview]:
-        """Return verified data by shard index, for the step's data shards or for any k shards."""
+        """Return verified data by shard index, for the wanted data shards or for any k shards."""
         plan = self._plan
         plan.begin(self._step.indices)
         loop = asyncio.get_running_loop()
@@ -320,7 +321,7 @@ class _StepFetch:
 def has_valid_checksums(
     geometry: StripeGeometry, step: ReadStep, run: memoryview, place: int
 ) -> bool:
-    """Return whether a shard's data for a step is complete and matches its checksums.
+    """Return whether a shard's data for a batch of stripes is complete and matches its checksums.
 
     `place` binds the checksums to the shard (`placement.fragment_binding`).
     """
@@ -341,7 +342,7 @@ def has_valid_checksums(
 def decode_step(
     geometry: StripeGeometry, m: int, step: ReadStep, fragments: Mapping[int, memoryview]
 ) -> list[Buffer]:
-    """Return a step's data from verified shards, decoding only the missing data fragments."""
+    """Return a batch of stripes from verified shards, decoding only the missing data fragments."""
     k = geometry.k
     if k == 1:
         fragments = {0: next(iter(fragments.values()))}
@@ -399,7 +400,7 @@ class BlobStream:
 async def read_ranges(
     pieces: Sequence[tuple[BlobRef, int, int]], context: ReadContext
 ) -> AsyncIterator[Sequence[Buffer]]:
-    """Yield the data of (blob, offset, length) ranges, one read step at a time."""
+    """Yield the data of (blob, offset, length) ranges, one batch of stripes at a time."""
     for ref, offset, length in pieces:
         if length == 0:
             continue

@@ -14,7 +14,7 @@ from placement.ids import BlobId, DriveId
 from storage_node.interface import CHECKSUM_SIZE_BYTES, NodeInterface, PutShardRequest, ShardOutcome
 
 ROUNDS_MAX = 4
-"""Maximum number of rounds in which shards of failed drives are sent to other drives."""
+"""The maximum number of times that shards are sent to other drives after their drives failed."""
 
 
 async def store_small_blob_shards(

@@ -70,7 +70,7 @@ class ObjectStore:
     """The implementation of `gateway.objects.interface.Objects`. One per process.
 
     Large writes share the pools of `WriteBuffers`, sized by `buffers`. Each small write holds at
-    most 512 KiB, and each read holds two steps of 2 MiB.
+    most 512 KiB, and each read holds two batches of stripes of 2 MiB.
     """
 
     def __init__(
@@ -196,7 +196,7 @@ class ObjectStore:
         return fresh
 
     async def commit(self, staged: StagedWrite, owner_key: bytes, record: bytes) -> StoredBlob:
-        """Make all shards durable, and write damage marks for any drives that were skipped.
+        """Make all shards durable, and request the repair of any drives that were skipped.
 
         Raises `WriteQuorumMissed` if the blob can be restaged, `NotEnoughDrives` if it is lost, or
         `MetastoreUnavailable`.
@@ -235,8 +235,8 @@ class ObjectStore:
 
         Raises `PlacementChanged` if the partition's drive order changed or too few shards are where
         readers will look, because a shard must never be acknowledged on a draining or drained
-        drive. Also raises it if the write window has closed, because the shards may have been
-        swept.
+        drive. Also raises it if the time limit for the commit (the write window) has passed,
+        because the shards may have been swept.
         """
         blob = _as_staged_blob(staged)
         self._topology.evict_cached_damage_marks(
@@ -304,7 +304,7 @@ class ObjectStore:
         await require_shards(refs, self._nodes, self._topology)
 
     async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> ResponseStream:
-        """Stream the (blob, offset, length) ranges, with the first step already read and verified.
+        """Stream the (blob, offset, length) ranges, with the first stripes already verified.
 
         Raises `BlobDamaged`, after which the caller should read the record once more.
         """
@@ -393,8 +393,9 @@ class ObjectStore:
     ) -> StoredBlob:
         """Check that enough shards were stored, and return the requirements for the commit.
 
-        Skipped drives are marked for repair here, so that the commit only checks the marks. With
-        `marks_in_commit` the commit writes the marks, because the keeper keeps removing them.
+        For each skipped drive, a repair request (a damage mark) is written here, and the commit
+        only checks that it still exists. With `marks_in_commit` the commit writes the requests
+        itself, because the keeper keeps removing them.
         """
         plan = blob.plan
         assert blob.window is not None, "commit() sets the write window first"
@@ -430,7 +431,7 @@ class ObjectStore:
 
         Writes in progress keep their old pools.
         """
-        if self._memory is None or not self._memory.fits(scheme):
+        if self._memory is None or not self._memory.is_large_enough_for(scheme):
             self._memory = WriteBuffers(scheme, self._buffers, self._memory)
         return self._memory
 

@@ -194,7 +194,7 @@ def parse_header(
     """Parse an `Authorization: AWS4-HMAC-SHA256 …` header. `region` is the gateway's region.
 
     For a service other than S3, any region is accepted and x-amz-content-sha256 is optional. The
-    caller must then hash the body and put the digest into the claim.
+    caller must then hash the body and put the digest into the returned signature.
 
     Raises AuthorizationHeaderMalformed, AccessDenied (no date, unsigned headers) or InvalidRequest.
     """

@@ -38,13 +38,13 @@ INTERVAL_SECONDS = 5.0
 INTERVAL_SECONDS_MIN = 0.1
 INTERVAL_SECONDS_MAX = 3600.0
 RETRY_SECONDS = 1.0
-"""Longest pause after a round that failed, so that a recovery shows quickly."""
+"""The longest pause after a failed probe, so that a recovery shows quickly."""
 TIMEOUT_SECONDS = 10.0
 """The time after which a test request counts as failed."""
 CLEANUP_TIMEOUT_SECONDS = 2.0
-"""Longest wait for the deletion of shards, and for the running round when the process stops."""
+"""Longest wait for the deletion of shards, and for the running probe when the process stops."""
 LEFTOVER_SECONDS = 60.0
-"""The age at which a canary's object counts as abandoned by a killed process. No round takes this
+"""The age at which a canary's object counts as abandoned by a killed process. No probe takes this
 long.
 """
 LEFTOVERS_AT_ONCE = 100
@@ -56,7 +56,7 @@ log = logging.getLogger("ostraka.canary")
 
 
 def canary_interval(environ: Mapping[str, str]) -> float:
-    """Return the seconds between rounds, or 0 if the canary is off. Raises OperationFailed."""
+    """Return the seconds between probes, or 0 if the canary is off. Raises OperationFailed."""
     text = environ.get(CANARY_SECONDS) or str(INTERVAL_SECONDS)
     with contextlib.suppress(ValueError):
         seconds = float(text)
@@ -187,7 +187,7 @@ class Canary:
     async def _run_and_record_step(
         self, step: Step, request: Callable[[], Awaitable[object]]
     ) -> bool:
-        """Run one step, record its outcome, and return whether it succeeded."""
+        """Run a write, read or delete, record its outcome, and return whether it succeeded."""
         began, text = self._clock.monotonic(), ""
         self._running = step, began
         try:
@@ -239,7 +239,7 @@ class Canary:
         raise _WrongResponse("an object was read that was never written")
 
     async def _delete_leftovers(self) -> None:
-        """Delete the objects of canaries that were killed during a round."""
+        """Delete the objects of canaries that were killed before they could delete them."""
         self._next_search = self._clock.monotonic() + LEFTOVER_SECONDS
         search = Range(keys.CANARY, prefix_end(keys.CANARY), LEFTOVERS_AT_ONCE, keys_only=True)
         try:

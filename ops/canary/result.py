@@ -33,7 +33,7 @@ class CanaryResult:
 
     @property
     def steps(self) -> dict[Step, StepResult]:
-        """The steps that have run, in the order in which they run."""
+        """The results of the write, read and delete, in that order, as far as they have run."""
         steps: dict[Step, StepResult | None] = {
             "write": self.write,
             "read": self.read,

@@ -66,7 +66,7 @@ class StepResult:
             self.reasons.append(f"{key}: {error}")
 
     def merge(self, later: "StepResult") -> None:
-        """Add the counts of a later step to this result, and take over its cursor."""
+        """Add the counts of the job's next batch to this result, and take over its cursor."""
         self.done += later.done
         self.failed += later.failed
         self.first_error = self.first_error or later.first_error
@@ -74,7 +74,7 @@ class StepResult:
 
 
 class _Cursor(NamedTuple):
-    """The position at which a step resumes: a folder index, and the last key and version done."""
+    """Where a bulk job resumes: the index of a folder, and the last key and version processed."""
 
     folder: int
     key: str = ""

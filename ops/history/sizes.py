@@ -44,7 +44,7 @@ def decode_samples(found: KeyValue | None) -> tuple[SizeSample, ...]:
 def downsample_size_history(
     samples: Sequence[SizeSample], now_seconds: int
 ) -> tuple[SizeSample, ...]:
-    """Return the samples to keep: one per step for two days, then one per day for a month.
+    """Return the samples to keep: one per `STEP_SECONDS` for two days, then one a day for a month.
 
     Of older samples the newest is kept, because it gives the size at the start of the month.
     """

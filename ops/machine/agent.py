@@ -1,8 +1,8 @@
 """The agent, which reconciles one machine with its cluster.
 
 The agent admits new machines, manages the etcd member, adds drives to the map and renews the
-certificate. Each round compares the actual state with the desired state and takes the next step. So
-it does not matter in which order machines start, or when one is killed.
+certificate. It repeatedly compares the actual state with the desired state, and makes the next
+change that is needed. So it does not matter in which order machines start, or when one is killed.
 """
 
 import asyncio
@@ -72,7 +72,7 @@ from placement.schemes import Scheme
 
 BUSY_POLL_SECONDS = 0.3
 IDLE_POLL_SECONDS = 3.0
-"""The interval between rounds when there was nothing to do."""
+"""How long the agent waits before it checks the machine again, if there was nothing to do."""
 CONNECT_SECONDS = 60.0
 """The interval between checks of the certificate while etcd is unreachable."""
 INIT_SECONDS = 30.0
@@ -157,7 +157,7 @@ async def _connect_to_cluster(
 
 
 class Agent:
-    """Reconciles this machine's record, etcd member and drives with the cluster, in rounds."""
+    """Keeps this machine's record, etcd member and drives consistent with the cluster."""
 
     def __init__(
         self,
@@ -250,7 +250,7 @@ class Agent:
             await delete_machine_record(self._metastore, request.name)
 
     async def _reconcile(self) -> bool:
-        """Run one round, and return whether more work may be due soon."""
+        """Make the changes that are needed now, and return whether more may be due soon."""
         self._renew_certificate()
         require_own_address(self._settings)
         machines = await read_machines(self._metastore)

@@ -161,7 +161,8 @@ def next_rebuild_identity(drive: Path, cluster_key: bytes) -> RebuildIdentity:
     """Return the cluster id and the next incarnation (metadata generation number) for a rebuild.
 
     The incarnation is higher than any recorded on `drive`. Its identity file lacks incarnations
-    that began while the node was running, so its mark file is read too. Raises OperationFailed.
+    that began while the node was running, so the file with the newest metadata revision that it has
+    seen is read too. Raises OperationFailed.
     """
     try:
         found = read_identity(OsFileLayer(), str(drive))

@@ -11,7 +11,9 @@ from placement.rpc.server import Request
 
 LAG_SAMPLE_SECONDS = 0.5
 LAG_WINDOW_SAMPLES = 120
-"""The samples per window. The reported lag covers the current and the previous window."""
+"""The number of samples of the event loop's lag in one period. The reported lag covers the current
+and the previous period.
+"""
 
 
 class CommitStats(msgspec.Struct, array_like=True, frozen=True):

@@ -47,7 +47,7 @@ ATTEMPTS_MAX = 8
 CHECK_SECONDS = 5.0
 """How often a node reads etcd's revision."""
 PUBLISH_SECONDS = 30.0
-"""How often a node records the marks of its drives in etcd."""
+"""How often a node records in etcd which metadata revision its drives have stored."""
 CLOSE_SECONDS = 2.0
 
 log = logging.getLogger("ostraka.metadata")
@@ -101,9 +101,10 @@ async def read_metadata_state(metastore: Metastore) -> MetadataState | None:
 async def hold_deletion_if_rolled_back(
     metastore: Metastore, remembered: MetadataMark | None, *, is_cut: bool = False
 ) -> bool:
-    """Put deletion on hold if the metadata is older than the `remembered` mark, or if `is_cut`.
+    """Pause all deletion if the metadata is older than the revision `remembered` by the drives.
 
-    Return True if a hold was placed.
+    With `is_cut`, which means that the metadata's log has lost commits, pause it in any case.
+    Return True if deletion was paused.
     """
     for _ in range(ATTEMPTS_MAX):
         current = await read_metadata_state(metastore)
@@ -146,8 +147,8 @@ async def hold_deletion(metastore: Metastore) -> None:
 async def supersede_incarnations(metastore: Metastore, seen: int) -> int:
     """Begin and return an incarnation above `seen` for `serve`, and put deletion on hold.
 
-    The log, the marks and the snapshots of lower incarnations no longer count on any drive. Raises
-    MetastoreUnavailable.
+    An incarnation is a generation of the metadata. The log, the revisions and the snapshots that
+    the drives store for lower incarnations are ignored from now on. Raises MetastoreUnavailable.
     """
     current = await read_metadata_state(metastore)
     assert current is not None
@@ -195,7 +196,11 @@ async def _begin_incarnation(
 
 
 class RollbackDetector:
-    """Detects whether etcd or a node's drives were rolled back, and writes the drives' marks."""
+    """Detects whether etcd or a node's drives were restored to an earlier state.
+
+    For this, it stores on each drive the newest metadata revision that the node has seen: the
+    drive's mark.
+    """
 
     def __init__(
         self,
@@ -212,7 +217,9 @@ class RollbackDetector:
         self._memory = MetadataMarkWriter(OsFileLayer(), is_in_place)
         self._newest: MetadataMark | None = None
         self._checked: dict[str, DriveId] = {}
-        """The drives in use whose marks were compared, and may therefore be overwritten."""
+        """The drives in use whose stored revision was compared with etcd's, and may now be
+        overwritten.
+        """
         self._task: asyncio.Task[None] | None = None
 
     async def check(self) -> None:
@@ -264,7 +271,7 @@ class RollbackDetector:
             self._newest = current.mark
 
     def start(self) -> None:
-        """Start a task that runs `check` and writes the drives' marks every few seconds."""
+        """Start a task that runs `check` and stores etcd's revision on the drives periodically."""
 
         async def go_on() -> None:
             publish_at = self._clock.monotonic() + PUBLISH_SECONDS
@@ -286,7 +293,7 @@ class RollbackDetector:
             await publish_drive_revisions(self._metastore, marks)
 
     async def close(self) -> None:
-        """Stop the task, then write and publish the last marks unless etcd does not respond."""
+        """Stop the task, then store and publish the latest revision unless etcd does not respond."""
         if self._task is None:
             return
         await cancel_and_wait(self._task)
@@ -301,8 +308,8 @@ class RollbackDetector:
 class DeletionGuard:
     """Decides whether the keeper may delete data, based on the age of the metadata.
 
-    The guard remembers the newest mark that it has seen, as drives do, because etcd may be replaced
-    by an older copy while the keeper runs.
+    The guard remembers the newest revision that it has seen, as drives do, because etcd may be
+    replaced by an older copy while the keeper runs.
     """
 
     def __init__(self, metastore: Metastore) -> None:
@@ -315,7 +322,10 @@ class DeletionGuard:
         """True if, in addition, the changes that the metadata lacks have not been recovered."""
 
     async def refresh(self) -> None:
-        """Update the flags, before each job that deletes. Raises MetastoreUnavailable."""
+        """Determine again whether deletion is allowed or on hold.
+
+        Call this before each job that deletes. Raises MetastoreUnavailable.
+        """
         self.may_delete = False
         newest, current = self._newest, await read_metadata_state(self._metastore)
         if newest is not None and (current is None or current.mark.cluster_id != newest.cluster_id):

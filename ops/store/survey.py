@@ -54,9 +54,9 @@ log = logging.getLogger("ostraka.metadata")
 class StoreSurvey:
     """The result of comparing DIR and the drives. Call `files.release()` once the drives are open.
 
-    `drives` marks the drives that must not be read. `is_chosen` means that an operator settled a
-    dispute, so the rejected drives are taken over. `incarnation` is the highest that any drive has
-    seen. `log` holds only the last records of each drive.
+    In `drives`, those that must not be read have `is_withheld` set. `is_chosen` means that an
+    operator settled a dispute, so the rejected drives are taken over. `incarnation` is the highest
+    that any drive has seen. `log` holds only the last records of each drive.
     """
 
     files: PrelockedFiles

@@ -81,8 +81,8 @@ class CompareOperator(Enum):
 class Compare(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """A transaction's condition on one key, or on every key in [key, range_end).
 
-    As in etcd, an empty range compares like an absent key, and a VALUE comparison on an absent key
-    fails.
+    As in etcd, an empty range is treated like an absent key, and a VALUE comparison on an absent
+    key fails.
     """
 
     key: bytes
@@ -122,8 +122,9 @@ class Range(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=2):
 
 
 class Txn(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=3):
-    """A transaction. It runs the `success` operations in order if all `compares` hold, and the
-    `failure` operations otherwise."""
+    """A transaction. It runs the `success` operations in order if all conditions in `compares`
+    hold, and the `failure` operations otherwise.
+    """
 
     compares: tuple[Compare, ...] = ()
     success: tuple["Operation", ...] = ()

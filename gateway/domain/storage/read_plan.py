@@ -1,9 +1,10 @@
 """Decides which shards of a blob to read next, and when there are enough.
 
-A plan lasts for all steps of one blob read. It starts with the data shards on the drives where the
-map expects them, avoiding loaded drives and, more strongly, unhealthy ones. Each failure brings in
-the next spare. When all expected locations are exhausted, the plan calls for a search of the nodes
-(`needs_search_of_all_nodes`). A location that failed is retried only if a later step's search finds it.
+A blob is read in steps, each of which fetches a batch of stripes. One plan lasts for all steps. It
+starts with the data shards on the drives where the map expects them, avoiding loaded drives and,
+more strongly, unhealthy ones. Each failure brings in the next spare. When all expected locations
+are exhausted, the plan calls for a search of the nodes (`needs_search_of_all_nodes`). A location
+that failed is retried only if a later step's search finds it.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -67,7 +68,7 @@ class ReadPlan:
         self._late: set[ShardSource] = set()
 
     def begin(self, wanted: Sequence[int]) -> None:
-        """Start a read step that needs these data shards, or else any k shards."""
+        """Start a batch of stripes, which needs these data shards or else any k shards."""
         self._wanted = tuple(wanted)
         self._searched = False
         self._good = set()
@@ -76,14 +77,14 @@ class ReadPlan:
 
     @property
     def done(self) -> bool:
-        """Whether enough shards have been read for the current step."""
+        """Whether enough shards have been read for the current batch of stripes."""
         if self._k == 1:
             return bool(self._good)
         return len(self._good) >= self._k or all(i in self._good for i in self._wanted)
 
     @property
     def verified_shard_count(self) -> int:
-        """The number of shards that have been read and verified in the current step."""
+        """The number of shards that have been read and verified for the current batch of stripes."""
         return len(self._good)
 
     @property
@@ -122,7 +123,7 @@ class ReadPlan:
         return locations
 
     def record_success(self, location: ShardSource) -> None:
-        """Record a verified shard read. Later steps use the same location."""
+        """Record a verified shard read. Later stripes are read from the same location."""
         self._outstanding.pop(location, None)
         self._good.add(location.index)
         self._fallback_only.discard(location.index)
@@ -138,12 +139,12 @@ class ReadPlan:
         self._late.discard(location)
 
     def record_slow_read(self, location: ShardSource) -> None:
-        """Record a slow shard read, so that a spare is read too and later steps try it last."""
+        """Record a slow shard read, so that a spare is read too and later stripes try it last."""
         if location in self._outstanding:
             self._late.add(location)
 
     def abandon(self) -> None:
-        """End the current step. Later steps try the locations of its unfinished reads last."""
+        """Give up the outstanding shard reads. Their locations are tried last for later stripes."""
         for location in self._outstanding:
             self._candidates[location.index].append(location)
         self._outstanding = {}

@@ -2,8 +2,8 @@
 
 A write that starts while drives are offline uses the next writable drives in the order (handoff).
 If there are too few, it uses a reduced width with the same m. A write normally commits with all k +
-m shards. After failures it needs at least k + 1 (or 2 copies), and the skipped drives get damage
-marks.
+m shards. After failures it needs at least k + 1 (or 2 copies), and the keeper is asked to repair
+the skipped drives.
 """
 
 from collections.abc import Collection, Sequence

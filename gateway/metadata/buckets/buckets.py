@@ -61,8 +61,9 @@ quota).
 BUCKET_ID_SIZE_BYTES = 8
 _UPLOADS_PER_STEP = 50
 _CREATE_TRIES = 8
-"""Maximum attempts to create a bucket. An attempt fails if a write window closes during it, or if
-another request creates and deletes a bucket of the same name.
+"""The maximum number of attempts to create a bucket. An attempt fails if it exceeds the time limit
+for commits (see `write_windows`), or if another request creates and deletes a bucket of the same
+name.
 """
 _DELETE_TRIES = 8
 _CHANGE_TRIES = 20
@@ -107,9 +108,9 @@ class OwnedBuckets:
 class Buckets:
     """Reads, creates, updates and deletes buckets.
 
-    The cache is used only to guess a bucket's id before reading it. Every user of a cached entry
-    also reads or compares the bucket's key in the same snapshot or transaction as the data it
-    wants, so a stale entry costs only a second read. Missing buckets are never cached.
+    The cache is used only to guess a bucket's id. Whoever uses a cached entry also checks the
+    bucket's record, in the same read or transaction as the data that it wants, so a stale entry
+    costs only a second read. Missing buckets are never cached.
     """
 
     def __init__(

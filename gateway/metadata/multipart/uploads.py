@@ -1,20 +1,26 @@
 """Reads of stored multipart uploads, including the keeper's queries.
 
-An upload at `u/…` is `open`, or `completing` (its parts are frozen, and a completion with `token`
-is running or interrupted). When it is `done` it moves to `f/…`, out of the way of listings, and
-stays for an hour so that a repeated completion gets the same response. Stores older than 0.1.0 have
-some done uploads at `u/…`, which are read too. Parts are at `p/<upload id><number>`. Their blob
-group is the upload's id, and the owner key in their envelopes is the upload's key.
+An upload's record is in one of three states:
 
-Blobs are deleted as follows:
+- `open`: the upload accepts parts. The record is under the key prefix `u/`.
+- `completing`: the parts are frozen, and the completion identified by `token` is running or was
+  interrupted. The record is still under `u/`.
+- `done`: the record has moved to `f/`, where listings do not see it. It stays for an hour, so that
+  a repeated completion gets the same response. Stores older than 0.1.0 have some done uploads under
+  `u/`, which are read too.
+
+Part records are at `p/<upload id><number>`. All parts of an upload form one blob group (the unit of
+garbage collection), which has the upload's id. Their shards name the upload's key as their owner.
+Blobs are deleted through the garbage queue under `g/`:
 
 - A part that replaces another queues the old blob as `g/<blob>`.
 - A completion deletes the part records and queues the unused blobs in entries `g/<upload id><number
   2>`. Each lists up to `BLOBS_PER_GARBAGE_ENTRY` blobs and has no group.
 - Aborting the upload or deleting its bucket deletes the upload's record and queues `g/<upload id>`
-  with the group and owner key, but no blobs: the part records remain as the list. The collector
-  claims the entry, deletes the blobs from `remaining_parts`, calls `delete_part_records`, and only
-  then deletes the entry. No part can be added, because UploadPart compares the upload's record.
+  with the group and owner key, but no blobs: the part records remain as the list. The garbage
+  collector marks the entry as claimed for deletion, deletes the blobs from `remaining_parts`, calls
+  `delete_part_records`, and only then deletes the entry. No part can be added, because UploadPart
+  requires the upload's record to be unchanged.
 - The sweep finds blobs whose part was never committed (`blob_in_use`, `claim_blob_for_deletion`).
 """
 
@@ -162,8 +168,8 @@ async def find(
 async def read_parts(metastore: Metastore, upload_id: bytes) -> PartList:
     """Read all parts of an upload.
 
-    The pages are not read atomically. Compare `parts_unchanged_compare` at the returned revision to confirm
-    that they are consistent.
+    The pages are not read atomically. To confirm that they are consistent, add
+    `parts_unchanged_compare` for the returned revision to the conditions of the transaction.
     """
     entries: list[PartEntry] = []
     revision = 0
@@ -266,13 +272,13 @@ async def claim_blob_for_deletion(
     record: bytes = b"",
     table_names: PartTableCheck | None = None,
 ) -> bool:
-    """Claim an unused blob of an upload, so that its shards may be deleted.
+    """Ensure that an unused blob of an upload is never used, so that its shards may be deleted.
 
-    Return False if the blob is in use or a concurrent change interfered. The claim is the entry
-    `g/<blob>`, which an uncommitted UploadPart requires to be absent. The compares catch a part
-    committed since the read, a completion (which changes the upload's record and checks its
-    manifest blob like a part) and a new copy (which adds a reference). A later copy lists only its
-    source's blobs, and no source lists this one.
+    Return False if the blob is in use or a concurrent change interfered. This writes the garbage
+    entry `g/<blob>`, which an uncommitted UploadPart requires to be absent. The conditions of the
+    transaction detect a part committed since the read, a completion (which changes the upload's
+    record and checks its manifest blob like a part) and a new copy (which adds a reference). A
+    later copy lists only its source's blobs, and no source lists this one.
     """
     usage = await _read_blob_usage(metastore, upload_key, blob, record, table_names)
     if usage.used:

@@ -98,14 +98,14 @@ class Commits:
         `source` is a copy's source, and `group_owner` must then come from
         `blob_groups.group_owner_of_copy`.
 
-        `compares` (on single keys) and `operations` join the transaction. No operation may touch
-        the record's own, garbage or reference keys. `extra_write` builds one more operation from
-        the final record. `counted_bytes` are bytes that quotas already count, as upload parts.
-        `cause` describes the event for notifications; without it none is sent.
+        `compares` (conditions on single keys) and `operations` are added to the transaction. No
+        operation may touch the record's own, garbage or reference keys. `extra_write` builds one
+        more operation from the final record. `counted_bytes` are bytes that quotas already count,
+        as upload parts. `cause` describes the event for notifications; without it none is sent.
 
-        In a versioned bucket the record becomes the current version, with a new stamp if needed.
-        The previous version is kept unless both are null versions. `record_key` is still the
-        object's key.
+        In a versioned bucket the record becomes the current version, with a new version id and
+        order if needed. The previous version is kept unless both are null versions. `record_key` is
+        still the object's key.
 
         With `presumed`, `entry` comes from `bucket_for_new_key`. If that entry is stale or the key
         exists, nothing is committed and NewKeyPredictionFailed is raised. Otherwise a lost race is

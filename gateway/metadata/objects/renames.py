@@ -50,8 +50,8 @@ It is called on every attempt.
 class RenameRequest(NamedTuple):
     """A request to move an object from one record key to another.
 
-    `commit_id` marks the renamed record and is the same when a request is repeated. `authorize`
-    checks permissions. `validate` checks the preconditions and that the source exists.
+    `commit_id` is stored in the renamed record, and is the same when a request is repeated.
+    `authorize` checks permissions. `validate` checks the preconditions and that the source exists.
     Notifications report a copy and a removal with `cause`.
     """
 

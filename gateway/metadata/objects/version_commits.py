@@ -1,8 +1,8 @@
 """Commits in versioned buckets, where each write keeps the previous version.
 
-As in `commits`, every transaction compares what it depends on, and is rebuilt from a fresh read
-after a lost race. The key's state (`versions.KeyState`) is read before every attempt, so a write
-costs one more read than in an unversioned bucket.
+As in `commits`, every transaction requires the records that it depends on to be unchanged, and is
+rebuilt from a fresh read if another write got there first. The key's state (`versions.KeyState`) is
+read before every attempt, so a write costs one more read than in an unversioned bucket.
 """
 
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -372,11 +372,14 @@ class VersionCommits:
     ) -> bool:
         """After an unknown outcome, return whether the record was committed.
 
-        A committed record is current, noncurrent or deleted. If deleted, its group's garbage entry
-        has a commit id (a claim by the sweep has none), and stays while the commit's write window
-        is open. A new blob can be in use or garbage only if its first commit was applied. That does
-        not hold for a copy's shared group, or for an upload's group, which another completion may
-        have committed. Raises OutcomeUnknown if the evidence is inconclusive.
+        A committed record is now the current version, a noncurrent version, or deleted. If it was
+        deleted, the garbage entry of its blob group has a commit id; an entry written by the orphan
+        sweep has none. The entry stays for as long as the commit could still be applied (see
+        `write_windows`).
+
+        A new blob can be in use or garbage only if its first commit was applied. That does not hold
+        for a group that a copy shares with its source, or for an upload's group, which another
+        completion may have committed. Raises OutcomeUnknown if the evidence is inconclusive.
         """
         version_keys = [
             keys.marker(object_key) if record.delete_marker else object_key,
@@ -527,7 +530,8 @@ class VersionCommits:
     def require_unlocked(self, version: ObjectEntry | None, *, bypass: bool = False) -> None:
         """Raise ObjectLocked if retention or a legal hold protects the version.
 
-        Every transaction that deletes a version calls this first, on the record that it compares.
+        Every transaction that deletes a version calls this first, on the record that it requires to
+        be unchanged.
         """
         if version is None:
             return

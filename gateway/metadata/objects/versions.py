@@ -1,13 +1,17 @@
 """Where each version of a key is stored, and pure builders of the writes that change versions.
 
-In a bucket with versioning enabled or suspended, a key's current version is at `o/`, or at `x/` if
-it is a delete marker. All others are at `v/`, newest first. A transaction that changes which
-version is current compares both `o/` and `x/`. One that deletes a noncurrent version compares only
-that record. A key without a current version has no versions at all.
+In a bucket with versioning enabled or suspended, a key's current version is under the prefix `o/`,
+or under `x/` if it is a delete marker. All other versions are under `v/`, newest first. A key
+without a current version has no versions at all.
 
-A blob group's first owner is a record key. A record that moves to another key therefore sets
-`group_owner` and adds the reference `r/<group>/<its key>`
-(`gateway.metadata.transactions.blob_groups`). It drops both if it moves back.
+A transaction that changes which version is current requires both the `o/` and the `x/` record to be
+unchanged. A transaction that deletes a noncurrent version requires that only of the version's own
+record.
+
+The shards of a blob name the metadata key under which their record was first stored. A record that
+moves to another key therefore remembers the first key in `group_owner`, and adds the reference
+`r/<group>/<its key>` to keep its blobs from being collected (see
+`gateway.metadata.transactions.blob_groups`). It drops both if it moves back.
 """
 
 from collections.abc import Iterable
@@ -117,7 +121,7 @@ def make_current_writes(
 def insert_noncurrent_writes(state: KeyState, record: ObjectRecord) -> tuple[bytes, WriteSet]:
     """Return the key and the writes that add `record` as a noncurrent version.
 
-    The caller must compare that the key is absent.
+    The caller's transaction must require the key to be absent.
     """
     target, writes = keys.version(state.object_key, record.order), WriteSet()
     assert state.present is not None
@@ -135,9 +139,9 @@ def insert_noncurrent_writes(state: KeyState, record: ObjectRecord) -> tuple[byt
 def rename(source: KeyState, destination: KeyState, record: ObjectRecord, now_ms: int) -> WriteSet:
     """Return the writes that move an unversioned object to another key, as `record`.
 
-    The group is queued as garbage although it is in use, as when a copy's source is deleted. It
-    cannot be claimed, and the entry proves to a write of the source with an unknown outcome that it
-    was committed.
+    The object's blob group is queued as garbage although it is in use, as when a copy's source is
+    deleted. The garbage collector will not delete it. The entry lets an earlier write of the
+    source, whose response was lost, find out that it was committed.
     """
     writes = WriteSet()
     present = source.present

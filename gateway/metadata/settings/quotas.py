@@ -1,8 +1,9 @@
 """Enforces quotas in a writing process.
 
 The keeper publishes each bucket's usage and the revision up to which it counted. A process adds its
-own writes that are in flight or were committed after that revision, so it never exceeds a quota
-alone. It cannot see what other processes have written since (`ops/decisions/0024-quotas.md`).
+own writes that are in flight or were committed after that revision, so a single process never
+exceeds a quota. It cannot see what other processes have written since
+(`ops/decisions/0024-quotas.md`).
 """
 
 from collections import deque

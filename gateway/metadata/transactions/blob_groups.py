@@ -1,20 +1,25 @@
 """Blob groups, references and garbage: the writes that create, release and reclaim blobs.
 
+A blob group is the unit of garbage collection: a single blob, or a multipart upload with its parts.
+Its first owner is the record whose key is stored with its shards. To claim a group is to set
+`claimed` in its garbage entry `g/<group>`, after which its shards may be deleted.
+
 Each of these rules prevents a specific race:
 
-- A group is a single blob, or a multipart upload with its parts. Its first owner is the record key
-  in its shards' envelopes. Any other record that uses the group names that key in `group_owner`.
-  The transaction that creates such a record puts `r/<group>/<its key>` and compares its source.
+- Any record other than the first owner that uses a group, such as a copy, names the first owner in
+  `group_owner`. The transaction that creates such a record writes the reference
+  `r/<group>/<its key>`, and requires its source to be unchanged.
 - The transaction that deletes or replaces a record deletes its reference and puts `g/<group>`,
   unless the new record uses the same group.
 - A group is claimed before it is deleted. The claim requires that the first owner does not use the
   group and that `r/<group>/` is empty. A claimed group cannot come into use again, because a copy
-  compares its source and no source is left.
-- A group's first commit requires `g/<group>` to be absent, so it fails after a claim by the sweep.
+  needs an unchanged source and no source is left.
+- A group's first commit requires `g/<group>` to be absent, so it fails if the sweep has claimed the
+  group as an orphan.
 - A transaction whose response was lost is sent again, and the first attempt may still arrive later.
-  It must not recreate a record that was deleted in between. `g/<group>` records the deletion while
-  the write window is open: a first commit requires it to be absent, and a copy requires it to be
-  unchanged (`build_replay_guard_compares`).
+  It must not recreate a record that was deleted in between. `g/<group>` records the deletion for as
+  long as such an attempt could be applied (see `write_windows`): a first commit requires it to be
+  absent, and a copy requires it to be unchanged (`build_replay_guard_compares`).
 """
 
 from collections.abc import Sequence
@@ -132,8 +137,9 @@ def delete_txn(
     """Build a transaction that deletes all the objects or none.
 
     There may be at most `DELETES_PER_TXN_MAX` objects, each in a different blob group, and at most
-    one of `others` per object. The compares go at the top level. The writes go into nested
-    transactions that are as large as etcd allows (a level's limit shrinks by its parent's size).
+    one of `others` per object. All conditions go into the outer transaction. The writes go into
+    nested transactions that are as large as etcd allows (a level's limit shrinks by its parent's
+    size).
     """
     assert len(targets) <= DELETES_PER_TXN_MAX
     assert len({target.record.group for target in targets}) == len(targets)
@@ -156,13 +162,13 @@ def delete_txn(
 
 
 DELETES_PER_TXN_MAX = 100
-"""Maximum number of objects in one delete transaction. 101 compares leave 27 writes per nested
-transaction, which is enough for four writes per object.
+"""Maximum number of objects in one delete transaction. Of etcd's 128 operations, their 101
+conditions leave 27 writes per nested transaction, which is enough for four writes per object.
 """
 
 
 async def claim(metastore: Metastore, group: bytes, owner_key: bytes, *, now_ms: int) -> Txn | None:
-    """Build a transaction that claims a blob group for deletion, or return None if it is in use.
+    """Build a transaction that reserves a blob group for deletion. Return None if it is in use.
 
     `owner_key` is the group's first owner, taken from the garbage entry or a shard's envelope. An
     upload's key also covers the object that it completes to. Once the transaction succeeds, the
@@ -203,11 +209,12 @@ async def claim(metastore: Metastore, group: bytes, owner_key: bytes, *, now_ms:
 
 
 async def confirm_garbage_claims(metastore: Metastore, garbage_keys: Sequence[bytes]) -> None:
-    """Check that a majority of etcd members record these garbage entries as claimed.
+    """Check that a majority of etcd members agree that these garbage entries may be deleted.
 
     Call this before deleting their shards. Each etcd member evaluates a transaction against its own
     data, and the client hears only one of them. A member that has lost a reference would report
-    success for a claim that the others rejected. Raises MetastoreUnavailable.
+    that a group was reserved for deletion although the others rejected that. Raises
+    MetastoreUnavailable.
     """
     if not garbage_keys or not isinstance(metastore, ReplicatedMetastore):
         return
@@ -242,18 +249,18 @@ def _owner_uses_group(owner: KeyValue, group: bytes) -> bool:
 
 
 def group_unclaimed_compare(group: bytes) -> Compare:
-    """Return the transaction condition that a new blob group was not claimed as garbage."""
+    """Return the transaction condition that a new blob group has no garbage entry."""
     return absent(keys.garbage(group))
 
 
 async def build_replay_guard_compares(
     metastore: Metastore, garbage: bytes
 ) -> tuple[Compare, Compare]:
-    """Return compares that stop a delayed duplicate of a create from undoing a later delete.
+    """Return conditions that stop a delayed duplicate of a create from undoing a later delete.
 
     Every delete writes the `garbage` key (a group's garbage entry or a tombstone), which stays at
-    least until the write window closes. The compares require that key to be unchanged and the
-    window to be open.
+    least until the current time limit for commits (the write window) has passed. The conditions
+    require that key to be unchanged and the window to be open.
     """
     queued, opened = await metastore.read(
         [Range(garbage), Range(keys.WINDOWS, prefix_end(keys.WINDOWS), keys_only=True)]
@@ -284,7 +291,7 @@ def proves_commit(garbage: GarbageRecord, record: ObjectRecord, *, is_new: bool)
     """Return whether the garbage entry of a record's group proves that the record was committed.
 
     It does if it has the record's commit id or, when the blob `is_new`, if any other commit used
-    that blob. A claim by the sweep has no commit id.
+    that blob. An entry that the orphan sweep wrote has no commit id.
     """
     if garbage.commit_id == record.commit_id:
         return True
@@ -294,7 +301,7 @@ def proves_commit(garbage: GarbageRecord, record: ObjectRecord, *, is_new: bool)
 def is_window_open(window: Compare | None, found: KeyValue | None) -> bool:
     """Return whether a write window, whose key was read as `found`, is still open.
 
-    While it is, the garbage entry of a group first committed in the window cannot have been
-    removed.
+    A write window is the period in which a write that began in it may still commit. Until it
+    closes, the garbage entries of the blobs first committed in it are kept.
     """
     return window is None or matches(window, found)

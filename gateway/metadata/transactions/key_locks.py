@@ -1,7 +1,8 @@
 """Per-key locks that make one process's writes retry one at a time after a lost race.
 
-Only one write can win each round. Without a lock the others would back off for ever longer while
-newer writes overtake them. Writes from other processes still compete.
+Of the concurrent writes to a key, only one succeeds and the others must retry. Without a lock the
+others would back off for ever longer while newer writes overtake them. Writes from other processes
+still compete.
 """
 
 import asyncio

@@ -35,8 +35,8 @@ PAUSE_SECONDS_MAX = 0.5
 class TxnOutcome(msgspec.Struct, frozen=True, gc=False):
     """The result of running a transaction with retries.
 
-    `certain` is False if a response was lost and the retry's compares failed. The first attempt may
-    then have been applied, and the caller must check for its effects.
+    `certain` is False if a response was lost and the retry's conditions failed. The first attempt
+    may then have been applied, and the caller must check for its effects.
     """
 
     succeeded: bool
@@ -74,10 +74,10 @@ class UnknownOutcomeGuard:
 
 
 def _is_permanent(error: Exception) -> bool:
-    """Return whether an error proves that the transaction's compares can never hold again.
+    """Return whether an error proves that the transaction's conditions can never hold again.
 
-    That is true of deleted buckets, reclaimed groups and changed revisions. Damage marks can
-    reappear.
+    That is true of deleted buckets, reclaimed groups and changed revisions. It is not true of a
+    missing request to repair a drive (a damage mark), which can be written again.
     """
     if isinstance(error, CommitPreconditionFailed):
         return not error.key.startswith(keys.DAMAGE)

@@ -34,8 +34,9 @@ class ShardCarrier(Protocol):
 class StoredBlob(msgspec.Struct, frozen=True, gc=False):
     """A blob whose shards are durable, with the requirements for committing its record.
 
-    The transaction that commits the record must include `compares` (map epoch, write window and
-    damage marks) and `puts`.
+    The transaction that commits the record must include the writes in `puts` and the conditions in
+    `compares`. These require that the cluster map is unchanged, that the commit is not too late,
+    and that the repair of any skipped drive is still requested.
     """
 
     ref: BlobRef

@@ -1,12 +1,16 @@
 """Write windows limit how late the first commit of a blob group may arrive.
 
-The sweep's claim on a group makes a late commit fail, but claims cannot be kept forever. Every
-first commit therefore requires that the window in which it began to store shards is still open. The
-garbage job opens windows in sequence and closes old ones. It removes a claim only after closing
-every window that was open when the claim was made. This needs no clocks or leases.
+Before the sweep deletes a blob that no record refers to, it writes a garbage entry that makes a
+late commit of that blob fail. Such entries cannot be kept forever, so late commits need a second
+limit.
 
-The open windows, the newest and the one before, are the keys `m/window/<number>`. The absence of
-`m/windowed` serves as the initial window.
+Time is divided into numbered periods, called write windows, which the garbage job opens in sequence
+and later closes. A blob's first commit requires that the window in which its write began is still
+open. The job removes a garbage entry only after closing every window that was open when the entry
+was written. This needs no clocks or leases.
+
+The newest window and the one before it are open, and each has a key `m/window/<number>`. Until the
+first is opened, commits require the key `m/windowed` to be absent instead.
 """
 
 from collections.abc import Collection, Iterable

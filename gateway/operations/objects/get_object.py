@@ -72,8 +72,8 @@ class ResponseRange(msgspec.Struct, frozen=True, gc=False):
 class ReadObjectResult(msgspec.Struct, frozen=True, gc=False):
     """Result of GetObject and HeadObject.
 
-    `window` is None for 304 Not Modified. `version` is the version ID, or "" in an unversioned
-    bucket. `expiration` is the x-amz-expiration value.
+    `window` is the byte range to send, or None for 304 Not Modified. `version` is the version ID,
+    or "" in an unversioned bucket. `expiration` is the x-amz-expiration value.
     """
 
     record: ObjectRecord

@@ -168,7 +168,7 @@ def speedtest(
 def _write_test_objects(
     clients: Sequence[S3Client], bucket: str, body: bytes, numbers: Iterable[int]
 ) -> None:
-    """Write every object that these clients will read, which a short PUT step may not have done."""
+    """Write every object that these clients will read, which a short PUT test may not have done."""
     for number in numbers:
         for turn in range(KEYS_EACH):
             clients[number].request("PUT", f"/{bucket}/{number}-{turn}", body)

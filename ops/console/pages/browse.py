@@ -30,7 +30,9 @@ from placement.runtime.clock import Clock
 UPLOAD_PART_SIZE_BYTES: Final = 64 << 20
 """Browsers upload larger files in parts of this size, or in larger parts if there are too many."""
 STEPS_WITHOUT_SCRIPT: Final = 20
-"""The number of bulk steps that one request runs when the browser has JavaScript disabled."""
+"""The number of batches of objects that one request for a bulk action processes when the browser
+has JavaScript disabled.
+"""
 
 
 class BrowsePages:
@@ -162,7 +164,7 @@ class BrowsePages:
         return StreamingResponse(chunks(), media_type="application/zip", headers=headers)
 
     async def _run_bulk_action(self, request: Request, store: StoreClient) -> Response:
-        """Run one step of a bulk action for a script, or several steps for a plain form."""
+        """Apply a bulk action to one batch of objects for a script, or to several for a plain form."""
         form = await read_form(request)
         action = request.path_params["action"]
         version, etag = form_value(form, "version"), form_value(form, "etag")
@@ -243,9 +245,9 @@ def _parse_job(action: str, form: Form) -> BulkJob:
 
 
 def _step_response(form: Form, job: BulkJob, result: StepResult) -> Response:
-    """Return a step's result as JSON for bulk.js, which resubmits the form until no cursor is left.
+    """Return a batch's result as JSON for bulk.js, which resubmits the form until the job is done.
 
-    The final message includes the count of earlier steps, from the form field `done`.
+    The final message includes the count of earlier batches, from the form field `done`.
     """
     response = JSONResponse(
         {

@@ -154,7 +154,10 @@ def trust_from_form(form: Form) -> TrustedPrincipal:
 
 
 def require_principal(trust: TrustedPrincipal) -> None:
-    """Raise ConsoleError for a missing principal, or a partial claim that admits everyone."""
+    """Raise ConsoleError if the principal is missing, or the token condition is incomplete.
+
+    A condition that lacks the name or the value of the token's claim would admit everyone.
+    """
     if not trust.principal:
         raise ConsoleError(400, "", translate("roles.principal_required"))
     if bool(trust.claim) != bool(trust.value):

@@ -28,8 +28,8 @@ def build_adopt_drive_handler(
 ) -> Callable[[Request], Awaitable[None]]:
     """Return the handler of `NodeVerb.ADOPT`, which makes a new drive replace a dead one.
 
-    The handler only marks the new drive, which the node then detects automatically. It responds
-    with an error message, or "" on success.
+    The handler only prepares the new drive for adoption, and the node then detects it
+    automatically. It responds with an error message, or "" on success.
     """
 
     async def adopt(dead: DriveId, *, no_mount: bool) -> None:

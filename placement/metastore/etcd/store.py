@@ -297,7 +297,7 @@ class EtcdMetastore:
     ) -> tuple[list[Any], int]:
         """Read encoded ranges from one snapshot, and return the RangeResponses and their revision.
 
-        `pinned` marks the ranges that specify their own revision. Early etcd 3.5 releases reject
+        `pinned` says which ranges specify their own revision. Early etcd 3.5 releases reject
         read-only transactions when full, but accept single ranges. In that case the first range is
         read alone and the others at its revision.
         """

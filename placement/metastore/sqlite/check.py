@@ -29,7 +29,7 @@ from placement.metastore.sqlite.tables import (
 )
 
 CHECK_BATCH_ROWS = 256
-"""The number of rows verified per step, which takes about 0.2 ms."""
+"""The number of rows verified between two yields to the event loop, which takes about 0.2 ms."""
 CHECK_TIME_SHARE = 0.1
 """The fraction of the event loop's time that a verification may use."""
 VALID_SECONDS = 60.0
