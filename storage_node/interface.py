@@ -21,6 +21,7 @@ from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
 from placement.rpc.frames import LAST_PRIORITY
+from storage_node.scrub_step import ScrubRequest, ScrubResult
 
 CHECKSUM_SIZE_BYTES = 8
 SNAPSHOT_ID_SUFFIX = b"metadata"
@@ -347,6 +348,13 @@ class NodeInterface(Protocol):
         """List a drive's shards in (blob, index) order, starting after `after`.
 
         A shard's envelope is empty if the stored bytes are not that shard.
+        """
+        ...
+
+    async def scrub(self, drive: DriveId, request: ScrubRequest) -> ScrubResult:
+        """Verify the next shards of a drive for a few seconds, and quarantine the damaged ones.
+
+        Raises `PeerUnavailable` if the drive is offline or recovering, and NodeTooOld.
         """
         ...
 

@@ -23,7 +23,7 @@
     n/<record key>                  objects stored at reduced width, queued for re-encoding
     d/<partition 2><slot 2>         damage marks: a write to this partition skipped this drive
     e/<key id>                      master keys of the local key ring (sealed)
-    h/scrub                         progress of the scrub
+    h/scrub/drives                  progress of the scrub (h/scrub: that of earlier releases)
     h/sweep                         state and position of the sweep
     h/sweep/suspect/<blob 16>       suspected orphans that are not quarantined yet
     h/aside/<blob 16>               when an orphan was quarantined
@@ -84,6 +84,7 @@ REDUCED_WIDTH = b"n/"
 DAMAGE = b"d/"
 KMS_KEYS = b"e/"
 SCRUB = b"h/scrub"
+SCRUB_PASSES = b"h/scrub/drives"
 SWEEP = b"h/sweep"
 SUSPECTS = SWEEP + b"/suspect/"
 QUARANTINE = b"h/aside/"

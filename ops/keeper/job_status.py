@@ -147,7 +147,10 @@ class SweepStatus(JobRateStatus):
 
 
 class ScrubStatus(JobRateStatus):
-    """The verification of stored shards. Pass `number` has reached `partition` of `partitions`."""
+    """The verification of stored shards. Pass `number` is `partition / partitions` done.
+
+    `waiting_drives` cannot be scrubbed: they are offline or recovering, or their node is too old.
+    """
 
     bytes: int = 0
     shards: int = 0
@@ -159,6 +162,7 @@ class ScrubStatus(JobRateStatus):
     partition: int = 0
     partitions: int = 0
     oldest_age_seconds: float = 0.0
+    waiting_drives: int = 0
 
 
 class SnapshotStatus(JobRateStatus):

@@ -111,7 +111,7 @@ class BackgroundJobs:
         self.scrub = Scrub(
             clients.metastore,
             nodes,
-            lambda: clients.topology.map.partition_count,
+            lambda: clients.topology.placement,
             clients.clock,
             clients.randomness,
         )
@@ -347,7 +347,13 @@ class BackgroundJobs:
                 min(SWEEP_POLL_SECONDS, self.sweep.every_seconds),
                 self.sweep.first_after_seconds,
             ),
-            Job("scrub", self.scrub.work, self.scrub.every_seconds, first_after_seconds=2.0),
+            Job(
+                "scrub",
+                self.scrub.work,
+                self.scrub.every_seconds,
+                first_after_seconds=2.0,
+                drop=self.scrub.close,
+            ),
             Job(
                 "snapshot",
                 self._snapshot,
@@ -377,6 +383,7 @@ class BackgroundJobs:
 
     async def close(self) -> None:
         """Release the jobs' connections. Call this after the runner has stopped."""
+        await self.scrub.close()
         await self.notifications.close()
         await self.replications.close()
         await self._event_targets.close()

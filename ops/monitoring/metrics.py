@@ -334,7 +334,7 @@ def _scrub_families(scrub: ScrubStatus) -> Iterator[Metric]:
         yield _counter(f"ostraka_scrub_{name}", f"{meaning}, since the keeper started.", value)
     yield _gauge(
         "ostraka_scrub_oldest_age_seconds",
-        "Time since the least recently verified partitions were scrubbed.",
+        "Time since the least recently verified data was scrubbed, as an upper bound.",
         scrub.oldest_age_seconds,
     )
 

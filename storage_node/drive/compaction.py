@@ -127,6 +127,8 @@ async def _compact(
                     keep, expected = _must_copy(drive.index, record, segment, oldest)
                 if not keep:
                     continue
+                if record.kind == RecordKind.PUT and not record.intact:
+                    drive.suspects.append(record.key)
                 live_records.append((record, expected))
                 size += record.size_bytes
                 if size >= _CHUNK_SIZE_BYTES:

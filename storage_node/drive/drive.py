@@ -27,6 +27,7 @@ All methods run on the event loop unless they say otherwise. Disk calls that may
 """
 
 import struct
+from collections import deque
 from dataclasses import dataclass
 
 from placement.ids import DriveId
@@ -64,6 +65,8 @@ from storage_node.interface import ShardOutcome
 from storage_node.io.blocking_calls import BlockingCallRunner
 from storage_node.io.files import FileLayer, FileStatus
 from storage_node.io.offload import BlockingExecutor
+
+SUSPECTS_MAX = 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +125,8 @@ class Drive:
             files, index, flusher, usage, self.file_changes, health, counters, offload, clock
         )
         segment_log.on_sealed = usage.update
+        self.suspects: deque[bytes] = deque(maxlen=SUSPECTS_MAX)
+        """The keys of shards that failed their checksum in compaction, for the scrub's next step."""
 
     def find(self, key: bytes) -> IndexEntry | None:
         """Return a shard's location, or None. A damaged index fails the drive."""

@@ -18,6 +18,7 @@ from storage_node.interface import CHECKSUM_SIZE_BYTES, ShardId
 
 ENVELOPE_VERSION = 1
 ENVELOPE_SIZE_BYTES_MAX = 256 << 10
+_ALL_STRIPES = range(1 << 48)
 
 _checksum = xxhash.xxh3_64_intdigest
 
@@ -83,41 +84,53 @@ def decode_envelope(data: Buffer) -> ShardEnvelope:
         raise ValueError(f"the shard's header cannot be decoded: {error}") from None
 
 
+def fragment_size_bytes(stripe_bytes: int, k: int) -> int:
+    """Return the size of a shard's part of one stripe, including its checksum."""
+    return CHECKSUM_SIZE_BYTES + -(-stripe_bytes // k)
+
+
 def shard_size_bytes(size_bytes: int, k: int, stripe_size_bytes: int) -> int:
     whole, rest = divmod(size_bytes, stripe_size_bytes)
-    size = whole * (CHECKSUM_SIZE_BYTES + -(-stripe_size_bytes // k))
+    size = whole * fragment_size_bytes(stripe_size_bytes, k)
     if rest:
-        size += CHECKSUM_SIZE_BYTES + -(-rest // k)
+        size += fragment_size_bytes(rest, k)
     return size
 
 
-def is_shard_intact(
-    envelope: ShardEnvelope, length: int, read: Callable[[int, int], bytes]
-) -> bool:
-    """Return whether a shard of `length` bytes is complete and all its fragment checksums match.
-
-    `read(offset, length)` supplies the shard's bytes. Only one fragment is in memory at a time.
-    """
+def has_valid_geometry(envelope: ShardEnvelope, length: int) -> bool:
+    """Return whether an envelope describes a shard of `length` bytes."""
     k, stripe_size = envelope.k, envelope.stripe_size_bytes
     if not (k > 0 and stripe_size > 0 and envelope.size_bytes >= 0):
         return False
-    if length != shard_size_bytes(envelope.size_bytes, k, stripe_size):
+    return length == shard_size_bytes(envelope.size_bytes, k, stripe_size)
+
+
+def is_shard_intact(
+    envelope: ShardEnvelope,
+    length: int,
+    read: Callable[[int, int], Buffer],
+    stripes: range = _ALL_STRIPES,
+) -> bool:
+    """Return whether a shard of `length` bytes is complete and its checksums in `stripes` match.
+
+    `read(offset, length)` supplies the shard's bytes. Only one fragment is in memory at a time.
+    """
+    if not has_valid_geometry(envelope, length):
         return False
+    k, stripe_size = envelope.k, envelope.stripe_size_bytes
     place = shard_checksum_seed(envelope.blob, envelope.index, k)
     of_many = envelope.size_bytes > stripe_size
-    left, position, stripe = envelope.size_bytes, 0, 0
-    while left > 0:
-        size = CHECKSUM_SIZE_BYTES + -(-min(left, stripe_size) // k)
-        piece = read(position, size)
+    full_size = fragment_size_bytes(stripe_size, k)
+    for stripe in stripes:
+        size = min(full_size, length - stripe * full_size)
+        if size <= 0:
+            break
+        piece = memoryview(read(stripe * full_size, size))
         stored = int.from_bytes(piece[:CHECKSUM_SIZE_BYTES], "little")
-        fragment = memoryview(piece)[CHECKSUM_SIZE_BYTES:]
         if len(piece) != size or not matches_checksum(
-            fragment, stored, place, stripe, is_multi_stripe=of_many
+            piece[CHECKSUM_SIZE_BYTES:], stored, place, stripe, is_multi_stripe=of_many
         ):
             return False
-        position += size
-        left -= stripe_size
-        stripe += 1
     return True
 
 

@@ -83,6 +83,8 @@ class BlobLookup:
         rows.update(recent)
         by_blob: dict[bytes, IndexRows] = {blob: [] for blob in blobs}
         for key in sorted(rows):
+            if key[:_BLOB_SIZE_BYTES] not in by_blob:
+                raise IndexDamaged("its keys are out of order")
             if rows[key]:
                 by_blob[key[:_BLOB_SIZE_BYTES]].append((key, rows[key]))
         return by_blob

@@ -31,6 +31,7 @@ from storage_node.interface import (
 from storage_node.rpc import wire
 from storage_node.rpc.send_window import SendWindow
 from storage_node.rpc.wire import MessageDecoder, NodeVerb
+from storage_node.scrub_step import ScrubRequest, ScrubResult
 
 _read_staged: MessageDecoder[list[tuple[int, str] | int]] = MessageDecoder(
     list[tuple[int, str] | int]
@@ -48,6 +49,7 @@ _read_shards: MessageDecoder[list[wire.ShardTuple]] = MessageDecoder(list[wire.S
 _read_reports: MessageDecoder[list[wire.DriveReportMessage]] = MessageDecoder(
     list[wire.DriveReportMessage]
 )
+_read_scrubbed: MessageDecoder[ScrubResult] = MessageDecoder(ScrubResult)
 _read_reason: MessageDecoder[str] = MessageDecoder(str)
 _read_error_code = MessageDecoder[tuple[str, dict[str, int | str]]](
     tuple[str, dict[str, int | str]]
@@ -340,6 +342,10 @@ class NodeClient:
             timeout_seconds=SLOW_TIMEOUT_SECONDS,
         )
         return tuple([wire.info_from_wire(info) for info in _read_infos(reply.header)])
+
+    async def scrub(self, drive: DriveId, request: ScrubRequest) -> ScrubResult:
+        reply = await self._call(NodeVerb.SCRUB, wire.encode((drive, request)), background=True)
+        return _read_scrubbed(reply.header)
 
     async def report_damage(self, drive: DriveId, shard: ShardId) -> None:
         await self._call(

@@ -20,6 +20,8 @@ from storage_node.interface import (
 from storage_node.node import Node
 from storage_node.rpc import wire
 from storage_node.rpc.wire import MessageDecoder, NodeErrorCode, NodeVerb
+from storage_node.scrub_step import ScrubRequest
+from storage_node.scrubber import DriveScrubber
 
 _read_put: MessageDecoder[wire.PutMessage] = MessageDecoder(wire.PutMessage)
 _read_open: MessageDecoder[wire.OpenMessage] = MessageDecoder(wire.OpenMessage)
@@ -41,6 +43,7 @@ _read_delete_surplus: MessageDecoder[wire.DeleteSurplusMessage] = MessageDecoder
 _read_list: MessageDecoder[wire.ListMessage] = MessageDecoder(wire.ListMessage)
 _read_shard: MessageDecoder[wire.ShardTuple] = MessageDecoder(wire.ShardTuple)
 _read_drives: MessageDecoder[list[DriveId]] = MessageDecoder(list[DriveId])
+_read_scrub: MessageDecoder[tuple[bytes, ScrubRequest]] = MessageDecoder(tuple[bytes, ScrubRequest])
 _read_limit: MessageDecoder[int] = MessageDecoder(int)
 _read_reports: MessageDecoder[wire.ReportsMessage] = MessageDecoder(wire.ReportsMessage)
 
@@ -68,6 +71,7 @@ def build_node_rpc_handlers(node: Node) -> Mapping[int, Handler]:
         NodeVerb.BEGIN_RANGE_TERM: _with_error_frames(handlers.begin_range_term),
         NodeVerb.DELETE_SURPLUS: _with_error_frames(handlers.delete_surplus),
         NodeVerb.LIST: _with_error_frames(handlers.list),
+        NodeVerb.SCRUB: _with_error_frames(handlers.scrub),
         NodeVerb.REPORT_DAMAGE: _with_error_frames(handlers.report_damage),
         NodeVerb.DAMAGED: _with_error_frames(handlers.damaged),
         NodeVerb.REPORTS: _with_error_frames(handlers.reports),
@@ -247,6 +251,10 @@ class _NodeHandlers:
         after = ShardId(BlobId(blob), index) if blob else None
         infos = await self._node.list(DriveId(drive), after, limit)
         request.reply(wire.encode([wire.info_to_wire(info) for info in infos]))
+
+    async def scrub(self, request: Request) -> None:
+        drive, step = _read_scrub(request.header)
+        request.reply(wire.encode(await DriveScrubber(self._node, DriveId(drive), step).run()))
 
     async def report_damage(self, request: Request) -> None:
         ((drive, shard),) = _parse_shards([_read_shard(request.header)])

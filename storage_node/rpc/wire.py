@@ -65,6 +65,7 @@ class NodeVerb(IntEnum):
     ARRIVALS = 23
     CLIENT_READS = 30
     """Names the drives that a gateway has just read directly (see `direct_read_notices`)."""
+    SCRUB = 31
 
 
 class NodeErrorCode(IntEnum):

@@ -29,8 +29,6 @@ FAST_SWEEP = {
     "ops.keeper.gc.sweep.GRACE_SECONDS": 0.5,
     "ops.keeper.gc.orphan_rules.RETENTION_HOURS": 0.0,
 }
-UNTHROTTLED_SCRUB = {"ops.keeper.scrub.scrub_plan.REST_SECONDS_MAX": 0.0}
-"""Constants that keep the scrub from throttling itself for clients."""
 FAST_SCRUB = {"OSTRAKA_SCRUB_PASS_SECONDS": "2"}
 STARTUP_BANNER = re.compile(r"ready |admin |no web console|use it with|  export |  aws s3|$")
 HEAL_SECONDS = 60.0
@@ -119,7 +117,7 @@ class DamagedStore:
             folder / "data",
             options,
             environment=FAST_SCRUB,
-            constants=FAST_SWEEP | UNTHROTTLED_SCRUB,
+            constants=FAST_SWEEP,
         )
         self.directory = folder / "data"
         self._older = folder / "older"

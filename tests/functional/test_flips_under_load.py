@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
-from tests.functional.damaged_store import FAST_SCRUB, UNTHROTTLED_SCRUB
+from tests.functional.damaged_store import FAST_SCRUB
 from tests.functional.stored_files import Kind, files_of, flipped
 from tests.support.repair_watch import wait_repaired
 from tests.support.store_process import StoreProcess
@@ -36,11 +36,7 @@ SMALL_KEYS = 200
 metadata's database file instead of staying in its write-ahead log.
 """
 SMALL_SIZE_BYTES = 900
-FREQUENT_CHECKS = {
-    "storage_node.drive.supervisor.IDENTITY_CHECK_SECONDS": 5.0,
-    "ops.keeper.scrub.scrub_plan.BATCH_PARTITIONS_MAX": 1 << 16,
-}
-"""Make each scrub pass send only one request per drive, however busy the machine is."""
+FREQUENT_CHECKS = {"storage_node.drive.supervisor.IDENTITY_CHECK_SECONDS": 5.0}
 SIZES = (0, 1, 900, 16_385, 60_000, 1_100_000, 3_000_000)
 PLACES = (*(f"drive{number}" for number in range(1, 7)), "metadata")
 UNAVAILABLE = "refused: An error occurred (ServiceUnavailable)"
@@ -149,9 +145,7 @@ def flip(files: dict[Kind, list[Path]], chance: random.Random) -> str:
 @pytest.mark.soak
 @pytest.mark.timeout(SECONDS + REPAIRED_SECONDS + 300)
 def test_flipped_bits_under_load_lose_no_object(tmp_path: Path) -> None:
-    store = StoreProcess(
-        tmp_path / "data", environment=FAST_SCRUB, constants=UNTHROTTLED_SCRUB | FREQUENT_CHECKS
-    )
+    store = StoreProcess(tmp_path / "data", environment=FAST_SCRUB, constants=FREQUENT_CHECKS)
     rng = random.Random(SEED)
     # Visit every location once per round.
     places = (place for _ in itertools.count() for place in rng.sample(PLACES, len(PLACES)))

@@ -18,6 +18,7 @@ from storage_node.interface import (
 from storage_node.rpc import wire
 from storage_node.rpc.put_and_commit import PutAndCommitMessage
 from storage_node.rpc.wire import MessageDecoder, NodeVerb
+from storage_node.scrub_step import ScrubPosition, ScrubRequest
 
 DRIVE, BLOB = DriveId(b"d" * 16), BlobId(b"b" * 16)
 SHARD = ShardId(BLOB, 3)
@@ -51,6 +52,11 @@ MESSAGES = [
     (NodeVerb.DELETE_SURPLUS, (300, [(DRIVE, BLOB, 3)]), f"01 92 cd012c 91 93 {D} {B} 03"),
     (NodeVerb.LIST, (DRIVE, b"", 0, 100), f"01 94 {D} c400 00 64"),
     (NodeVerb.REPORT_DAMAGE, (DRIVE, BLOB, 3), f"01 93 {D} {B} 03"),
+    (
+        NodeVerb.SCRUB,
+        (DRIVE, ScrubRequest(ScrubPosition(1, 64), 1.0, 7, 100)),
+        f"01 92 {D} 94 97 01 40 90 c2 c400 c400 00 cb3ff0000000000000 07 64",
+    ),
     (NodeVerb.DAMAGED, 10, "01 0a"),
     (NodeVerb.REPORTS, None, "01 c0"),
     (NodeVerb.REPORTS, wire.REPORT_FIELDS_ADDED, "01 03"),
@@ -73,7 +79,7 @@ def test_verbs_and_outcomes_keep_their_numbers() -> None:
         "STAT": 8, "DELETE": 9, "LIST": 10, "REPORT_DAMAGE": 11, "DAMAGED": 12, "REPORTS": 13,
         "STATS": 14, "PUT_AND_COMMIT": 15, "BEGIN_TERM": 16, "DELETE_SURPLUS": 17,
         "ADOPT": 18, "HOLDERS": 19, "HOLDERS_ON": 20, "SHARD_KEYS": 21, "BEGIN_RANGE_TERM": 22,
-        "ARRIVALS": 23,
+        "ARRIVALS": 23, "CLIENT_READS": 30, "SCRUB": 31,
     }  # fmt: skip
     assert {outcome.name: outcome.value for outcome in ShardOutcome} == {
         "STORED": 0, "DRIVE_FAILED": 1, "DRIVE_FULL": 2, "MISSING": 3, "DAMAGED": 4, "DONE": 5,

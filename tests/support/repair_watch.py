@@ -44,9 +44,14 @@ class RepairWatch:
 
 def wait_repaired(store: StoreProcess, seconds: float) -> None:
     """Wait until no damage remains and no repair is pending, or fail with the current status."""
-    end = time.monotonic() + seconds
+    began = time.monotonic()
     watch = RepairWatch()
-    while lacking := watch.lacking(status := status_of(store)):
-        assert time.monotonic() < end, f"not repaired after {seconds:.0f} s: {lacking}; {status}"
+    while True:
+        waited_seconds = time.monotonic() - began
+        lacking = watch.lacking(status := status_of(store))
+        # The drives' passes are not aligned, so the count of passes alone proves too little.
+        if not lacking and status["duties"]["scrub"]["oldest_age_seconds"] < waited_seconds:
+            break
+        assert waited_seconds < seconds, f"not repaired after {seconds:.0f} s: {lacking}; {status}"
         time.sleep(0.2)
     check_health(store)

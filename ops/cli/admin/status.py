@@ -259,11 +259,16 @@ def state_text(drive: DriveStatus) -> str:
 
 def scrub_line(scrub: ScrubStatus) -> str:
     share = scrub.partition / max(scrub.partitions, 1)
-    return (
+    line = (
         f"scrub: pass {scrub.number} at {share:.0%}, {_count(scrub.shards, 'shard')} verified,"
         f" {scrub.damaged} damaged, {scrub.different} of {scrub.decoded} decoded"
         f" blobs differ, oldest check {scrub.oldest_age_seconds / 86400:.1f} days ago"
     )
+    if scrub.waiting_drives:
+        line += (
+            f"; drives not scrubbed (offline, recovering or not upgraded): {scrub.waiting_drives}"
+        )
+    return line
 
 
 def snapshot_line(snapshot: SnapshotStatus) -> str:

@@ -6,15 +6,20 @@ from enum import Enum
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRecord, RecordError, decode
+from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.repair.shard_rebuild import RebuildSource, geometry_of, verified_fragments
+from ops.keeper.repair.shard_scan import locate_blobs
 from placement.buffer import Buffer
 from placement.codec import codec_for
+from placement.hashing import Placement
 from placement.ids import BlobId
-from placement.runtime.clock import Randomness
+from placement.runtime.clock import Clock, Randomness
 from storage_node.formats.shard import ShardEnvelope
-from storage_node.interface import GetShardRequest, ShardId, ShardOutcome
+from storage_node.interface import GetShardRequest, NodeInterface, ShardId, ShardOutcome
 
 STRIPES_PER_STEP = 4
+BYTES_PER_SECOND_MAX = 16 << 20
+"""The fastest that the check reads. All its bytes pass through one keeper."""
 
 
 class DecodeResult(Enum):
@@ -58,7 +63,32 @@ def expected_md5(envelope: ShardEnvelope) -> bytes | None:
     return record.etag
 
 
-async def decode_and_compare(
+async def check_blob(
+    envelope: ShardEnvelope,
+    nodes: Mapping[str, NodeInterface],
+    placement: Placement,
+    clock: Clock,
+    randomness: Randomness,
+) -> DecodeResult:
+    """Locate, decode and compare the blob that an envelope describes. Raises PeerUnavailable."""
+    result = DecodeResult.UNDECIDED
+    if not envelope.size_bytes:
+        return result
+    ref = blob_ref_from_envelope(envelope)
+    (blob,) = await locate_blobs([ref], nodes, placement)
+    sources = {
+        index: RebuildSource(nodes[held[0].node], held[0].drive, index)
+        for index, held in blob.shards.items()
+        if held
+    }
+    steps = _decode_and_compare(ref, sources, expected_md5(envelope), randomness)
+    async for size_bytes, step_result in steps:
+        result = step_result
+        await clock.sleep(size_bytes / BYTES_PER_SECOND_MAX)
+    return result
+
+
+async def _decode_and_compare(
     ref: BlobRef,
     sources: Mapping[int, RebuildSource],
     md5: bytes | None,

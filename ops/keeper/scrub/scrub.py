@@ -1,54 +1,39 @@
 """The scrub finds corrupt shards before a reader does, and decodes a sample of blobs.
 
-Each node verifies its own shards and quarantines those that fail, and repair then rebuilds them. A
-sample of blobs is decoded from k random shards and compared with the client's MD5. Work is done in
-bounded units. The position is saved in the metadata by compare-and-swap, so that another keeper can
-resume the pass.
+The keeper only keeps the schedule. It asks each drive's node for the steps that are due, and the
+node reads, verifies and quarantines. Every drive has its own task, so no drive waits for another.
+The positions are saved by compare-and-swap, so that another keeper can resume from them.
 """
 
+import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections import deque
+from collections.abc import Callable, Mapping
+from dataclasses import asdict, dataclass
 
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
 from ops.config.environment import SCRUB_PASS_SECONDS
-from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.intervals import seconds_from_environment
-from ops.keeper.repair.shard_rebuild import (
-    STRIPES_PER_STEP,
-    RebuildSource,
-    geometry_of,
-    verified_fragments,
-)
-from ops.keeper.repair.shard_scan import locate_blobs
 from ops.keeper.scrub import scrub_plan
-from ops.keeper.scrub.decode_check import DecodeResult, decode_and_compare, expected_md5
-from ops.keeper.scrub.scrub_plan import PASS_SECONDS, ScrubRecord, ScrubThrottle
+from ops.keeper.scrub.decode_check import DecodeResult, check_blob
+from ops.keeper.scrub.scrub_plan import PASS_SECONDS, DrivePass, ScrubRecord, SharedPositionRecord
+from placement.cluster_map import DriveState
 from placement.errors import PeerUnavailable
+from placement.hashing import Placement
 from placement.ids import DriveId
 from placement.metastore.interface import Metastore, Put, Range, Txn, key_unchanged_condition
 from placement.runtime.clock import Clock, Randomness
-from storage_node.formats.shard import ShardEnvelope, decode_envelope
-from storage_node.interface import (
-    READABLE,
-    DriveCondition,
-    GetShardRequest,
-    NodeInterface,
-    ShardId,
-    ShardInfo,
-    ShardOutcome,
-)
+from storage_node.formats.shard import decode_envelope
+from storage_node.interface import NodeInterface
+from storage_node.scrub_step import ScrubRequest, ScrubResult
 
-UNIT_SIZE_BYTES = 32 << 20
-UNIT_SHARDS = 512
-"""The most shards in one unit of work, which is what a restart has to repeat."""
-PAGE_SHARDS = 128
-CALL_SIZE_BYTES = 4 << 20
-"""The most bytes that one call verifies. This bounds how long clients wait for the drive."""
-IN_PLACE_SIZE_BYTES_MAX = 64 << 20
-"""The keeper reads larger shards itself, in steps, so that no call takes long."""
-_EVERY_SECONDS_MAX = 60.0
+DECODE_EVERY = 100
+"""Each pass decodes one in this many blobs, and picks a different sample."""
+SAMPLES_MAX = 256
+"""The most blobs that wait to be decoded. Further ones are left out of the sample."""
+EVERY_SECONDS_MAX = 20.0
+"""The interval between the steps of a drive that is on schedule, and between saves."""
 
 log = logging.getLogger("ostraka.keeper.scrub")
 
@@ -60,7 +45,7 @@ def scrub_pass_seconds() -> float:
 
 @dataclass(slots=True)
 class ScrubProgress:
-    """The scrub's counters since the process started, and its position in the current pass.
+    """The scrub's counters since the process started.
 
     `damaged` counts shards that failed their checksums or were missing, and `skipped` those that
     were unreadable for another reason. `different` counts blobs that decoded to bytes the client
@@ -73,275 +58,179 @@ class ScrubProgress:
     decoded: int = 0
     different: int = 0
     skipped: int = 0
-    number: int = 0
-    partition: int = 0
-    partitions: int = 0
 
 
 class Scrub:
-    """The background job that verifies all shards. `partitions` returns the partition count."""
+    """The background job that verifies all shards on the drives of the cluster map."""
 
     def __init__(
         self,
         metastore: Metastore,
         nodes: Mapping[str, NodeInterface],
-        partitions: Callable[[], int],
+        placement: Callable[[], Placement],
         clock: Clock,
         randomness: Randomness,
         *,
-        decode_every: int = scrub_plan.DECODE_EVERY,
+        decode_every: int = DECODE_EVERY,
     ) -> None:
         self._metastore = metastore
         self._nodes = nodes
-        self._partitions = partitions
+        self._placement = placement
         self._clock = clock
         self._randomness = randomness
         self._decode_every = decode_every
         self._pass_seconds = scrub_pass_seconds()
-        self._pace = ScrubThrottle()
-        self._rate_bytes = float(scrub_plan.RATE_MIN_BYTES)
-        self._state: ScrubRecord | None = None
-        self.every_seconds = min(self._pass_seconds / 50, _EVERY_SECONDS_MAX)
+        self._passes: dict[DriveId, DrivePass] = {}
+        self._saved: dict[DriveId, DrivePass] = {}
+        self._revision: int | None = None
+        """The revision of the stored passes, or None if they have not been loaded."""
+        self._waiting: set[DriveId] = set()
+        """The drives whose last step failed."""
+        self._samples: deque[bytes] = deque()
+        self._tasks: dict[DriveId | None, asyncio.Task[None]] = {}
+        """The task of each drive that is being scrubbed, and under None the task that decodes."""
+        self.every_seconds = min(self._pass_seconds / 25, EVERY_SECONDS_MAX)
         self.progress = ScrubProgress()
-
-    @property
-    def oldest_age_seconds(self) -> float:
-        """The time since the least recently scrubbed partitions were verified, or 0 if unknown."""
-        if self._state is None:
-            return 0.0
-        return scrub_plan.oldest_age_seconds(self._state, self._clock.now_ms())
 
     @property
     def eta_seconds(self) -> float | None:
         """The scheduled time until the current pass ends, or None if unknown."""
-        progress = self.progress
-        if not progress.partitions:
+        if not self._passes:
             return None
-        return self._pass_seconds * (1 - progress.partition / progress.partitions)
+        return self._pass_seconds * (1 - scrub_plan.pass_fraction(self._passes.values()))
 
     def status(self) -> dict[str, float]:
-        counted = {name: getattr(self.progress, name) for name in ScrubProgress.__slots__}
-        return {**counted, "oldest_age_seconds": round(self.oldest_age_seconds, 1)}
+        passes = self._passes.values()
+        if not passes:
+            return asdict(self.progress)
+        partitions = self._placement().map.partition_count
+        age_seconds = scrub_plan.oldest_age_seconds(passes, self._clock.now_ms())
+        return asdict(self.progress) | {
+            "number": scrub_plan.pass_number(passes),
+            "partition": int(scrub_plan.pass_fraction(passes) * partitions),
+            "partitions": partitions,
+            "oldest_age_seconds": round(age_seconds, 1),
+            "waiting_drives": len(self._waiting & self._passes.keys()),
+        }
 
-    async def work(self) -> bool:
-        """Do one unit of work. Return True if more is due immediately."""
-        state, revision, is_stored = await self._load_state()
-        planned = scrub_plan.next_batch(state, self._clock.now_ms(), self._pass_seconds)
-        if planned.until > planned.partition:
-            planned = await self._scrub_unit(planned)
-        if planned == state and is_stored:
-            return False
-        if not await self._save_state(planned, revision):
+    async def work(self) -> None:
+        """Save the positions, and start the steps that are due. The steps outlive this call."""
+        drives = {
+            drive.drive_id: drive.node
+            for drive in self._placement().map.drives
+            if drive.state is not DriveState.OUT
+        }
+        if self._revision is None:
+            await self._load(list(drives))
+        self._passes = scrub_plan.passes_for_drives(self._passes, drives, self._clock.now_ms())
+        if not await self._save():
             log.info("another keeper is also scrubbing: using its progress")
-            return False
-        self._publish_progress(planned)
-        return True
+            await self.close()
+            return
+        ended = [self._tasks.pop(name) for name, task in list(self._tasks.items()) if task.done()]
+        for drive, node in drives.items():
+            if drive not in self._tasks:
+                self._tasks[drive] = asyncio.create_task(self._catch_up(drive, node))
+        if self._samples and None not in self._tasks:
+            self._tasks[None] = asyncio.create_task(self._decode_samples())
+        for error in [task.exception() for task in ended]:
+            if error is not None:
+                raise error
 
-    async def _load_state(self) -> tuple[ScrubRecord, int, bool]:
-        """Return the scrub's state, the revision of its key, and whether that state is stored.
+    async def close(self) -> None:
+        """Cancel the running steps. The next call of `work` resumes from the saved positions."""
+        tasks, self._tasks, self._revision = self._tasks.values(), {}, None
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
-        If no usable state is stored, a first pass begins.
-        """
-        found = await self._metastore.range(Range(keys.SCRUB))
-        revision = found.kvs[0].mod_revision if found.kvs else 0
-        count = self._partitions()
-        state: ScrubRecord | None = None
-        if found.kvs:
-            try:
-                state = decode(ScrubRecord, found.kvs[0].value)
-            except RecordError as error:
-                log.warning("the scrub's progress cannot be read, starting a new pass: %s", error)
-        is_stored = state is not None and state.partitions == count
-        if state is None or not is_stored:
-            state = scrub_plan.first_pass_state(self._clock.now_ms(), count)
-        self._publish_progress(state)
-        return state, revision, is_stored
+    # -- Stored positions --
 
-    async def _save_state(self, state: ScrubRecord, revision: int) -> bool:
-        done = await self._metastore.txn(
-            Txn((key_unchanged_condition(keys.SCRUB, revision),), (Put(keys.SCRUB, encode(state)),))
-        )
+    async def _load(self, drives: list[DriveId]) -> None:
+        """Load the stored passes, or else the position that an earlier release has stored."""
+        stored = (await self._metastore.range(Range(keys.SCRUB_PASSES))).kvs
+        self._saved = self._passes = {}
+        try:
+            if stored:
+                self._saved = self._passes = decode(ScrubRecord, stored[0].value).drives
+            elif earlier := (await self._metastore.range(Range(keys.SCRUB))).kvs:
+                shared = decode(SharedPositionRecord, earlier[0].value)
+                converted = scrub_plan.pass_from_shared_position(shared, self._pass_seconds)
+                self._passes = dict.fromkeys(drives, converted)
+        except RecordError as error:
+            log.warning("the scrub's progress cannot be read, starting a new pass: %s", error)
+        self._revision = stored[0].mod_revision if stored else 0
+
+    async def _save(self) -> bool:
+        """Store the passes if they have changed. Return False if another keeper has stored its own."""
+        assert self._revision is not None
+        passes = dict(self._passes)
+        if passes == self._saved:
+            return True
+        unchanged = key_unchanged_condition(keys.SCRUB_PASSES, self._revision)
+        put = Put(keys.SCRUB_PASSES, encode(ScrubRecord(drives=passes)))
+        done = await self._metastore.txn(Txn((unchanged,), (put,)))
+        if done.succeeded:
+            self._saved, self._revision = passes, done.revision
         return done.succeeded
 
-    def _publish_progress(self, state: ScrubRecord) -> None:
-        self._state = state
-        self.progress.number = state.number
-        self.progress.partition = state.partition
-        self.progress.partitions = state.partitions
+    # -- One drive --
 
-    # -- one unit -------------------------------------------------------------------------------
-
-    async def _scrub_unit(self, state: ScrubRecord) -> ScrubRecord:
-        """Verify up to one unit of the current batch, and return the new state."""
-        drives = await self._refresh_drives_and_rate()
-        if not drives:
-            return state
-        size_bytes = shards = 0
-        while size_bytes < UNIT_SIZE_BYTES and shards < UNIT_SHARDS:
-            position = scrub_plan.next_position(state, list(drives))
-            if position is None:
-                return scrub_plan.finish_batch(state, self._clock.now_ms())
-            node = drives[position.drive]
-            page = await node.list(position.drive, position.after, PAGE_SHARDS)
-            within = [info for info in page if scrub_plan.in_batch(state, info.shard.blob)]
-            for call in _verification_batches(within):
-                await self._verify(node, call)
-                await self._decode_sample(call, state.number)
-                state = scrub_plan.mark_verified(state, position.drive, call[-1].shard)
-                size_bytes += sum(info.length for info in call)
-                shards += len(call)
-                if size_bytes >= UNIT_SIZE_BYTES:
-                    return state
-            if len(within) < len(page) or len(page) < PAGE_SHARDS:
-                state = scrub_plan.finish_drive(state, position.drive)
-        return state
-
-    async def _refresh_drives_and_rate(self) -> dict[DriveId, NodeInterface]:
-        """Return the readable drives with their nodes, and update the scrub rate from their usage.
-
-        Return no drives while one is rebuilding its index, because its unlisted shards would count
-        as verified.
-        """
-        drives: dict[DriveId, NodeInterface] = {}
-        used_bytes = 0
-        for node in self._nodes.values():
-            for report in await node.reports():
-                if report.condition is DriveCondition.RECOVERING:
-                    return {}
-                if report.condition in READABLE:
-                    drives[report.drive] = node
-                    used_bytes += report.capacity_bytes - report.free_bytes
-        self._rate_bytes = scrub_plan.scrub_bytes_per_second(used_bytes, self._pass_seconds)
-        return drives
-
-    async def _throttle(self, size_bytes: int, began: float) -> None:
-        took = self._clock.monotonic() - began
-        await self._clock.sleep(self._pace.pause_seconds(size_bytes, took, self._rate_bytes))
-
-    async def _verify(self, node: NodeInterface, call: Sequence[ShardInfo]) -> None:
-        try:
-            if call[0].length > IN_PLACE_SIZE_BYTES_MAX:
-                await self._verify_in_steps(node, call[0])
-            else:
-                await self._verify_in_place(node, call)
-        except PeerUnavailable:
-            if len(call) > 1:
-                for info in call:
-                    await self._verify(node, [info])
+    async def _catch_up(self, drive: DriveId, node: str) -> None:
+        """Run steps on a drive until it is on schedule."""
+        # Spread the steps over the interval, so that the drives are not all busy at once.
+        await self._clock.sleep(self.every_seconds * drive[-1] / 256)
+        while (current := self._passes.get(drive)) is not None:
+            due = scrub_plan.due_fraction(current, self._clock.now_ms(), self._pass_seconds)
+            if due <= current.done:
                 return
-            await node.reports()  # raises if the node is offline, so that the unit is retried
-            log.warning("shard %s cannot be verified and is skipped", _format_shard(call[0].shard))
-            self.progress.skipped += 1
-
-    async def _verify_in_place(self, node: NodeInterface, call: Sequence[ShardInfo]) -> None:
-        began = self._clock.monotonic()
-        results = await node.stat([(info.drive, info.shard) for info in call], verify=True)
-        for info, result in zip(call, results, strict=True):
-            await self._record_result(node, info, result)
-        await self._throttle(sum(info.length for info in call), began)
-
-    async def _record_result(
-        self, node: NodeInterface, info: ShardInfo, result: ShardInfo | ShardOutcome
-    ) -> None:
-        if result is ShardOutcome.DRIVE_FAILED:
-            self.progress.skipped += 1  # repair handles failed drives
-            return
-        self.progress.shards += 1
-        self.progress.bytes += info.length
-        if not isinstance(result, ShardOutcome):
-            return
-        (held,) = await node.locate([info.shard.blob])
-        if any(one.drive == info.drive and one.shard == info.shard for one in held):
-            # The drive still lists the shard, so it was not deleted concurrently.
-            self.progress.damaged += 1
-            log.warning("the scrub found shard %s damaged", _format_shard(info.shard))
-            await node.report_damage(info.drive, info.shard)
-
-    async def _verify_in_steps(self, node: NodeInterface, info: ShardInfo) -> None:
-        """Verify a large shard a few stripes at a time, throttling between the steps."""
-        try:
-            geometry = geometry_of(blob_ref_from_envelope(decode_envelope(info.envelope)))
-        except ValueError:
-            await self._record_result(node, info, ShardOutcome.DAMAGED)
-            return
-        for first in range(0, geometry.stripes, STRIPES_PER_STEP):
-            last = min(first + STRIPES_PER_STEP, geometry.stripes)
-            began = self._clock.monotonic()
-            start = geometry.shard_offset(first)
-            length = geometry.shard_offset(last) - start
-            (body,) = await node.get([GetShardRequest(info.drive, info.shard, start, length)])
-            if isinstance(body, ShardOutcome):
-                await self._record_result(node, info, body)
+            request = ScrubRequest(current.position, due, current.began_ms, self._decode_every)
+            try:
+                result = await self._nodes[node].scrub(drive, request)
+            except PeerUnavailable as error:
+                if drive not in self._waiting:
+                    log.info("the scrub waits for drive %s: %s", drive.hex(), error)
+                self._waiting.add(drive)
                 return
-            if verified_fragments(geometry, body, first, last, info.shard) is None:
-                await self._record_result(node, info, ShardOutcome.DAMAGED)
+            self._waiting.discard(drive)
+            self._record_step(drive, current, result)
+            if result.done >= due:
                 return
-            await self._throttle(length, began)
-        # This verifies the envelope and the footer.
-        (result,) = await node.stat([(info.drive, info.shard)])
-        await self._record_result(node, info, result)
 
-    # -- decoding -------------------------------------------------------------------------------
+    def _record_step(self, drive: DriveId, current: DrivePass, result: ScrubResult) -> None:
+        progress = self.progress
+        progress.bytes += result.size_bytes
+        progress.shards += result.shards
+        progress.damaged += len(result.damaged)
+        progress.skipped += result.skipped
+        for key in result.damaged:
+            log.warning("the scrub found shard %s.%d damaged", key[:-1].hex(), key[-1])
+        self._samples += result.samples[: SAMPLES_MAX - len(self._samples)]
+        # Only the last step of a pass needs the number, which takes a look at every drive.
+        number = scrub_plan.pass_number(self._passes.values()) if result.done >= 1 else 0
+        self._passes[drive] = scrub_plan.after_step(
+            current, result, number, self._clock.now_ms(), self._pass_seconds
+        )
 
-    async def _decode_sample(self, call: Sequence[ShardInfo], number: int) -> None:
-        """Decode the blobs in this pass's sample, once each: only shard 0 triggers it."""
-        for info in call:
-            drawn = scrub_plan.is_sampled(info.shard.blob, number, self._decode_every)
-            if info.shard.index == 0 and drawn:
-                try:
-                    envelope = decode_envelope(info.envelope)
-                except ValueError:
-                    continue  # verification reports the damage
-                if not envelope.size_bytes:
-                    continue
-                try:
-                    await self._decode(envelope)
-                except PeerUnavailable as error:
-                    # This is only a sample, and a later pass can pick the blob again.
-                    log.info("blob %s was not decoded: %s", info.shard.blob.hex(), error)
+    # -- Decoding --
 
-    async def _decode(self, envelope: ShardEnvelope) -> None:
-        ref = blob_ref_from_envelope(envelope)
-        (blob,) = await locate_blobs([ref], self._nodes)
-        sources = {
-            index: RebuildSource(self._nodes[held[0].node], held[0].drive, index)
-            for index, held in blob.shards.items()
-            if held
-        }
-        outcome = DecodeResult.UNDECIDED
-        began = self._clock.monotonic()
-        md5 = expected_md5(envelope)
-        async for size_bytes, step_result in decode_and_compare(
-            ref, sources, md5, self._randomness
-        ):
-            outcome = step_result
-            await self._throttle(size_bytes, began)
-            began = self._clock.monotonic()
-        if outcome is DecodeResult.UNDECIDED:
-            return
-        self.progress.decoded += 1
-        if outcome is DecodeResult.DIFFERENT:
-            self.progress.different += 1
-            log.error(
-                "blob %s (record %r) decodes to different bytes than were stored, although its "
-                "shards pass their checksums",
-                ref.blob.hex(),
-                envelope.owner_key,
-            )
-
-
-def _verification_batches(infos: Sequence[ShardInfo]) -> list[list[ShardInfo]]:
-    """Split shards into batches for one verification call each. Large shards go alone."""
-    calls: list[list[ShardInfo]] = []
-    size_bytes = 0
-    for info in infos:
-        if not calls or size_bytes + info.length > CALL_SIZE_BYTES:
-            calls.append([])
-            size_bytes = 0
-        calls[-1].append(info)
-        size_bytes += info.length
-    return calls
-
-
-def _format_shard(shard: ShardId) -> str:
-    return f"{shard.blob.hex()}.{shard.index}"
+    async def _decode_samples(self) -> None:
+        while self._samples:
+            envelope = decode_envelope(self._samples.popleft())
+            try:
+                outcome = await check_blob(
+                    envelope, self._nodes, self._placement(), self._clock, self._randomness
+                )
+            except PeerUnavailable as error:
+                # This is only a sample, and a later pass can pick the blob again.
+                log.info("blob %s was not decoded: %s", envelope.blob.hex(), error)
+                continue
+            self.progress.decoded += outcome is not DecodeResult.UNDECIDED
+            if outcome is DecodeResult.DIFFERENT:
+                self.progress.different += 1
+                log.error(
+                    "blob %s (record %r) decodes to different bytes than were stored, although its "
+                    "shards pass their checksums",
+                    envelope.blob.hex(),
+                    envelope.owner_key,
+                )

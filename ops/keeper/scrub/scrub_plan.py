@@ -1,49 +1,52 @@
-"""Plans the scrub: due partitions, position and pace. Pure.
+"""The scrub's schedule and stored state. Pure.
 
-A pass verifies every shard on every drive, partition by partition, in about `pass_seconds`. The
-partitions that have become due form a batch. A batch is scanned drive by drive in id order, and
-within a drive in shard order.
+Each drive makes its own passes. A pass is spread evenly over `pass_seconds`, and a drive that is
+behind catches up as fast as its node allows.
 """
 
-from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import NamedTuple
+from collections.abc import Collection, Mapping
 
-import msgspec
-import xxhash
+from msgspec.structs import replace
 
 from gateway.metadata.records import Record
-from placement.hashing import partition_of
-from placement.ids import BlobId, DriveId
-from storage_node.interface import ShardId
+from placement.ids import DriveId
+from storage_node.scrub_step import ScrubPosition, ScrubResult
 
 PASS_SECONDS = 14 * 24 * 60 * 60.0
-DECODE_EVERY = 100
-"""Each pass decodes one in this many blobs, and picks a different sample."""
-BATCH_PARTITIONS_MAX = 256
-SECTORS = 64
-"""The number of partition ranges (sectors) whose last verification time is recorded."""
-RATE_FACTOR = 2.0
-"""A pass that is behind schedule runs at most this many times faster than normal."""
-RATE_MIN_BYTES = 1 << 20
-REST_SECONDS_MAX = 30.0
-_CALL_COST_BYTES = 64 << 10
-"""The fixed cost of a call, expressed in bytes."""
-_SLOWER_MAX = 20.0
-_USUAL_GROWTH = 1.02
+
+
+class DrivePass(Record, frozen=True, kw_only=True):
+    """A drive's current pass, of which the fraction `done` is finished.
+
+    `number` is the store's pass that this pass counts for. The drive's previous pass reached each
+    fraction f no earlier than `previous_began_ms + f * previous_length_ms`. Before the first pass
+    ends, `previous_began_ms` is the time when the drive was first seen.
+    """
+
+    number: int
+    began_ms: int
+    previous_began_ms: int
+    previous_length_ms: int = 0
+    done: float = 0.0
+    position: ScrubPosition = ScrubPosition()
 
 
 class ScrubRecord(Record, frozen=True, kw_only=True):
-    """The scrub's position, as stored in the metadata.
+    """The passes of all drives, stored under one key so that saving them is one write."""
 
-    The current batch is the partitions [partition, until), and is empty if nothing is due. Within
-    it, drives up to `drive` are done, and `after` encodes the current drive and its last verified
-    shard. `verified_ms` is the time each sector was last verified, or 0 for never.
+    drives: dict[DriveId, DrivePass]
+
+
+class SharedPositionRecord(Record, frozen=True, kw_only=True):
+    """The single position for all drives that earlier releases store.
+
+    The partitions below `partition` are verified in this pass. `verified_ms` divides the partitions
+    into equal ranges, and holds the time when each was last finished, or 0 for never.
     """
 
-    number: int  # the pass number, from 1
-    began_ms: int  # when the pass began
-    partitions: int  # the map's partition count
+    number: int
+    began_ms: int
+    partitions: int
     created_ms: int
     partition: int = 0
     until: int = 0
@@ -52,124 +55,76 @@ class ScrubRecord(Record, frozen=True, kw_only=True):
     verified_ms: tuple[int, ...] = ()
 
 
-class ScrubPosition(NamedTuple):
-    """The drive on which the scrub continues, and the shard after which it continues."""
+def pass_from_shared_position(shared: SharedPositionRecord, pass_seconds: float) -> DrivePass:
+    """Convert the position of an earlier release into the pass with which every drive continues.
 
-    drive: DriveId
-    after: ShardId | None
+    Segments are not ordered by partition, so they are verified from their start.
+    """
+    times = shared.verified_ms
+    previous_began_ms, length_ms = shared.created_ms, 0
+    if times and all(times):
+        length_ms = int(pass_seconds * 1000)
+        previous_began_ms = min(
+            time - length_ms * number // len(times) for number, time in enumerate(times, 1)
+        )
+    done = shared.partition / max(shared.partitions, shared.partition + 1)
+    return DrivePass(
+        number=shared.number,
+        began_ms=shared.began_ms,
+        previous_began_ms=previous_began_ms,
+        previous_length_ms=length_ms,
+        done=done,
+        position=ScrubPosition(after=int(done * (1 << 32)).to_bytes(4, "big")),
+    )
 
 
-def first_pass_state(now_ms: int, partitions: int) -> ScrubRecord:
-    """Return the state of a first pass, for a new store or a changed partition count."""
-    sectors = (0,) * min(SECTORS, partitions)
-    return ScrubRecord(
-        number=1,
+def passes_for_drives(
+    passes: Mapping[DriveId, DrivePass], drives: Collection[DriveId], now_ms: int
+) -> dict[DriveId, DrivePass]:
+    """Return a pass for each of `drives`. A new drive starts its first pass now."""
+    number = pass_number(passes.values())
+    first = DrivePass(number=number, began_ms=now_ms, previous_began_ms=now_ms)
+    kept = {drive: passes.get(drive, first) for drive in drives}
+    return {  # the clock may have been set back
+        drive: one if one.began_ms <= now_ms else replace(one, began_ms=now_ms)
+        for drive, one in kept.items()
+    }
+
+
+def due_fraction(current: DrivePass, now_ms: int, pass_seconds: float) -> float:
+    """Return the fraction of the pass that should be done by now."""
+    return min(max(now_ms - current.began_ms, 0) / 1000 / pass_seconds, 1.0)
+
+
+def after_step(
+    current: DrivePass, result: ScrubResult, store_number: int, now_ms: int, pass_seconds: float
+) -> DrivePass:
+    """Return a drive's pass after a step. After the last step, that is its next pass."""
+    if result.done < 1:
+        return replace(current, done=result.done, position=result.position)
+    return DrivePass(
+        number=store_number + 1,
         began_ms=now_ms,
-        partitions=partitions,
-        created_ms=now_ms,
-        verified_ms=sectors,
+        previous_began_ms=current.began_ms,
+        previous_length_ms=int(pass_seconds * 1000),
     )
 
 
-def next_batch(state: ScrubRecord, now_ms: int, pass_seconds: float) -> ScrubRecord:
-    """Return the state with the due partitions as its batch, unless a batch is in progress."""
-    if state.until > state.partition:
-        return state
-    began_ms = min(state.began_ms, now_ms)  # the clock may have been set back
-    elapsed = (now_ms - began_ms) / 1000 / pass_seconds
-    due = min(int(elapsed * state.partitions), state.partitions)
-    until = max(min(due, state.partition + BATCH_PARTITIONS_MAX), state.partition)
-    return msgspec.structs.replace(state, began_ms=began_ms, until=until, drive=b"", after=b"")
+def pass_number(passes: Collection[DrivePass]) -> int:
+    """Return the number of the store's pass, which ends when every drive has finished a pass."""
+    return min((one.number for one in passes), default=1)
 
 
-def next_position(state: ScrubRecord, drives: Sequence[DriveId]) -> ScrubPosition | None:
-    """Return where the batch continues, or None if all of `drives` are done."""
-    left = sorted(drive for drive in drives if drive > state.drive)
-    if not left:
-        return None
-    drive = left[0]
-    if state.after.startswith(drive):
-        return ScrubPosition(drive, ShardId(BlobId(state.after[16:32]), state.after[32]))
-    return ScrubPosition(drive, _shard_before(state.partition, state.partitions))
+def pass_fraction(passes: Collection[DrivePass]) -> float:
+    """Return the finished fraction of the store's pass, as a mean over the drives."""
+    number = pass_number(passes)
+    return sum(one.done if one.number == number else 1.0 for one in passes) / max(len(passes), 1)
 
 
-def _shard_before(partition: int, partitions: int) -> ShardId | None:
-    """Return the highest shard id before the partition, or None for the first partition."""
-    first = partition * ((1 << 128) // partitions)
-    return ShardId(BlobId((first - 1).to_bytes(16, "big")), 255) if first else None
-
-
-def in_batch(state: ScrubRecord, blob: BlobId) -> bool:
-    """Return whether the blob's partition is before the end of the current batch."""
-    return partition_of(blob, state.partitions) < state.until
-
-
-def mark_verified(state: ScrubRecord, drive: DriveId, shard: ShardId) -> ScrubRecord:
-    return msgspec.structs.replace(state, after=drive + shard.blob + bytes((shard.index,)))
-
-
-def finish_drive(state: ScrubRecord, drive: DriveId) -> ScrubRecord:
-    return msgspec.structs.replace(state, drive=drive, after=b"")
-
-
-def finish_batch(state: ScrubRecord, now_ms: int) -> ScrubRecord:
-    """Return the state after the current batch. After the last batch, the next pass begins."""
-    sectors = len(state.verified_ms)
-    first = state.partition * sectors // state.partitions
-    end = state.until * sectors // state.partitions
-    times = (
-        *state.verified_ms[:first],
-        *((now_ms,) * (end - first)),
-        *state.verified_ms[end:],
+def oldest_age_seconds(passes: Collection[DrivePass], now_ms: int) -> float:
+    """Return an upper bound for the time since the least recently verified data was verified."""
+    oldest_ms = min(
+        (one.previous_began_ms + one.done * one.previous_length_ms for one in passes),
+        default=now_ms,
     )
-    whole = state.until >= state.partitions
-    return msgspec.structs.replace(
-        state,
-        number=state.number + whole,
-        began_ms=now_ms if whole else state.began_ms,
-        partition=0 if whole else state.until,
-        until=0 if whole else state.until,
-        drive=b"",
-        after=b"",
-        verified_ms=times,
-    )
-
-
-def oldest_age_seconds(state: ScrubRecord, now_ms: int) -> float:
-    """Return the time since the least recently verified sector was verified.
-
-    A sector that was never verified counts from the start of the first pass.
-    """
-    oldest = min((time or state.created_ms for time in state.verified_ms), default=now_ms)
-    return max(now_ms - oldest, 0) / 1000
-
-
-def is_sampled(blob: bytes, number: int, every: int) -> bool:
-    """Return whether the blob is in the 1-in-`every` sample that pass `number` decodes."""
-    return xxhash.xxh3_64_intdigest(blob, seed=number) % every == 0
-
-
-@dataclass(slots=True)
-class ScrubThrottle:
-    """Computes how long the scrub pauses after each call.
-
-    The longer of two pauses applies: one spreads the pass over its duration, and the other yields
-    to clients when a call took longer than usual. `usual` is the lowest recent cost, in seconds per
-    byte.
-    """
-
-    usual: float = 0.0
-
-    def pause_seconds(self, size_bytes: int, took_seconds: float, rate_bytes: float) -> float:
-        """Return the pause after a call. `scrub_bytes_per_second` is the limit in bytes per second."""
-        cost = took_seconds / (size_bytes + _CALL_COST_BYTES)
-        self.usual = min(cost, self.usual * _USUAL_GROWTH) if self.usual else cost
-        slower = cost / self.usual if self.usual else 1.0
-        yielding = took_seconds * min(max(slower - 1.0, 0.5), _SLOWER_MAX)
-        spread = size_bytes / rate_bytes - took_seconds
-        return min(max(yielding, spread), REST_SECONDS_MAX)
-
-
-def scrub_bytes_per_second(used_bytes: int, pass_seconds: float) -> float:
-    """Return the scrub's rate limit in bytes per second, for drives that hold `used_bytes`."""
-    return max(RATE_FACTOR * used_bytes / pass_seconds, RATE_MIN_BYTES)
+    return max(now_ms - oldest_ms, 0) / 1000

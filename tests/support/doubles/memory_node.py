@@ -27,6 +27,7 @@ from storage_node.interface import (
     StagedShard,
     Superseded,
 )
+from storage_node.scrub_step import ScrubRequest, ScrubResult
 
 
 @dataclass
@@ -266,6 +267,10 @@ class MemoryNode:
             for shard, (body, envelope) in found
             if (shard.blob, shard.index) > start
         )[:limit]
+
+    async def scrub(self, drive: DriveId, request: ScrubRequest) -> ScrubResult:
+        self._called("scrub")
+        return ScrubResult(request.position, request.until)
 
     async def report_damage(self, drive: DriveId, shard: ShardId) -> None:
         self._called("report_damage")

@@ -1,10 +1,10 @@
-"""The scrub job, tested on in-memory nodes."""
+"""The scrub job, tested in virtual time on in-memory nodes."""
 
 import asyncio
 import hashlib
 import random
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 
 import msgspec
 import pytest
@@ -14,85 +14,102 @@ from gateway.metadata.records import BlobRef, ObjectRecord, encode
 from ops.cli.admin.status import scrub_line
 from ops.config.environment import SCRUB_PASS_SECONDS
 from ops.keeper.job_status import ScrubStatus
+from ops.keeper.runner import Job, Keeper
 from ops.keeper.scrub.scrub import Scrub, scrub_pass_seconds
+from ops.keeper.scrub.scrub_plan import PASS_SECONDS, SharedPositionRecord
+from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.codec import checksum_bytes, codec_for
 from placement.errors import PeerUnavailable
-from placement.ids import BlobId, DriveId
-from placement.metastore.interface import Put, Txn
+from placement.hashing import Placement
+from placement.ids import BlobId, DriveId, Epoch, Slot
+from placement.metastore.interface import Put, Range, Txn
 from placement.metastore.memory import MemoryMetastore
-from placement.runtime.clock import SystemRandomness
+from placement.runtime.supervised_tasks import cancel_and_wait
+from placement.schemes import Scheme
+from storage_node.drive.shard_verification import reader_of
+from storage_node.formats.segment_record import shard_key
 from storage_node.formats.shard import (
     ShardEnvelope,
     decode_envelope,
     encode_envelope,
     is_shard_intact,
 )
-from storage_node.interface import (
-    DriveCondition,
-    DriveReport,
-    PutShardRequest,
-    ShardId,
-    ShardInfo,
-    ShardOutcome,
-)
-from tests.support.doubles.manual_clock import ManualClock
+from storage_node.interface import NodeTooOld, PutShardRequest, ShardId
+from storage_node.scrub_step import ScrubPosition, ScrubRequest, ScrubResult
+from tests.sim.loop import Process, VirtualLoop
 from tests.support.doubles.memory_node import MemoryNode
 
-DRIVES = [DriveId(bytes([n]) * 16) for n in range(1, 7)]
+DRIVES = [DriveId(bytes([n * 40]) * 16) for n in range(1, 7)]
 STRIPE = 4096
-PARTITIONS = 64
-
-
-def _cut(body: bytes, offset: int, length: int) -> bytes:
-    return body[offset : offset + length]
 
 
 class VerifyingNode(MemoryNode):
-    """A node that verifies checksums like a real one, but fails for the `stubborn` shards."""
+    """A node that scrubs its shards in key order. `errors` and `step_seconds` are by drive."""
 
-    stubborn: frozenset[ShardId] = frozenset()
-    condition = DriveCondition.UP
-    """The condition that the node reports for its first drive."""
+    def __init__(self, drives: Sequence[DriveId]) -> None:
+        super().__init__(drives)
+        self.errors: dict[DriveId, Exception] = {}
+        self.step_seconds: dict[DriveId, float] = {}
+        self.verified: Counter[ShardId] = Counter()
+        self.reached: dict[DriveId, float] = {}
 
-    async def reports(self) -> tuple[DriveReport, ...]:
-        first, *others = await super().reports()
-        return (msgspec.structs.replace(first, condition=self.condition), *others)
-
-    async def stat(
-        self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
-    ) -> tuple[ShardInfo | ShardOutcome, ...]:
-        if any(shard in self.stubborn for _, shard in shards):
-            raise PeerUnavailable("the node refused STAT")
-        results = []
-        for info in await super().stat(shards, verify=verify):
-            if isinstance(info, ShardInfo):
-                body, envelope = self.drives[info.drive].shards[info.shard]
-                described = decode_envelope(envelope)
-                if not is_shard_intact(described, len(body), partial(_cut, body)):
-                    info = ShardOutcome.DAMAGED
-            results.append(info)
-        return tuple(results)
+    async def scrub(self, drive: DriveId, request: ScrubRequest) -> ScrubResult:
+        self._called("scrub")
+        if drive in self.errors:
+            raise self.errors[drive]
+        await asyncio.sleep(self.step_seconds.get(drive, 0))
+        self.reached[drive] = request.until
+        result = ScrubResult(request.position, request.until)
+        shards = {shard_key(shard.blob, shard.index): shard for shard in self.drives[drive].shards}
+        for key, shard in sorted(shards.items()):
+            if key <= request.position.after or key[0] / 256 >= request.until:
+                continue
+            body, envelope = self.drives[drive].shards[shard]
+            self.verified[shard] += 1
+            result.position = ScrubPosition(after=key)
+            result.shards += 1
+            result.size_bytes += len(body)
+            if not is_shard_intact(decode_envelope(envelope), len(body), reader_of(body)):
+                result.damaged.append(key)
+            elif shard.index == 0:
+                result.samples.append(envelope)
+        return result
 
 
 class Store:
-    """Six drives with forty blobs, and a scrub whose pass takes 100 seconds."""
+    """Drives in memory, and a keeper that runs only the scrub."""
 
-    def __init__(self, *, decode_every: int = 1) -> None:
-        self.clock = ManualClock()
+    def __init__(self, loop: VirtualLoop, drives: Sequence[DriveId]) -> None:
+        self.clock = Process(1, "keeper", loop)
         self.metastore = MemoryMetastore(self.clock)
-        self.node = VerifyingNode(DRIVES)
-        self.decode_every = decode_every
-        self.scrub = self.another()
+        self.node = VerifyingNode(drives)
+        self.set_drives(drives)
+        self._keepers: list[tuple[Scrub, asyncio.Task[None]]] = []
 
-    def another(self) -> Scrub:
-        return Scrub(
-            self.metastore,
-            {"local": self.node},
-            lambda: PARTITIONS,
-            self.clock,
-            SystemRandomness(),
-            decode_every=self.decode_every,
-        )
+    def set_drives(self, drives: Sequence[DriveId], out: DriveId | None = None) -> None:
+        states = {out: DriveState.OUT}
+        entries = [
+            MapDrive(Slot(n), d, "local", "host", "zone", state=states.get(d, DriveState.UP))
+            for n, d in enumerate(drives)
+        ]
+        self._placement = Placement(ClusterMap(Epoch(1), tuple(entries), Scheme(4, 2)))
+
+    def start_keeper(self) -> Scrub:
+        nodes = {"local": self.node}
+        self.scrub = Scrub(self.metastore, nodes, lambda: self._placement, self.clock, self.clock)
+        keeper = Keeper([Job("scrub", self.scrub.work, self.scrub.every_seconds)], self.clock)
+        self._keepers.append((self.scrub, asyncio.create_task(keeper.run())))
+        return self.scrub
+
+    async def stop_keepers(self) -> None:
+        while self._keepers:
+            scrub, task = self._keepers.pop()
+            await cancel_and_wait(task)
+            await scrub.close()
+
+    @property
+    def status(self) -> ScrubStatus:
+        return msgspec.convert(self.scrub.status(), ScrubStatus)
 
     async def store(self, number: int, *, encrypted: bool = False, etag: bytes = b"") -> BlobRef:
         chance = random.Random(number)
@@ -133,18 +150,15 @@ class Store:
         changed = checksum_bytes(piece) + piece + body[8 + size :]
         self.node.drives[drive].shards[shard] = (changed, envelope)
 
-    async def one_pass(self) -> None:
-        number = self.scrub.progress.number or 1
-        for _ in range(1_000):
-            if not await self.scrub.work():
-                self.clock.now += 10
-            if self.scrub.progress.number > number:
-                return
-        raise AssertionError("no pass ends")
-
     @property
     def shards(self) -> int:
         return sum(len(drive.shards) for drive in self.node.drives.values())
+
+    @property
+    def verified_counts(self) -> set[int]:
+        """The distinct numbers of times that the stored shards were verified."""
+        drives = self.node.drives.values()
+        return {self.node.verified[shard] for drive in drives for shard in drive.shards}
 
 
 @pytest.fixture(autouse=True)
@@ -152,58 +166,75 @@ def _quick_pass(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(SCRUB_PASS_SECONDS, "100")
 
 
-def run(scenario: Callable[[Store, list[BlobRef]], Awaitable[None]]) -> None:
+def run(
+    scenario: Callable[[Store, list[BlobRef]], Awaitable[None]],
+    drives: Sequence[DriveId] = DRIVES,
+) -> None:
+    """Run a scenario on forty blobs. Its keeper starts when the scenario first waits."""
+    loop = VirtualLoop()
+
     async def main() -> None:
-        store = Store()
-        await scenario(store, [await store.store(number) for number in range(40)])
+        store = Store(loop, drives)
+        refs = [await store.store(number) for number in range(40)]
+        store.start_keeper()
+        try:
+            await scenario(store, refs)
+        finally:
+            await store.stop_keepers()
 
-    asyncio.run(main())
+    try:
+        loop.run_until_complete(main())
+    finally:
+        loop.close()
 
 
-def test_pass_verifies_every_shard_once_and_decodes_every_sampled_blob() -> None:
+def test_pass_is_spread_over_its_duration_and_resumed_by_another_keeper() -> None:
     async def scenario(store: Store, refs: list[BlobRef]) -> None:
-        await store.one_pass()
-        progress = store.scrub.progress
-        assert progress.shards == store.shards
-        assert progress.bytes == sum(
-            len(body) for drive in store.node.drives.values() for body, _ in drive.shards.values()
-        )
-        assert progress.decoded == len(refs)
-        assert (progress.damaged, progress.different, progress.skipped) == (0, 0, 0)
-        assert store.node.reported == []
-        assert 100 <= store.clock.now - 1_000 < 200
+        await asyncio.sleep(50)
+        assert 0.3 < store.status.shards / store.shards < 0.7
+        await store.stop_keepers()
+        first = store.status
+        store.start_keeper()
+        await asyncio.sleep(54)
+        assert min(store.verified_counts) == 1
+        assert store.node.verified.total() < 1.1 * store.shards
+        await asyncio.sleep(1)
+        status = store.status
+        assert first.shards + status.shards == store.node.verified.total()
+        assert (status.damaged, status.different, status.skipped) == (0, 0, 0)
 
     run(scenario)
 
 
 def test_status_reports_scrub_progress() -> None:
-    async def scenario(store: Store, _: list[BlobRef]) -> None:
-        await store.scrub.work()
-        store.clock.now += 86_400 * 2
-        assert scrub_line(msgspec.convert(store.scrub.status(), ScrubStatus)) == (
+    async def scenario(store: Store, refs: list[BlobRef]) -> None:
+        await asyncio.sleep(0.1)
+        assert scrub_line(store.status) == (
             "scrub: pass 1 at 0%, 0 shards verified, 0 damaged, 0 of 0 decoded blobs differ,"
-            " oldest check 2.0 days ago"
+            " oldest check 0.0 days ago"
         )
-        await store.one_pass()
-        status = store.scrub.status()
-        assert status["oldest_age_seconds"] < 86_400
-        assert scrub_line(msgspec.convert(status, ScrubStatus)).startswith(
-            f"scrub: pass 2 at 0%, {store.shards} shards verified"
+        await asyncio.sleep(104.1)
+        assert store.verified_counts == {1}
+        assert scrub_line(store.status).startswith(
+            f"scrub: pass 2 at 0%, {store.shards} shards verified, 0 damaged, 0 of {len(refs)} dec"
         )
+        drives = store.node.drives.values()
+        assert store.status.bytes == sum(len(b) for d in drives for b, _ in d.shards.values())
+        for _ in range(30):
+            await asyncio.sleep(7)
+            assert 100 <= store.status.oldest_age_seconds < 110
 
     run(scenario)
 
 
-def test_only_corrupt_shards_are_reported_to_their_node() -> None:
+def test_damaged_shards_are_counted() -> None:
     async def scenario(store: Store, refs: list[BlobRef]) -> None:
-        decayed = [store.where(refs[n], index) for n, index in ((3, 4), (2, 0), (11, 5))]
-        for drive, shard in decayed:
+        for number, index in ((3, 4), (2, 0), (11, 5)):
+            drive, shard = store.where(refs[number], index)
             store.node.drives[drive].flip(shard, 100)
-        await store.one_pass()
-        assert set(store.node.reported) == set(decayed)
-        assert store.scrub.progress.damaged == 3
-        # a damaged shard does not prove that the blob is wrong
-        assert store.scrub.progress.different == 0
+        await asyncio.sleep(104)
+        assert store.status.damaged == 3
+        assert store.status.different == 0  # a damaged shard does not prove that the blob is wrong
 
     run(scenario)
 
@@ -213,14 +244,12 @@ def test_blob_with_intact_shards_that_decodes_incorrectly_is_counted(
     number: int, encrypted: bool
 ) -> None:
     async def scenario(store: Store, _: list[BlobRef]) -> None:
-        ref = await store.store(number, encrypted=encrypted)
-        for _round in range(30):  # until the sample includes the chosen shards
-            store.falsify(ref, 0)
-            await store.one_pass()
-            if store.scrub.progress.different:
+        store.falsify(await store.store(number, encrypted=encrypted), 0)
+        for _round in range(30):  # until the chosen shards include the false one
+            await asyncio.sleep(100)
+            if store.status.different:
                 break
-        assert store.scrub.progress.different == 1
-        assert store.scrub.progress.damaged == 0
+        assert (store.status.different, store.status.damaged) == (1, 0)
 
     run(scenario)
 
@@ -228,77 +257,108 @@ def test_blob_with_intact_shards_that_decodes_incorrectly_is_counted(
 def test_encrypted_data_is_not_compared_with_the_plaintext_etag() -> None:
     async def scenario(store: Store, refs: list[BlobRef]) -> None:
         await store.store(41, encrypted=True, etag=bytes(16))
-        await store.one_pass()
-        assert store.scrub.progress.different == 0
-        assert store.scrub.progress.decoded == len(refs) + 1
+        await asyncio.sleep(104.2)
+        assert (store.status.different, store.status.decoded) == (0, len(refs) + 1)
 
     run(scenario)
 
 
-def test_another_keeper_resumes_the_scrub_and_two_keepers_do_not_conflict() -> None:
+def test_two_keepers_that_both_scrub_miss_nothing() -> None:
     async def scenario(store: Store, _: list[BlobRef]) -> None:
-        while store.scrub.progress.partition < PARTITIONS // 2:
-            if not await store.scrub.work():
-                store.clock.now += 5
-        first, second = store.scrub, store.another()
-        await second.work()
-        assert second.progress.partition >= first.progress.partition
-        assert second.progress.shards < store.shards
-        store.clock.now += 5
-        states = await asyncio.gather(first.work(), second.work())
-        assert states.count(True) <= 1
-        store.scrub = second
-        await store.one_pass()
-        assert store.shards <= first.progress.shards + second.progress.shards < store.shards * 2
+        await asyncio.sleep(30)
+        store.start_keeper()
+        await asyncio.sleep(100)
+        assert min(store.verified_counts) >= 1
+        assert store.status.number == 2
 
     run(scenario)
 
 
-def test_unverifiable_shard_does_not_block_the_scrub() -> None:
-    async def scenario(store: Store, refs: list[BlobRef]) -> None:
-        _, shard = store.where(refs[7], 1)
-        store.node.stubborn = frozenset({shard})
-        await store.one_pass()
-        assert store.scrub.progress.skipped == 1
-        assert store.scrub.progress.shards == store.shards - 1
-
-    run(scenario)
-
-
-def test_scrub_waits_for_an_offline_node() -> None:
+@pytest.mark.parametrize("error", [PeerUnavailable("offline"), NodeTooOld("unknown verb")])
+def test_drive_that_cannot_be_scrubbed_is_reported_and_holds_up_no_other(error: Exception) -> None:
     async def scenario(store: Store, _: list[BlobRef]) -> None:
-        await store.scrub.work()
-        store.clock.now += 30
-        store.node.down = True
-        with pytest.raises(PeerUnavailable):
-            await store.scrub.work()
-        store.node.down = False
-        await store.one_pass()
-        assert store.scrub.progress.shards == store.shards
+        store.node.errors[DRIVES[0]] = error
+        store.node.step_seconds[DRIVES[1]] = 10_000
+        await asyncio.sleep(320)
+        for drive in DRIVES[2:]:
+            assert min(store.node.verified[s] for s in store.node.drives[drive].shards) == 3
+        assert (store.status.number, store.status.oldest_age_seconds) == (1, 320)
+        assert scrub_line(store.status).endswith("not upgraded): 1")
+        store.node.errors.clear()
+        store.set_drives(DRIVES, out=DRIVES[1])
+        await asyncio.sleep(10)
+        assert all(store.node.verified[s] for s in store.node.drives[DRIVES[0]].shards)
+        assert (store.status.number, store.status.waiting_drives) == (2, 0)
+        await asyncio.sleep(105)
+        assert store.status.oldest_age_seconds < 115
 
     run(scenario)
 
 
-def test_large_shards_are_verified_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ops.keeper.scrub.scrub.IN_PLACE_SIZE_BYTES_MAX", 100)
-    monkeypatch.setattr("ops.keeper.scrub.scrub.CALL_SIZE_BYTES", 100)
-
-    async def scenario(store: Store, refs: list[BlobRef]) -> None:
-        drive, shard = store.where(refs[3], 2)
-        store.node.drives[drive].flip(shard, 5_000)
-        await store.one_pass()
-        assert store.node.reported.count((drive, shard)) >= 1
-        assert store.scrub.progress.damaged == 1
-        assert store.scrub.progress.shards == store.shards
-
-    run(scenario)
-
-
-def test_scrub_restarts_if_its_progress_is_unreadable_or_for_other_partitions() -> None:
+def test_new_drive_joins_the_current_pass() -> None:
     async def scenario(store: Store, _: list[BlobRef]) -> None:
-        await store.metastore.txn(Txn((), (Put(keys.SCRUB, b"\xff??"),)))
-        await store.one_pass()
-        assert store.scrub.progress.shards == store.shards
+        store.set_drives(DRIVES[1:])
+        await asyncio.sleep(150)
+        store.set_drives(DRIVES)
+        await asyncio.sleep(20)
+        assert store.status.number == 2
+        assert store.node.reached[DRIVES[0]] < 0.25 < 0.6 < store.node.reached[DRIVES[1]]
+
+    run(scenario)
+
+
+def test_thousand_drives_cost_few_calls_and_a_restart_repeats_less_than_a_minute(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.delenv(SCRUB_PASS_SECONDS)
+    drives = [*DRIVES, *(DriveId(random.Random(n).randbytes(16)) for n in range(994))]
+
+    async def scenario(store: Store, _: list[BlobRef]) -> None:
+        await asyncio.sleep(99)
+        await store.stop_keepers()
+        assert store.node.calls.count("scrub") <= 5 * len(drives)
+        (stored,) = (await store.metastore.range(Range(keys.SCRUB, keys.SCRUB + b"\xff"))).kvs
+        assert stored.version <= 5
+        assert len(stored.value) < 100 * len(drives)
+        store.start_keeper()
+        await asyncio.sleep(0.001)
+        assert store.scrub.eta_seconds is not None
+        assert 99 - 60 < PASS_SECONDS - store.scrub.eta_seconds < 99
+
+    run(scenario, drives)
+
+
+def test_scrub_continues_from_the_position_of_an_earlier_release() -> None:
+    async def scenario(store: Store, _: list[BlobRef]) -> None:
+        await store.stop_keepers()
+        now_ms = store.clock.now_ms()
+        times = (now_ms - 25_000, now_ms, now_ms - 75_000, now_ms - 50_000)
+        shared = SharedPositionRecord(
+            number=7, began_ms=now_ms - 50_000, partitions=64, created_ms=0, partition=32,
+            verified_ms=times,
+        )  # fmt: skip
+        await store.metastore.txn(Txn((), (Put(keys.SCRUB, encode(shared)),)))
+        store.start_keeper()
+        await asyncio.sleep(0.1)
+        assert scrub_line(store.status).startswith("scrub: pass 7 at 50%")
+        assert store.status.oldest_age_seconds == pytest.approx(100, abs=1)
+        await asyncio.sleep(56)
+        assert store.status.number == 8
+        for drive in store.node.drives.values():
+            assert all(store.node.verified[s] for s in drive.shards if s.blob[0] >= 128)
+        assert store.node.verified.total() < 0.7 * store.shards
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("key", [keys.SCRUB, keys.SCRUB_PASSES])
+def test_scrub_restarts_if_its_progress_is_unreadable(key: bytes) -> None:
+    async def scenario(store: Store, _: list[BlobRef]) -> None:
+        await store.stop_keepers()
+        await store.metastore.txn(Txn((), (Put(key, b"\xff??"),)))
+        store.start_keeper()
+        await asyncio.sleep(104)
+        assert store.verified_counts == {1}
 
     run(scenario)
 
@@ -312,22 +372,3 @@ def test_the_length_of_a_pass_comes_from_the_environment(
 ) -> None:
     monkeypatch.setenv(SCRUB_PASS_SECONDS, value)
     assert scrub_pass_seconds() == seconds
-
-
-def test_shards_not_yet_indexed_by_a_drive_do_not_count_as_verified() -> None:
-    async def main() -> None:
-        store = Store()
-        for number in range(8):
-            await store.store(number)
-        store.node.condition = DriveCondition.RECOVERING
-        for _ in range(50):
-            if not await store.scrub.work():
-                store.clock.now += 10
-        assert (store.scrub.progress.number, store.scrub.progress.partition) == (1, 0)
-        store.node.condition = DriveCondition.UP
-        await store.one_pass()
-        assert store.scrub.progress.shards == sum(
-            len(drive.shards) for drive in store.node.drives.values()
-        )
-
-    asyncio.run(main())
