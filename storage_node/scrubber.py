@@ -6,8 +6,8 @@ concurrent delete or compaction never looks like damage.
 """
 
 import asyncio
-import os
 from bisect import bisect_left
+from collections import deque
 from itertools import pairwise
 from operator import attrgetter
 
@@ -20,8 +20,10 @@ from storage_node.drive.segments import segment_path
 from storage_node.drive.shard_verification import (
     VerifiedRecord,
     envelope_of_file,
+    read_range,
     reader_of,
     verify_records,
+    verify_whole_file,
 )
 from storage_node.formats.segment_record import (
     RECORD_SIZE_BYTES_MAX,
@@ -51,6 +53,8 @@ INDEX_PAGE_SHARDS = 256
 SAMPLES_SIZE_BYTES_MAX = 64 << 10
 SEGMENTS_WEIGHT_MAX = 0.95
 """The largest fraction of a pass that the segments get. The walk of the index needs time too."""
+
+_IndexRow = tuple[bytes, IndexEntry]
 
 
 class DriveScrubber:
@@ -206,21 +210,66 @@ class DriveScrubber:
             if any(a >= b for a, b in pairwise([after, *(key for key, _ in rows)])):
                 raise IndexDamaged("its keys are out of order")
             await self._budget.pause(drive.id, self._now() - began)
-            try:
-                for key, data in rows:
-                    if self._fraction_at(self._segment_bytes, key) >= until:
-                        break
-                    if self._must_stop() or not await self._scrub_entry(key, decode_entry(data)):
-                        self._update_done(self._segment_bytes, after)
-                        return
-                    after = key
-                else:
-                    if len(rows) == INDEX_PAGE_SHARDS:
-                        continue
-            finally:
-                self._update_position(after=after)
-            result.done = until
-            return
+            count = bisect_left(
+                rows, until, key=lambda row: self._fraction_at(self._segment_bytes, row[0])
+            )
+            due = deque([(key, decode_entry(data)) for key, data in rows[:count]])
+            while due:
+                if self._must_stop() or not await self._scrub_batch(self._take_batch(due)):
+                    self._update_done(self._segment_bytes, result.position.after)
+                    return
+            if count < INDEX_PAGE_SHARDS:
+                result.done = until
+                return
+
+    def _take_batch(self, due: deque[_IndexRow]) -> list[_IndexRow]:
+        """Remove as many entries as one turn may read. While clients use the drive, that is one file."""
+        batch: list[_IndexRow] = []
+        room_bytes = self._budget.step_bytes(self._drive.id)
+        while due:
+            _, entry = due[0]
+            room_bytes -= 0 if entry.segment else ACCESS_BYTES + entry.length
+            if batch and room_bytes < 0:
+                break
+            batch.append(due.popleft())
+        return batch
+
+    async def _scrub_batch(self, batch: list[_IndexRow]) -> bool:
+        """Verify consecutive entries of the index. Return False if the step ends first."""
+        envelopes = await self._verify_ordinary_files(batch)
+        for key, entry in batch:
+            if key in envelopes:
+                self._count(key, entry.length, envelopes[key])
+            elif self._drive.health.has_failed or not await self._scrub_entry(key, entry):
+                return False
+            self._update_position(after=key)
+        return True
+
+    async def _verify_ordinary_files(self, batch: list[_IndexRow]) -> dict[bytes, bytes]:
+        """Verify the shard files that fit into one read. Return the envelopes of the intact ones."""
+        drive = self._drive
+        rows = [
+            (key, entry)
+            for key, entry in batch
+            if not entry.segment and entry.length + entry.envelope_length <= READ_SIZE_BYTES
+        ]
+        if not rows:
+            return {}
+
+        def verify() -> dict[bytes, bytes]:
+            envelopes = {}
+            for key, entry in rows:
+                try:
+                    envelope = verify_whole_file(drive, parse_shard_key(key), entry)
+                except OSError:
+                    break  # `_scrub_file` reads the file again and handles the error
+                if envelope is not None:
+                    envelopes[key] = envelope
+            return envelopes
+
+        accesses = sum([1 + entry.length // ACCESS_BYTES for _, entry in rows])
+        async with self._budget.turn(drive.id, accesses=accesses):
+            return await drive.calls("a read", verify)
 
     async def _scrub_entry(self, key: bytes, entry: IndexEntry) -> bool:
         """Verify a shard unless its segment was verified. Return False if that is unfinished."""
@@ -243,19 +292,14 @@ class DriveScrubber:
         return not any(entry.segment == segment and entry.offset >= at for segment, at in gaps)
 
     async def _scrub_file(self, key: bytes, entry: IndexEntry) -> bool:
-        """Verify a shard file. Return False if the step ends first."""
+        """Verify a large or suspect shard file. Return False if the step ends first."""
         drive, shard = self._drive, parse_shard_key(key)
         path = drive.reader.path_of(shard, entry)
-        size_bytes = entry.length + entry.envelope_length + FOOTER_SIZE_BYTES
-        start = 0 if size_bytes <= READ_SIZE_BYTES else entry.length
-        data = await self._read(path, start, size_bytes - start) or b""
-        envelope = envelope_of_file(data[entry.length - start :], shard, entry)
-        if envelope is None:
-            is_intact: bool | None = False
-        elif start:
-            is_intact = await self._verify_in_parts(key, path, envelope, entry.length)
-        else:
-            is_intact = is_shard_intact(decode_envelope(envelope), entry.length, reader_of(data))
+        tail = await self._read(path, entry.length, entry.envelope_length + FOOTER_SIZE_BYTES)
+        envelope = envelope_of_file(tail or b"", shard, entry)
+        is_intact = envelope is not None and await self._verify_in_parts(
+            key, path, envelope, entry.length
+        )
         if is_intact is None:
             return False
         if not is_intact:
@@ -269,7 +313,7 @@ class DriveScrubber:
     async def _verify_in_parts(
         self, key: bytes, path: str, envelope: bytes, length: int
     ) -> bool | None:
-        """Return whether a large shard is intact, or None if the step ends first."""
+        """Return whether a shard's body is intact, or None if the step ends first."""
         position, described = self._result.position, decode_envelope(envelope)
         if not has_valid_geometry(described, length):
             return False
@@ -291,18 +335,10 @@ class DriveScrubber:
 
     async def _read(self, path: str, offset: int, length: int) -> bytes | None:
         """Read a byte range in the drive's next turn, or return None if it is not all readable."""
-        drive, files = self._drive, self._drive.files
-
-        def read() -> bytes:
-            fd = files.open(path, os.O_RDONLY)
-            try:
-                return files.pread(fd, length, offset)
-            finally:
-                files.close(fd)
-
+        drive = self._drive
         try:
             async with self._budget.turn(drive.id, accesses=1 + length // ACCESS_BYTES):
-                data = await drive.calls("a read", read)
+                data = await drive.calls("a read", lambda: read_range(drive, path, offset, length))
         except FileNotFoundError:
             await drive.probe.verify_in_thread()
             return None

@@ -59,6 +59,28 @@ def verify_shard(drive: Drive, shard: ShardId, entry: IndexEntry) -> bool:
         files.close(fd)
 
 
+def verify_whole_file(drive: Drive, shard: ShardId, entry: IndexEntry) -> bytes | None:
+    """Verify a shard file with a single read. Return its envelope, or None if it is damaged.
+
+    Runs in a worker thread. Raises OSError.
+    """
+    size_bytes = entry.length + entry.envelope_length + FOOTER_SIZE_BYTES
+    data = read_range(drive, drive.reader.path_of(shard, entry), 0, size_bytes)
+    envelope = envelope_of_file(data[entry.length :], shard, entry)
+    if envelope is None or not _is_body_intact(envelope, memoryview(data)[: entry.length]):
+        return None
+    return envelope
+
+
+def read_range(drive: Drive, path: str, offset: int, length: int) -> bytes:
+    """Open a file and read a byte range. Runs in a worker thread. Raises OSError."""
+    fd = drive.files.open(path, os.O_RDONLY)
+    try:
+        return drive.files.pread(fd, length, offset)
+    finally:
+        drive.files.close(fd)
+
+
 def verify_records(
     data: bytes, at: int, segment: int, offset: int, limit: int
 ) -> list[VerifiedRecord]:

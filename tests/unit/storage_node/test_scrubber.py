@@ -155,6 +155,7 @@ def test_step_that_runs_out_of_time_is_resumed_inside_a_segment_or_a_large_shard
     async def scenario(filled: FilledDrive) -> None:
         filled.flip(filled.large, 20 * STRIPE_BYTES + 20 * 8 + 9)  # in the last stripe
         position, steps = ScrubPosition(), list[ScrubResult]()
+        monkeypatch.setattr(filled.node.budget, "step_bytes", lambda _: READ_BYTES)
         monkeypatch.setattr(DriveScrubber, "_must_stop", lambda _: bool(filled.reads))
         while not steps or steps[-1].done < 1:
             filled.reads.clear()
