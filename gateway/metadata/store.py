@@ -24,6 +24,7 @@ from gateway.metadata.objects.commits import Commits
 from gateway.metadata.objects.long_reads import LongReads
 from gateway.metadata.objects.object_changes import ObjectChanges
 from gateway.metadata.objects.renames import Renames
+from gateway.metadata.objects.version_deletes import VersionDeletes
 from gateway.metadata.objects.version_store import VersionStore
 from gateway.metadata.records import BucketRecord
 from gateway.metadata.sealing import SealingKey
@@ -154,6 +155,9 @@ class Metadata:
         )
         self.versions = VersionStore(
             self.buckets, self.transactions, self.commits.versions, self.snapshot, self.now_ms
+        )
+        self.version_deletes = VersionDeletes(
+            metastore, self.transactions, self.buckets, self.commits.versions, clock
         )
         self.renames = Renames(
             metastore,

@@ -3,12 +3,15 @@
 `python tests/bench/listing.py [--keys N] [--shape NAME] [--json]`. Records are written straight into
 etcd, and listed by the gateway's metadata layer. A cold gateway has never read the bucket. A warm
 gateway has made the same request before.
+
+The last rows delete 1,000 versions of one key, one by one and in batches as DeleteObjects does.
 """
 
 import argparse
 import asyncio
 import json
 import sys
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
@@ -21,17 +24,19 @@ from gateway.domain.listing import ListingQuery, list_keys
 from gateway.domain.version_listing import VersionQuery, list_versions
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
+from gateway.metadata.objects.version_deletes import VersionDelete
 from gateway.metadata.records import encode
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
-from placement.metastore.etcd import EtcdOptions, open_etcd
+from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import SystemClock, SystemRandomness
-from tests.support.doubles.metadata_doubles import OWNER, Rig
+from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 from tests.support.etcd_process import EtcdCluster
 from tests.support.key_shapes import FOLDERS, SHAPES, make_keys
 
 SMALL_BUCKET_KEYS = 10_000
+VERSIONS = 1000
 KEYS_PER_TXN = 64 * 64
 Row = dict[str, object]
 Listing = Callable[[Metadata, BucketEntry], Awaitable[int]]
@@ -137,6 +142,31 @@ async def _listings(cluster: EtcdCluster, shape: str, count: int) -> list[Row]:
     return rows
 
 
+async def _delete_versions(cluster: EtcdCluster, per_call: int) -> Row:
+    rig = Rig(per_call)
+    async with _gateway(cluster) as metadata:
+        store = metadata.metastore
+        assert isinstance(store, EtcdMetastore)
+        entry = await _create_bucket(metadata, f"versions-{per_call}")
+        deletes: list[VersionDelete] = []
+        for record in [rig.record() for _ in range(VERSIONS)]:
+            made = await metadata.commits.commit(
+                entry, entry.object_key("key"), record, stored=stored(record)
+            )
+            deletes.insert(0, VersionDelete(made.version_id))  # Newest first, as they are listed.
+        writes, cpu_ms, started = store.batch_stats.writes, _cpu_ms(cluster), time.perf_counter()
+        for at in range(0, VERSIONS, per_call):
+            await metadata.version_deletes.delete(entry, "key", deletes[at : at + per_call])
+        row: Row = {
+            "case": f"delete {VERSIONS} versions, {per_call} per call",
+            "etcd_ms": round(_cpu_ms(cluster) - cpu_ms, 2),
+            "transactions": store.batch_stats.writes - writes,
+            "elapsed_ms": round((time.perf_counter() - started) * 1000),
+        }
+        assert await _list_versions(VersionQuery(), metadata, entry) == 0
+        return row
+
+
 def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--json", action="store_true")
@@ -146,6 +176,7 @@ def main() -> None:
     cluster = EtcdCluster()
     try:
         rows = uvloop.run(_listings(cluster, options.shape, options.keys))
+        rows += [uvloop.run(_delete_versions(cluster, per_call)) for per_call in (1, VERSIONS)]
     finally:
         cluster.close()
     sys.stdout.write(json.dumps(rows) + "\n")

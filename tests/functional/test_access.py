@@ -211,6 +211,16 @@ def test_each_key_and_each_source_needs_its_own_permission(
     assert [(each["Key"], each["Code"]) for each in done["Errors"]] == [("b/1", "AccessDenied")]
 
 
+def test_each_item_of_one_key_needs_its_own_permission(s3: Any, other_s3: Any, bucket: str) -> None:
+    s3.put_bucket_policy(Bucket=bucket, Policy=allow(bucket, ["s3:DeleteObject"], "/*"))
+    objects = [{"Key": "k"}, {"Key": "k", "VersionId": "null"}]
+    done = other_s3.delete_objects(Bucket=bucket, Delete={"Objects": objects})
+    assert done["Deleted"] == [{"Key": "k"}]
+    assert [(each["VersionId"], each["Code"]) for each in done["Errors"]] == [
+        ("null", "AccessDenied")
+    ]
+
+
 def test_acls_grant_access_to_groups_and_accounts(
     s3: Any, other_s3: Any, anonymous: Any, bucket: str, other_account: dict[str, str]
 ) -> None:

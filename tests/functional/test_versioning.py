@@ -510,3 +510,23 @@ def response_or_error(call: Any, **arguments: Any) -> dict[str, Any]:
     except ClientError as error:
         response = dict(error.response)
     return response
+
+
+def test_delete_objects_removes_many_versions_of_a_key_and_reports_each(
+    s3: Any, versioned: str
+) -> None:
+    kept, *doomed = [put(s3, versioned, b"%d" % number) for number in range(4)]
+    key_only = {"Key": "key"}
+    added = s3.delete_objects(Bucket=versioned, Delete={"Objects": [key_only] * 120})["Deleted"]
+    markers = [each["DeleteMarkerVersionId"] for each in added]
+    objects = [{**key_only, "VersionId": each} for each in reversed([*doomed, *markers])]
+    objects.insert(50, {**key_only, "VersionId": kept, "ETag": '"other"'})
+    response = s3.delete_objects(Bucket=versioned, Delete={"Objects": objects})
+    assert [(each["VersionId"], each["Code"]) for each in response["Errors"]] == [
+        (kept, "PreconditionFailed")
+    ]
+    assert [(each["VersionId"], "DeleteMarker" in each) for each in response["Deleted"]] == [
+        (each, each in markers) for each in reversed([*doomed, *markers])
+    ]
+    assert listed(s3, versioned) == [("key", kept, True, False)]
+    assert body_of(s3, versioned) == b"0"

@@ -161,7 +161,7 @@ class VersionCommits:
         if version_id:
             version_keys.append(keys.version(object_key, order_from_version_id(version_id)))
             bucket, *found = await self._metastore.get_many([entry.key, *version_keys])
-            return self._buckets.require_same_bucket(entry, bucket), _pick_version(
+            return self._buckets.require_same_bucket(entry, bucket), pick_version(
                 version_keys, found, version_id
             )
         pointer, null_suffix = keys.null_version_pointer_key(object_key), b""
@@ -171,7 +171,7 @@ class VersionCommits:
                 wanted.append(keys.noncurrent_versions_prefix(object_key) + null_suffix)
             bucket, pointed, *found = await self._metastore.get_many(wanted)
             entry = self._buckets.require_same_bucket(entry, bucket)
-            version = _pick_version(wanted[2:], found, b"")
+            version = pick_version(wanted[2:], found, b"")
             order = b"" if pointed is None else _null_version_suffix(pointed)
             if version is not None or order == null_suffix or not order:
                 return entry, version
@@ -478,11 +478,7 @@ class VersionCommits:
                 return maybe_deleted  # it was deleted, at the latest just before its replacement
             if found is None:
                 return None
-            if conditions is not None:
-                check_delete_conditions(conditions, object_key, found)
-            if entry.record.object_lock and isinstance(found.record, UnreadableRecord):
-                raise ObjectLocked(found.key.encode())  # its retention is unknown
-            self.require_unlocked(found, bypass=bypass_governance)
+            self.require_deletable(entry, found, conditions, bypass=bypass_governance)
             txn = await self._delete_version_txn(entry, object_key, found, cause)
             if txn is not None:
                 applied = await self._transactions.run(txn)
@@ -526,6 +522,22 @@ class VersionCommits:
             extra = (key_unchanged_condition(kv.key, kv.mod_revision),)
         writes = versions.promote(state, newest, reduced_width=reencode is not None, now_ms=now_ms)
         return Txn((entry.unchanged, *state.compares, *extra), writes.operations(events))
+
+    def require_deletable(
+        self,
+        entry: BucketEntry,
+        version: ObjectEntry,
+        conditions: DeleteConditions | None,
+        *,
+        bypass: bool,
+    ) -> None:
+        """Check a delete of one version. Raises PreconditionFailed, NoSuchKey or ObjectLocked."""
+        if conditions is not None:
+            object_key = keys.current_key_of_version(version.record_key)
+            check_delete_conditions(conditions, object_key, version)
+        if entry.record.object_lock and isinstance(version.record, UnreadableRecord):
+            raise ObjectLocked(version.key.encode())  # its retention is unknown
+        self.require_unlocked(version, bypass=bypass)
 
     def require_unlocked(self, version: ObjectEntry | None, *, bypass: bool = False) -> None:
         """Raise ObjectLocked if retention or a legal hold protects the version.
@@ -574,9 +586,10 @@ def null_version_compares(state: KeyState) -> tuple[Compare, ...]:
     return (key_unchanged_condition(state.null.record_key, state.null.mod_revision),)
 
 
-def _pick_version(
+def pick_version(
     version_keys: Sequence[bytes], found: Sequence[KeyValue | None], version_id: bytes
 ) -> ObjectEntry | None:
+    """Return the version with this id among the records that were read at `version_keys`."""
     for key, kv in zip(version_keys, found, strict=True):
         entry = entry_or_placeholder(key, kv)
         if entry is None:

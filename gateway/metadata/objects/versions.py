@@ -166,8 +166,14 @@ def replaced_null_version(state: KeyState, record: ObjectRecord) -> ObjectEntry 
 
 
 def remove(version: ObjectEntry, now_ms: int) -> WriteSet:
+    return remove_all((version,), now_ms)
+
+
+def remove_all(noncurrent: Iterable[ObjectEntry], now_ms: int) -> WriteSet:
+    """Return the writes that delete noncurrent versions, with one garbage entry per blob group."""
     writes = WriteSet()
-    _delete_noncurrent(writes, version, now_ms)
+    for version in noncurrent:
+        _delete_noncurrent(writes, version, now_ms)
     return writes
 
 

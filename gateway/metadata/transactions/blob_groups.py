@@ -137,9 +137,7 @@ def delete_txn(
     """Build a transaction that deletes all the objects or none.
 
     There may be at most `DELETES_PER_TXN_MAX` objects, each in a different blob group, and at most
-    one of `others` per object. All conditions go into the outer transaction. The writes go into
-    nested transactions that are as large as etcd allows (a level's limit shrinks by its parent's
-    size).
+    one of `others` per object.
     """
     assert len(targets) <= DELETES_PER_TXN_MAX
     assert len({target.record.group for target in targets}) == len(targets)
@@ -149,7 +147,15 @@ def delete_txn(
         operations.append(DeleteRange(target.record_key))
         operations.extend(release_blob_group_writes(target.record_key, target.record, now_ms))
     assert len(others) <= len(targets)
-    operations.extend(others)
+    return build_wide_txn(compares, (*operations, *others))
+
+
+def build_wide_txn(compares: tuple[Compare, ...], operations: Sequence[Operation]) -> Txn:
+    """Build a transaction that may have more operations than etcd allows on one level.
+
+    All conditions go into the outer transaction. The writes go into nested transactions that are as
+    large as etcd allows (a level's limit shrinks by its parent's size).
+    """
     if len(operations) <= OPERATIONS_MAX:
         return Txn(compares, tuple(operations))
     room = OPERATIONS_MAX - len(compares)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import groupby
 from typing import NamedTuple
 
 from gateway.authorization import get_authorizer, is_action_allowed
@@ -10,9 +11,11 @@ from gateway.context import Context
 from gateway.domain.conditions import DeleteConditions
 from gateway.domain.notifications import EventCause
 from gateway.domain.versions import VersionIdKind, classify_version_id, format_version_id
+from gateway.metadata.access_check import check_object_access
 from gateway.metadata.entries import BucketEntry, CommittedDelete, ObjectEntry
 from gateway.metadata.errors import MetadataError
 from gateway.metadata.objects.commits import DeleteRequest
+from gateway.metadata.objects.version_deletes import VersionDelete
 from gateway.operation import (
     AnyOperation,
     Operation,
@@ -46,6 +49,8 @@ _REPLICA_ACTIONS = (_PERMISSION, "s3:ReplicateDelete")
 _CONCURRENT_DELETES = 32
 _IF_SIZE = "x-amz-if-match-size"
 _IF_MODIFIED = "x-amz-if-match-last-modified-time"
+_Lookups = dict[str, tuple[BucketEntry, ObjectEntry | None]]
+"""The bucket and the current object of each key that a DeleteObjects request has looked up."""
 
 
 class DeleteItem(NamedTuple):
@@ -161,6 +166,13 @@ def _result_of_delete(deleted: CommittedDelete) -> DeleteItemResult:
     return DeleteItemResult(format_version_id(deleted.marker.version_id), marker=True)
 
 
+def _result_of_version_delete(version_id: bytes, deleted: ObjectEntry | None) -> DeleteItemResult:
+    text = format_version_id(version_id)
+    if deleted is None:
+        return DeleteItemResult(text)
+    return DeleteItemResult(text, marker=deleted.record.delete_marker, existed=True)
+
+
 async def _delete_version(
     context: Context,
     entry: BucketEntry,
@@ -173,7 +185,7 @@ async def _delete_version(
     `current` is used only in buckets that have never had versioning.
     """
     assert item.version is not None
-    text = format_version_id(item.version)
+    deleted = None
     if entry.record.versioning:
         deleted = await context.metadata.versions.delete_version(
             entry,
@@ -183,13 +195,11 @@ async def _delete_version(
             bypass_governance=item.bypass,
             cause=cause,
         )
-        if deleted is not None:
-            return DeleteItemResult(text, marker=deleted.record.delete_marker, existed=True)
     elif not item.version and current is not None:  # only the null version can exist
         await context.metadata.commits.delete(
             entry, current.record_key, previous=current, conditions=item.conditions, cause=cause
         )
-    return DeleteItemResult(text)
+    return _result_of_version_delete(item.version, deleted)
 
 
 def _encode_delete_object(result: DeleteItemResult) -> S3Response:
@@ -224,10 +234,11 @@ async def _handle_delete_objects(
     entry = await context.metadata.bucket(delete.bucket, delete.principal)
     outcomes: list[DeleteItemResult | S3Error] = [DeleteItemResult()] * len(delete.objects)
     items: list[tuple[int, DeleteItem]] = []
+    lookups: _Lookups = {}
     for position, each in enumerate(delete.objects):
         try:
             item = _parse_item(each, bypass=delete.bypass)
-            await _authorize_item(context, entry, delete.principal, item)
+            await _authorize_item(context, entry, delete.principal, item, lookups)
             items.append((position, item))
         except S3Error as error:
             outcomes[position] = error
@@ -239,7 +250,7 @@ async def _handle_delete_objects(
 
 
 async def _authorize_item(
-    context: Context, entry: BucketEntry, principal: Principal, item: DeleteItem
+    context: Context, entry: BucketEntry, principal: Principal, item: DeleteItem, lookups: _Lookups
 ) -> None:
     """Raise AccessDenied unless the caller may delete this key of a DeleteObjects request."""
     authorizer = get_authorizer(principal)
@@ -247,9 +258,11 @@ async def _authorize_item(
         return
     version_id = None if item.version is None else format_version_id(item.version)
     # Look up the object, because the ACL check depends on its owner.
-    await context.metadata.lookup(
-        entry.name, item.key, authorizer.for_key(item.key, _PERMISSION, version_id)
-    )
+    caller = authorizer.for_key(item.key, _PERMISSION, version_id)
+    if item.key in lookups:
+        check_object_access(*lookups[item.key], caller)
+    else:
+        lookups[item.key] = await context.metadata.lookup(entry.name, item.key, caller)
     _authorize_governance_bypass(entry, principal, item)
 
 
@@ -277,7 +290,7 @@ async def _delete_unversioned(
         results = await context.metadata.commits.delete_many(entry, deletions, cause)
     for (position, _), result in zip(present, results, strict=True):
         if result is not None:
-            outcomes[position] = to_s3_error(result) or S3Error(ErrorCode.INTERNAL_ERROR)
+            outcomes[position] = _item_error(result)
 
 
 async def _delete_versioned(
@@ -287,7 +300,7 @@ async def _delete_versioned(
     outcomes: list[DeleteItemResult | S3Error],
     cause: EventCause,
 ) -> None:
-    """Delete from a versioned bucket, one commit per item, keeping each key's items in order."""
+    """Delete from a versioned bucket, several keys at a time, keeping each key's items in order."""
     by_key: dict[str, list[tuple[int, DeleteItem]]] = {}
     for position, each in items:
         by_key.setdefault(each.key, []).append((position, each))
@@ -295,27 +308,50 @@ async def _delete_versioned(
 
     async def work() -> None:
         while keys:
-            for position, each in keys.pop():
-                outcomes[position] = await _delete_item(context, entry, each, cause)
+            positions, of_key = zip(*keys.pop(), strict=True)
+            results = await _delete_items_of_key(context, entry, of_key, cause)
+            for position, result in zip(positions, results, strict=True):
+                outcomes[position] = result
 
     async with asyncio.TaskGroup() as group:
         for _ in range(min(len(keys), _CONCURRENT_DELETES)):
             group.create_task(work())
 
 
-async def _delete_item(
+async def _delete_items_of_key(
+    context: Context, entry: BucketEntry, items: Sequence[DeleteItem], cause: EventCause
+) -> list[DeleteItemResult | S3Error]:
+    """Apply the items of one key in order. Consecutive deletes of versions are batched."""
+    outcomes: list[DeleteItemResult | S3Error] = []
+    for adds_markers, run in groupby(items, key=lambda item: item.version is None):
+        if adds_markers:
+            outcomes += [await _add_marker(context, entry, item, cause) for item in run]
+            continue
+        deletes = [VersionDelete(item.version or b"", item.conditions, item.bypass) for item in run]
+        results = await context.metadata.version_deletes.delete(entry, items[0].key, deletes, cause)
+        for each, result in zip(deletes, results, strict=True):
+            if isinstance(result, Exception):
+                outcomes.append(_item_error(result))
+            else:
+                outcomes.append(_result_of_version_delete(each.version_id, result))
+    return outcomes
+
+
+async def _add_marker(
     context: Context, entry: BucketEntry, item: DeleteItem, cause: EventCause
 ) -> DeleteItemResult | S3Error:
     try:
-        if item.version is not None:
-            return await _delete_version(context, entry, item, None, cause)
         return _result_of_delete(
             await context.metadata.versions.delete(
                 entry, item.key, conditions=item.conditions, cause=cause
             )
         )
     except (MetadataError, PlacementError) as error:
-        return to_s3_error(error) or S3Error(ErrorCode.INTERNAL_ERROR)
+        return _item_error(error)
+
+
+def _item_error(error: MetadataError | PlacementError) -> S3Error:
+    return to_s3_error(error) or S3Error(ErrorCode.INTERNAL_ERROR)
 
 
 def _parse_item(identifier: ObjectIdentifier, *, bypass: bool) -> DeleteItem:
