@@ -22,31 +22,37 @@ class TermEnded(PlacementError):
 class FencingTerms:
     """Tracks the newest keeper term announced to this process, by the first byte of the blob id.
 
-    Deletes and term changes are serialized, so no delete of an earlier term is in progress when
-    `begin` returns.
+    No delete that arrived earlier is still in progress when `begin` returns.
     """
 
     def __init__(self) -> None:
         self._newest = [0] * len(ALL_FIRST_BYTES)
-        self._turn = asyncio.Lock()
+        self._deletes: dict[asyncio.Event, None] = {}
+        """An event for each delete in progress, which is set when the delete ends."""
 
     async def begin(self, term: int, first_bytes: range) -> None:
         """Start a term for the blobs whose ids start with `first_bytes`, ending earlier terms."""
-        async with self._turn:
-            for byte in first_bytes:
-                self._newest[byte] = max(self._newest[byte], term)
+        for byte in first_bytes:
+            self._newest[byte] = max(self._newest[byte], term)
+        for ended in list(self._deletes):
+            await ended.wait()
 
     @asynccontextmanager
     async def within(self, term: int, blobs: Iterable[BlobId]) -> AsyncIterator[None]:
-        """Keep new terms from starting inside the block.
+        """Keep `begin` from returning inside the block.
 
         Raises TermEnded if `term` has ended for one of the blobs.
         """
-        async with self._turn:
-            newest = max((self._newest[blob[0]] for blob in blobs), default=0)
-            if term < newest:
-                raise TermEnded(
-                    "the request comes from a keeper that is no longer the leader"
-                    f" (its leadership term is {term}; the current one is {newest})"
-                )
+        newest = max((self._newest[blob[0]] for blob in blobs), default=0)
+        if term < newest:
+            raise TermEnded(
+                "the request comes from a keeper that is no longer the leader"
+                f" (its leadership term is {term}; the current one is {newest})"
+            )
+        ended = asyncio.Event()
+        self._deletes[ended] = None
+        try:
             yield
+        finally:
+            del self._deletes[ended]
+            ended.set()

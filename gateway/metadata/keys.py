@@ -23,6 +23,9 @@
     n/<record key>                  objects stored at reduced width, queued for re-encoding
     d/<partition 2><slot 2>         damage marks: a write to this partition skipped this drive
     e/<key id>                      master keys of the local key ring (sealed)
+    h/repair/scan                   position and findings of a long shard scan
+    h/repair/request/<range 1>      what the shard scan asks of a range's leader
+    h/repair/range/<range 1>        progress of repair in a range of partitions
     h/scrub/drives                  progress of the scrub (h/scrub: that of earlier releases)
     h/sweep                         state and position of the sweep
     h/sweep/suspect/<blob 16>       suspected orphans that are not quarantined yet
@@ -83,6 +86,7 @@ REFERENCES = b"r/"
 REDUCED_WIDTH = b"n/"
 DAMAGE = b"d/"
 KMS_KEYS = b"e/"
+REPAIR = b"h/repair/"
 SCRUB = b"h/scrub"
 SCRUB_PASSES = b"h/scrub/drives"
 SWEEP = b"h/sweep"

@@ -45,6 +45,7 @@ _EXCLUDED_PREFIXES = (
     PROGRESS,
     keys.DRIVE_MARKS,
     keys.RESTORED_DRIVES,
+    keys.REPAIR,
     keys.SCRUB,
     keys.SWEEP,
     keys.QUARANTINE,

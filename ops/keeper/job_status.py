@@ -72,7 +72,10 @@ class ReplacedMetadataFile(msgspec.Struct):
 
 
 class RepairStatus(JobRateStatus):
-    """The results of the shard scan. `epoch` is that of the last complete scan, or 0 before it."""
+    """The results of the shard scan, and the work of all keepers on rebuilds and moves.
+
+    `epoch` is that of the last complete scan, or 0 before it.
+    """
 
     epoch: int = 0
     tolerance: int | None = None
@@ -267,6 +270,8 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     accounting: AccountingStatus | None = None
     departures: OfflineDrivesStatus | None = None
     census: JobStatus | None = None
+    ranges: JobStatus | None = None
+    quarantine: JobStatus | None = None
     uploads: JobStatus | None = None
     last_seen: JobStatus | None = msgspec.field(default=None, name="last-seen")
     """The status of the job that records when drives were last seen. Its JSON name is

@@ -1,6 +1,6 @@
 """Creates and schedules the keeper's background jobs, for `serve` and for clusters."""
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import asdict
 from typing import Any, TypeVar
 
@@ -46,7 +46,7 @@ from ops.keeper.repair.epoch_closing import (
     local_drive_conditions_reader,
 )
 from ops.keeper.repair.placement_view import PlacementView
-from ops.keeper.repair.repair import Repair
+from ops.keeper.repair.repair import ClusterRoles, Repair
 from ops.keeper.repair.scheme_change import ObjectReencoder
 from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.keeper.replication.replicator import Replicator, remote_client_factory
@@ -57,13 +57,9 @@ from ops.store.map_store import MapStore
 from ops.store.metadata_age import DeletionGuard
 from placement.cluster_map import DriveState
 from placement.ids import DriveId
-from placement.membership.leadership import NO_TERM
-from placement.metastore.interface import Compare
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 
 _Status = TypeVar("_Status", bound=JobRateStatus)
-ONLY_TERM = 1
-"""The leadership term of a keeper that has no rivals, as under `serve`."""
 
 
 class BackgroundJobs:
@@ -72,21 +68,18 @@ class BackgroundJobs:
     def __init__(
         self,
         clients: Clients,
-        waits: Callable[[], frozenset[DriveId]] = frozenset,
-        term: Callable[[], int] = lambda: ONLY_TERM,
-        led: Callable[[], Sequence[Compare]] = tuple,
+        roles: ClusterRoles | None = None,
         encryption: EncryptionSettings = NO_ENCRYPTION,
         cpu_pressure: CpuPressure = no_cpu_pressure,
     ) -> None:
         """Create the jobs.
 
-        `waits` returns the offline drives that may still come back. `term` returns the current term
-        as repair leader, and `led` the preconditions that hold during that term. `encryption`
-        applies to objects that the store writes itself. `cpu_pressure` reports whether clients are
-        short of CPU.
+        `roles` is None under `serve`. `encryption` applies to objects that the store writes itself.
+        `cpu_pressure` reports whether clients are short of CPU.
         """
         self._clients = clients
-        self._waits = waits
+        roles = roles or ClusterRoles()
+        self._waits = roles.awaited_drives
         nodes = clients.live_nodes
         self.guard = DeletionGuard(clients.metastore)
         self.garbage = GarbageCollector(clients.metastore, clients.objects, nodes, clients.clock)
@@ -95,18 +88,19 @@ class BackgroundJobs:
             clients.metastore,
             clients.objects,
             nodes,
-            self.view,
             clients.clock,
-            # Without a term, repair keeps duplicate shards while deletion is on hold.
-            term=lambda: term() if self.guard.may_delete else NO_TERM,
+            roles,
+            view=self.view,
+            refresh_map=clients.topology.refresh,
+            may_delete=self._may_delete,
         )
         self.moves = EpochClosing(
             cluster_drive_conditions_reader(clients.metastore)
             if clients.machine is None
             else local_drive_conditions_reader(clients.node),
             MapStore(clients.metastore),
-            lambda: self.repair.progress,
-            led,
+            lambda: self.repair.scan.progress,
+            roles.scan_leadership,
         )
         self.scrub = Scrub(
             clients.metastore,
@@ -169,7 +163,9 @@ class BackgroundJobs:
         live = frozenset(d.drive_id for d in topology.map.drives if d.slot in topology.writable)
         recovering = topology.recovering
         waits = self._waits() | recovering
-        return PlacementView(topology.placement, live - recovering, waits, topology.lost)
+        return PlacementView(
+            topology.placement, live - recovering, waits, topology.lost, topology.earlier_maps
+        )
 
     def readable_drives(self) -> frozenset[DriveId]:
         """Return the drives of the map that can be read, including full and draining ones."""
@@ -183,11 +179,11 @@ class BackgroundJobs:
         scrubbed = JobWorkCounts(
             "bytes", self.scrub.progress.bytes, eta_seconds=self.scrub.eta_seconds
         )
-        moves = self._build_job_status(
-            ShardMovesStatus, JobWorkCounts("bytes", repair.moved_bytes), self.moves.status()
-        )
-        if moves.per_second and repair.left:  # shards are moved as the scan reaches them
-            moves.part, moves.eta_seconds = repair.part, repair.eta_seconds
+        is_moving = self._clients.topology.map.open_epochs and repair.partitions_left
+        moved = JobWorkCounts("bytes", repair.moved_bytes, repair.bytes_left if is_moving else None)
+        moves = self._build_job_status(ShardMovesStatus, moved, self.moves.status())
+        if is_moving:  # rebuilds count toward the bytes that are left, so their rate counts too
+            moves.eta_seconds = repair.bytes_eta_seconds
         statuses = JobStatuses(
             repair=repair,
             moves=moves,
@@ -248,40 +244,48 @@ class BackgroundJobs:
         return statuses
 
     def _repair_status(self) -> RepairStatus:
-        scan, topology = self.repair.progress, self._clients.topology
+        job, totals, topology = self.repair.scan, self.repair.totals(), self._clients.topology
+        scan, bytes_done = job.progress, totals.rebuilt_bytes + totals.moved_bytes
+        stored = self._estimates.estimate(
+            "stored shards", JobWorkCounts("bytes", bytes_done, totals.bytes_left)
+        )
         return RepairStatus(
             **self._job_rate_fields(
                 RepairStatus, JobWorkCounts("objects", scan.walked, scan.unwalked)
             ),
             epoch=scan.epoch,
             tolerance=scan.tolerance,
-            pending=scan.pending_shard_count(self.view().live),
-            unrepairable=len(self.repair.unrepairable),
+            pending=max(scan.pending_shard_count(self.view().live), totals.quarantined),
+            unrepairable=totals.unrepairable,
             covered_slots=self._slots_of(scan.covered),
-            written_off_slots=self._slots_of(self.repair.written_off),
+            written_off_slots=self._slots_of(scan.written_off),
             stored=msgspec.convert(
-                self.repair.redundancy.status(self.readable_drives()), RedundancyCount | None
+                job.redundancy.status(self.readable_drives()), RedundancyCount | None
             ),
-            damaged_records=msgspec.convert(
-                self.repair.damaged_records.status(), DamagedRecordsStatus
-            ),
-            rebuilt_shards=scan.rebuilt,
+            damaged_records=msgspec.convert(job.damaged_records.status(), DamagedRecordsStatus),
+            rebuilt_shards=totals.rebuilt,
             misplaced_shards=scan.misplaced if scan.epoch else None,
             due=scan.due,
             unseen=len(scan.unseen),
             away=len(topology.map.drives) - len(topology.writable),
             missing=scan.missing,
-            reported=scan.reported,
-            rebuilt=scan.rebuilt,
+            reported=totals.quarantined,
+            rebuilt=totals.rebuilt,
             unreadable=scan.unreadable,
             unlisted=scan.unlisted,
             misplaced=scan.misplaced,
-            moved=scan.moved,
-            moved_bytes=scan.moved_bytes,
+            moved=totals.moved,
+            moved_bytes=totals.moved_bytes,
             examined=scan.examined,
             walked=scan.walked,
             expected=scan.expected,
             known=scan.known,
+            bytes_left=totals.bytes_left,
+            bytes_done=bytes_done,
+            bytes_per_second=stored.per_second,
+            bytes_eta_seconds=stored.eta_seconds,
+            partitions_left=totals.partitions_left,
+            keepers=self.repair.keeper_count,
         )
 
     def _job_rate_fields(self, model: type[JobRateStatus], work: JobWorkCounts) -> dict[str, Any]:
@@ -300,6 +304,10 @@ class BackgroundJobs:
     def _slots_of(self, drives: frozenset[DriveId]) -> list[int]:
         return sorted(d.slot for d in self._clients.topology.map.drives if d.drive_id in drives)
 
+    async def _may_delete(self) -> bool:
+        await self.guard.refresh()
+        return self.guard.may_delete
+
     def _guard_with_trusted_metadata(
         self, work: Callable[[], Awaitable[bool | None]]
     ) -> Callable[[], Awaitable[bool | None]]:
@@ -310,8 +318,7 @@ class BackgroundJobs:
         """
 
         async def confirmed() -> bool | None:
-            await self.guard.refresh()
-            if not self.guard.may_delete:
+            if not await self._may_delete():
                 return False
             await self._clients.metastore.verify()
             return await work()
@@ -328,7 +335,7 @@ class BackgroundJobs:
 
     async def _repair(self) -> bool:
         await self.guard.refresh()
-        return await self.repair.work()
+        return await self.repair.scan.work()
 
     async def _snapshot(self) -> bool:
         """Take a snapshot, unless the metadata is outdated and would supersede a newer copy."""
@@ -338,7 +345,9 @@ class BackgroundJobs:
     def jobs(self) -> list[Job]:
         return [
             Job("repair", self._repair, every_seconds=0.5),
-            Job("census", self.repair.redundancy.work, every_seconds=5.0),
+            Job("ranges", self.repair.ranges.work, every_seconds=0.0, rest_factor=0.0),
+            Job("quarantine", self.repair.quarantine.work, every_seconds=0.5),
+            Job("census", self.repair.scan.redundancy.work, every_seconds=5.0),
             Job("garbage", self._guard_with_trusted_metadata(self.garbage.work), every_seconds=3.0),
             Job("re-encoding", self.reencode.work, every_seconds=1.0),
             Job(
@@ -383,6 +392,7 @@ class BackgroundJobs:
 
     async def close(self) -> None:
         """Release the jobs' connections. Call this after the runner has stopped."""
+        await self.repair.ranges.close()
         await self.scrub.close()
         await self.notifications.close()
         await self.replications.close()

@@ -22,7 +22,8 @@ log = logging.getLogger("ostraka.keeper")
 class Job:
     """A periodic job. `work` does one bounded step, and returns True if more is due at once.
 
-    `drop` cancels whatever the job keeps running between steps.
+    `drop` cancels whatever the job keeps running between steps. A job that paces itself has a
+    `rest_factor` of 0.
     """
 
     name: str
@@ -30,6 +31,7 @@ class Job:
     every_seconds: float
     first_after_seconds: float = 0.0
     drop: Callable[[], Awaitable[None]] | None = None
+    rest_factor: float = REST_FACTOR
 
 
 class Keeper:
@@ -68,7 +70,7 @@ class Keeper:
                 await self._clock.sleep(FAILURE_PAUSE_SECONDS)
                 continue
             took = self._clock.monotonic() - begun
-            await self._clock.sleep(max(took * REST_FACTOR, 0.0 if more else job.every_seconds))
+            await self._clock.sleep(max(took * job.rest_factor, 0.0 if more else job.every_seconds))
 
     def _record_failure(self, job: str, error: BaseException) -> None:
         count = self._failures.get(job, JobStatus()).failures + 1

@@ -1,4 +1,4 @@
-"""`ostraka keeper`: runs a cluster's background jobs and an admin port. Each job has one leader."""
+"""`ostraka keeper`: runs a cluster's background jobs and an admin port."""
 
 import asyncio
 import contextlib
@@ -27,6 +27,8 @@ from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import FINISH_SECONDS
 from ops.keeper.repair.absent_drives import OfflineDriveMonitor
 from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
+from ops.keeper.repair.ranges.roster import ClusterRoster
+from ops.keeper.repair.repair import ClusterRoles
 from ops.keeper.runner import Job, Keeper
 from ops.processes.admin_port import AdminApiPort
 from ops.processes.keeper import BUFFERS
@@ -43,14 +45,16 @@ from placement.runtime.cpu_pressure import CpuPressure, CpuPressureMeter, no_cpu
 CHECK_SECONDS = 1.0
 PUBLISH_SECONDS = 2.0
 REPAIR = "repair"
+ON_EVERY_KEEPER = ("ranges", "quarantine")
+"""The jobs that have no single leader, because the keepers share the ranges of partitions."""
 SHARED_LEADERS = {"moves": REPAIR, "census": REPAIR}
 """Maps each job without a leader of its own to the job whose leader runs it. Moves and the
-redundancy count both rely on the results of the same keeper's repair job.
+redundancy count both rely on the results of the same keeper's shard scan.
 """
 PUBLISHED_WITH = (
     SHARED_LEADERS
     | {"last-seen": "sightings"}
-    | dict.fromkeys(("history", "progress", "drive watch"), REPAIR)
+    | dict.fromkeys(("history", "progress", "drive watch", *ON_EVERY_KEEPER), REPAIR)
 )
 """Maps a job to the job whose leader publishes its status, where the two differ."""
 log = logging.getLogger("ostraka.keeper")
@@ -113,21 +117,25 @@ class ClusterJobs:
         self.departures = OfflineDriveMonitor(
             clients.metastore, maps, clients.member.view, clients.clock, grace_seconds
         )
-        self.duties = BackgroundJobs(
-            clients,
-            waits=self.departures.waiting,
-            term=self.repair_term,
-            led=self._repair_leader_preconditions,
-            encryption=encryption,
-            cpu_pressure=cpu_pressure,
+        membership = clients.member.view
+        run = f"{leadership.name}/{clients.randomness.token(4).hex()}"
+        roles = ClusterRoles(
+            ClusterRoster(clients.metastore, leadership, run),
+            awaited_drives=self.departures.waiting,
+            scan_leadership=self._repair_leader_preconditions,
+            node_runs=lambda: {name: node.run for name, node in membership.nodes.items()},
         )
+        self.duties = BackgroundJobs(clients, roles, encryption, cpu_pressure)
         self.duties.departures_status = lambda: msgspec.convert(
             self.departures.status(), OfflineDrivesStatus
         )
         self.history = HistoryCompaction(clients.metastore, clients.clock)
 
     def keeper(self) -> Keeper:
-        led = [self._require_leadership(job) for job in self.duties.jobs()]
+        jobs = [
+            job if job.name in ON_EVERY_KEEPER else self._require_leadership(job)
+            for job in self.duties.jobs()
+        ]
         # Every keeper compacts. A full etcd grants no leases, so a restarted keeper could not
         # become the leader just when compaction is needed.
         history = Job("history", self.history.work, every_seconds=30.0)
@@ -139,7 +147,7 @@ class ClusterJobs:
         # them.
         watching = Job("drive watch", self.duties.last_seen.poll, every_seconds=SIGHTING_SECONDS)
         return Keeper(
-            [*led, history, departures, publishing, watching],
+            [*jobs, history, departures, publishing, watching],
             self._clients.clock,
             self.duties.failures,
         )
@@ -161,7 +169,7 @@ class ClusterJobs:
     async def _prepare_job_for_term(self, name: str) -> bool:
         """Prepare a job for this keeper's leadership term, and return False if the term has ended.
 
-        A new term reloads the cluster map, because the watch may lag, and discards the repair job's
+        A new term reloads the cluster map, because the watch may lag, and discards the shard scan's
         results from earlier terms. Raises MetastoreUnavailable.
         """
         term = self._leadership.term(name)
@@ -170,16 +178,9 @@ class ClusterJobs:
         # Another job with the same leader may have started the term during the refresh.
         if self._terms.get(name) != term and term != NO_TERM:
             if name == REPAIR:
-                self.duties.repair.restart()
+                self.duties.repair.scan.restart()
             self._terms[name] = term
         return term != NO_TERM
-
-    def repair_term(self) -> int:
-        """Return this keeper's term as the repair leader, or `NO_TERM` if it may not be the
-        leader.
-        """
-        term = self._leadership.term(REPAIR)
-        return term if term == self._terms.get(REPAIR) else NO_TERM
 
     def _repair_leader_preconditions(self) -> tuple[Compare, ...]:
         return (key_unchanged_condition(leader_key(REPAIR), self._terms[REPAIR]),)

@@ -31,7 +31,7 @@ class Leadership:
         self, metastore: Metastore, name: str, clock: Clock, *, lease_seconds: int = LEASE_SECONDS
     ) -> None:
         self._metastore = metastore
-        self._name = name
+        self.name = name
         self._clock = clock
         self._lease_seconds = lease_seconds
         self._lease = 0
@@ -73,19 +73,12 @@ class Leadership:
     async def leads(self, job: str) -> bool:
         """Try to become the leader of a job, and return whether this process leads it. Raise
         MetastoreUnavailable on failure."""
-        if not self._is_lease_trusted:
-            # Renew under a lock. Overwriting a lease that a concurrent call was just granted would
-            # let the keys attached to it expire.
-            async with self._renewing:
-                if not self._is_lease_trusted:
-                    self._held.clear()
-                    self._published.clear()
-                    await self._renew_lease()
+        await self._ensure_lease()
         if job in self._held:
             return True
         key, lease = leader_key(job), self._lease
         try:
-            claim = Put(key, self._name.encode(), lease)
+            claim = Put(key, self.name.encode(), lease)
             await self._metastore.txn(Txn((absent(key),), (claim,)))
             # Read the key whatever the result: an earlier attempt whose response was lost may have
             # succeeded.
@@ -105,8 +98,30 @@ class Leadership:
         if lease != self._lease:
             return False  # The lease has just expired, and the key expires with it.
         self._held[job] = stored.mod_revision
-        _log.info("%s is now the leader for the job %s", self._name, job)
+        _log.info("%s is now the leader for the job %s", self.name, job)
         return True
+
+    async def put_leased(self, key: bytes, value: bytes) -> int:
+        """Write a key that lives as long as this process's lease, and return the revision.
+
+        Raises MetastoreUnavailable.
+        """
+        await self._ensure_lease()
+        try:
+            return (await self._metastore.txn(Txn((), (Put(key, value, self._lease),)))).revision
+        except LeaseNotFound as error:
+            self._trusted_until = 0.0
+            raise MetastoreUnavailable("this process's lease has expired") from error
+
+    async def _ensure_lease(self) -> None:
+        if not self._is_lease_trusted:
+            # Renew under a lock. Overwriting a lease that a concurrent call was just granted would
+            # let the keys attached to it expire.
+            async with self._renewing:
+                if not self._is_lease_trusted:
+                    self._held.clear()
+                    self._published.clear()
+                    await self._renew_lease()
 
     async def publish(self, job: str, value: bytes) -> None:
         """Publish a job's progress under this process's lease, or raise MetastoreUnavailable."""

@@ -130,7 +130,7 @@ def test_garbage_is_not_deleted_because_one_member_has_lost_a_reference(three_me
         flip_bit(three_members, 0, keys.REFERENCES + record.group)
         async with client_of_first_member(three_members) as store:
             garbage = GarbageCollector(
-                store, drives.repair._objects, {"n": drives.node}, SystemClock()
+                store, drives.repair.scan._objects, {"n": drives.node}, SystemClock()
             )
             for _ in range(2):
                 with pytest.raises(MetastoreUnavailable, match="do not confirm"):

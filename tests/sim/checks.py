@@ -11,7 +11,7 @@ from gateway.metadata.records import BlobRef, ObjectRecord, UploadRecord
 from gateway.metadata.records import decode as decode_record
 from gateway.metadata.snapshots import is_included_in_snapshot
 from ops.errors import OperationFailed
-from ops.keeper.repair.shard_scan import scan_blobs
+from ops.keeper.repair.shard_scan import scan_blob_pages
 from ops.rebuild.restore import RebuildIdentity, restore
 from placement.cluster_map import DriveState
 from placement.hashing import Placement
@@ -47,8 +47,11 @@ Held = dict[bytes, dict[int, list[DriveId]]]
 async def used_blobs(world: "World") -> dict[bytes, BlobRef]:
     """Return every blob that the metadata refers to, reading etcd without the simulated network."""
     found: dict[bytes, BlobRef] = {}
-    async for refs in scan_blobs(world.etcd.store, world.observer.objects):
-        found.update({ref.blob: ref for ref in refs})
+    async for page in scan_blob_pages(world.etcd.store, world.observer.objects):
+        for _, error in page.unlisted:
+            raise error
+        assert not page.damaged
+        found.update({ref.blob: ref for ref in page.refs})
     return found
 
 

@@ -110,7 +110,7 @@ class World:
         self.nodes: dict[str, SimNode] = {}
         self.gateways: list[SimGateway] = []
         self.keepers: list[SimKeeper] = []
-        self.keeper_count = 2
+        self.keeper_count = random.Random(f"keepers {seed}").choice([2, 3, 4])
         self.observer: Clients
         """The clients of a process that no fault affects. Checks use them to inspect the
         cluster.

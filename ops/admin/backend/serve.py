@@ -58,7 +58,7 @@ class ServeDeployment:
         try:
             reports = await self.reports()
             space = (await self._storage_counts()).metadata
-            has_marks = await self._jobs.repair.has_damage_marks()
+            has_marks = await self._jobs.repair.scan.has_damage_marks()
             last_seen = await self._jobs.last_seen.known()
             is_draining = any(
                 drive.state is DriveState.DRAINING for drive in self._clients.topology.map.drives

@@ -2,8 +2,9 @@
 
 A scan proves that only if all of these hold:
 
-This keeper led repair from the start of the scan until the commit that closes the epoch. Another
-leader may have known an older map, and moved shards onto a drive that is draining.
+No keeper with an older map has moved shards back since. Range leaders check their map before they
+delete a shard (`ranges.terms`). Keepers of earlier releases do not, but they move shards only while
+they lead repair, so the commit that closes the epoch requires that this keeper still leads it.
 
 Every part table was readable. Otherwise the parts may be anywhere. The table returns with its
 drives, or its object is deleted.
@@ -21,7 +22,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Any
 
 from ops.errors import OperationFailed
-from ops.keeper.repair.repair import RepairProgress
+from ops.keeper.repair.scan_job import ScanProgress
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId
@@ -95,7 +96,7 @@ class EpochClosing:
         self,
         conditions: ReadDriveConditions,
         maps: MapStore,
-        progress: Callable[[], RepairProgress],
+        progress: Callable[[], ScanProgress],
         leadership_compares: Callable[[], Sequence[Compare]],
     ) -> None:
         """`leadership_compares` are preconditions that fail if another keeper has led since the

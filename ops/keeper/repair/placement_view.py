@@ -1,36 +1,44 @@
 """The keeper's view of the drives, and the rules for where a blob's shards belong. Pure."""
 
-from collections.abc import Collection, Mapping, Sequence
+import itertools
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 
 from gateway.metadata.records import BlobRef
 from ops.keeper.repair.relocation import relocatable_shards
-from ops.keeper.repair.shard_scan import LocatedBlob
-from placement.cluster_map import MapDrive
+from ops.keeper.repair.shard_scan import LocatedBlob, ShardLocation
+from placement.cluster_map import ClusterMap, MapDrive
 from placement.hashing import Placement, takes_writes
 from placement.ids import BlobId, DriveId
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class PlacementView:
     """The keeper's current view of shard placement and drive availability.
 
     `live` drives accept writes. `awaited` drives are offline but may return, so their shards are not
-    rebuilt elsewhere. `lost` drives are reported as unusable by their own nodes.
+    rebuilt elsewhere. `lost` drives are reported as unusable by their own nodes. `earlier_maps` are
+    those whose shards may not all have moved yet.
     """
 
     placement: Placement
     live: frozenset[DriveId]
     awaited: frozenset[DriveId] = frozenset()
     lost: frozenset[DriveId] = frozenset()
+    earlier_maps: tuple[ClusterMap, ...] = ()
+
+    @cached_property
+    def staying(self) -> frozenset[DriveId]:
+        """The drives to which the map assigns shards, which excludes draining and out drives."""
+        return frozenset(d.drive_id for d in self.placement.map.drives if takes_writes(d))
 
     @property
     def writable_drive_count(self) -> int:
         """The number of online drives that receive new shards, excluding draining and out
         drives.
         """
-        drives = self.placement.map.drives
-        return sum(takes_writes(drive) and drive.drive_id in self.live for drive in drives)
+        return len(self.staying & self.live)
 
 
 def drive_order(view: PlacementView, blob: LocatedBlob) -> Sequence[MapDrive]:
@@ -66,10 +74,72 @@ def is_stranded(view: PlacementView, blob: LocatedBlob, index: int) -> bool:
     """
     order = drive_order(view, blob)
     return (
-        {drive.drive_id for drive in order}.isdisjoint(blob.drives_by_index[index])
+        view.staying.isdisjoint(blob.drives_by_index[index])
         and view.awaited.isdisjoint(drive.drive_id for drive in order[index : index + 1])
         and choose_destination(view, blob.ref, index, blob.drives) is not None
     )
+
+
+def shards_to_place_elsewhere(
+    view: PlacementView, blob: LocatedBlob, targets: Mapping[int, MapDrive], moving: Collection[int]
+) -> Iterator[int]:
+    """Yield the shards that cannot reach their target, but must not stay where they are.
+
+    Such a shard shares its drive with another one, or is stranded. Each shard is judged when it is
+    reached, so the caller may move shards in between.
+    """
+    for index, drives in blob.drives_by_index.items():
+        if not drives or (index in targets and targets[index].drive_id in drives):
+            continue
+        if not blob.has_exclusive_drive(index) or (
+            index not in moving and is_stranded(view, blob, index)
+        ):
+            yield index
+
+
+def rebuildable_shards(view: PlacementView, blob: LocatedBlob) -> list[int]:
+    """Return the missing shards that have a destination, and whose drive is not expected back."""
+    order = drive_order(view, blob)
+    return [
+        index
+        for index in blob.missing
+        if (index >= len(order) or order[index].drive_id not in view.awaited)
+        and choose_destination(view, blob.ref, index, blob.drives) is not None
+    ]
+
+
+def count_misplaced(view: PlacementView, blob: LocatedBlob) -> int:
+    """Count the shards that are on an excluded drive or could move to their preferred one."""
+    moving = movable_targets(blob, target_drives(view, blob, drive_order(view, blob)))
+    return sum(
+        location.drive not in view.staying
+        or (index in moving and location.drive != moving[index].drive_id)
+        for index, held in blob.shards.items()
+        for location in held
+    )
+
+
+def needs_moves(view: PlacementView, blob: LocatedBlob) -> bool:
+    """Return whether repair can move one of the blob's shards, or delete a surplus copy."""
+    targets = target_drives(view, blob, drive_order(view, blob))
+    moving, drives = movable_targets(blob, targets), blob.drives_by_index
+    return any(drives[index] != [drive.drive_id] for index, drive in moving.items()) or any(
+        choose_destination(view, blob.ref, index, blob.drives) is not None
+        for index in shards_to_place_elsewhere(view, blob, targets, moving)
+    )
+
+
+def with_offline_locations(
+    view: PlacementView, blob: LocatedBlob, awaited: frozenset[DriveId]
+) -> LocatedBlob:
+    """Return the blob's locations as if the offline drives in `awaited` still held their shards."""
+    if not awaited or not blob.missing:
+        return blob
+    order, shards = drive_order(view, blob), dict(blob.shards)
+    for index in blob.missing:
+        if index < len(order) and order[index].drive_id in awaited:
+            shards[index] = [ShardLocation(order[index].node, order[index].drive_id)]
+    return LocatedBlob(blob.ref, shards)
 
 
 def encode_slots(view: PlacementView, drives: Collection[DriveId]) -> frozenset[bytes]:
@@ -86,8 +156,8 @@ def choose_destination(
     The first choice is its preferred drive, then the next live drive that is not in `taken`.
     """
     order = view.placement.write_order(BlobId(ref.blob), ref.k + ref.m)
-    preferred = order[index : index + 1] + order[ref.k + ref.m :] + order[: ref.k + ref.m]
-    for drive in preferred:
+    spares = itertools.islice(order, ref.k + ref.m, None)
+    for drive in itertools.chain(order[index : index + 1], spares, order[: ref.k + ref.m]):
         if drive.drive_id in view.live and drive.drive_id not in taken:
             return drive
     return None

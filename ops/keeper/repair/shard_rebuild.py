@@ -9,6 +9,7 @@ from placement.buffer import Buffer
 from placement.codec import checksum_bytes, codec_for
 from placement.fragment_binding import matches_checksum, shard_checksum_seed, stripe_checksum_seed
 from placement.ids import BlobId, DriveId
+from placement.runtime.supervised_tasks import gather_all
 from storage_node.interface import (
     SEGMENT_SHARD_SIZE_BYTES_MAX,
     CommitShardRequest,
@@ -51,6 +52,12 @@ def geometry_of(ref: BlobRef) -> StripeGeometry:
     return StripeGeometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
 
 
+def rebuild_memory_bytes(ref: BlobRef, is_copy: bool) -> int:
+    """Return about how much memory it takes to copy one of a blob's shards, or to compute it."""
+    step_bytes = min(ref.size_bytes, STRIPES_PER_STEP * ref.stripe_size_bytes) // ref.k
+    return step_bytes * (2 if is_copy else ref.k + 2)
+
+
 async def rebuild_shard(
     ref: BlobRef, sources: Mapping[int, RebuildSource], destination: RebuildDestination
 ) -> int:
@@ -69,7 +76,7 @@ async def rebuild_shard(
     return await _write_file(ref, geometry, usable, destination)
 
 
-async def _put_rebuilt_shard(ref: BlobRef, destination: RebuildDestination, body: bytes) -> int:
+async def _put_rebuilt_shard(ref: BlobRef, destination: RebuildDestination, body: Buffer) -> int:
     blob, index = BlobId(ref.blob), destination.index
     put = PutShardRequest(destination.drive, blob, index, destination.envelope, 0, len(body))
     (outcome,) = await destination.node.put([put], [body], background=True)
@@ -114,39 +121,37 @@ async def _rebuild_stripes(
     wanted: int,
     first: int,
     last: int,
-) -> bytes:
+) -> Buffer:
     """Return the bytes of shard `wanted` for stripes [first, last)."""
     start = geometry.shard_offset(first)
     length = geometry.shard_offset(last) - start
     if length == 0:
         return b""
+    bodies: dict[int, Buffer] = {}
     good: dict[int, list[memoryview]] = {}
-    is_placed = False
-    # Try a source with the same index first: a shard that moves only needs to be copied.
-    for index in sorted(sources, key=lambda index: (index != wanted, index)):
-        source = sources[index]
-        shard = ShardId(BlobId(ref.blob), index)
+
+    async def read(index: int) -> None:
+        source, shard = sources[index], ShardId(BlobId(ref.blob), index)
         (body,) = await source.node.get([GetShardRequest(source.drive, shard, start, length)])
-        fragments = (
-            None
-            if isinstance(body, ShardOutcome)
-            else verified_fragments(geometry, body, first, last, shard)
-        )
-        if fragments is None:
+        if not isinstance(body, ShardOutcome) and (
+            fragments := verified_fragments(geometry, body, first, last, shard)
+        ):
+            bodies[index], good[index] = body, fragments
+        else:
             del sources[index]  # do not use it for later stripes
             await source.node.report_damage(source.drive, shard)
-            return await _rebuild_stripes(ref, geometry, sources, wanted, first, last)
-        assert not isinstance(body, ShardOutcome)
-        if index == wanted:
-            return bytes(body)
-        good[index] = fragments
-        # Use the sources' checksum format, because an older gateway may be unable to read the newer
-        # one.
-        is_placed = checksum_bytes(fragments[0]) != memoryview(body)[:CHECKSUM_SIZE_BYTES]
-        if len(good) == ref.k:
-            break
-    if len(good) < ref.k:
-        raise ShardRebuildError(f"only {len(good)} of the {ref.k} required shards are left")
+
+    if wanted in sources:  # a shard that moves only needs to be copied
+        await read(wanted)
+        if wanted in good:
+            return bodies[wanted]
+    while len(good) < ref.k:
+        if len(sources) < ref.k:
+            raise ShardRebuildError(f"only {len(sources)} of the {ref.k} required shards are left")
+        await gather_all(map(read, sorted(sources.keys() - good.keys())[: ref.k - len(good)]))
+    # Use the sources' checksum format, because an older gateway may be unable to read the newer one.
+    sample = max(good)
+    is_placed = checksum_bytes(good[sample][0]) != memoryview(bodies[sample])[:CHECKSUM_SIZE_BYTES]
     codec = codec_for(ref.k, ref.m)
     pieces: list[Buffer] = []
     for number, stripe in enumerate(range(first, last)):

@@ -1,7 +1,9 @@
 """Lists every blob in the metadata and the locations of its shards, in pages."""
 
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
 
 from gateway.metadata import keys
 from gateway.metadata.records import (
@@ -21,7 +23,6 @@ from placement.cluster_map import MapDrive
 from placement.hashing import Placement
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
-from placement.metastore.pages import iter_pages_with_prefix
 from placement.runtime.supervised_tasks import gather_all
 from storage_node.interface import NodeInterface, ShardHolder
 
@@ -39,9 +40,6 @@ delayed.
 """
 LOOKUPS_PER_CALL = 256
 """The number of lookups of one blob on one drive per request to a node."""
-
-OnDamagedRecord = Callable[[KeyValue], None] | None
-"""A callback for a record that cannot be decoded. With None, such a record aborts the scan."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,67 +96,80 @@ class LocatedBlob:
         return any(location.drive not in others for location in self.shards.get(index, ()))
 
 
-async def scan_blobs(
+class ScanPosition(NamedTuple):
+    """A position in the scan of all records: a step of the scan, and the next key in that step."""
+
+    step: int = 0
+    key: bytes = b""
+
+
+@dataclass(slots=True)
+class BlobPage:
+    """The blobs of a page of records, and the position of the next page.
+
+    `unlisted` holds the part tables that could not be read, and `damaged` the records that could
+    not be decoded.
+    """
+
+    next: ScanPosition
+    refs: list[BlobRef] = field(default_factory=list)
+    unlisted: list[tuple[BlobRef, Exception]] = field(default_factory=list)
+    damaged: list[KeyValue] = field(default_factory=list)
+
+
+_RecordPages = AsyncIterator[tuple[Sequence[KeyValue], bytes]]
+"""Pages of records, each with the key at which the scan continues."""
+
+
+async def scan_blob_pages(
     metastore: Metastore,
     objects: Objects,
-    unlisted: Callable[[BlobRef, Exception], None] | None = None,
-    damaged: OnDamagedRecord = None,
-) -> AsyncIterator[list[BlobRef]]:
+    start: ScanPosition = ScanPosition(),  # noqa: B008
+) -> AsyncGenerator[BlobPage]:
     """Yield pages of the blobs of all parts, uploads, objects, versions and metadata snapshots.
 
     A blob may be yielded twice. The scan is not atomic, so records that a blob can move to are read
     after those it can move from: parts become objects, and objects are copied and renamed.
-
-    An unreadable part table is passed to `unlisted`, and an undecodable record to `damaged`. If the
-    callback is None, the error is raised instead.
     """
-    families = (
-        _records(metastore, keys.PARTS, PartRecord, damaged),
-        _records(metastore, keys.UPLOADS, UploadRecord, damaged),
-        _decode_pages(_all_versions(metastore), damaged),
-        _decode_pages(_scan_objects_sharing_blobs(metastore), damaged),
-        _records(metastore, keys.SNAPSHOT_PARTS, SnapshotPart, damaged),
+    steps: tuple[tuple[type[Record], Callable[[bytes], _RecordPages]], ...] = (
+        (PartRecord, partial(_pages_with_prefix, metastore, keys.PARTS, PAGE_RECORDS)),
+        (UploadRecord, partial(_pages_with_prefix, metastore, keys.UPLOADS, PAGE_RECORDS)),
+        (ObjectRecord, partial(_all_versions, metastore)),
+        (ObjectRecord, partial(_objects_sharing_blobs, metastore)),
+        (SnapshotPart, partial(_pages_with_prefix, metastore, keys.SNAPSHOT_PARTS, PAGE_RECORDS)),
     )
-    for family in families:
-        async for records in family:
-            refs: list[BlobRef] = []
-            for record in records:
-                try:
-                    refs += await blobs_of(record, objects)
-                except (ObjectsError, RecordError) as error:
-                    if unlisted is None or not isinstance(record, ObjectRecord):
-                        raise
-                    assert record.manifest is not None, "only part tables are read from the drives"
-                    refs.append(record.manifest)
-                    unlisted(record.manifest, error)
-            if refs:
-                yield refs
+    for step, (kind, read) in list(enumerate(steps))[start.step :]:
+        async for kvs, key in read(start.key if step == start.step else b""):
+            page = BlobPage(ScanPosition(step, key))
+            for kv in kvs:
+                await _add_blobs(page, kind, kv, objects)
+            yield page
 
 
-async def _records(
-    metastore: Metastore, prefix: bytes, kind: type[Record], damaged: OnDamagedRecord
-) -> AsyncIterator[list[Record]]:
-    async for page in iter_pages_with_prefix(metastore, prefix, page_keys=PAGE_RECORDS):
-        yield list(_decode_records(kind, page.kvs, damaged))
+async def _add_blobs(page: BlobPage, kind: type[Record], kv: KeyValue, objects: Objects) -> None:
+    try:
+        record = decode(kind, kv.value)
+    except RecordError:
+        page.damaged.append(kv)
+        return
+    try:
+        page.refs += await blobs_of(record, objects)
+    except (ObjectsError, RecordError) as error:
+        assert isinstance(record, ObjectRecord), "only part tables are read from the drives"
+        assert record.manifest is not None
+        page.refs.append(record.manifest)
+        page.unlisted.append((record.manifest, error))
 
 
-async def _decode_pages(
-    pages: AsyncIterator[list[KeyValue]], damaged: OnDamagedRecord
-) -> AsyncIterator[list[Record]]:
-    async for kvs in pages:
-        yield list(_decode_records(ObjectRecord, kvs, damaged))
-
-
-def _decode_records(
-    kind: type[Record], kvs: Iterable[KeyValue], damaged: OnDamagedRecord
-) -> Iterator[Record]:
-    for kv in kvs:
-        try:
-            yield decode(kind, kv.value)
-        except RecordError:
-            if damaged is None:
-                raise
-            damaged(kv)
+async def _pages_with_prefix(
+    metastore: Metastore, prefix: bytes, page_keys: int, start: bytes
+) -> _RecordPages:
+    start, end = start or prefix, prefix_end(prefix)
+    while (page := await metastore.range(Range(start, end, limit=page_keys))).kvs:
+        start = page.kvs[-1].key + b"\x00"
+        yield page.kvs, start
+        if not page.more:
+            return
 
 
 async def scan_versions(
@@ -197,21 +208,23 @@ async def scan_versions(
         start = last[2:] + b"\x00"
 
 
-async def _all_versions(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
+async def _all_versions(metastore: Metastore, start: bytes) -> _RecordPages:
     """Yield pages of all objects and versions, with a bounded number of parts in each page.
 
     The rest of a split page is read again when it is needed, so that objects deleted by then do not
     count as lost.
     """
-    start: bytes | None = b""
-    while start is not None:
-        pages, start = scan_versions(metastore, start=start), None
-        async for kvs in pages:
+    is_split = True
+    while is_split:
+        is_split = False
+        async for kvs in scan_versions(metastore, start=start):
             some = _take_objects_within_part_limit(kvs)
-            yield some
-            if len(some) < len(kvs):
+            if is_split := len(some) < len(kvs):
                 start = kvs[len(some)].key[2:]
+                yield some, start
                 break
+            if some:
+                yield some, some[-1].key[2:] + b"\x00"
 
 
 def _take_objects_within_part_limit(kvs: list[KeyValue]) -> list[KeyValue]:
@@ -239,23 +252,23 @@ def _part_count(kv: KeyValue) -> int:
     return record.manifest.size_bytes // _PART_SIZE_BYTES
 
 
-async def _scan_objects_sharing_blobs(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
+async def _objects_sharing_blobs(metastore: Metastore, start: bytes) -> _RecordPages:
     """Yield pages of the current objects that share another object's blobs.
 
     This finds an object that was copied or renamed to a key that the scan had already passed, and
     whose source was deleted.
     """
-    pages = iter_pages_with_prefix(
-        metastore, keys.REFERENCES, page_keys=PAGE_REFERENCES, keys_only=True
-    )
-    async for page in pages:
-        named = [keys.record_key_of_reference(kv.key) for kv in page.kvs]
-        current = [key for key in named if key.startswith(keys.OBJECTS)]
-        while current:
-            found = [kv for kv in await metastore.get_many(current) if kv is not None]
-            some = _take_objects_within_part_limit(found)
-            yield some
-            current = [kv.key for kv in found[len(some) :]]
+    async for kvs, end in _pages_with_prefix(metastore, keys.REFERENCES, PAGE_REFERENCES, start):
+        named = [(kv.key, keys.record_key_of_reference(kv.key)) for kv in kvs]
+        left = [(reference, key) for reference, key in named if key.startswith(keys.OBJECTS)]
+        while True:
+            records = await metastore.get_many([key for _, key in left]) if left else ()
+            found = [(pair, kv) for pair, kv in zip(left, records, strict=True) if kv is not None]
+            some = _take_objects_within_part_limit([kv for _, kv in found])
+            left = [pair for pair, _ in found[len(some) :]]
+            yield some, left[0][0] if left else end
+            if not left:
+                break
 
 
 async def blobs_of(record: Record, objects: Objects) -> list[BlobRef]:

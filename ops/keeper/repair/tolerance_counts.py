@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from gateway.objects.interface import Objects
-from ops.keeper.repair.shard_scan import LocatedBlob, locate_blobs, scan_blobs
+from ops.keeper.repair.placement_view import PlacementView
+from ops.keeper.repair.shard_scan import LocatedBlob, locate_blobs, scan_blob_pages
 from placement.ids import DriveId
 from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
@@ -121,8 +122,18 @@ class RedundancyCounter:
             left = max(blob.tolerance, LOST)
             self._coarse[left] = self._coarse.get(left, NOTHING).plus(one)
 
+    def totals(self) -> dict[int, tuple[int, int]]:
+        """Return the number and size of the blobs so far, by tolerance."""
+        totals = totals_by_tolerance(self.finish(), frozenset(self._bits))
+        return {left: (total.blobs, total.size_bytes) for left, total in totals.items()}
+
+    def add_totals(self, totals: Mapping[int, tuple[int, int]]) -> None:
+        """Continue a count of which only the `totals` are left. Their blobs are counted coarsely."""
+        self._coarse = {left: BlobTotal(*total) for left, total in totals.items() if total[0]}
+        self._m = max([0, *self._coarse])
+
     def finish(self) -> BlobsByDrives:
-        """Return the finished count. No blob may be added afterward."""
+        """Return the count. It is a view that later additions change."""
         return BlobsByDrives(self._bits, self._held, self._coarse, self._m)
 
     def _masks_of(self, blob: LocatedBlob) -> DriveMasks:
@@ -145,23 +156,20 @@ class RedundancyCounter:
 
 
 class ToleranceCounts:
-    """The background job that keeps the redundancy count current.
-
-    `waits` returns the offline drives that may return.
-    """
+    """The background job that keeps the redundancy count current."""
 
     def __init__(
         self,
         metastore: Metastore,
         objects: Objects,
         nodes: Mapping[str, NodeInterface],
-        waits: Callable[[], frozenset[DriveId]],
+        view: Callable[[], PlacementView],
         clock: Clock,
     ) -> None:
         self._metastore = metastore
         self._objects = objects
         self._nodes = nodes
-        self._waits = waits
+        self._view = view
         self._clock = clock
         self.damaged = 0
         """The number of records that the last count could not decode. A shard scan repairs them."""
@@ -183,21 +191,21 @@ class ToleranceCounts:
         The old count is kept while a drive that may return is offline, because a new count would
         miss its shards.
         """
-        if self._newest is None or self._waits() or self._clock.monotonic() < self._recount_at:
+        is_due = self._newest is not None and self._clock.monotonic() >= self._recount_at
+        if not is_due or self._view().awaited:
             return
         began = turn = self._clock.monotonic()
         counter = RedundancyCounter()
         damaged: set[bytes] = set()
         # An unreadable part table counts as one lost blob.
-        async for refs in scan_blobs(
-            self._metastore, self._objects, lambda *_: None, lambda kv: damaged.add(kv.key)
-        ):
-            for blob in await locate_blobs(refs, self._nodes):
+        async for page in scan_blob_pages(self._metastore, self._objects):
+            damaged.update(kv.key for kv in page.damaged)
+            for blob in await locate_blobs(page.refs, self._nodes, self._view().placement):
                 counter.add(blob)
             await self._clock.sleep((self._clock.monotonic() - turn) * PAUSE_FACTOR)
             turn = self._clock.monotonic()
         self.damaged = len(damaged)
-        if not self._waits():
+        if not self._view().awaited:
             self.take(counter, began)
 
     def status(self, live: frozenset[DriveId]) -> dict[str, Any] | None:

@@ -120,6 +120,15 @@ PROMISES = (
             "delete_before_a_move_is_verified",
         ),
     ),
+    Promise(
+        "only the current leader of a range deletes its surplus shards, and only by the current map",
+        (
+            "expired_terms_are_accepted",
+            "range_leaders_announce_no_term",
+            "deletes_ignore_the_roster",
+            "deletes_ignore_the_map",
+        ),
+    ),
     Promise("only one planned move runs at a time", ("moves_do_not_wait_for_each_other",)),
     # Damage marks
     Promise(

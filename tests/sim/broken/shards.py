@@ -29,9 +29,10 @@ from ops.keeper.gc.garbage import GarbageCollector
 from ops.keeper.gc.orphan_search import OrphanSearch
 from ops.keeper.repair.absent_drives import DriveStateTimer
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes, read_blob_envelopes
+from ops.keeper.repair.blob_repair import BlobRepair
 from ops.keeper.repair.epoch_closing import EpochClosing
-from ops.keeper.repair.repair import Repair
-from ops.keeper.repair.shard_scan import LocatedBlob
+from ops.keeper.repair.ranges.terms import RangeTerm
+from ops.keeper.repair.scan_job import ShardScan
 from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.processes.keeper_command import ClusterJobs
 from placement.cluster_map import MapDrive
@@ -74,15 +75,14 @@ def skip_one_flush(world: World) -> None:
 @mutation("a moved shard is deleted only after its new copy is stored", "moves")
 def delete_before_a_move_is_verified(world: World) -> None:
     """Delete a shard from its old drive before storing it on the new drive."""
-    rebuild = Repair._rebuild
+    store = BlobRepair._store
 
-    async def hasty(self: Any, blob: LocatedBlob, index: int, drive: MapDrive) -> int:
-        for holding in blob.shards.get(index, []):
-            shard = ShardId(blob.ref.blob, index)
-            await self._nodes[holding.node].delete([(holding.drive, shard)])
-        return await rebuild(self, blob, index, drive)
+    async def hasty(self: BlobRepair, index: int, drive: MapDrive) -> None:
+        for holding in self._blob.shards.get(index, []):
+            await self._nodes[holding.node].delete([(holding.drive, ShardId(self._id, index))])
+        await store(self, index, drive)
 
-    Repair._rebuild = hasty
+    BlobRepair._store = hasty
 
 
 @mutation("bytes are checked end to end", "power")
@@ -151,17 +151,17 @@ def plans_outlive_their_map(world: World) -> None:
 @mutation("damage marks are removed before a shard scan", "offline drives")
 def marks_are_removed_after_the_scan(world: World) -> None:
     """Remove damage marks after a shard scan, including marks that were added during the scan."""
-    forget, take = Repair._delete_damage_marks, Repair._scan_all_shards
+    forget, finish = ShardScan._delete_damage_marks, ShardScan._finish
 
-    async def nothing(self: Repair) -> None:
+    async def nothing(self: ShardScan) -> None:
         return None
 
-    async def then_forget(self: Repair) -> None:
-        await take(self)
+    async def then_forget(self: ShardScan, *arguments: Any) -> None:
+        await finish(self, *arguments)
         await forget(self)
 
-    Repair._delete_damage_marks = nothing
-    Repair._scan_all_shards = then_forget
+    ShardScan._delete_damage_marks = nothing
+    ShardScan._finish = then_forget
 
 
 @mutation("a write that skips a drive leaves a damage mark", "offline drives")
@@ -214,6 +214,32 @@ def expired_terms_are_accepted(world: World) -> None:
         yield
 
     FencingTerms.within = within
+
+
+@mutation("a range leader announces its term before it lists a node's shards", "moves")
+def range_leaders_announce_no_term(world: World) -> None:
+    """Let a range leader list and delete shards without fencing the nodes."""
+
+    async def fence(self: RangeTerm) -> Any:
+        return dict(sorted(self._nodes.items()))
+
+    RangeTerm.fence = fence
+
+
+@mutation("a range leader deletes a shard only if the roster of keepers is unchanged", "moves")
+def deletes_ignore_the_roster(world: World) -> None:
+    """Let a former range leader go on deleting shards."""
+
+    async def no_refusal(self: RangeTerm) -> None:
+        return None
+
+    RangeTerm._refusal = no_refusal
+
+
+@mutation("a range leader deletes a shard only if its map is still current", "moves")
+def deletes_ignore_the_map(world: World) -> None:
+    """Let a range leader delete shards that are surplus only under an older map."""
+    RangeTerm._is_map_current = staticmethod(lambda used, current: True)
 
 
 @mutation("a write needs at least k + 1 shards", "offline drives")

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 from unittest import mock
 
 from gateway.metadata import keys
@@ -337,22 +337,27 @@ class ScenarioContext:
             return [
                 n
                 for n, instance in keepers
-                if instance.jobs and instance.jobs.repair_term() != NO_TERM
+                if instance.jobs and instance.jobs._leadership.term("repair") != NO_TERM
             ]
 
         await self.wait_until("a keeper leads", lambda: bool(leading()))
         return leading()[0]
+
+    def repair_of(self, keeper: int) -> Any:
+        jobs = self.world.keepers[keeper].jobs
+        assert jobs is not None
+        return jobs.duties.repair
 
     def freeze_map(self, keeper: int) -> None:
         """Stop a keeper from receiving newer cluster maps."""
         topology = self._topology_of(keeper)
         following = topology._tasks[0]
         following.cancel()
-        topology.refresh = _nothing_new  # type: ignore[method-assign]
+        topology._load_cluster_maps = _nothing_new  # type: ignore[method-assign,assignment]
 
     def without_polls(self, keeper: int) -> AbstractContextManager[object]:
         """Return a context in which a keeper does not poll nodes for drive reports."""
-        return mock.patch.object(self._topology_of(keeper), "poll", _nothing_new)
+        return mock.patch.object(self._topology_of(keeper), "_poll_node", mock.AsyncMock())
 
     def _topology_of(self, keeper: int) -> Topology:
         jobs = self.world.keepers[keeper].jobs

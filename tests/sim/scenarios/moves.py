@@ -1,10 +1,13 @@
 """Scenarios: map changes and offline drives."""
 
 import asyncio
+from typing import Any
+from unittest import mock
 
+from ops.keeper.repair.ranges.terms import RangeTerm
 from placement.cluster_map import DriveState
 from placement.ids import BlobId, DriveId
-from placement.map_changes import add_drives
+from placement.map_changes import add_drives, return_to_service
 from storage_node.rpc.wire import NodeVerb
 from tests.sim.model import InvariantViolation
 from tests.sim.scenarios.context import ScenarioContext, scenario
@@ -106,50 +109,92 @@ async def drive_is_added_before_the_keeper_polls_it(context: ScenarioContext) ->
                 )
 
 
-async def _prepare_stale_keeper(context: ScenarioContext) -> tuple[DriveId, int]:
-    """Store an object, and stop map updates to the keeper that is not the leader.
+TWO_KEEPERS: dict[str, Any] = {"nodes": 5, "sweeps": False, "keepers": 2, "partitions": 1}
+"""A cluster with a single range, which keeper 1 leads while it is in the roster."""
 
-    Return a drive that holds a shard, and the number of the leader.
-    """
-    client = context.client(0)
+
+async def _store_an_object(context: ScenarioContext, *, scanned_by: int) -> DriveId:
+    """Make a keeper the shard scan's leader, and return a drive that holds a shard of an object."""
+    world, client = context.world, context.client(0)
     client.sizes = MEDIUM
     await client.put()
-    drive = await context.drive_of_some_shard()
-    first = await context.leader()
-    context.freeze_map(1 - first)
-    return drive, first
+    if await context.leader() != scanned_by:
+        world.keepers[1 - scanned_by].process.pause(PAUSE_SECONDS)
+        await context.sleep(PAUSE_SECONDS)
+    await context.sleep(OFFLINE_SECONDS)
+    assert await context.leader() == scanned_by
+    assert context.repair_of(1).ranges.term.ranges
+    return await context.drive_of_some_shard()
 
 
-@scenario("keeper_state_outlives_its_term", nodes=5, sweeps=False, keepers=2)
-async def another_keeper_leads_for_a_while(context: ScenarioContext) -> None:
-    """The second keeper has a stale map and undoes the moves, just as the first closes the
-    epoch.
+@scenario("keeper_state_outlives_its_term", **TWO_KEEPERS)
+async def an_earlier_release_leads_for_a_while(context: ScenarioContext) -> None:
+    """The other keeper has a stale map and undoes the moves, just as the first closes the epoch.
+
+    Like a keeper of an earlier release, it does not check its map before it deletes a shard.
     """
-    drive, first = await _prepare_stale_keeper(context)
-    trap = context.set_trap("cluster map", "late", process_prefix=f"keeper{first}")
+    drive = await _store_an_object(context, scanned_by=1)
+    context.freeze_map(0)
+    trap = context.set_trap("cluster map", "late", process_prefix="keeper1")
     await context.drain(drive)
     await context.wait_for_trap(trap)
-    context.world.keepers[first].process.pause(PAUSE_SECONDS)
-    await context.sleep(PAUSE_SECONDS)
+    context.world.keepers[1].process.pause(PAUSE_SECONDS)
+    with mock.patch.object(RangeTerm, "_is_map_current", return_value=True):
+        await context.sleep(PAUSE_SECONDS - 1.0)
     trap.released.set()
-    await context.sleep(1.0)
+    await context.sleep(0.5)
     await context.remove(drive)
 
 
-@scenario("expired_terms_are_accepted", nodes=5, sweeps=False, keepers=2)
+@scenario("expired_terms_are_accepted", "range_leaders_announce_no_term", **TWO_KEEPERS)
 async def delete_from_a_former_leader_arrives_late(context: ScenarioContext) -> None:
-    """A former leader's delete of a moved shard arrives after a stale keeper moved the shard
-    back.
-    """
-    drive, first = await _prepare_stale_keeper(context)
-    late = context.delay_call(NodeVerb.DELETE_SURPLUS, f"keeper{first}")
+    """A former leader's delete of a moved shard arrives after the next leader moved it back."""
+    drive = await _store_an_object(context, scanned_by=0)
+    late = context.delay_call(NodeVerb.DELETE_SURPLUS, "keeper1")
     await context.drain(drive)
     await context.wait_until("a shard is moved", lambda: late.arrive is not None)
-    context.world.keepers[first].process.pause(PAUSE_SECONDS)
-    await context.sleep(PAUSE_SECONDS)
+    context.world.keepers[1].process.pause(PAUSE_SECONDS)
+    assert await context.faults.change_map(lambda current, new: return_to_service(current, [drive]))
+    await context.sleep(PAUSE_SECONDS - 1.0)
     assert late.arrive is not None
     late.arrive()
     await context.sleep(1.0)
+
+
+@scenario("deletes_ignore_the_roster", **TWO_KEEPERS)
+async def former_leader_finishes_a_copy(context: ScenarioContext) -> None:
+    """The keeper has not noticed that it lost its range. It must not send a delete, because a node
+    that has restarted would not know the later term.
+    """
+    drive = await _store_an_object(context, scanned_by=0)
+    copy = context.delay_call(NodeVerb.PUT, "keeper1")
+    context.cut("keeper0", context.host_of(drive))  # keeps it from closing the epoch
+    await context.drain(drive)
+    await context.wait_until("a shard is copied", lambda: copy.arrive is not None)
+    ranges = context.repair_of(1).ranges
+    with mock.patch.object(ranges, "update", mock.AsyncMock()):
+        await context.sleep(1.0)
+        context.world.keepers[1].process.pause(PAUSE_SECONDS)
+        await context.sleep(PAUSE_SECONDS - 1.0)
+        delete = context.delay_call(NodeVerb.DELETE_SURPLUS, "keeper1")
+        assert copy.arrive is not None
+        copy.arrive()
+        await context.sleep(OFFLINE_SECONDS)
+    if delete.arrive is not None:
+        raise InvariantViolation("a keeper that no longer leads a range deleted one of its shards")
+
+
+@scenario("deletes_ignore_the_map", **TWO_KEEPERS)
+async def range_leader_acts_on_an_old_map(context: ScenarioContext) -> None:
+    """It copies shards back to a drive that another keeper's scan has found to be drained."""
+    drive = await _store_an_object(context, scanned_by=0)
+    ranges = context.repair_of(1).ranges
+    old_view = ranges._view()
+    await context.drain(drive)
+    await context.faults.wait_until_settled()
+    with mock.patch.object(ranges, "_view", return_value=old_view):
+        await context.sleep(OFFLINE_SECONDS)
+        assert await context.remove(drive)
 
 
 @scenario("grace_runs_during_etcd_outages", sweeps=False)

@@ -3,11 +3,13 @@
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
+from typing import Any
 
 from gateway.metadata import keys
-from gateway.metadata.records import BlobRef, ObjectRecord, encode
+from gateway.metadata.records import BlobRef, CurrentMapEpochRecord, ObjectRecord, encode
 from ops.keeper.repair.placement_view import PlacementView
-from ops.keeper.repair.repair import Repair
+from ops.keeper.repair.ranges.roster import Seat, SoleKeeper
+from ops.keeper.repair.repair import ClusterRoles, Repair
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.codec import checksum_bytes, codec_for
 from placement.hashing import Placement
@@ -33,29 +35,103 @@ class SettableClock(SystemClock):
         return self.seconds
 
 
-class Cluster:
-    """One node with six drives, holding objects whose shards are all correctly placed."""
+class _SkippingClock(SystemClock):
+    """Follows another clock, and adds the duration of each sleep instead of waiting."""
 
-    def __init__(self) -> None:
-        places = tuple(
-            MapDrive(Slot(n), drive, "local", "local", "local") for n, drive in enumerate(DRIVES)
+    def __init__(self, base) -> None:
+        self._base, self._skipped = base, 0.0
+
+    def monotonic(self) -> float:
+        return float(self._base.monotonic() + self._skipped)
+
+    async def sleep(self, seconds: float) -> None:
+        self._skipped += seconds
+        await asyncio.sleep(0)
+
+
+class _SettableRoster(SoleKeeper):
+    def __init__(self, cluster: "Cluster") -> None:
+        self._cluster = cluster
+
+    async def refresh(self) -> Seat:
+        return Seat(self._cluster.term)
+
+    async def is_current(self, seat: Seat) -> bool:
+        return seat.term == self._cluster.term
+
+
+class SteppedRepair(Repair):
+    """A keeper's repair jobs, which a test runs in turn instead of in the background."""
+
+    def __init__(self, metastore, objects, nodes, clock, view, roles=None) -> None:
+        self._metastore, self._view = metastore, view
+        self.is_deletion_held = False
+
+        async def may_delete() -> bool:
+            return not self.is_deletion_held
+
+        super().__init__(
+            metastore,
+            objects,
+            nodes,
+            _SkippingClock(clock),
+            roles or ClusterRoles(),
+            view=view,
+            refresh_map=self._store_epoch,
+            may_delete=may_delete,
         )
-        self.placement = Placement(ClusterMap(Epoch(1), places, Scheme(4, 2, STRIPE)))
-        self.node = MemoryNode(DRIVES)
+        self.progress = self.scan.progress
+
+    async def _store_epoch(self) -> None:
+        """Make the map of the test's view the current one."""
+        current = encode(CurrentMapEpochRecord(epoch=self._view().placement.map.epoch))
+        await self._metastore.txn(Txn((), (Put(keys.MAP_CURRENT, current),)))
+
+    async def finish_passes(self) -> None:
+        """Run the range leader until it has nothing left to do."""
+        await self._store_epoch()
+        await self.ranges.update()
+        while self.ranges.is_busy:
+            await asyncio.gather(*self.ranges._workers)
+            await self.ranges.update()
+
+    async def work(self) -> bool:
+        """Run all jobs, up to the end of one shard scan. Return whether there was work."""
+        await self.finish_passes()
+        is_busy = await self.quarantine.work()
+        is_busy |= await self.scan.work()
+        while self.scan.is_running:
+            await self.finish_passes()
+            await self.scan.work()
+        return is_busy
+
+
+class Cluster:
+    """One node, by default with six drives, whose objects' shards are all correctly placed."""
+
+    def __init__(self, drives: list[DriveId] = DRIVES, partitions: int = 256) -> None:
+        places = tuple(
+            MapDrive(Slot(n), drive, "local", "local", "local") for n, drive in enumerate(drives)
+        )
+        self.placement = Placement(ClusterMap(Epoch(1), places, Scheme(4, 2, STRIPE), partitions))
+        self.node = MemoryNode(drives)
         self.clock = SettableClock()
         self.metastore = MemoryMetastore(SystemClock())
-        self.live = frozenset(DRIVES)
+        self.live = frozenset(drives)
         self.waits: frozenset[DriveId] = frozenset()
         self.lost: frozenset[DriveId] = frozenset()
         self.term = 7
         self.refs: list[BlobRef] = []
-        self.repair = Repair(
-            self.metastore,
-            None,  # type: ignore[arg-type]  # no manifests here
-            {"local": self.node},
-            lambda: PlacementView(self.placement, self.live, self.waits, self.lost),
-            self.clock,
-            term=lambda: self.term,
+        self.repair = self.new_keeper()
+
+    def view(self) -> PlacementView:
+        return PlacementView(self.placement, self.live, self.waits, self.lost)
+
+    def new_keeper(self, objects: Any = None, roles: ClusterRoles | None = None) -> "SteppedRepair":
+        """Create the repair jobs of a keeper. By default it is the only one, in `self.term`."""
+        roles = roles or ClusterRoles(_SettableRoster(self))
+        return SteppedRepair(
+            self.metastore, objects, {"local": self.node}, self.clock, self.view, roles
         )
 
     async def store(self, number: int, k: int, size: int) -> None:
@@ -101,9 +177,9 @@ class Cluster:
         }
 
 
-def run(scenario: Callable[[Cluster], Awaitable[None]], objects: int = 40) -> None:
+def run(scenario: Callable[[Cluster], Awaitable[None]], objects: int = 40, **shape: Any) -> None:
     async def main() -> None:
-        cluster = Cluster()
+        cluster = Cluster(**shape)
         for number in range(objects):
             await cluster.store(number, 1 if number % 2 else 4, (0, 900, 4096, 9001)[number % 4])
         await scenario(cluster)

@@ -28,7 +28,7 @@ from ops.keeper.blob_usage import BlobUsage, look_up_blob_usage
 from ops.keeper.job_status import SnapshotStatus
 from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import SnapshotWriter
-from ops.keeper.repair.shard_scan import scan_blobs
+from ops.keeper.repair.shard_scan import scan_blob_pages
 from ops.rebuild.plan import candidate_plans
 from ops.rebuild.restore import RebuildIdentity, confirm_rebuild, mark_rebuild_started, restore
 from ops.store.metadata_age import DeletionGuard
@@ -296,7 +296,9 @@ def test_two_complete_snapshots_are_kept(monkeypatch: pytest.MonkeyPatch) -> Non
         gone = {part.data.blob for (number, _), (part, _) in store.parts().items() if number == 1}
         assert {kv.key[2:] for kv in queued.kvs} == gone
         named = {
-            ref.blob async for page in scan_blobs(store.metastore, store.objects) for ref in page
+            ref.blob
+            async for page in scan_blob_pages(store.metastore, store.objects)
+            for ref in page.refs
         }
         assert named == {decode(SnapshotPart, kv.value).data.blob for kv in found.kvs}
 

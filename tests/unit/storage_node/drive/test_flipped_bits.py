@@ -16,7 +16,6 @@ from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from gateway.s3.checksums import Digests
 from ops.keeper.repair.placement_view import PlacementView
-from ops.keeper.repair.repair import Repair
 from ops.keeper.repair.shard_scan import locate_blobs
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import PeerUnavailable
@@ -42,6 +41,7 @@ from storage_node.node import Node
 from storage_node.rpc.local_node import LocalNodeClient
 from storage_node.rpc.server import build_node_rpc_handlers
 from tests.support.doubles.object_store import BytesBody
+from tests.support.doubles.repair_cluster import SteppedRepair
 from tests.support.doubles.sweeps import ImmediateSweep
 from tests.support.doubles.unflushed_files import UnflushedFiles
 from tests.support.storage.nodes import node_config, write
@@ -170,10 +170,9 @@ class RunningStore:
     async def repair(self) -> ImmediateSweep:
         """Scrub, repair and sweep until no work remains."""
         everything = PlacementView(self.topology.placement, frozenset(self.store.drives))
-        repair = Repair(
-            self.store.metastore, self.objects, self.nodes, lambda: everything, self.store.clock,
-            term=lambda: 1,
-        )  # fmt: skip
+        repair = SteppedRepair(
+            self.store.metastore, self.objects, self.nodes, self.store.clock, lambda: everything
+        )
         sweep = ImmediateSweep(self.store.metastore, self.nodes, self.store.clock)
         rounds = 0
         while rounds < 3:
@@ -181,7 +180,7 @@ class RunningStore:
                 for drive, shard in await self.bad_shards():
                     await self.client.report_damage(drive, shard)
                 await sweep.work()
-                repair.progress.due = True
+                repair.scan.restart()
                 await repair.work()
                 rounds += 1
             except PeerUnavailable:  # a drive is rebuilding its damaged index

@@ -165,8 +165,8 @@ def test_shard_scan_finds_a_concurrently_renamed_object(
             await copy(rig, "b", (await versions_of(rig, "b"))[0].version_id, key)
         named: set[bytes] = set()
         pages = 0
-        async for page in inventory.scan_blobs(rig.memory, None):  # type: ignore[arg-type]
-            named |= {ref.blob for ref in page}
+        async for page in inventory.scan_blob_pages(rig.memory, None):  # type: ignore[arg-type]
+            named |= {ref.blob for ref in page.refs}
             pages += 1
             if pages == 1:
                 await rename(rig, "d", "a")

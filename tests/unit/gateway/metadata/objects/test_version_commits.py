@@ -399,8 +399,8 @@ async def check_listings(rig: Rig, space: dict[bytes, ObjectRecord]) -> None:
             :size
         ]
         assert (listing.last is not None) == (len(whole) > size)
-    refs = [page async for page in inventory.scan_blobs(rig.memory, None)]  # type: ignore[arg-type]
-    named = {ref.blob for page in refs for ref in page}
+    refs = [page async for page in inventory.scan_blob_pages(rig.memory, None)]  # type: ignore[arg-type]
+    named = {ref.blob for page in refs for ref in page.refs}
     assert named == {record.data.blob for record in space.values() if record.data is not None}
 
 
@@ -414,8 +414,8 @@ def test_shard_scan_reads_a_keys_versions_atomically(
         await ready(rig)
         created = [await put(rig, key) for key in "aabbbbbcd" for _ in range(2)]
         named = set()
-        async for page in inventory.scan_blobs(rig.memory, None):  # type: ignore[arg-type]
-            named |= {ref.blob for ref in page}
+        async for page in inventory.scan_blob_pages(rig.memory, None):  # type: ignore[arg-type]
+            named |= {ref.blob for ref in page.refs}
         assert named == {record.group for record in created}
         await rig.memory.txn(Txn((), (Put(b"unrelated", b""),)))
 

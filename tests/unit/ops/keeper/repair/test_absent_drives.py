@@ -18,7 +18,7 @@ from ops.keeper.repair.epoch_closing import (
     cluster_drive_conditions_reader,
     local_drive_conditions_reader,
 )
-from ops.keeper.repair.repair import RepairProgress
+from ops.keeper.repair.scan_job import ScanProgress
 from ops.keeper.runner import Job
 from ops.processes.keeper_command import ClusterJobs
 from ops.store.map_store import MapStore
@@ -288,7 +288,7 @@ def test_epoch_closes_when_its_scan_finds_no_misplaced_shards() -> None:
     async def scenario() -> None:
         rig = await Rig().open()
         await rig.maps.change(lambda now: add_drives(now, [record(9)]))
-        progress = RepairProgress(covered=drives(*range(7), 9))
+        progress = ScanProgress(covered=drives(*range(7), 9))
         moves = EpochClosing(
             cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, tuple
         )
@@ -320,7 +320,7 @@ def test_epoch_stays_open_while_an_unscanned_drive_may_return() -> None:
     async def scenario() -> None:
         rig = await Rig().open(8)
         await rig.maps.change(lambda now: drain(now, [DriveId(record(7).drive)]))
-        progress = RepairProgress(due=False, epoch=2, covered=drives(*range(7)), unseen=drives(7))
+        progress = ScanProgress(due=False, epoch=2, covered=drives(*range(7)), unseen=drives(7))
         moves = EpochClosing(
             cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, tuple
         )
@@ -347,7 +347,7 @@ def test_epoch_stays_open_until_a_draining_drive_was_scanned() -> None:
     async def scenario() -> None:
         rig = await Rig().open(8)
         await rig.maps.change(lambda now: drain(now, [DriveId(record(7).drive)]))
-        progress = RepairProgress(due=False, epoch=2, covered=drives(*range(7)))
+        progress = ScanProgress(due=False, epoch=2, covered=drives(*range(7)))
         moves = EpochClosing(
             cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, tuple
         )
@@ -382,7 +382,7 @@ def test_unusable_drive_keeps_the_epoch_open_on_a_single_machine() -> None:
             return tuple(DriveReport(d, "", c, 0, 0, 0, 0, 0, "") for d, c in conditions.items())
 
         node = cast("NodeInterface", SimpleNamespace(reports=reports))
-        progress = RepairProgress(due=False, epoch=2, covered=drives(*range(8)) - {away})
+        progress = ScanProgress(due=False, epoch=2, covered=drives(*range(8)) - {away})
         moves = EpochClosing(local_drive_conditions_reader(node), rig.maps, lambda: progress, tuple)
         await moves.work()
         assert moves.status() == {"closed": 0, "waits_for": [away.hex()]}
@@ -401,7 +401,7 @@ def test_epoch_stays_open_until_a_scan_covers_a_new_drive() -> None:
         rig = await Rig().open()
         await rig.maps.change(lambda now: add_drives(now, [record(8), record(9)]))
         await rig.set_online(9)
-        progress = RepairProgress(due=False, epoch=2, covered=drives(*range(7), 8))
+        progress = ScanProgress(due=False, epoch=2, covered=drives(*range(7), 8))
         moves = EpochClosing(
             cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, tuple
         )
@@ -421,7 +421,7 @@ def test_epoch_stays_open_if_the_leader_changed_during_the_scan() -> None:
     async def scenario() -> None:
         rig = await Rig().open()
         await rig.maps.change(lambda now: add_drives(now, [record(9)]))
-        progress = RepairProgress(due=False, epoch=2, covered=drives(*range(7), 9))
+        progress = ScanProgress(due=False, epoch=2, covered=drives(*range(7), 9))
         led = [absent(keys.MAP_CURRENT)]
         moves = EpochClosing(
             cluster_drive_conditions_reader(rig.metastore), rig.maps, lambda: progress, lambda: led

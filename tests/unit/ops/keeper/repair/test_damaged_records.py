@@ -84,10 +84,10 @@ def test_repair_continues_past_a_damaged_record_and_restores_it_from_shards() ->
         (found,) = await cluster.metastore.get_many([key])
         assert found is not None
         assert found.value == before
-        assert cluster.repair.damaged_records.status() == {"count": 0, "mended": 1, "keys": []}
+        assert cluster.repair.scan.damaged_records.status() == {"count": 0, "mended": 1, "keys": []}
         cluster.clock.seconds += 1000
         await cluster.repair.work()  # the record's blob is repaired too
-        assert not cluster.repair.progress.pending
+        assert not cluster.repair.progress.pending_shard_count(cluster.live)
         for blob in await locate_blobs(cluster.refs, {"local": cluster.node}):
             assert blob.missing == ()
 
@@ -101,7 +101,7 @@ def test_newly_damaged_record_is_found_by_the_next_count() -> None:
         before = await flip(cluster.metastore, key)
         await cluster.repair.work()
         cluster.clock.seconds += 1000
-        await cluster.repair.redundancy.work()
+        await cluster.repair.scan.redundancy.work()
         await cluster.repair.work()
         (found,) = await cluster.metastore.get_many([key])
         assert found is not None
@@ -116,7 +116,7 @@ def test_unrepairable_record_is_reported_and_its_shards_are_kept() -> None:
         await cluster.metastore.txn(Txn((), (Put(key, b"\xffgibberish"),)))
         before = cluster.bodies()
         await cluster.repair.work()
-        status = cluster.repair.damaged_records.status()
+        status = cluster.repair.scan.damaged_records.status()
         assert status["count"] == 1
         assert "6 in bucket" in str(status["keys"])
         sweep = ImmediateSweep(cluster.metastore, {"local": cluster.node}, cluster.clock)

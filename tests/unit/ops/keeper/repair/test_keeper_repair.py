@@ -11,17 +11,13 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, GarbageRecord, ObjectRecord, decode, encode
 from gateway.objects.errors import BlobUnavailable
-from ops.keeper.repair.placement_view import PlacementView
-from ops.keeper.repair.repair import Repair
 from ops.keeper.repair.shard_scan import locate_blobs
-from placement.cluster_map import ClusterMap, DriveState
+from placement.cluster_map import DriveState
 from placement.errors import PeerUnavailable
 from placement.hashing import Placement
 from placement.ids import BlobId, BucketId, DriveId, Epoch, Partition, Slot
-from placement.membership.leadership import NO_TERM
 from placement.metastore.interface import DeleteRange, KeyValue, Put, Range, RangeResult, Txn
 from placement.metastore.memory import MemoryMetastore
-from placement.schemes import Scheme
 from storage_node.formats.shard import decode_envelope
 from storage_node.interface import ShardId, ShardInfo, ShardOutcome
 from tests.support.doubles.repair_cluster import DRIVES, STRIPE, Cluster, run
@@ -37,7 +33,7 @@ def test_two_shards_of_a_blob_are_never_rebuilt_on_one_drive() -> None:
             assert len(held) == len(set(held))
             # Replicated blobs find spare drives. 4+2 has no spare, which is reported.
             assert found.tolerance == (2 if found.ref.k == 1 else 0)
-        assert cluster.repair.progress.pending > 0
+        assert cluster.repair.progress.pending_shard_count(cluster.live) > 0
         assert cluster.repair.progress.tolerance == 0
 
     run(scenario)
@@ -69,7 +65,7 @@ def test_unreadable_blob_is_counted_and_not_rebuilt() -> None:
         cluster.live = frozenset(DRIVES)
         await cluster.repair.work()
         assert cluster.repair.progress.unreadable > 0
-        assert cluster.repair.progress.pending > 0
+        assert cluster.repair.progress.pending_shard_count(cluster.live) > 0
 
     run(scenario)
 
@@ -90,14 +86,7 @@ def test_unreadable_part_table_blocks_only_the_closing_of_the_epoch() -> None:
             manifest=lost,
         )  # fmt: skip
         await cluster.metastore.txn(Txn((), (Put(listed, encode(record)),)))
-        cluster.repair = Repair(
-            cluster.metastore,
-            UnreadablePartTables(),  # type: ignore[arg-type]
-            {"local": cluster.node},
-            lambda: PlacementView(cluster.placement, cluster.live, cluster.waits),
-            cluster.clock,
-            term=lambda: cluster.term,
-        )
+        cluster.repair = cluster.new_keeper(UnreadablePartTables())
         for drive in (DRIVES[0], DRIVES[1]):
             cluster.node.drives[drive].shards.clear()
         await cluster.repair.work()
@@ -107,7 +96,7 @@ def test_unreadable_part_table_blocks_only_the_closing_of_the_epoch() -> None:
         for ref in cluster.refs:
             (blob,) = await locate_blobs([ref], {"local": cluster.node})
             assert blob.missing == ()
-        counts = cluster.repair.redundancy.status(cluster.live)
+        counts = cluster.repair.scan.redundancy.status(cluster.live)
         assert counts is not None
         assert counts["by_tolerance"]["lost"]["blobs"] == 1
         await cluster.metastore.txn(Txn((), (DeleteRange(listed),)))
@@ -130,15 +119,13 @@ def test_duplicate_shard_is_deleted_only_if_the_preferred_copy_is_intact(
         home, spare = cluster.node.drives[order[0].drive_id], cluster.node.drives[order[4].drive_id]
         spare.shards[shard] = home.shards[shard]
         if not home_is_whole:
+            stat = cluster.node.stat
 
-            async def damaged(
-                shards: Sequence[object], *, verify: bool = False
-            ) -> list[ShardOutcome]:
-                assert verify
-                return [ShardOutcome.DAMAGED for _ in shards]
+            async def damaged(shards, *, verify=False):
+                return [ShardOutcome.DAMAGED for _ in shards] if verify else await stat(shards)
 
-            cluster.node.stat = damaged  # type: ignore[method-assign,assignment]
-        cluster.repair.progress.due = True
+            cluster.node.stat = damaged  # type: ignore[method-assign]
+        cluster.repair.scan.restart()
         await cluster.repair.work()
         assert (shard in spare.shards) is not home_is_whole
 
@@ -168,15 +155,17 @@ def test_shards_of_an_awaited_drive_are_not_rebuilt_elsewhere() -> None:
         cluster.wipe(lost)
         cluster.waits = frozenset({lost})
         await cluster.repair.work()
-        assert cluster.repair.progress.rebuilt == 0
+        assert cluster.repair.totals().rebuilt == 0
         assert cluster.repair.progress.tolerance == 1
-        assert cluster.repair.progress.pending > 0
+        assert cluster.repair.progress.pending_shard_count(cluster.live) > 0
         mark = keys.damage(Partition(3), Slot(2))
         await cluster.metastore.txn(Txn((), (Put(mark, b""),)))
-        assert not await cluster.repair.has_damage_marks()  # the mark belongs to the awaited drive
+        assert (
+            not await cluster.repair.scan.has_damage_marks()
+        )  # the mark belongs to the awaited drive
         other = keys.damage(Partition(3), Slot(1))
         await cluster.metastore.txn(Txn((), (Put(other, b""),)))
-        assert await cluster.repair.has_damage_marks()
+        assert await cluster.repair.scan.has_damage_marks()
         await cluster.repair.work()
         left = await cluster.metastore.get_many([mark, other])
         assert [kv is not None for kv in left] == [True, False]
@@ -218,7 +207,7 @@ def test_drive_that_was_briefly_offline_during_a_scan_is_scanned_again(
 
         cluster.node.locate = without_it  # type: ignore[method-assign]
         cluster.metastore.range = with_it_again  # type: ignore[method-assign,assignment]
-        cluster.repair.progress.due = True
+        cluster.repair.scan.restart()
         await cluster.repair.work()
         assert cluster.repair.progress.missing
         await cluster.repair.work()
@@ -238,26 +227,20 @@ def test_unscanned_drive_is_reported_until_a_scan_covers_it() -> None:
         await cluster.repair.work()
         assert cluster.repair.progress.unseen == frozenset()
         leaving, home = DRIVES[5], DRIVES[0]
-        locate = cluster.node.locate
         drives = tuple(
             dataclasses.replace(d, state=DriveState.DRAINING) if d.drive_id == leaving else d
             for d in cluster.placement.map.drives
         )
         cluster.placement = Placement(
-            ClusterMap(Epoch(2), drives, Scheme(4, 2, STRIPE), open_epochs=(Epoch(1),))
+            dataclasses.replace(
+                cluster.placement.map, epoch=Epoch(2), drives=drives, open_epochs=(Epoch(1),)
+            )
         )
-        away: set[DriveId] = set()
-
-        async def online_holders(blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
-            found = await locate(blobs)
-            return tuple(tuple(i for i in infos if i.drive not in away) for infos in found)
-
-        cluster.node.locate = online_holders  # type: ignore[method-assign]
 
         async def scan_without(*gone: DriveId) -> frozenset[DriveId]:
-            away.clear()
-            away.update(gone)
-            cluster.live, cluster.waits = frozenset(DRIVES) - away, frozenset(gone)
+            for drive in cluster.node.drives.values():
+                drive.fails = ShardOutcome.DRIVE_FAILED if drive.drive_id in gone else None
+            cluster.live, cluster.waits = frozenset(DRIVES) - set(gone), frozenset(gone)
             await cluster.repair.work()
             return cluster.repair.progress.unseen
 
@@ -281,7 +264,7 @@ def test_failed_deletion_of_a_duplicate_shard_is_retried_later() -> None:
         shard = ShardId(BlobId(ref.blob), 0)
         home, spare = cluster.node.drives[order[0].drive_id], cluster.node.drives[order[4].drive_id]
         spare.shards[shard] = home.shards[shard]
-        cluster.repair.progress.due = True
+        cluster.repair.scan.restart()
         delete, cluster.node.delete = cluster.node.delete, _unreachable  # type: ignore[method-assign,assignment]
         await cluster.repair.work()
         assert cluster.repair.progress.misplaced == 1
@@ -305,13 +288,13 @@ def test_scan_results_are_discarded_after_a_leader_change() -> None:
 
         await cluster.repair.work()
         assert seen() == (False, 1)
-        cluster.repair.restart()
+        cluster.repair.scan.restart()
         assert seen() == (True, 0)
         # The result of a scan that began before the leader change is discarded too.
         located = cluster.node.locate
 
         async def change_leader(blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
-            cluster.repair.restart()
+            cluster.repair.scan.restart()
             return await located(blobs)
 
         cluster.node.locate = change_leader  # type: ignore[method-assign]
@@ -320,48 +303,6 @@ def test_scan_results_are_discarded_after_a_leader_change() -> None:
         cluster.node.locate = located  # type: ignore[method-assign]
         await cluster.repair.work()
         assert seen() == (False, 1)
-
-    run(scenario)
-
-
-def test_former_leader_deletes_no_shard_of_a_blob_in_use() -> None:
-    async def scenario(cluster: Cluster) -> None:
-        ref = next(ref for ref in cluster.refs if ref.k == 1 and ref.size_bytes)
-        order = cluster.placement.write_order(BlobId(ref.blob))
-        shard = ShardId(BlobId(ref.blob), 0)
-        home, spare = cluster.node.drives[order[0].drive_id], cluster.node.drives[order[4].drive_id]
-        spare.shards[shard] = home.shards[shard]
-        cluster.term = NO_TERM
-        await cluster.repair.work()
-        assert shard in spare.shards
-        # The same holds if another keeper led during the scan and this one leads again.
-        cluster.term = 8
-        located = cluster.node.locate
-
-        async def change_leader(blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
-            cluster.term = 9
-            return await located(blobs)
-
-        cluster.node.locate = change_leader  # type: ignore[method-assign]
-        await cluster.repair.work()
-        assert shard in spare.shards
-        cluster.node.locate = located  # type: ignore[method-assign]
-        cluster.repair.progress.due = True
-        await cluster.repair.work()
-        assert shard not in spare.shards
-
-    run(scenario)
-
-
-def test_nodes_are_fenced_with_the_term_before_they_are_scanned() -> None:
-    async def scenario(cluster: Cluster) -> None:
-        await cluster.repair.work()
-        assert set(cluster.node.terms) == {7}
-        assert cluster.node.calls.index("begin_term") < cluster.node.calls.index("locate")
-        assert cluster.node.calls.count("begin_term") == 1
-        cluster.repair.progress.due = True
-        await cluster.repair.work()
-        assert cluster.node.calls.count("begin_term") == 2  # the node may have restarted
 
     run(scenario)
 
@@ -549,11 +490,11 @@ def test_a_reported_shard_shows_at_once_that_its_blob_is_unreadable():
         bodies = [cluster.node.drives[drive].shards.pop(shard) for drive, shard in lost]
         cluster.node.reported = lost[:1]
         await cluster.repair.work()
-        assert cluster.repair.unrepairable == {ref.blob}
+        assert cluster.repair.quarantine.unrepairable == {ref.blob}
         cluster.node.drives[lost[2][0]].shards[lost[2][1]] = bodies[2]
         for _ in range(2):
             await cluster.repair.work()
-        assert not cluster.repair.unrepairable
+        assert not cluster.repair.quarantine.unrepairable
 
     run(scenario)
 

@@ -7,22 +7,22 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
-from ops.keeper.repair import repair
+from ops.keeper.repair import scan_job
 from ops.keeper.repair import shard_scan as inventory
+from ops.keeper.repair.repair import ClusterRoles
 from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
-from placement.ids import BlobId, DriveId
+from placement.ids import BlobId
 from placement.metastore.interface import DeleteRange, Txn
 from storage_node.interface import PutShardRequest, ShardHolder, ShardId, ShardOutcome
 from tests.support.doubles.memory_node import MemoryNode
-from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
+from tests.support.doubles.repair_cluster import DRIVES, Cluster, SteppedRepair, run
 
 
 def test_scan_resumes_where_a_node_failed_to_respond(monkeypatch: pytest.MonkeyPatch) -> None:
     """Restarting instead would never reach the last objects if a node restarts every few
     minutes.
     """
-    monkeypatch.setattr(repair, "NODE_RETRY_SECONDS", 0.0)
     monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
 
     async def scenario(cluster: Cluster) -> None:
@@ -33,23 +33,22 @@ def test_scan_resumes_where_a_node_failed_to_respond(monkeypatch: pytest.MonkeyP
         async def sometimes(blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
             nonlocal calls
             calls += 1
-            if calls % 3 == 0:
+            if calls % 4 == 0:
                 raise PeerUnavailable("it restarts")
             return await holders(blobs)
 
         cluster.node.holders = sometimes  # type: ignore[method-assign]
         await cluster.repair.work()
-        assert calls > 3
+        assert calls > 4
         assert cluster.repair.progress.examined == 40
         assert cluster.repair.progress.tolerance == 2
-        assert cluster.node.calls.count("begin_term") == 1 + calls // 3
 
         async def never(blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
             cluster.clock.seconds += 20.0
             raise PeerUnavailable("it hangs")
 
         cluster.node.holders = never  # type: ignore[method-assign]
-        cluster.repair.progress.due = True
+        cluster.repair.scan.restart()
         with pytest.raises(PeerUnavailable):
             await cluster.repair.work()
 
@@ -79,65 +78,67 @@ def test_blobs_with_small_shards_are_repaired_concurrently() -> None:
 
         cluster.node.put = flushed  # type: ignore[method-assign]
         await cluster.repair.work()
-        assert most == repair.SMALL_AT_ONCE
+        assert most > 8
         assert cluster.repair.progress.tolerance == 2
 
     run(scenario)
 
 
-def test_damage_reported_during_a_scan_is_repaired_before_the_scan_ends(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
+def test_object_deleted_while_the_scan_waits_does_not_count_as_lost() -> None:
+    """The scan reads a page, hands its misplaced shards over, and must then read it again."""
 
     async def scenario(cluster: Cluster) -> None:
-        holders, damaged = cluster.node.holders, list[tuple[DriveId, ShardId]]()
-
-        async def slowly(blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
-            cluster.clock.seconds += 20.0
-            found = await holders(blobs)
-            if not damaged:
-                shard = ShardId(blobs[0], 0)
-                damaged.append((cluster.placement.write_order(blobs[0])[0].drive_id, shard))
-            elif not cluster.node.reported and damaged[0][1].blob not in blobs:
-                drive, shard = damaged[0]
-                del cluster.node.drives[drive].shards[shard]
-                cluster.node.reported.append(damaged[0])
-            return found
-
-        cluster.node.holders = slowly  # type: ignore[method-assign]
-        await cluster.repair.work()
-        drive, shard = damaged[0]
-        assert cluster.node.reported
-        assert shard in cluster.node.drives[drive].shards
+        repair = cluster.repair
+        await repair.scan.work()
+        await repair.finish_passes()
+        await repair.scan.work()
+        ref = next(ref for ref in cluster.refs if ref.k == 1)
+        order, shard = cluster.placement.write_order(BlobId(ref.blob)), ShardId(BlobId(ref.blob), 0)
+        home, spare = (cluster.node.drives[order[n].drive_id].shards for n in (0, 4))
+        spare[shard] = home.pop(shard)
+        await repair.scan.work()
+        assert repair.scan.is_running
+        await cluster.metastore.txn(Txn((), (DeleteRange(keys.OBJECTS, b"o0"),)))
+        for drive in cluster.node.drives.values():
+            drive.shards.clear()
+        await repair.work()
+        assert (repair.progress.due, repair.progress.unreadable) == (False, 0)
 
     run(scenario)
 
 
-def test_object_deleted_during_a_rebuild_does_not_count_as_lost(
-    monkeypatch: pytest.MonkeyPatch,
+def _keeper_with_node_run(cluster: Cluster, run_id: bytes) -> SteppedRepair:
+    return cluster.new_keeper(roles=ClusterRoles(node_runs=lambda: {"local": run_id}))
+
+
+@pytest.mark.parametrize("has_node_restarted", [False, True])
+def test_new_leader_resumes_the_scan_unless_the_nodes_restarted(
+    monkeypatch: pytest.MonkeyPatch, has_node_restarted: bool
 ) -> None:
-    """The rebuild runs between reading a page of records and locating their blobs."""
     monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
+    monkeypatch.setattr(scan_job, "STEP_SECONDS", 0.0)
+    monkeypatch.setattr(scan_job, "SAVE_SECONDS", 0.0)
 
     async def scenario(cluster: Cluster) -> None:
-        damaged, rounds = cluster.node.damaged, 0
+        for drive in cluster.node.drives.values():  # the first object of the scan is lost
+            drive.shards = {s: v for s, v in drive.shards.items() if s.blob != cluster.refs[0].blob}
+        first = _keeper_with_node_run(cluster, b"1")
+        while first.progress.examined < 20:
+            await first.scan.work()
+            await first.finish_passes()
 
-        async def slowly(limit: int) -> Sequence[tuple[DriveId, ShardId]]:
-            nonlocal rounds
-            rounds += 1
-            cluster.clock.seconds += 20.0
-            if rounds == 2:
-                await cluster.metastore.txn(Txn((), (DeleteRange(keys.OBJECTS, b"o0"),)))
-                for drive in cluster.node.drives.values():
-                    drive.shards.clear()
-            return await damaged(limit)
+        second = _keeper_with_node_run(cluster, b"2" if has_node_restarted else b"1")
+        await second.work()
+        assert second.progress.walked == (40 if has_node_restarted else 40 - first.progress.walked)
+        assert (second.progress.due, second.progress.known) == (False, 40)
+        assert second.progress.unreadable == 1
+        counts = second.scan.redundancy.status(cluster.live)
+        assert counts is not None
+        assert [counts["by_tolerance"][left]["blobs"] for left in ("lost", "2")] == [1, 39]
 
-        cluster.node.damaged = slowly  # type: ignore[method-assign,assignment]
-        await cluster.repair.work()
-        assert rounds == 2
-        assert 0 < cluster.repair.progress.examined <= 10
-        assert cluster.repair.progress.unreadable == 0
+        third = _keeper_with_node_run(cluster, b"1")  # nothing is left to resume
+        await third.work()
+        assert third.progress.walked == 40
 
     run(scenario)
 

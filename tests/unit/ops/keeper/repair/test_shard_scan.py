@@ -33,12 +33,12 @@ def object_record(name: str) -> bytes:
 async def scan_blobs(store: MemoryMetastore, change: Txn, step: int) -> set[str]:
     """Return the blobs that a scan sees if `change` is committed after `step` pages."""
     found: set[str] = set()
-    pages = inventory.scan_blobs(store, objects=None)  # type: ignore[arg-type]
+    pages = inventory.scan_blob_pages(store, objects=None)  # type: ignore[arg-type]
     turn = 0
     if step == 0:
         await store.txn(change)
-    async for refs in pages:
-        found |= {one.blob[:1].decode() for one in refs}
+    async for page in pages:
+        found |= {one.blob[:1].decode() for one in page.refs}
         turn += 1
         if turn == step:
             await store.txn(change)
@@ -95,6 +95,6 @@ def test_scan_limits_how_many_multipart_objects_it_loads_at_once() -> None:
             Put(keys.current_object_key(BUCKET, b"%d" % name), encode(record)) for name in range(9)
         ]
         await store.txn(Txn((), tuple(puts)))
-        return [len(refs) async for refs in inventory.scan_blobs(store, objects=None)]  # type: ignore[arg-type]
+        return [len(page.refs) async for page in inventory.scan_blob_pages(store, objects=None)]  # type: ignore[arg-type]
 
     assert asyncio.run(main()) == [2000, 2000, 2000, 2000, 1000]

@@ -90,14 +90,14 @@ def test_totals_by_tolerance_match_a_full_recount(
 
 def reported_totals(cluster: Cluster) -> dict[str, tuple[int, int]]:
     """Return the totals by tolerance that the gauges show for the online drives."""
-    stored = cluster.repair.redundancy.status(cluster.live)
+    stored = cluster.repair.scan.redundancy.status(cluster.live)
     assert stored is not None
     return {left: (a["blobs"], a["bytes"]) for left, a in stored["by_tolerance"].items()}
 
 
 def test_counts_change_at_once_when_a_drive_goes_offline_or_returns() -> None:
     async def scenario(cluster: Cluster) -> None:
-        assert cluster.repair.redundancy.status(cluster.live) is None  # not counted yet
+        assert cluster.repair.scan.redundancy.status(cluster.live) is None  # not counted yet
         await cluster.repair.work()
         whole = (40, sum(ref.size_bytes for ref in cluster.refs))
         assert reported_totals(cluster) == {"lost": (0, 0), "0": (0, 0), "1": (0, 0), "2": whole}
@@ -160,7 +160,7 @@ def test_shards_of_an_awaited_drive_do_not_count_as_lost_after_it_returns() -> N
 
 def test_new_writes_are_counted_between_scans_unless_a_drive_is_offline() -> None:
     async def scenario(cluster: Cluster) -> None:
-        counter = cluster.repair.redundancy
+        counter = cluster.repair.scan.redundancy
         await counter.work()
         assert counter.status(cluster.live) is None  # a shard scan comes first
         await cluster.repair.work()
@@ -176,7 +176,7 @@ def test_new_writes_are_counted_between_scans_unless_a_drive_is_offline() -> Non
         assert reported_totals(cluster)["2"][0] == 41
         # Counting repairs nothing and requests no repair.
         assert cluster.repair.progress.examined == 40
-        assert cluster.repair.progress.pending == 0
+        assert cluster.repair.progress.pending_shard_count(cluster.live) == 0
 
     run(scenario)
 
@@ -197,8 +197,8 @@ def test_gauges_show_counts_and_map_but_nothing_before_the_first_count() -> None
     async def scenario() -> dict[str, object] | None:
         cluster = Cluster()
         cluster.clock.seconds = 100.0
-        cluster.repair.redundancy.take(counting, began=40.0)
-        return cluster.repair.redundancy.status(frozenset(DRIVES[1:]))
+        cluster.repair.scan.redundancy.take(counting, began=40.0)
+        return cluster.repair.scan.redundancy.status(frozenset(DRIVES[1:]))
 
     stored = asyncio.run(scenario())
     repair = {"stored": stored, "misplaced_shards": 3}

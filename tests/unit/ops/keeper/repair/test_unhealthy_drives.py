@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from gateway.metadata import keys
-from ops.keeper.repair.repair import DAMAGED_PER_ROUND
+from ops.keeper.repair import quarantined_shards
 from ops.keeper.repair.shard_scan import locate_blobs
 from placement.cluster_map import DriveState
 from placement.hashing import Placement
@@ -45,7 +45,7 @@ def test_no_shard_is_deleted_as_a_duplicate_of_one_on_a_recovering_drive(
         cluster.node.reports = recovering  # type: ignore[method-assign]
         if is_known:
             cluster.live, cluster.waits = cluster.live - {home}, frozenset({home})
-        cluster.repair.progress.due = True
+        cluster.repair.scan.restart()
         await cluster.repair.work()
         assert shard in spare.shards
         cluster.node.reports = reports  # type: ignore[method-assign]
@@ -102,15 +102,17 @@ def test_writes_that_skip_a_full_drive_do_not_trigger_repeated_scans() -> None:
         assert await cluster.repair.work()
         await write_without(0)
         assert not await cluster.repair.work()
-        assert await cluster.repair.has_damage_marks()
+        assert await cluster.repair.scan.has_damage_marks()
         cluster.clock.seconds += 3600.0
         assert await cluster.repair.work()
-        assert not await cluster.repair.has_damage_marks()
+        assert not await cluster.repair.scan.has_damage_marks()
 
     run(scenario)
 
 
-def test_unrepairable_damage_does_not_block_other_repairs() -> None:
+def test_unrepairable_damage_does_not_block_other_repairs(monkeypatch) -> None:
+    monkeypatch.setattr(quarantined_shards, "DAMAGED_PER_ROUND", 3)
+
     async def scenario(cluster: Cluster) -> None:
         await cluster.repair.work()
         lost, whole = [ref for ref in cluster.refs if ref.k == 4 and ref.size_bytes][:2]
@@ -120,13 +122,14 @@ def test_unrepairable_damage_does_not_block_other_repairs() -> None:
         home = cluster.placement.write_order(BlobId(whole.blob))[0].drive_id
         damaged = ShardId(BlobId(whole.blob), 0)
         body = cluster.node.drives[home].shards.pop(damaged)
-        hopeless = (order[0].drive_id, ShardId(BlobId(lost.blob), 0))
-        cluster.node.reported = [hopeless] * DAMAGED_PER_ROUND + [(home, damaged)]
+        hopeless = [(order[i].drive_id, ShardId(BlobId(lost.blob), i)) for i in range(3)]
+        cluster.node.reported = [*hopeless, (home, damaged)]
         await cluster.repair.work()
-        assert cluster.repair.progress.reported == DAMAGED_PER_ROUND
+        assert cluster.repair.totals().quarantined == 3
+        assert damaged not in cluster.node.drives[home].shards
         await cluster.repair.work()
         assert cluster.node.drives[home].shards[damaged] == body
-        assert cluster.repair.progress.reported == DAMAGED_PER_ROUND
+        assert cluster.repair.totals().quarantined == 3
 
     run(scenario)
 

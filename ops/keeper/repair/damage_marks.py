@@ -1,0 +1,58 @@
+"""Reads and deletes damage marks, which record that a write to a partition skipped a drive."""
+
+from collections.abc import AsyncIterator, Collection
+
+from gateway.metadata import keys
+from placement.metastore.interface import (
+    DeleteRange,
+    KeyValue,
+    Metastore,
+    Range,
+    Txn,
+    key_unchanged_condition,
+    prefix_end,
+)
+from placement.metastore.pages import iter_pages_with_prefix
+
+MARKS_PER_TXN = 64
+MARKS_PER_PAGE = 1000
+
+
+async def has_marks(metastore: Metastore, ignored_slots: Collection[bytes]) -> bool:
+    """Return whether there is a mark for any drive other than those in `ignored_slots`."""
+    if not ignored_slots:
+        request = Range(keys.DAMAGE, prefix_end(keys.DAMAGE), limit=1, keys_only=True)
+        return bool((await metastore.range(request)).kvs)
+    async for marks in _pages(metastore, ignored_slots, MARKS_PER_PAGE):
+        if marks:
+            return True
+    return False
+
+
+async def read_marks(
+    metastore: Metastore, ignored_slots: Collection[bytes]
+) -> tuple[set[int], set[int]]:
+    """Return the partitions and the slots that have marks."""
+    partitions, slots = set[int](), set[int]()
+    async for marks in _pages(metastore, ignored_slots, MARKS_PER_PAGE):
+        for kv in marks:
+            partitions.add(int.from_bytes(kv.key[-4:-2], "big"))
+            slots.add(int.from_bytes(keys.slot_of_damage_mark(kv.key), "big"))
+    return partitions, slots
+
+
+async def delete_marks(metastore: Metastore, ignored_slots: Collection[bytes]) -> None:
+    """Delete the marks. Those that are written during the call may stay."""
+    async for marks in _pages(metastore, ignored_slots, MARKS_PER_TXN):
+        if marks:
+            compares = tuple(key_unchanged_condition(kv.key, kv.mod_revision) for kv in marks)
+            await metastore.txn(Txn(compares, tuple(DeleteRange(kv.key) for kv in marks)))
+
+
+async def _pages(
+    metastore: Metastore, ignored_slots: Collection[bytes], page_keys: int
+) -> AsyncIterator[list[KeyValue]]:
+    async for page in iter_pages_with_prefix(
+        metastore, keys.DAMAGE, page_keys=page_keys, keys_only=True
+    ):
+        yield [kv for kv in page.kvs if keys.slot_of_damage_mark(kv.key) not in ignored_slots]

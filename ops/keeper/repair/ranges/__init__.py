@@ -1,0 +1,1 @@
+"""Repair by ranges of partitions, which are shared among all keepers."""

@@ -1,0 +1,53 @@
+"""Divides the partitions into ranges, and the ranges among the keepers. Pure."""
+
+from dataclasses import dataclass
+
+from storage_node.interface import ALL_FIRST_BYTES, BLOB_IDS_END
+
+RANGES_MAX = 64
+"""The number of ranges, and so of keepers that can repair at once. One transaction covers all."""
+_ID_PREFIXES = 1 << 16
+"""A blob's partition follows from the first two bytes of its id."""
+
+
+@dataclass(frozen=True, slots=True)
+class RangeLayout:
+    """The equal, consecutive ranges of a store's partitions. Their count is a power of two."""
+
+    partition_count: int
+
+    @property
+    def range_count(self) -> int:
+        return min(self.partition_count, RANGES_MAX)
+
+    @property
+    def range_size(self) -> int:
+        """The number of partitions in a range."""
+        return self.partition_count // self.range_count
+
+    def share_of(self, keeper: int, keepers: int) -> range:
+        """Return the ranges that keeper number `keeper` of `keepers` leads. There may be none."""
+        count = self.range_count
+        return range(keeper * count // keepers, (keeper + 1) * count // keepers)
+
+    def partitions_in(self, ranges: range) -> range:
+        return range(ranges.start * self.range_size, ranges.stop * self.range_size)
+
+    def partitions_of(self, number: int) -> range:
+        return self.partitions_in(range(number, number + 1))
+
+    def first_bytes_of(self, ranges: range) -> range:
+        """Return the first bytes of the blob ids in the ranges."""
+        per_range = len(ALL_FIRST_BYTES) // self.range_count
+        return range(ranges.start * per_range, ranges.stop * per_range)
+
+    def first_id(self, partition: int) -> bytes:
+        """Return the lower bound of a partition's blob ids. The partition count gives their end."""
+        if partition == self.partition_count:
+            return BLOB_IDS_END
+        return (partition * _ID_PREFIXES // self.partition_count).to_bytes(2, "big")
+
+
+def id_fraction(bound: bytes) -> float:
+    """Return the fraction of all blob ids that are below `bound`."""
+    return int.from_bytes(bound[:8].ljust(8, b"\0"), "big") / (1 << 64)

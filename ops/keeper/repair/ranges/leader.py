@@ -1,0 +1,295 @@
+"""The job with which every keeper repairs the ranges of partitions that it leads.
+
+The job follows the roster, the state of the drives and the shard scan's requests, and plans a pass
+for each partition that they affect. Workers run the steps of the passes, most urgent first.
+"""
+
+import asyncio
+import heapq
+import itertools
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+
+from ops.keeper.repair.blob_repair import BlobRepairs
+from ops.keeper.repair.placement_view import PlacementView
+from ops.keeper.repair.ranges import records
+from ops.keeper.repair.ranges.layout import RangeLayout
+from ops.keeper.repair.ranges.passes import UNSURVEYED, PartitionPass
+from ops.keeper.repair.ranges.plan import RepairPlan, partitions_per_pass
+from ops.keeper.repair.ranges.roster import KeeperReport, Roster, Seat
+from ops.keeper.repair.ranges.suspects import PartitionSignatures, SuspectRules
+from ops.keeper.repair.ranges.terms import MayDelete, RangeTerm
+from placement.errors import PeerUnavailable
+from placement.ids import Partition
+from placement.metastore.interface import Metastore
+from placement.runtime.clock import Clock
+from placement.runtime.supervised_tasks import cancel_and_wait
+from storage_node.interface import NodeInterface, NodeTooOld
+
+WORKERS = 24
+"""The most passes that run at once. In a large store, each keeps one set of drives busy."""
+POLL_SECONDS = 0.5
+PUBLISH_SECONDS = 1.0
+SAVE_SECONDS = 20.0
+"""Progress is saved after this much work. A store that takes less is simply listed again."""
+RETRY_SECONDS = 300.0
+"""The delay before a pass with failures is repeated, unless its drives change first."""
+NODE_RETRY_SECONDS = 1.0
+NODE_SECONDS_MAX = 20.0
+"""How long passes wait for a registered node that does not respond. A dead node's lease is shorter."""
+SIGNATURES_PER_TURN = 256
+"""The number of signatures computed between two turns of the event loop."""
+
+log = logging.getLogger("ostraka.keeper.repair")
+
+
+class RangeLeader:
+    """Repairs this keeper's share of the ranges."""
+
+    def __init__(
+        self,
+        metastore: Metastore,
+        nodes: Mapping[str, NodeInterface],
+        clock: Clock,
+        repairs: BlobRepairs,
+        roster: Roster,
+        *,
+        view: Callable[[], PlacementView],
+        refresh_map: Callable[[], Awaitable[None]],
+        may_delete: MayDelete,
+        report: Callable[[], KeeperReport],
+    ) -> None:
+        """`report` returns everything that this keeper publishes in the roster."""
+        self._metastore = metastore
+        self._nodes = nodes
+        self._clock = clock
+        self._repairs = repairs
+        self._roster = roster
+        self._view = view
+        self._refresh_map = refresh_map
+        self._may_delete = may_delete
+        self._report = report
+        self._layout = RangeLayout(view().placement.map.partition_count)
+        self._plan = RepairPlan(self._layout)
+        self.term: RangeTerm | None = None
+        self._signed: tuple[int, bool] | None = None
+        """What the plan's signatures were computed from, or None if they are missing."""
+        self._needs_planning = False
+        self._requests: dict[int, tuple[int, records.RangeRequest]] = {}
+        self._passes: dict[PartitionPass, None] = {}
+        self._queue: list[tuple[int, int, PartitionPass]] = []
+        self._arrivals = itertools.count()
+        self._workers: list[asyncio.Task[None]] = []
+        self._woken = asyncio.Event()
+        self._unreachable_since: float | None = None
+        self._failed: dict[int, int] = {}
+        """The partitions whose last pass left work undone, with their misplaced shards."""
+        self._retry_at = self._publish_at = 0.0
+        self._unsaved_seconds = 0.0
+        self._examined = self._bytes_before = 0
+        """The suspects examined since the passes began, and the bytes stored before that."""
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._passes or self._needs_planning or self._requests)
+
+    @property
+    def partitions_left(self) -> int:
+        return self._plan.partitions_left
+
+    @property
+    def misplaced(self) -> int:
+        return sum(self._failed.values())
+
+    def estimate_bytes_left(self) -> int | None:
+        """Estimate the bytes that remain to be stored, or return None if it is too early to tell."""
+        left = sum(one.suspects_left for one in self._passes)
+        examined = self._examined + sum(one.examined for one in self._passes)
+        if not left:
+            return 0
+        return (
+            round(left * (self._stored_bytes - self._bytes_before) / examined) if examined else None
+        )
+
+    @property
+    def _stored_bytes(self) -> int:
+        return self._repairs.counts.rebuilt_bytes + self._repairs.counts.moved_bytes
+
+    def wake(self) -> None:
+        """End the wait in `work`, because there is something new to act on."""
+        self._woken.set()
+
+    async def work(self) -> bool:
+        """Act on what has changed, then wait a moment. The passes go on between calls."""
+        self._woken.clear()
+        await self.update()
+        began, was_busy = self._clock.monotonic(), bool(self._passes)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(POLL_SECONDS):
+                await self._woken.wait()
+        if was_busy:
+            self._unsaved_seconds += self._clock.monotonic() - began
+        return True
+
+    async def update(self) -> None:
+        """Plan and start passes, and report their progress. Raises MetastoreUnavailable."""
+        self._collect_workers()
+        seat = await self._roster.refresh()
+        term = self.term if self.term and self.term.seat == seat else await self._begin_term(seat)
+        requests = await records.read_requests(self._metastore, term.ranges)
+        new = {n: one for n, one in requests.items() if one != self._requests.get(n)}
+        if new:
+            await (
+                self._refresh_map()
+            )  # the request may follow from a map that is new to this keeper
+        await self._update_signatures(term)
+        for number, (revision, request) in new.items():
+            self._plan.accept(number, revision, request)
+        self._requests = requests
+        self._plan_passes(term, has_new_requests=bool(new))
+        while len(self._workers) < min(WORKERS, len(self._passes)):
+            self._workers.append(asyncio.create_task(self._run_steps(term)))
+        await self._report_progress()
+
+    async def close(self) -> None:
+        """Stop all passes."""
+        workers, self._workers, self.term = self._workers, [], None
+        for worker in workers:
+            worker.cancel()
+        for worker in workers:
+            await cancel_and_wait(worker)
+        self._passes.clear()
+        self._queue.clear()
+
+    def _collect_workers(self) -> None:
+        """Forget the workers that have ended, and raise the error of one that crashed."""
+        for worker in [worker for worker in self._workers if worker.done()]:
+            self._workers.remove(worker)
+            worker.result()
+
+    async def _begin_term(self, seat: Seat) -> RangeTerm:
+        await self.close()
+        term = RangeTerm(
+            seat, self._layout, self._roster, self._metastore, self._nodes, self._may_delete
+        )
+        await self._refresh_map()
+        self._plan.forget(self._failed)
+        self._plan.lead(term.ranges, await records.read_progress(self._metastore, term.ranges))
+        self.term, self._signed, self._requests, self._failed = term, None, {}, {}
+        if seat.count > 1:
+            log.info(
+                "this keeper now repairs %d of the %d ranges of partitions",
+                len(term.ranges),
+                self._layout.range_count,
+            )
+        return term
+
+    async def _update_signatures(self, term: RangeTerm) -> None:
+        """Give the plan new signatures if a drive or the map has changed.
+
+        In a small store, listing everything costs less than finding the affected partitions.
+        """
+        signatures = PartitionSignatures(self._view())
+        is_small = self._plan.pass_size > self._layout.range_size
+        if self._signed == (signatures.of_all_drives, is_small):
+            return
+        current = dict.fromkeys(self._layout.partitions_in(term.ranges), signatures.of_all_drives)
+        for partition in () if is_small else current:
+            current[partition] = signatures.of(Partition(partition))
+            if partition % SIGNATURES_PER_TURN == 0:
+                await asyncio.sleep(0)
+        self._plan.set_signatures(current)
+        self._signed, self._needs_planning = (signatures.of_all_drives, is_small), True
+        for one in self._passes:
+            if self._plan.has_changed(one.signatures):
+                one.reconsider()
+        self._queue = sorted((one.priority, arrival, one) for _, arrival, one in self._queue)
+
+    def _plan_passes(self, term: RangeTerm, *, has_new_requests: bool) -> None:
+        if self._failed and self._clock.monotonic() >= self._retry_at:
+            self._plan.forget(self._failed)
+            self._retry_at, self._needs_planning = self._clock.monotonic() + RETRY_SECONDS, True
+        if not (self._needs_planning or has_new_requests):
+            return
+        self._needs_planning = False
+        if not self._passes:
+            self._examined, self._bytes_before = 0, self._stored_bytes
+            self._unreachable_since = None
+        for signatures in self._plan.plan_passes():
+            one = PartitionPass(term, self._repairs, self._clock, signatures)
+            self._passes[one] = None
+            self._enqueue(one)
+
+    def _enqueue(self, one: PartitionPass) -> None:
+        heapq.heappush(self._queue, (one.priority, next(self._arrivals), one))
+
+    async def _run_steps(self, term: RangeTerm) -> None:
+        while self._queue:
+            _, _, one = heapq.heappop(self._queue)
+            is_survey = one.priority == UNSURVEYED and not one.examined
+            try:
+                await self._step(one)
+            except Exception:
+                self._finish(one, has_failed=True)
+                raise
+            size = partitions_per_pass(one.blobs_per_partition, term.layout.partition_count)
+            if one.is_done:
+                self._finish(one, has_failed=one.has_failures)
+            elif is_survey and one.last - one.first >= 4 * size:
+                self._split(one, size)
+            else:
+                self._enqueue(one)
+
+    async def _step(self, one: PartitionPass) -> None:
+        """Run one step. If a node does not respond, wait for it, or give the pass up."""
+        view = self._view()
+        slots = {slot for _, request in self._requests.values() for slot in request.slots}
+        try:
+            await one.step(view, SuspectRules(view, slots))
+            self._unreachable_since = None
+        except PeerUnavailable as error:
+            now = self._clock.monotonic()
+            if self._unreachable_since is None:
+                self._unreachable_since = now
+                log.info("repair cannot list the shards of a node: %s", error)
+            if isinstance(error, NodeTooOld) or now - self._unreachable_since >= NODE_SECONDS_MAX:
+                one.is_done = one.has_failures = True
+            else:
+                await self._clock.sleep(NODE_RETRY_SECONDS)
+
+    def _split(self, one: PartitionPass, size: int) -> None:
+        """Replace a pass that turned out to be long by shorter ones, which can run in parallel."""
+        del self._passes[one]
+        self._plan.split(one.signatures, size)
+        self._needs_planning = True
+        self.wake()
+
+    def _finish(self, one: PartitionPass, *, has_failed: bool) -> None:
+        del self._passes[one]
+        self._examined += one.examined
+        self._needs_planning |= self._plan.finish(one.signatures)
+        if not self._failed:
+            self._retry_at = self._clock.monotonic() + RETRY_SECONDS
+        for partition in one.signatures:
+            self._failed.pop(partition, None)
+        if has_failed or one.misplaced:
+            self._failed |= dict.fromkeys(one.signatures, 0) | {one.first: one.misplaced}
+        if not self._passes:
+            self.wake()
+
+    async def _report_progress(self) -> None:
+        """Publish this keeper's report, close finished requests, and save the plan when due."""
+        waiting = self._plan.ranges_with_requested_work()
+        done = {n: revision for n, (revision, _) in self._requests.items() if n not in waiting}
+        # The report goes first, because the shard scan reads it once the requests are closed.
+        if done or self._clock.monotonic() >= self._publish_at:
+            await self._roster.publish(self._report())
+            self._publish_at = self._clock.monotonic() + PUBLISH_SECONDS
+        if done:
+            await records.close_requests(self._metastore, done)
+        if self._unsaved_seconds >= SAVE_SECONDS:
+            if progress := self._plan.unsaved_progress():
+                await records.save_progress(self._metastore, progress)
+                self._plan.mark_saved(progress)
+            self._unsaved_seconds = 0.0

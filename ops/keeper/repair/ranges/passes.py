@@ -1,0 +1,168 @@
+"""One pass over some neighboring partitions, in steps: list the drives, then repair the suspects."""
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from functools import partial
+from typing import NamedTuple
+
+from ops.keeper.blob_usage import blob_ref_from_envelope
+from ops.keeper.repair.blob_repair import REPAIR_ERRORS, BlobRepair, BlobRepairs
+from ops.keeper.repair.drive_listing import PAGE_KEYS, ShardLocations, list_blobs
+from ops.keeper.repair.placement_view import PlacementView, count_misplaced
+from ops.keeper.repair.ranges.layout import id_fraction
+from ops.keeper.repair.ranges.suspects import SuspectRules
+from ops.keeper.repair.ranges.terms import RangeTerm
+from ops.keeper.repair.shard_scan import LocatedBlob
+from placement.ids import BlobId
+from placement.runtime.clock import Clock
+from storage_node.interface import MOVE_PRIORITY, NodeInterface
+
+UNSURVEYED = -1
+"""The priority of a pass whose first page is yet to be listed. Surveys come before all repairs."""
+STEP_SECONDS = 10.0
+"""A step starts no further repair after this long, so that a more urgent pass can take over."""
+CLEAN_PAGE_KEYS = 4096
+"""The number of shards that each drive lists for a page, where nothing seems to need repair."""
+
+log = logging.getLogger("ostraka.keeper.repair")
+
+
+class Suspect(NamedTuple):
+    """A blob that may need repair, judging by the locations of its shards."""
+
+    blob: BlobId
+    shards: ShardLocations
+    priority: int
+
+
+class PartitionPass:
+    """A pass over some partitions. `signatures` are theirs at the time when it was planned.
+
+    The pass takes the priority of the most urgent blob that it has seen, and skips less urgent
+    blobs. It comes back for those when it has reached the end.
+    """
+
+    def __init__(
+        self, term: RangeTerm, repairs: BlobRepairs, clock: Clock, signatures: Mapping[int, int]
+    ) -> None:
+        self._term = term
+        self._repairs = repairs
+        self._clock = clock
+        self.signatures = signatures
+        self.first, self.last = min(signatures), max(signatures)
+        self._position = term.layout.first_id(self.first)
+        self._end = term.layout.first_id(self.last + 1)
+        self._first_skipped: bytes | None = None
+        self._skipped = 0
+        self._tried_up_to = UNSURVEYED
+        """The priority up to which all blobs have been tried, including those that failed."""
+        self._page_keys = PAGE_KEYS
+        self._suspects_in_page = 0
+        self._suspects_after_page = 0.0
+        self.priority = UNSURVEYED
+        self.is_done = False
+        self.has_failures = False
+        self.misplaced = 0
+        """The number of shards that could not be moved or deleted."""
+        self.examined = 0
+        """The number of suspects that were examined, and repaired if necessary."""
+        self.blobs_per_partition = 0.0
+        """An estimate from the last page."""
+
+    @property
+    def suspects_left(self) -> float:
+        """An estimate of the number of blobs that remain to be repaired."""
+        return self._skipped + self._suspects_in_page + self._suspects_after_page
+
+    def reconsider(self) -> None:
+        """Survey the remaining blobs again, because a change of the drives may make them urgent."""
+        self.priority = self._tried_up_to = UNSURVEYED
+
+    async def step(self, view: PlacementView, rules: SuspectRules) -> None:
+        """List one page, and repair its blobs unless the pass's priority has to change first.
+
+        Raises PeerUnavailable, in which case the step can be repeated.
+        """
+        nodes = await self._term.fence()
+        suspects, page_end = await self._list_suspects(nodes, view, rules)
+        urgent = min((suspect.priority for suspect in suspects), default=MOVE_PRIORITY)
+        if self.priority == UNSURVEYED or urgent < self.priority:
+            self.priority = urgent
+            if suspects:
+                return
+        is_clean = not suspects and self.first == self.last
+        self._page_keys = CLEAN_PAGE_KEYS if is_clean else PAGE_KEYS
+        priority = self.priority  # `reconsider` may reset it during the repairs
+        self._position = await self._repair_suspects(nodes, view, suspects, priority) or page_end
+        if self._position < self._end:
+            return
+        if self._first_skipped is None:
+            self.is_done = True
+        else:
+            self._position, self._tried_up_to = self._first_skipped, priority
+            self.priority = UNSURVEYED
+            self._suspects_after_page, self._first_skipped, self._skipped = self._skipped, None, 0
+
+    async def _list_suspects(
+        self, nodes: Mapping[str, NodeInterface], view: PlacementView, rules: SuspectRules
+    ) -> tuple[list[Suspect], bytes]:
+        """Return the suspects of the next page, and the id at which the page ends."""
+        page = await list_blobs(nodes, self._position, self._end, self._page_keys)
+        suspects = [
+            Suspect(blob, shards, priority)
+            for blob, shards in page.blobs.items()
+            if view.placement.partition(blob) in self.signatures
+            and (priority := rules.priority(blob, shards)) is not None
+            and priority > self._tried_up_to
+        ]
+        start, middle, end = map(id_fraction, (self._position, page.end, self._end))
+        listed = max(middle - start, 1e-12)
+        self.blobs_per_partition = len(page.blobs) / listed / self._term.layout.partition_count
+        self._suspects_in_page = len(suspects)
+        self._suspects_after_page = len(suspects) * (end - middle) / listed
+        return suspects, page.end
+
+    async def _repair_suspects(
+        self,
+        nodes: Mapping[str, NodeInterface],
+        view: PlacementView,
+        suspects: list[Suspect],
+        priority: int,
+    ) -> bytes | None:
+        """Repair the suspects up to `priority`. If time runs out, return the next one's id."""
+        deadline = self._clock.monotonic() + STEP_SECONDS
+        async with asyncio.TaskGroup() as group:
+            for suspect in suspects:
+                if suspect.priority > priority:
+                    self._first_skipped = self._first_skipped or suspect.blob
+                    self._skipped += 1
+                    self._suspects_in_page -= 1
+                elif self._clock.monotonic() < deadline:
+                    repair = partial(self._repair, nodes, view, suspect)
+                    await self._repairs.start(group, suspect.priority, repair)
+                else:
+                    return suspect.blob
+        return None
+
+    async def _repair(
+        self, nodes: Mapping[str, NodeInterface], view: PlacementView, suspect: Suspect
+    ) -> None:
+        repairs = self._repairs
+        try:
+            async with repairs.exclusive(suspect.blob):
+                envelope = await repairs.identify(nodes, *suspect)
+                if envelope is not None:
+                    ref = blob_ref_from_envelope(envelope)
+                    # A larger index comes from a damaged drive index.
+                    shards = {i: held for i, held in suspect.shards.items() if i < ref.k + ref.m}
+                    blob = LocatedBlob(ref, shards)
+                    repair = BlobRepair(repairs, nodes, view, blob, envelope)
+                    if not await repair.repair(self._term.delete_surplus):
+                        self.has_failures = True
+                    self.misplaced += count_misplaced(view, blob)
+        except REPAIR_ERRORS as error:
+            self.has_failures = True
+            log.debug("blob %s was not examined: %s", suspect.blob.hex(), error)
+        self._suspects_in_page -= 1
+        self.examined += 1

@@ -1,0 +1,126 @@
+"""What repair keeps in the metadata for each range: a request, and the leader's progress.
+
+Neither is needed for safety. If one is lost or damaged, the range is listed again.
+"""
+
+import logging
+from collections.abc import Collection, Iterable, Mapping
+from typing import TypeVar
+
+from gateway.metadata import keys
+from gateway.metadata.records import Record, RecordError, decode, encode
+from ops.keeper.repair.ranges.layout import RangeLayout
+from placement.cluster_map import PARTITIONS_MAX
+from placement.metastore.interface import (
+    DeleteRange,
+    KeyValue,
+    Metastore,
+    Put,
+    Range,
+    Txn,
+    key_unchanged_condition,
+    prefix_empty_condition,
+    prefix_end,
+)
+
+_REQUESTS = keys.REPAIR + b"request/"
+_PROGRESS = keys.REPAIR + b"range/"
+
+R = TypeVar("R", bound=Record)
+log = logging.getLogger("ostraka.keeper.repair")
+
+
+class RangeRequest(Record, frozen=True, kw_only=True):
+    """Asks the leader of a range to finish its work, after which it deletes the request.
+
+    The leader also lists `partitions` again, or all of them with `everything`. `slots` are drives
+    that lack some of their shards.
+    """
+
+    everything: bool = False
+    partitions: tuple[int, ...] = ()
+    slots: tuple[int, ...] = ()
+
+
+class RangeProgress(Record, frozen=True, kw_only=True):
+    """The signature with which each partition of a range was last repaired.
+
+    The partitions that the request of `request_revision` still waits for have the signature 0.
+    `pass_size` is the number of partitions that the leader found to fit into one pass.
+    """
+
+    signatures: tuple[int, ...] = ()
+    request_revision: int = 0
+    pass_size: int = PARTITIONS_MAX
+
+
+async def post_requests(
+    metastore: Metastore,
+    layout: RangeLayout,
+    *,
+    everything: bool = False,
+    partitions: Iterable[int] = (),
+    slots: Collection[int] = (),
+) -> None:
+    """Post a request for every range. Only a request for `everything` replaces open requests."""
+    by_range: dict[int, list[int]] = {number: [] for number in range(layout.range_count)}
+    for partition in () if everything else sorted(partitions):
+        by_range.get(partition // layout.range_size, []).append(partition)
+    doubted = tuple(sorted(slots))
+    puts = tuple(
+        Put(
+            _REQUESTS + bytes([number]),
+            encode(RangeRequest(everything=everything, partitions=tuple(some), slots=doubted)),
+        )
+        for number, some in by_range.items()
+    )
+    await metastore.txn(Txn(() if everything else (prefix_empty_condition(_REQUESTS),), puts))
+
+
+async def has_open_requests(metastore: Metastore) -> bool:
+    found = await metastore.range(Range(_REQUESTS, prefix_end(_REQUESTS), limit=1, keys_only=True))
+    return bool(found.kvs)
+
+
+async def read_requests(metastore: Metastore, ranges: range) -> dict[int, tuple[int, RangeRequest]]:
+    """Return the revision and the content of each open request, by range."""
+    return {
+        kv.key[-1]: (kv.mod_revision, _decode_or(kv, RangeRequest(everything=True)))
+        for kv in await _read(metastore, _REQUESTS, ranges)
+    }
+
+
+async def close_requests(metastore: Metastore, revisions: Mapping[int, int]) -> None:
+    """Delete the requests of these ranges, unless one was replaced since its revision."""
+    found = {_REQUESTS + bytes([number]): revision for number, revision in revisions.items()}
+    compares = tuple(key_unchanged_condition(key, revision) for key, revision in found.items())
+    await metastore.txn(Txn(compares, tuple(DeleteRange(key) for key in found)))
+
+
+async def read_progress(metastore: Metastore, ranges: range) -> dict[int, RangeProgress]:
+    return {
+        kv.key[-1]: _decode_or(kv, RangeProgress())
+        for kv in await _read(metastore, _PROGRESS, ranges)
+    }
+
+
+async def save_progress(metastore: Metastore, progress: Mapping[int, RangeProgress]) -> None:
+    puts = tuple(Put(_PROGRESS + bytes([number]), encode(one)) for number, one in progress.items())
+    await metastore.txn(Txn((), puts))
+
+
+async def _read(metastore: Metastore, prefix: bytes, ranges: range) -> tuple[KeyValue, ...]:
+    if not ranges:
+        return ()
+    start, end = prefix + bytes([ranges.start]), prefix + bytes([ranges.stop])
+    return (await metastore.range(Range(start, end))).kvs
+
+
+def _decode_or(kv: KeyValue, default: R) -> R:
+    try:
+        return decode(type(default), kv.value)
+    except RecordError as error:
+        log.warning(
+            "range %d is listed again, because its record is damaged: %s", kv.key[-1], error
+        )
+        return default

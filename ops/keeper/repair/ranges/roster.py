@@ -1,0 +1,182 @@
+"""The roster of keepers, from which each keeper works out which ranges it leads.
+
+Every keeper of a cluster holds one key in the roster under its lease. The keepers share the ranges
+in the order of their keys. A keeper that sees the roster change writes its key again, and the
+revision of that write is its new term. Two keepers can briefly believe that they lead the same
+range. That is safe, because `terms` lets only the later term delete shards.
+"""
+
+import logging
+from dataclasses import dataclass
+from typing import Protocol
+
+import msgspec
+
+from placement.errors import MetastoreUnavailable
+from placement.membership.leadership import Leadership
+from placement.membership.records import LEADERS
+from placement.metastore.interface import Metastore, Range, prefix_end
+
+ROSTER = LEADERS + b"ranges/"
+ONLY_TERM = 1
+"""The term of a keeper that has no rivals, as under `serve`."""
+
+log = logging.getLogger("ostraka.keeper.repair")
+
+
+class KeeperReport(msgspec.Struct, frozen=True):
+    """One keeper's part of the repair status. Other releases read it, so fields are only added.
+
+    The first four fields count since the keeper started. `misplaced` counts shards that it failed
+    to move or delete, and `quarantined` those that it failed to rebuild. `bytes_left` is None until
+    there is an estimate.
+    """
+
+    rebuilt: int = 0
+    rebuilt_bytes: int = 0
+    moved: int = 0
+    moved_bytes: int = 0
+    partitions_left: int = 0
+    bytes_left: int | None = 0
+    misplaced: int = 0
+    quarantined: int = 0
+    unrepairable: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Seat:
+    """A keeper's place in one version of the roster: number `index` of `count`, during `term`."""
+
+    term: int
+    index: int = 0
+    count: int = 1
+
+
+class Roster(Protocol):
+    """The keepers that share the ranges. Methods raise MetastoreUnavailable."""
+
+    @property
+    def others(self) -> dict[bytes, KeeperReport]:
+        """The reports of the other keepers at the last `refresh`, by a key unique to each run."""
+        ...
+
+    async def refresh(self) -> Seat:
+        """Return this keeper's seat, which has a new term if the roster has changed."""
+        ...
+
+    async def read_reports(self) -> None:
+        """Bring `others` up to date."""
+        ...
+
+    async def is_current(self, seat: Seat) -> bool:
+        """Check linearizably that the roster has not changed since `seat` was taken."""
+        ...
+
+    def resign(self, seat: Seat) -> None:
+        """Give up `seat` because a node knows a later term. The next `refresh` takes a new one."""
+        ...
+
+    async def publish(self, report: KeeperReport) -> None: ...
+
+
+class SoleKeeper:
+    """The roster of `serve`, whose only keeper leads every range."""
+
+    @property
+    def others(self) -> dict[bytes, KeeperReport]:
+        return {}
+
+    async def refresh(self) -> Seat:
+        return Seat(ONLY_TERM)
+
+    async def read_reports(self) -> None:
+        """Do nothing, because there are no other keepers."""
+
+    async def is_current(self, seat: Seat) -> bool:
+        return True
+
+    def resign(self, seat: Seat) -> None:
+        """Do nothing, because no other keeper can begin a term."""
+
+    async def publish(self, report: KeeperReport) -> None:
+        """Do nothing, because the status is served by this process."""
+
+
+class ClusterRoster:
+    """The roster of a cluster, in etcd. `name` must be unique to this run of the keeper."""
+
+    def __init__(self, metastore: Metastore, leadership: Leadership, name: str) -> None:
+        self._metastore = metastore
+        self._leadership = leadership
+        self._key = ROSTER + name.encode()
+        self._report = KeeperReport()
+        self._seat: Seat | None = None
+        self._members: list[tuple[bytes, int]] = []
+        """The keys of the roster when the seat was taken, with their creation revisions."""
+        self.others: dict[bytes, KeeperReport] = {}
+
+    async def refresh(self) -> Seat:
+        seat = self._seat
+        if seat is not None and await self.is_current(seat):
+            return seat
+        self._seat = None
+        term = await self._write(self._report)
+        members = await self._read_members()
+        names = [key for key, _ in members]
+        if self._key not in names:
+            raise MetastoreUnavailable("this keeper's lease expired while it joined the roster")
+        self._members, self._seat = members, Seat(term, names.index(self._key), len(names))
+        return self._seat
+
+    async def read_reports(self) -> None:
+        await self._read_members()
+
+    async def is_current(self, seat: Seat) -> bool:
+        return await self._read_members() == self._members and seat == self._seat
+
+    def resign(self, seat: Seat) -> None:
+        if seat == self._seat:
+            self._seat = None
+
+    async def publish(self, report: KeeperReport) -> None:
+        if report != self._report:
+            await self._write(report)
+            self._report = report
+
+    async def _write(self, report: KeeperReport) -> int:
+        return await self._leadership.put_leased(self._key, msgspec.json.encode(report))
+
+    async def _read_members(self) -> list[tuple[bytes, int]]:
+        found = await self._metastore.range(Range(ROSTER, prefix_end(ROSTER)))
+        self.others = {kv.key: _decode_report(kv.value) for kv in found.kvs if kv.key != self._key}
+        return [(kv.key, kv.create_revision) for kv in found.kvs]
+
+
+def _decode_report(value: bytes) -> KeeperReport:
+    try:
+        return msgspec.json.decode(value, type=KeeperReport)
+    except msgspec.DecodeError as error:
+        log.warning("ignoring another keeper's repair report: %s", error)
+        return KeeperReport()
+
+
+class ReportTotals:
+    """Adds up the keepers' reports. The counters do not drop when a keeper leaves."""
+
+    def __init__(self) -> None:
+        self._last: dict[bytes, KeeperReport] = {}
+        self._departed = KeeperReport()
+
+    def add_up(self, own: KeeperReport, others: dict[bytes, KeeperReport]) -> KeeperReport:
+        gone = [
+            KeeperReport(last.rebuilt, last.rebuilt_bytes, last.moved, last.moved_bytes)
+            for key, last in self._last.items()
+            if key not in others
+        ]
+        self._last, self._departed = others, _sum_reports([self._departed, *gone])
+        return _sum_reports([own, self._departed, *others.values()])
+
+
+def _sum_reports(reports: list[KeeperReport]) -> KeeperReport:
+    columns = zip(*map(msgspec.structs.astuple, reports), strict=True)
+    return KeeperReport(*[None if None in column else sum(column) for column in columns])  # type: ignore[arg-type]

@@ -1,0 +1,123 @@
+"""Decides which partitions, and which of their blobs, may need repair. Pure.
+
+The drives' indexes do not say how many shards a blob should have. A blob that lacks only its last
+shards looks like a complete blob of a narrower scheme, so it is suspected only if there is a reason
+to doubt the drives that should hold those shards. The shard scan, which reads the records, finds
+whatever these rules miss.
+"""
+
+import itertools
+import zlib
+from collections.abc import Collection, Sequence
+
+from gateway.metadata.records import BlobRef
+from ops.keeper.repair.drive_listing import ShardLocations
+from ops.keeper.repair.placement_view import PlacementView, needs_moves, rebuildable_shards
+from ops.keeper.repair.shard_scan import LocatedBlob
+from placement.cluster_map import ClusterMap, MapDrive
+from placement.ids import BlobId, Partition
+from placement.schemes import Scheme
+from storage_node.interface import MOVE_PRIORITY
+
+NEVER_REPAIRED = 0
+"""A signature that no partition has."""
+
+
+def schemes_in_use(cluster: ClusterMap) -> list[Scheme]:
+    """Return the schemes of new blobs, including those of small objects, narrowest first."""
+    schemes = {cluster.scheme, *(scheme for _, scheme in cluster.classes)}
+    return sorted(schemes | {scheme.copies for scheme in schemes}, key=lambda s: (s.width, s.k))
+
+
+class PartitionSignatures:
+    """Computes a number for each partition that changes when its drives or their states change.
+
+    A partition needs repair if its signature differs from the one at its last repair. That is how a
+    lost drive, or a change of the map, concerns only its own partitions.
+    """
+
+    def __init__(self, view: PlacementView) -> None:
+        self._view = view
+        self._widths = sorted({scheme.width for scheme in schemes_in_use(view.placement.map)})
+        self._states = {
+            drive.slot: drive.drive_id
+            + bytes([drive.drive_id in view.live, drive.drive_id in view.awaited])
+            for drive in view.placement.map.drives
+        }
+        epoch = view.placement.map.epoch.to_bytes(8, "big")
+        self.of_all_drives = _checksum(b"".join([epoch, *self._states.values()]))
+        """A signature that changes with any drive. It costs nothing per partition."""
+
+    def of(self, partition: Partition) -> int:
+        placement, live = self._view.placement, self._view.live
+        drives: list[MapDrive] = []
+        for width in self._widths:
+            drives += placement.preferred_drives(partition, width)
+        widest = self._widths[-1]
+        if unwritable := sum(drive.drive_id not in live for drive in drives[-widest:]):
+            spares = itertools.islice(
+                placement.write_order_for_width(partition, widest), widest, None
+            )
+            drives += itertools.islice((d for d in spares if d.drive_id in live), unwritable)
+        return _checksum(b"".join([self._states[drive.slot] for drive in drives]))
+
+
+def _checksum(data: bytes) -> int:
+    return zlib.crc32(data) or NEVER_REPAIRED + 1
+
+
+class SuspectRules:
+    """Judges blobs by their shards' locations. `slots` are drives known to lack some shards."""
+
+    def __init__(self, view: PlacementView, slots: Collection[int] = ()) -> None:
+        cluster = view.placement.map
+        self._view = view
+        self._schemes = schemes_in_use(cluster)
+        self._trusted = {d.drive_id for d in cluster.drives if d.slot not in slots} & view.live
+        for earlier in view.earlier_maps:  # a new drive has yet to receive its shards
+            self._trusted &= {drive.drive_id for drive in earlier.drives}
+        self._widths: dict[tuple[Partition, int], list[int]] = {}
+
+    def priority(self, blob: BlobId, shards: ShardLocations) -> int | None:
+        """Return how urgently a blob seems to need repair, or None if it does not.
+
+        That is the number of drives that it can still lose if a shard can be rebuilt, and
+        `MOVE_PRIORITY` if shards are only misplaced.
+        """
+        placement, seen = self._view.placement, max(shards) + 1
+        partition = placement.partition(blob)
+        priority = None
+        for width in self._possible_widths(blob, partition, seen):
+            ref = BlobRef(blob=blob, k=1, m=width - 1, stripe_size_bytes=0, size_bytes=0)
+            guess = LocatedBlob(ref, shards)
+            if guess.is_correctly_placed(placement.preferred_drives(partition, width)):
+                continue
+            if rebuildable_shards(self._view, guess):
+                return max(self._parity_of(width) - len(guess.missing), 0)
+            if needs_moves(self._view, guess):
+                priority = MOVE_PRIORITY
+        return priority
+
+    def _parity_of(self, width: int) -> int:
+        return next((s for s in self._schemes if s.width >= width), self._schemes[-1]).m
+
+    def _possible_widths(self, blob: BlobId, partition: Partition, seen: int) -> Sequence[int]:
+        """Return the widths, widest first, that a blob may have whose last shard is `seen` - 1."""
+        if (partition, seen) not in self._widths:
+            self._widths[partition, seen] = [
+                scheme.width
+                for scheme in reversed(self._schemes)
+                if scheme.k <= seen < scheme.width and self._is_in_doubt(blob, seen, scheme.width)
+            ] + [seen]
+        return self._widths[partition, seen]
+
+    def _is_in_doubt(self, blob: BlobId, first: int, width: int) -> bool:
+        """Return whether a preferred drive of the shards from index `first` on may lack them."""
+        placement = self._view.placement
+        now, *before = itertools.islice(
+            placement.preferred_drives_by_epoch(blob, width), 1 + len(placement.map.open_epochs)
+        )
+        slots = [drive.slot for drive in now[first:]]
+        return any(drive.drive_id not in self._trusted for drive in now[first:]) or any(
+            [drive.slot for drive in drives[first:]] != slots for drives in before
+        )

@@ -1,0 +1,136 @@
+"""A keeper's term as the leader of some ranges, which entitles it to delete surplus shards.
+
+A leader deletes a copy of a shard because it saw another copy. Three rules keep a second keeper
+from deleting that other copy:
+
+1. The leader announces its term to every node before it looks at the node's shards. From then on
+   the node rejects deletes of earlier terms in these ranges (`storage_node.fencing`).
+2. After storing or verifying the copy that stays, the leader checks that the roster is unchanged.
+   This stops a former leader even if a node has restarted and forgotten the terms.
+3. It also checks that the map by which it chose that copy is still current. The shard scan runs on
+   another keeper, and closes an epoch because it saw every shard in place. A leader with an older
+   map must not move those shards back.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+
+from gateway.metadata import keys
+from gateway.metadata.records import CurrentMapEpochRecord, decode
+from ops.keeper.repair.ranges.layout import RangeLayout
+from ops.keeper.repair.ranges.roster import Roster, Seat
+from ops.keeper.repair.shard_rebuild import ShardRebuildError
+from ops.keeper.repair.shard_scan import ShardLocation
+from placement.errors import MetastoreUnavailable, PeerUnavailable
+from placement.ids import Epoch
+from placement.metastore.interface import Metastore
+from placement.runtime.supervised_tasks import gather_all
+from storage_node.interface import NodeInterface, ShardId, Superseded
+
+MayDelete = Callable[[], Awaitable[bool]]
+"""Returns False while deletion is on hold, because the metadata may be older than the drives."""
+
+
+@dataclass(slots=True, eq=False)
+class _Deletion:
+    epoch: Epoch
+    location: ShardLocation
+    shard: ShardId
+    refusal: str | None = "the deletion was interrupted"
+    """Why the shard was not deleted, or None once it is."""
+
+
+class RangeTerm:
+    """One uninterrupted leadership of consecutive ranges."""
+
+    def __init__(
+        self,
+        seat: Seat,
+        layout: RangeLayout,
+        roster: Roster,
+        metastore: Metastore,
+        nodes: Mapping[str, NodeInterface],
+        may_delete: MayDelete,
+    ) -> None:
+        self.seat = seat
+        self.keepers = seat.count
+        self.layout = layout
+        self.ranges = layout.share_of(seat.index, seat.count)
+        self.first_bytes = layout.first_bytes_of(self.ranges)
+        self._roster = roster
+        self._metastore = metastore
+        self._nodes = nodes
+        self._may_delete = may_delete
+        self._queued: list[_Deletion] = []
+        self._deleting = asyncio.Lock()
+
+    async def fence(self) -> dict[str, NodeInterface]:
+        """Announce this term to the current nodes, and return them. Raises PeerUnavailable.
+
+        Call this before each listing, because a node that has restarted has forgotten the term.
+        """
+        nodes = dict(sorted(self._nodes.items()))
+        await gather_all([n.begin_term(self.seat.term, self.first_bytes) for n in nodes.values()])
+        return nodes
+
+    async def delete_surplus(self, epoch: Epoch, location: ShardLocation, shard: ShardId) -> None:
+        """Delete a copy that is surplus under the map of `epoch`. Raises ShardRebuildError.
+
+        Concurrent calls share the checks and the nodes' flushes.
+        """
+        deletion = _Deletion(epoch, location, shard)
+        self._queued.append(deletion)
+        try:
+            async with self._deleting:
+                if deletion in self._queued:
+                    batch, self._queued = self._queued, []
+                    await self._delete_batch(batch)
+        finally:
+            if deletion in self._queued:
+                self._queued.remove(deletion)
+        if deletion.refusal is not None:
+            raise ShardRebuildError(f"a surplus shard was not deleted: {deletion.refusal}")
+
+    async def _delete_batch(self, batch: list[_Deletion]) -> None:
+        try:
+            refusal, epoch = await self._refusal(), await self._current_epoch()
+        except MetastoreUnavailable as error:
+            refusal, epoch = str(error), None
+        by_node: dict[str, list[_Deletion]] = {}
+        for deletion in batch:
+            if refusal is not None or not self._is_map_current(deletion.epoch, epoch):
+                deletion.refusal = refusal or "the cluster map has changed"
+            else:
+                by_node.setdefault(deletion.location.node, []).append(deletion)
+        await gather_all([self._delete_on(name, some) for name, some in by_node.items()])
+
+    async def _refusal(self) -> str | None:
+        if not await self._may_delete():
+            return "deletion is on hold"
+        if not await self._roster.is_current(self.seat):
+            return "this keeper may no longer lead the range"
+        return None
+
+    async def _current_epoch(self) -> Epoch | None:
+        (found,) = await self._metastore.get_many([keys.MAP_CURRENT])
+        return None if found is None else Epoch(decode(CurrentMapEpochRecord, found.value).epoch)
+
+    @staticmethod
+    def _is_map_current(used: Epoch, current: Epoch | None) -> bool:
+        return used == current
+
+    async def _delete_on(self, name: str, deletions: list[_Deletion]) -> None:
+        refusal = None
+        try:
+            if (node := self._nodes.get(name)) is None:
+                raise PeerUnavailable(f"node {name} is offline")
+            await node.delete_surplus(
+                self.seat.term, [(one.location.drive, one.shard) for one in deletions]
+            )
+        except PeerUnavailable as error:
+            refusal = str(error)
+            if isinstance(error, Superseded):
+                self._roster.resign(self.seat)
+        for deletion in deletions:
+            deletion.refusal = refusal

@@ -1,0 +1,492 @@
+"""The shard scan, which verifies against the records that every blob is complete and in place.
+
+The range leaders repair what they can see on the drives. Only the records show a blob that has no
+shard left, or one that lacks its last shards for no visible reason. So one keeper waits for the
+range leaders, and then looks up the shards of every blob in the metadata. It rebuilds the odd
+missing shard itself, and asks the range leaders for anything more. It never deletes a shard. Its
+result is what status reports, and what allows an epoch to close.
+
+A scan runs after every start, when a drive fails, returns or is replaced, when the map changes, and
+when a write had to skip a drive. Damage marks are deleted *before* the records are read, so a write
+that skips a drive during the scan makes a new mark and triggers another scan.
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from functools import partial
+
+from gateway.objects.interface import Objects
+from ops.keeper.repair import damage_marks
+from ops.keeper.repair.blob_repair import BlobRepair, BlobRepairs
+from ops.keeper.repair.damaged_records import DamagedRecordRepair
+from ops.keeper.repair.placement_view import (
+    PlacementView,
+    count_misplaced,
+    drive_order,
+    encode_slots,
+    needs_moves,
+    rebuildable_shards,
+    with_offline_locations,
+)
+from ops.keeper.repair.ranges.layout import RangeLayout
+from ops.keeper.repair.ranges.records import has_open_requests, post_requests
+from ops.keeper.repair.ranges.roster import KeeperReport
+from ops.keeper.repair.scan_state import (
+    SavedScan,
+    ScanFindings,
+    load_scan,
+    restarted_drives,
+    save_scan,
+)
+from ops.keeper.repair.shard_scan import BlobPage, LocatedBlob, locate_blobs, scan_blob_pages
+from ops.keeper.repair.tolerance_counts import RedundancyCounter, ToleranceCounts
+from placement.cluster_map import DriveState
+from placement.errors import PeerUnavailable
+from placement.ids import BlobId, DriveId
+from placement.metastore.interface import Compare, Metastore
+from placement.runtime.clock import Clock
+from storage_node.interface import NodeInterface
+
+STEP_SECONDS = 1.0
+SAVE_SECONDS = 20.0
+REQUEST_POLL_SECONDS_MIN = 0.02
+REQUEST_POLL_SECONDS_MAX = 0.5
+RETRY_SECONDS = 20.0
+RETRY_FACTOR = 10.0
+"""The minimum delay before retrying an incomplete scan, as a multiple of that scan's duration.
+
+A scan is incomplete if, for example, a node did not respond or a drive was full.
+"""
+NODE_RETRY_SECONDS = 1.0
+NODE_SECONDS_MAX = 20.0
+"""How long a registered node may fail to respond before that is reported as a failure of the job."""
+OWN_REBUILDS_MAX = 16
+"""The number of one drive's missing shards at which the scan hands them to the range leaders."""
+
+log = logging.getLogger("ostraka.keeper.repair")
+
+
+@dataclass(slots=True)
+class ScanProgress:
+    """The result of the last shard scan, and the progress of the running one.
+
+    `due` is true while a scan is needed or running. `covered` are the drives that the last complete
+    scan covered, and `unseen` are drives that were offline during that scan and may return.
+    `misplaced` counts shards that are not where the map of `epoch` wants them. `unlisted` counts
+    objects whose part table was unreadable.
+    """
+
+    due: bool = True
+    covered: frozenset[DriveId] = frozenset()
+    unseen: frozenset[DriveId] = frozenset()
+    written_off: frozenset[DriveId] = frozenset()
+    """Drives that were lost during the whole last scan and have not returned since."""
+    missing: int = 0
+    unreadable: int = 0
+    unlisted: int = 0
+    tolerance: int | None = None
+    misplaced: int = 0
+    examined: int = 0
+    epoch: int = 0
+    walked: int = 0
+    """The number of blobs examined by all scans."""
+    expected: int | None = None
+    """The running scan's estimated number of blobs, or None if there is no estimate."""
+    known: int = 0
+    """The number of blobs in the last complete scan."""
+
+    @property
+    def unwalked(self) -> int | None:
+        """The number of blobs that the scan has yet to examine, or None if unknown."""
+        if not self.due:
+            return 0
+        return None if self.expected is None else max(self.expected - self.examined, 0)
+
+    def pending_shard_count(self, live: frozenset[DriveId]) -> int:
+        """Return the number of shards known to be missing.
+
+        It is at least 1 while a scan is due, or if a `live` drive has not been scanned, because
+        such a drive may have just returned empty.
+        """
+        return max(self.missing, 1) if self.due or live - self.covered else self.missing
+
+
+@dataclass(slots=True)
+class _RunningScan:
+    """A scan that is under way. `findings` is None until the range leaders have first finished."""
+
+    save_at: float
+    moved_before: int
+    view: tuple[object, ...]
+    """The state of the drives when the range leaders were last asked to finish."""
+    waiting_since: float | None
+    """When the range leaders were last asked, or None if they have finished."""
+    findings: ScanFindings | None = None
+    counter: RedundancyCounter = field(default_factory=RedundancyCounter)
+    began: float = 0.0
+    walk_seconds: float = 0.0
+    unreachable_since: float | None = None
+    missing_by_slot: Counter[int] = field(default_factory=Counter)
+    requested_slots: set[int] = field(default_factory=set)
+    requested_partitions: set[int] = field(default_factory=set)
+    """What this scan has asked the range leaders for. It asks for nothing twice."""
+
+
+class ShardScan:
+    """The background job that runs shard scans, in steps."""
+
+    def __init__(
+        self,
+        metastore: Metastore,
+        objects: Objects,
+        nodes: Mapping[str, NodeInterface],
+        clock: Clock,
+        repairs: BlobRepairs,
+        *,
+        view: Callable[[], PlacementView],
+        read_totals: Callable[[], Awaitable[KeeperReport]],
+        on_request: Callable[[], None],
+        led: Callable[[], Sequence[Compare]],
+        node_runs: Callable[[], Mapping[str, bytes]],
+    ) -> None:
+        """`read_totals` adds up the current reports of all range leaders.
+
+        `led` returns the preconditions that hold while this keeper leads the scan. `node_runs`
+        identifies the process of each node, as far as that is known.
+        """
+        self._metastore = metastore
+        self._objects = objects
+        self._nodes = nodes
+        self._clock = clock
+        self._repairs = repairs
+        self._view = view
+        self._read_totals = read_totals
+        self._on_request = on_request
+        self._led = led
+        self._node_runs = node_runs
+        self.progress = ScanProgress()
+        self.redundancy = ToleranceCounts(metastore, objects, nodes, view, clock)
+        """Receives the redundancy count of every complete scan."""
+        self.damaged_records = DamagedRecordRepair(metastore, objects, nodes)
+        self._scan: _RunningScan | None = None
+        self._restarts = 0
+        self._may_resume = True
+        self._is_saved = False
+        self._moved_some = False
+        self._needs_retry = False
+        self._retry_at = 0.0
+        self._writable_at_last_scan: frozenset[DriveId] = frozenset()
+        """The drives that accepted writes when the last complete scan began."""
+        self._writable_at_previous_scan: frozenset[DriveId] = frozenset()
+        """The drives that accepted writes when the second-to-last complete scan began."""
+
+    @property
+    def is_running(self) -> bool:
+        return self._scan is not None
+
+    def restart(self) -> None:
+        """Discard the results of earlier scans, because another keeper may have led since."""
+        self._restarts += 1
+        self._scan, self._may_resume = None, True
+        self.progress.covered = self.progress.written_off = frozenset()
+        self.progress.epoch = 0
+        self.progress.due = True
+
+    async def has_damage_marks(self) -> bool:
+        """Return whether a write has skipped a drive, not an awaited one, since the last scan."""
+        return await damage_marks.has_marks(self._metastore, _awaited_slots(self._view()))
+
+    async def work(self) -> bool:
+        """Run one step of a scan if one is due, and return whether there was anything to do."""
+        view, restarts = self._view(), self._restarts
+        # An offline drive is no longer covered, so it is scanned again when it returns.
+        self.progress.covered &= view.live
+        self.progress.written_off &= view.lost
+        scan = self._scan
+        if scan is None:
+            if not (self.progress.due or await self._is_needed(view)):
+                return False
+            self.progress.due = True
+            scan = await self._begin(view)
+            self._scan = scan if restarts == self._restarts else None
+        elif scan.waiting_since is None:
+            await self._walk(scan)
+        else:
+            await self._wait_for_range_leaders(scan, scan.waiting_since)
+        if scan is self._scan and self._clock.monotonic() >= scan.save_at:
+            await self._save(scan)
+        return True
+
+    async def _is_needed(self, view: PlacementView) -> bool:
+        progress = self.progress
+        return bool(
+            view.live - progress.covered
+            # An offline drive is no longer waited for, so its shards must be rebuilt.
+            or progress.unseen - view.awaited - view.live
+            # A drive was lost. Without writes, no damage mark would report that.
+            or (self._writable_at_last_scan & view.lost) - view.awaited
+            or view.placement.map.epoch > progress.epoch
+            or self._moved_some
+            or self.redundancy.damaged > self.damaged_records.count
+            or (self._needs_retry and self._clock.monotonic() >= self._retry_at)
+            or await damage_marks.has_marks(
+                self._metastore, _awaited_slots(view) | self._unwritable_slots(view)
+            )
+        )
+
+    def _unwritable_slots(self, view: PlacementView) -> frozenset[bytes]:
+        """Return the slots of drives that have been full or failed throughout the last two scans.
+
+        Writes avoid these drives and lack no shards, but each still requests a scan with a damage
+        mark, so an occasional scan is enough. Two scans are required because gateways learn of a
+        failure slightly later.
+        """
+        if self._clock.monotonic() >= self._retry_at:
+            return frozenset()
+        drives = {drive.drive_id for drive in view.placement.map.drives}
+        return encode_slots(
+            view, drives - view.live - self._writable_at_last_scan - self._writable_at_previous_scan
+        )
+
+    # -- Starting and resuming --
+
+    async def _begin(self, view: PlacementView) -> _RunningScan:
+        """Ask the range leaders to finish their work, and return a new or resumed scan."""
+        now, moved = self._clock.monotonic(), (await self._read_totals()).moved
+        scan = _RunningScan(now + SAVE_SECONDS, moved, _drive_states(view), waiting_since=now)
+        self.progress.examined, self.progress.expected = 0, self.progress.known or None
+        self.damaged_records.begin()
+        saved = await load_scan(self._metastore) if self._may_resume else None
+        self._is_saved |= saved is not None
+        if saved is not None and self._resume(scan, saved, view):
+            await self._request(scan)
+        else:
+            partitions, slots = await damage_marks.read_marks(self._metastore, _awaited_slots(view))
+            # A drive that returns or drains may hold surplus shards of any partition.
+            everything = bool(
+                view.live - self.progress.covered
+                or self.progress.misplaced
+                or any(drive.state is DriveState.DRAINING for drive in view.placement.map.drives)
+            )
+            await self._request(scan, everything=everything, partitions=partitions, slots=slots)
+        self._may_resume = False
+        return scan
+
+    def _resume(self, scan: _RunningScan, saved: SavedScan, view: PlacementView) -> bool:
+        """Continue the scan of an earlier leader, and return False if that would be of no use."""
+        restarted, findings = restarted_drives(saved, self._node_runs(), view), saved.findings
+        if view.live <= restarted:
+            return False
+        self.progress.expected = saved.known or None
+        if findings is not None and findings.epoch == view.placement.map.epoch:
+            findings.interrupted |= restarted
+            findings.needs_retry |= findings.damaged_records > 0
+            scan.findings, scan.began = findings, self._clock.monotonic()
+            scan.counter.add_totals(saved.totals)
+            self.progress.examined = findings.examined
+        return True
+
+    async def _save(self, scan: _RunningScan) -> None:
+        saved = SavedScan(
+            findings=scan.findings,
+            totals=scan.counter.totals(),
+            node_runs=dict(self._node_runs()),
+            known=self.progress.expected or 0,
+        )
+        self._is_saved = True
+        await save_scan(self._metastore, saved, self._led())
+        scan.save_at = self._clock.monotonic() + SAVE_SECONDS
+
+    # -- Working with the range leaders --
+
+    async def _request(
+        self,
+        scan: _RunningScan,
+        *,
+        everything: bool = False,
+        partitions: set[int] | frozenset[int] = frozenset(),
+        slots: set[int] | frozenset[int] = frozenset(),
+    ) -> None:
+        view = self._view()
+        layout = RangeLayout(view.placement.map.partition_count)
+        await post_requests(
+            self._metastore, layout, everything=everything, partitions=partitions, slots=slots
+        )
+        scan.view, scan.waiting_since = _drive_states(view), self._clock.monotonic()
+        self._on_request()
+
+    async def _wait_for_range_leaders(self, scan: _RunningScan, since: float) -> None:
+        pause = (self._clock.monotonic() - since) / 4 + REQUEST_POLL_SECONDS_MIN
+        await self._clock.sleep(min(pause, REQUEST_POLL_SECONDS_MAX))
+        if scan.findings is not None:
+            scan.findings.observe(self._view())
+        if not await has_open_requests(self._metastore):
+            scan.waiting_since = None
+
+    async def _hand_over(
+        self, scan: _RunningScan, view: PlacementView, blobs: Sequence[LocatedBlob]
+    ) -> bool:
+        """Ask the range leaders for what they can do better, and return whether there was any."""
+        partitions, missing = set[int](), Counter[int]()
+        for blob in blobs:
+            order = drive_order(view, blob)
+            if needs_moves(view, blob):
+                partitions.add(view.placement.partition(BlobId(blob.ref.blob)))
+            if blob.tolerance >= 0:
+                missing.update(
+                    order[i].slot for i in rebuildable_shards(view, blob) if i < len(order)
+                )
+        missing += scan.missing_by_slot
+        slots, partitions = (
+            missing.keys() - scan.requested_slots,
+            partitions - scan.requested_partitions,
+        )
+        if any(missing[slot] >= OWN_REBUILDS_MAX for slot in slots):
+            await self._request(scan, everything=True, slots=slots)
+            scan.requested_slots |= slots
+        elif partitions:
+            await self._request(scan, partitions=partitions)
+            scan.requested_partitions |= partitions
+        else:
+            scan.missing_by_slot = missing
+        return scan.waiting_since is not None
+
+    # -- Reading the records --
+
+    async def _walk(self, scan: _RunningScan) -> None:
+        """Examine the next records, and finish the scan after the last one."""
+        if _drive_states(self._view()) != scan.view:
+            await self._request(scan)
+            return
+        began = self._clock.monotonic()
+        if scan.findings is None:
+            await self._delete_damage_marks()
+            scan.findings, scan.began = ScanFindings.starting_from(self._view()), began
+        try:
+            is_complete = await self._examine_pages(scan, scan.findings, began + STEP_SECONDS)
+            scan.unreachable_since = None
+        except PeerUnavailable as error:
+            # The scan goes on from the same page. Starting over could starve the last blobs.
+            if scan.unreachable_since is None:
+                scan.unreachable_since = began
+                log.info("the shard scan is waiting for a node: %s", error)
+            if self._clock.monotonic() - scan.unreachable_since >= NODE_SECONDS_MAX:
+                raise
+            await self._clock.sleep(NODE_RETRY_SECONDS)
+            return
+        scan.walk_seconds += self._clock.monotonic() - began
+        if is_complete:
+            await self._finish(scan, scan.findings)
+
+    async def _delete_damage_marks(self) -> None:
+        await damage_marks.delete_marks(self._metastore, _awaited_slots(self._view()))
+
+    async def _examine_pages(
+        self, scan: _RunningScan, findings: ScanFindings, until: float
+    ) -> bool:
+        """Examine pages until the monotonic time `until`, and return True after the last one."""
+        pages = scan_blob_pages(self._metastore, self._objects, findings.position)
+        async with aclosing(pages):
+            async for page in pages:
+                if (
+                    not await self._examine(scan, findings, page)
+                    or self._clock.monotonic() >= until
+                ):
+                    return False
+        return True
+
+    async def _examine(self, scan: _RunningScan, findings: ScanFindings, page: BlobPage) -> bool:
+        """Count a page's blobs, or return False if it must be read again after the range leaders."""
+        awaited, nodes = self._view().awaited, dict(self._nodes)
+        found = await locate_blobs(page.refs, nodes, self._view().placement)
+        if unreadable := [blob.ref for blob in found if blob.tolerance < 0]:
+            # Shards that move during a lookup can be missed on both drives.
+            found = [b for b in found if b.tolerance >= 0] + await locate_blobs(unreadable, nodes)
+        view = self._view()
+        findings.observe(view)
+        others = [blob for blob in found if not blob.is_correctly_placed(drive_order(view, blob))]
+        if await self._hand_over(scan, view, others):
+            return False
+        await self._rebuild_missing(findings, nodes, view, others)
+        findings.misplaced += sum(count_misplaced(view, blob) for blob in others)
+        for blob in found:
+            findings.count(blob)
+            scan.counter.add(with_offline_locations(view, blob, awaited))
+        for manifest, error in page.unlisted:
+            log.info("part table %s cannot be read: %s", manifest.blob.hex(), error)
+        for kv in page.damaged:
+            self.damaged_records.note(kv)
+        findings.unlisted += len(page.unlisted)
+        findings.damaged_records += len(page.damaged)
+        findings.position = page.next
+        self.progress.examined = findings.examined
+        self.progress.walked += len(found)
+        return True
+
+    async def _rebuild_missing(
+        self,
+        findings: ScanFindings,
+        nodes: Mapping[str, NodeInterface],
+        view: PlacementView,
+        blobs: Sequence[LocatedBlob],
+    ) -> None:
+        async def rebuild(blob: LocatedBlob) -> None:
+            async with self._repairs.exclusive(BlobId(blob.ref.blob)):
+                await BlobRepair(self._repairs, nodes, view, blob).rebuild_missing()
+            order = drive_order(view, blob)
+            findings.needs_retry |= any(
+                index >= len(order) or order[index].drive_id not in view.awaited
+                for index in blob.missing
+            )
+
+        async with asyncio.TaskGroup() as group:
+            for blob in sorted(blobs, key=lambda blob: blob.tolerance):
+                if blob.missing:
+                    await self._repairs.start(group, max(blob.tolerance, 0), partial(rebuild, blob))
+
+    async def _finish(self, scan: _RunningScan, findings: ScanFindings) -> None:
+        # The blobs of records that were just repaired are examined in the next scan.
+        findings.needs_retry |= await self.damaged_records.repair()
+        self.redundancy.damaged = 0
+        totals = await self._read_totals()
+        if self._is_saved:
+            await save_scan(self._metastore, None, self._led())
+            self._is_saved = False
+        if scan is not self._scan:
+            return
+        self._scan = None
+        self.redundancy.take(scan.counter, scan.began)
+        now, progress, live = self._view(), self.progress, frozenset(findings.live)
+        # A drive that was offline during the scan, however briefly, may hold missing shards: scan
+        # again.
+        progress.covered = (live & now.live) - findings.offline - findings.interrupted
+        progress.unseen = frozenset(findings.offline)
+        progress.written_off = (now.lost & findings.lost) - findings.offline
+        progress.due = bool(now.live - progress.covered) or now.placement.map.epoch > findings.epoch
+        progress.epoch = findings.epoch
+        progress.known, progress.expected = findings.examined, None
+        progress.missing, progress.unreadable = findings.missing, findings.unreadable
+        progress.unlisted, progress.tolerance = findings.unlisted, findings.tolerance
+        # Only the range leaders see surplus copies of shards that are also in their place.
+        progress.misplaced = max(findings.misplaced, totals.misplaced)
+        self._writable_at_previous_scan = self._writable_at_last_scan
+        self._writable_at_last_scan = live
+        # A move may have made room for another. If nothing moved, scanning again would not help.
+        self._moved_some = progress.misplaced > 0 and totals.moved > scan.moved_before
+        self._needs_retry = findings.needs_retry or bool(findings.unlisted or progress.misplaced)
+        pause = max(RETRY_SECONDS, RETRY_FACTOR * scan.walk_seconds)
+        self._retry_at = self._clock.monotonic() + pause
+
+
+def _awaited_slots(view: PlacementView) -> frozenset[bytes]:
+    """Return the encoded map slots of the offline drives that are expected to come back."""
+    return encode_slots(view, view.awaited)
+
+
+def _drive_states(view: PlacementView) -> tuple[object, ...]:
+    """Return a value that changes when a drive change gives the range leaders urgent work."""
+    return view.placement.map.epoch, view.lost, view.awaited

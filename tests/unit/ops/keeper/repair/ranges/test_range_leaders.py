@@ -1,0 +1,282 @@
+"""Keepers share the ranges of partitions, and repair them in order of urgency."""
+
+import asyncio
+import dataclasses
+
+import pytest
+
+from ops.keeper.repair import blob_repair
+from ops.keeper.repair.ranges import leader, passes, plan, records
+from ops.keeper.repair.ranges.layout import RangeLayout
+from ops.keeper.repair.ranges.roster import ClusterRoster
+from ops.keeper.repair.repair import ClusterRoles
+from ops.keeper.repair.shard_scan import locate_blobs
+from placement.cluster_map import DriveState
+from placement.hashing import Placement
+from placement.ids import BlobId, DriveId, Epoch
+from placement.membership.leadership import Leadership
+from storage_node.interface import NodeTooOld, ShardId
+from tests.support.doubles.repair_cluster import DRIVES, run
+
+MANY = [DriveId(bytes([n]) * 16) for n in range(1, 25)]
+
+
+@pytest.fixture
+def large_store(monkeypatch):
+    """Make a few hundred blobs count as a store that needs a pass for each partition."""
+    monkeypatch.setattr(plan, "BLOBS_PER_PASS", 1)
+    monkeypatch.setattr(passes, "PAGE_KEYS", 16)
+
+
+def lose(cluster, *drives):
+    cluster.wipe(*drives)
+    cluster.lost |= set(drives)
+
+
+async def tolerances(cluster):
+    found = await locate_blobs(cluster.refs, {"local": cluster.node})
+    return {blob.ref.blob: blob.tolerance for blob in found}
+
+
+async def run_until(is_reached):
+    for _ in range(100_000):
+        if is_reached():
+            return
+        await asyncio.sleep(0)
+    raise AssertionError("the repair makes no progress")
+
+
+def record_listings(cluster):
+    """Return a list that receives the partition at which each listing starts."""
+    listed, shard_keys = [], cluster.node.shard_keys
+
+    async def recording(start, end, limit):
+        listed.append(cluster.placement.partition(start))
+        return await shard_keys(start, end, limit)
+
+    cluster.node.shard_keys = recording
+    return listed
+
+
+def add_surplus_copy(cluster):
+    """Copy a shard to a spare drive. Return a function that tells whether the copy exists."""
+    ref = next(ref for ref in cluster.refs if ref.k == 1 and ref.size_bytes)
+    order, shard = cluster.placement.write_order(BlobId(ref.blob)), ShardId(BlobId(ref.blob), 0)
+    home, spare = (cluster.node.drives[order[n].drive_id].shards for n in (0, 4))
+    spare[shard] = home[shard]
+    return lambda: shard in spare
+
+
+def join(cluster, name):
+    leadership = Leadership(cluster.metastore, name, cluster.clock)
+    roles = ClusterRoles(ClusterRoster(cluster.metastore, leadership, name))
+    return cluster.new_keeper(roles=roles), leadership
+
+
+@pytest.mark.parametrize("partitions", [1, 16, 4096, 65536])
+@pytest.mark.parametrize("keepers", [1, 3, 50, 100])
+def test_every_blob_id_has_exactly_one_leader(partitions, keepers):
+    layout = RangeLayout(partitions)
+    shares = [layout.share_of(keeper, keepers) for keeper in range(keepers)]
+    assert [p for share in shares for p in layout.partitions_in(share)] == list(range(partitions))
+    assert [b for share in shares for b in layout.first_bytes_of(share)] == list(range(256))
+    for share in filter(None, shares):
+        first = layout.first_id(layout.partitions_in(share).start)
+        assert first == bytes([layout.first_bytes_of(share).start, 0])
+
+
+def test_keepers_share_a_rebuild_and_take_over_from_one_that_leaves():
+    async def scenario(cluster):
+        (a, _), (b, _), (c, leaving) = (join(cluster, name) for name in "abc")
+        for keeper in (a, b, c, a, b):
+            await keeper.finish_passes()
+        lose(cluster, MANY[0])
+        for keeper in (a, b):
+            await keeper.finish_passes()
+        left = [blob for blob, tolerance in (await tolerances(cluster)).items() if tolerance < 2]
+        assert left
+        assert all(blob[0] in c.ranges.term.first_bytes for blob in left)
+        shares = [keeper._own_report().rebuilt for keeper in (a, b)]
+        assert all(shares)
+
+        await leaving.close()
+        for keeper in (a, b):
+            await keeper.finish_passes()
+        assert set((await tolerances(cluster)).values()) == {2}
+        await b._roster.publish(b._own_report())
+        assert (await a._read_totals()).rebuilt == sum(shares) + len(left)
+
+    run(scenario, objects=200, drives=MANY)
+
+
+def test_a_lost_drive_concerns_only_its_own_partitions(large_store):
+    async def scenario(cluster):
+        await cluster.repair.work()
+        listed = record_listings(cluster)
+        lose(cluster, MANY[0])
+        await cluster.repair.work()
+        own = {
+            partition
+            for partition in range(64)
+            if MANY[0] in [d.drive_id for d in cluster.placement.preferred_drives(partition, 6)]
+        }
+        assert set(listed) == own
+        assert 0 < len(own) < 32
+        assert cluster.repair.progress.tolerance == 2
+
+    run(scenario, objects=200, drives=MANY, partitions=64)
+
+
+@pytest.mark.parametrize("blobs_per_pass", [1, 512])
+def test_least_redundant_blobs_are_rebuilt_first(monkeypatch, blobs_per_pass):
+    monkeypatch.setattr(plan, "BLOBS_PER_PASS", blobs_per_pass)
+    monkeypatch.setattr(leader, "WORKERS", 1)
+
+    async def scenario(cluster):
+        await cluster.repair.work()
+        lose(cluster, *MANY[:2])
+        before, stored, put = await tolerances(cluster), [], cluster.node.put
+
+        async def recording(shards, payload, **options):
+            stored.append(before[shards[0].blob])
+            return await put(shards, payload, **options)
+
+        cluster.node.put = recording
+        await cluster.repair.finish_passes()
+        assert set(stored) == {0, 1}
+        assert stored == sorted(stored)
+        assert set((await tolerances(cluster)).values()) == {2}
+
+    run(scenario, objects=200, drives=MANY[:12], partitions=64)
+
+
+def test_shards_of_a_drive_marked_out_are_rebuilt_without_the_scan():
+    """That includes the last shard of a blob, whose absence the indexes do not show."""
+
+    async def scenario(cluster):
+        cluster.wipe(MANY[0])
+        old = cluster.placement.map
+        drives = (dataclasses.replace(old.drives[0], state=DriveState.OUT), *old.drives[1:])
+        new = dataclasses.replace(old, epoch=Epoch(2), drives=drives, open_epochs=(Epoch(1),))
+        cluster.placement = Placement(new, [old])
+        await cluster.repair.finish_passes()
+        assert set((await tolerances(cluster)).values()) == {2}
+
+    run(scenario, objects=200, drives=MANY[:8])
+
+
+def test_a_restarted_keeper_skips_the_partitions_that_were_done(large_store, monkeypatch):
+    monkeypatch.setattr(leader, "SAVE_SECONDS", 0.0)
+    monkeypatch.setattr(leader, "WORKERS", 1)
+
+    async def scenario(cluster):
+        await cluster.repair.work()
+        lose(cluster, MANY[0])
+        await records.post_requests(cluster.metastore, RangeLayout(64), everything=True)
+        ranges = cluster.repair.ranges
+        await ranges.update()
+        await run_until(lambda: ranges.partitions_left <= 10)
+        await ranges.update()
+        await ranges.close()
+
+        listed = record_listings(cluster)
+        await cluster.new_keeper().finish_passes()
+        assert 0 < len(set(listed)) <= 10
+        assert set((await tolerances(cluster)).values()) == {2}
+        assert not await records.has_open_requests(cluster.metastore)
+
+    run(scenario, objects=200, drives=MANY[:12], partitions=64)
+
+
+def test_bytes_left_are_estimated_during_a_rebuild(monkeypatch):
+    monkeypatch.setattr(blob_repair, "BLOBS_AT_ONCE", 1)
+
+    async def scenario(cluster):
+        repair = cluster.repair
+        await repair.work()
+        lose(cluster, MANY[0])
+        await repair.ranges.update()
+        await run_until(lambda: repair.totals().rebuilt >= 30)
+        midway = repair.totals()
+        await repair.finish_passes()
+        end = repair.totals()
+        assert midway.bytes_left == pytest.approx(end.rebuilt_bytes - midway.rebuilt_bytes, rel=0.4)
+        assert (end.bytes_left, end.partitions_left) == (0, 0)
+
+    run(scenario, objects=200, drives=MANY[:12])
+
+
+def test_the_scan_rebuilds_shards_while_a_node_is_too_old_to_list_them():
+    async def scenario(cluster):
+        async def too_old(*_):
+            raise NodeTooOld("unknown verb")
+
+        cluster.node.shard_keys = too_old
+        cluster.wipe(DRIVES[0])
+        cluster.live = frozenset(DRIVES)
+        await cluster.repair.work()
+        assert set((await tolerances(cluster)).values()) == {2}
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("obstacle", ["new roster", "new map", "later term", "deletion on hold"])
+def test_a_surplus_copy_stays_if_the_leader_may_be_outdated(obstacle):
+    """The obstacle arises after the leader has listed the copy."""
+
+    async def scenario(cluster):
+        repair, stat = cluster.repair, cluster.node.stat
+        exists = add_surplus_copy(cluster)
+        old = cluster.placement
+
+        async def interfering(shards, *, verify=False):
+            if verify and obstacle == "new roster":
+                cluster.term += 1
+            elif verify and obstacle == "new map":
+                cluster.placement = Placement(dataclasses.replace(old.map, epoch=Epoch(2)))
+                await repair._store_epoch()
+            elif verify and obstacle == "later term":
+                await cluster.node.begin_term(cluster.term + 1)
+            repair.is_deletion_held = obstacle == "deletion on hold"
+            return await stat(shards, verify=verify)
+
+        cluster.node.stat = interfering
+        await repair.ranges.update()
+        await asyncio.gather(*repair.ranges._workers)
+        assert exists()
+        assert repair.totals().misplaced == 1
+
+        cluster.node.stat, repair.is_deletion_held = stat, False
+        cluster.term += 1
+        await repair.work()
+        assert not exists()
+
+    run(scenario)
+
+
+def test_a_keeper_that_a_node_rejects_takes_a_new_term():
+    async def scenario(cluster):
+        keeper, _ = join(cluster, "a")
+        await keeper.work()
+        exists = add_surplus_copy(cluster)
+        await cluster.node.begin_term(keeper.ranges.term.seat.term + 1)  # an earlier release
+        keeper.scan.restart()
+        await keeper.work()
+        assert not exists()
+
+    run(scenario)
+
+
+def test_nodes_learn_the_term_before_every_listing():
+    """A node that has restarted has forgotten it."""
+
+    async def scenario(cluster):
+        for _ in range(2):
+            cluster.repair.scan.restart()
+            await cluster.repair.work()
+        calls = [call for call in cluster.node.calls if call in ("begin_term", "shard_keys")]
+        assert len(calls) >= 4
+        assert calls == ["begin_term", "shard_keys"] * (len(calls) // 2)
+        assert set(cluster.node.terms) == {cluster.term}
+
+    run(scenario)
