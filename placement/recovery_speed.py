@@ -33,3 +33,11 @@ _LIMITS: Final = {
     RecoverySpeed.HIGH: (0.6, (2 << 20) + _CHECKSUM_ROOM_BYTES),
     RecoverySpeed.MAX: (1.0, 8 << 20),
 }
+
+
+def parse_recovery_speed(stored: str) -> RecoverySpeed:
+    """Return the stored level, or the default if none is set or a later release added it."""
+    try:
+        return RecoverySpeed(stored)
+    except ValueError:
+        return DEFAULT_RECOVERY_SPEED

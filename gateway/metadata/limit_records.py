@@ -69,3 +69,5 @@ class StoreSettings(Record, frozen=True, kw_only=True):
     bucket_metrics: int = 0
     orphan_retention_hours: float | None = None
     """How long the sweep keeps orphans, or None for the default."""
+    recovery_speed: str = ""
+    """The name of a `RecoverySpeed`, or "" for the default."""

@@ -39,6 +39,7 @@ from ops.keeper.gc.orphan_rules import RETENTION_HOURS_MAX
 from ops.monitoring.metrics import BucketGauges
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import KeyValue, Range, prefix_end
+from placement.recovery_speed import RecoverySpeed, parse_recovery_speed
 from placement.runtime.clock import Clock
 
 BUCKETS_PER_PAGE: Final = 500
@@ -119,6 +120,8 @@ class SettingsView:
     bucket_metrics: int
     orphan_retention_hours: float | None = None
     """How long orphaned shards are kept, or None if an earlier release sent the response."""
+    recovery_speed: str | None = None
+    """The name of the recovery speed, or None if an earlier release sent the response."""
 
 
 class QuotaService:
@@ -217,6 +220,7 @@ class QuotaService:
         default_encryption: str | None,
         bucket_metrics: int | None,
         orphan_retention_hours: float | None = None,
+        recovery_speed: RecoverySpeed | None = None,
     ) -> SettingsView:
         """Change the settings whose arguments are not None."""
         if default_encryption not in (None, NO_ENCRYPTION, AES256):
@@ -251,6 +255,8 @@ class QuotaService:
                 now = msgspec.structs.replace(now, bucket_metrics=bucket_metrics)
             if orphan_retention_hours is not None:
                 now = msgspec.structs.replace(now, orphan_retention_hours=orphan_retention_hours)
+            if recovery_speed is not None:
+                now = msgspec.structs.replace(now, recovery_speed=recovery_speed.value)
             return now
 
         return _to_settings_view(await _with_admin_errors(change_settings(self._metadata, change)))
@@ -344,4 +350,5 @@ def _to_settings_view(settings: StoreSettings) -> SettingsView:
         settings.default_encryption or NO_ENCRYPTION,
         settings.bucket_metrics,
         retention_hours(settings),
+        parse_recovery_speed(settings.recovery_speed).value,
     )

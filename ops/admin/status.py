@@ -13,6 +13,7 @@ from ops.health.result import Health, State, Tolerance
 from ops.keeper.job_status import JobStatuses
 from ops.runtime.process_metrics import MetadataStats
 from placement.cluster_map import DriveState
+from placement.recovery_speed import RecoverySpeed
 from storage_node.interface import LOST, DriveReport
 
 
@@ -24,6 +25,7 @@ class Status:
     health: Health
     jobs: JobStatuses = field(default_factory=JobStatuses)
     metadata_space: MetadataStats | None = None
+    recovery_speed: RecoverySpeed | None = None
 
 
 class DriveStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,6 +64,8 @@ class StatusResponse(msgspec.Struct, frozen=True, kw_only=True):
     jobs: JobStatuses = msgspec.field(default_factory=JobStatuses, name="duties")
     scheme: str = ""
     health: Health | UnsetType = UNSET
+    recovery_speed: str = ""
+    """The name of the recovery speed, or "" if it is unknown."""
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> "StatusResponse":
@@ -98,6 +102,7 @@ def status_response(status: Status) -> StatusResponse:
         jobs=status.jobs,
         scheme=health.scheme,
         health=health,
+        recovery_speed=status.recovery_speed.value if status.recovery_speed else "",
     )
 
 

@@ -185,6 +185,51 @@ HEALTH = Dashboard(
             ),
         ),
         Row(
+            "Rebuild and rebalancing",
+            (
+                Panel(
+                    title="Data left",
+                    description="Estimated shard bytes that remain to be rebuilt or moved.",
+                    queries=(_gauge_query("ostraka_recovery_left_bytes", "left"),),
+                    unit="bytes",
+                ),
+                Panel(
+                    title="Recovery rate",
+                    description="Shard bytes that all keepers rebuild or move per second.",
+                    queries=(_gauge_query("ostraka_recovery_bytes_per_second", "rate"),),
+                    unit="Bps",
+                ),
+                Panel(
+                    title="Time remaining",
+                    description="Estimated time until the rebuild or rebalancing finishes.",
+                    queries=(_gauge_query("ostraka_recovery_eta_seconds", "remaining"),),
+                    unit="s",
+                ),
+                Panel(
+                    title="Partitions left",
+                    description="Partitions that still need rebuilds or moves, and the keepers "
+                    "that share this work.",
+                    queries=(
+                        _gauge_query("ostraka_recovery_partitions_left", "partitions"),
+                        _gauge_query("ostraka_recovery_keepers", "keepers"),
+                    ),
+                    width=12,
+                ),
+                Panel(
+                    title="Recovery speed",
+                    description="The level that `ostraka admin settings set --recovery-speed` "
+                    "selects. It limits background work on drives that clients use.",
+                    queries=(
+                        Query(
+                            'max by (job, level) (ostraka_recovery_speed{job=~"$job"}) > 0',
+                            "{{level}}",
+                        ),
+                    ),
+                    width=12,
+                ),
+            ),
+        ),
+        Row(
             "Capacity",
             (
                 Panel(

@@ -32,7 +32,9 @@ from ops.keeper.job_status import (
     SweepStatus,
 )
 from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES, estimate_remaining_objects
+from ops.monitoring.recovery_metrics import recovery_metric_families
 from ops.runtime.process_metrics import MetadataStats, ProcessResourceUsage
+from placement.recovery_speed import DEFAULT_RECOVERY_SPEED, RecoverySpeed
 from storage_node.interface import DriveCondition, DriveReport
 
 LIFECYCLE_OUTCOMES = (
@@ -88,6 +90,7 @@ class StoreCounts:
     """The largest buckets, as many as the store's settings allow."""
     health: Health | None = None
     canary: CanaryResult = field(default_factory=CanaryResult)
+    recovery_speed: RecoverySpeed = DEFAULT_RECOVERY_SPEED
     map_epoch: int = 0
     map_open_epochs: int = 0
     data_shards: int = 0
@@ -193,6 +196,7 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
     yield from _event_families(jobs.notifications.destinations if jobs.notifications else {})
     yield from _replication_families(jobs.replication.replicated if jobs.replication else ())
     yield from _rate_families(jobs)
+    yield from recovery_metric_families(jobs.repair or RepairStatus(), counts.recovery_speed)
     yield from _redundancy_families(jobs.repair.stored if jobs.repair else None)
     yield from _map_families(counts)
     yield from _bucket_families(counts.buckets)

@@ -29,6 +29,7 @@ from ops.monitoring.metrics import (
 )
 from ops.runtime.process_metrics import MetadataStats, ProcessResourceUsage
 from placement.ids import DriveId
+from placement.recovery_speed import RecoverySpeed
 from storage_node.interface import DriveCondition, DriveReport
 
 
@@ -53,6 +54,7 @@ LABELS = {
     "state": f"For a drive: {_format_values(DriveCondition)}. For the store: "
     f"{_format_values(State)}",
     "problem": "Code of a [problem](health.md#problems)",
+    "level": f"[Recovery speed](recovery-speed.md): {_format_values(RecoverySpeed)}",
     "step": "Canary request: `write`, `read`, `delete`",
     "severity": _format_values(Severity),
     "domain": "Failure domain: `drives`, `machines`, `zones`, `etcd_members`",
@@ -155,6 +157,7 @@ def _sample_counts() -> StoreCounts:
                 left=1,
                 eta_seconds=1.0,
                 misplaced_shards=0,
+                keepers=1,
                 stored=RedundancyCount(by_tolerance={"lost": BlobAmount()}),
             ),
             notifications=NotificationsStatus(destinations={"hook": DeliveryCounts()}),

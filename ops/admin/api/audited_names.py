@@ -7,7 +7,7 @@ from typing import Any, Final
 from gateway.http.audit_log import format_action_identities
 
 _SIGNER: Final = re.compile(r"Credential=([A-Za-z0-9]{3,128})/")
-_NAMING: Final = ("account", "action", "name", "key_id", "bucket")
+_NAMING: Final = ("account", "action", "name", "key_id", "bucket", "recovery_speed")
 
 
 def claimed_access_key(authorization: str) -> str:

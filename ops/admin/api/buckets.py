@@ -7,6 +7,7 @@ from ops.admin.api.routing import Backend, signed_router
 from ops.admin.bucket_sizes import BucketSizes
 from ops.admin.limits import AccountView, BucketPage, BucketView, QuotaLimits, SettingsView
 from ops.admin.storage_schemes import BucketScheme, ClassSchemes, ValidScheme
+from placement.recovery_speed import RecoverySpeed
 
 router = signed_router("buckets")
 
@@ -24,6 +25,7 @@ class UpdateSettingsRequest(BaseModel, extra="forbid"):
     default_encryption: str | None = None
     bucket_metrics: int | None = None
     orphan_retention_hours: float | None = None
+    recovery_speed: RecoverySpeed | None = None
 
 
 class SetSchemeRequest(BaseModel, extra="forbid"):
@@ -96,7 +98,7 @@ async def get_settings(backend: Backend) -> SettingsView:
 async def change_settings(backend: Backend, new: UpdateSettingsRequest) -> SettingsView:
     """Change the given store-wide settings."""
     return await backend.limits.set_settings(
-        new.default_encryption, new.bucket_metrics, new.orphan_retention_hours
+        new.default_encryption, new.bucket_metrics, new.orphan_retention_hours, new.recovery_speed
     )
 
 

@@ -30,6 +30,7 @@ from ops.monitoring.metrics import DriveCounts, StoreCounts
 from ops.runtime.process_metrics import ProcessWatch
 from ops.store.clients import Clients
 from placement.cluster_map import DriveState
+from placement.recovery_speed import RecoverySpeed, parse_recovery_speed
 
 
 class AdminBackend:
@@ -89,7 +90,11 @@ class AdminBackend:
         )
         # A new map costs CPU time once: neither block the event loop with that, nor do it twice.
         async with self._assess_lock:
-            return Status(inputs, await asyncio.to_thread(assess, inputs), jobs, space)
+            health = await asyncio.to_thread(assess, inputs)
+        return Status(inputs, health, jobs, space, self._recovery_speed())
+
+    def _recovery_speed(self) -> RecoverySpeed:
+        return parse_recovery_speed(self.clients.metadata.quotas.settings.recovery_speed)
 
     async def counts(self) -> StoreCounts:
         """Return all values for `/metrics`."""
@@ -111,6 +116,7 @@ class AdminBackend:
             repairs_pending=status.health.repairs_pending,
             repairs_done=status.jobs.repair.rebuilt if status.jobs.repair else 0,
             buckets=largest_buckets(self.clients.metadata.quotas),
+            recovery_speed=self._recovery_speed(),
             map_epoch=cluster.epoch,
             map_open_epochs=len(cluster.open_epochs),
             data_shards=cluster.scheme.k,

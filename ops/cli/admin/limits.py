@@ -18,6 +18,7 @@ from ops.cli.admin.options import AdminOptions, command, named_resource_path, pa
 from ops.cli.admin.output import print_json, print_table, time_text
 from ops.cli.cluster import exit_with_error
 from ops.text.units import parse_size, size_text
+from placement.recovery_speed import RecoverySpeed
 
 _BUCKETS: Final = "/api/v1/buckets"
 _SETTINGS: Final = "/api/v1/settings"
@@ -108,17 +109,26 @@ def change_settings(
         float | None,
         typer.Option(help="Hours to keep shards that no record refers to. Initially 72."),
     ] = None,
+    recovery_speed: Annotated[
+        RecoverySpeed | None,
+        typer.Option(
+            help="How much of a drive's time rebuilds and other background jobs get while clients"
+            " use the drive. Initially normal."
+        ),
+    ] = None,
 ) -> None:
-    """Change store-wide settings. Gateways apply them at once."""
+    """Change store-wide settings. They apply at once."""
     values = {
         "default_encryption": default_encryption,
         "bucket_metrics": bucket_metrics,
         "orphan_retention_hours": orphan_retention_hours,
+        "recovery_speed": recovery_speed,
     }
     body = {name: value for name, value in values.items() if value is not None}
     if not body:
         raise exit_with_error(
-            "give --default-encryption, --bucket-metrics or --orphan-retention-hours"
+            "give --default-encryption, --bucket-metrics, --orphan-retention-hours"
+            " or --recovery-speed"
         )
     _print_response(options, options.request(SettingsView, "PUT", _SETTINGS, body), _settings_lines)
 
@@ -159,6 +169,8 @@ def _settings_lines(settings: SettingsView) -> Iterator[str]:
     yield f"bucket metrics      {settings.bucket_metrics or 'none'}"
     if settings.orphan_retention_hours is not None:
         yield f"orphan retention    {settings.orphan_retention_hours:g} hours"
+    if settings.recovery_speed is not None:
+        yield f"recovery speed      {settings.recovery_speed}"
 
 
 def _usage_cells(usage: BucketUsage | None) -> tuple[str, str]:

@@ -21,6 +21,7 @@ from ops.cli.admin.options import AdminOptions
 from ops.cli.admin.output import escape_unprintable, print_json
 from ops.config.environment import DIRECTORY
 from ops.health.problems import Code
+from ops.health.recovery_progress import recovery_progress_text
 from ops.health.result import Health, Problem
 from ops.health.text import headline_of, message_of, tolerance_text
 from ops.keeper.job_status import (
@@ -160,6 +161,10 @@ def _job_lines(response: StatusResponse, now_seconds: float) -> Iterator[str]:
         yield f"shards of {', '.join(jobs.sweep.disputed)} name different owners: none of them is deleted"
     if response.moving:
         yield shard_moves_line(response.drives, jobs.moves.waits_for if jobs.moves else ())
+    if progress := recovery_progress_text(repair):
+        yield f"rebuild and rebalancing: {progress}"
+    if response.recovery_speed:
+        yield f"recovery speed: {response.recovery_speed}"
     if jobs.scrub:
         yield scrub_line(jobs.scrub)
     if jobs.snapshot:

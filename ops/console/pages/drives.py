@@ -20,10 +20,11 @@ from ops.console.views.drives import (
     drive_names,
     group_by_machine,
 )
-from ops.console.views.overview import summarize_health
+from ops.console.views.overview import recovery_job, summarize_health
 from ops.console.views.ring import draw_ring
 from ops.text.language import translate
 from ops.text.units import duration_text
+from placement.recovery_speed import RecoverySpeed
 
 APPLICABLE_CHANGES: Final = ("add", "drain", "remove", "out", "replace", "adopt")
 """The drive changes that can be applied. All others can only be previewed."""
@@ -40,6 +41,7 @@ class DrivePages:
             ("GET", "/drives", self._drives_page),
             ("GET", "/drives/plan", self._preview_drive_change),
             ("POST", "/drives/change", self._apply_drive_change),
+            ("POST", "/drives/recovery-speed", self._set_recovery_speed),
         )
 
     async def _drives_page(self, request: Request, store: StoreClient) -> Response:
@@ -67,6 +69,9 @@ class DrivePages:
             drive_list=drive_list,
             summary=summarize_health(status),
             warning=shared_disk_warning(status),
+            recovery=recovery_job(status),
+            recovery_speed=status.recovery_speed,
+            recovery_speeds=RecoverySpeed,
         )
 
     async def _preview_drive_change(self, request: Request, store: StoreClient) -> Response:
@@ -120,6 +125,11 @@ class DrivePages:
         }
         await store.admin_request("POST", "v1/drive-changes", change_request)
         return redirect("/drives", translate(f"drive_results.{change}"))
+
+    async def _set_recovery_speed(self, request: Request, store: StoreClient) -> Response:
+        speed = form_value(await read_form(request), "speed")
+        await store.admin_request("PUT", "v1/settings", {"recovery_speed": speed})
+        return redirect("/drives", translate("recovery.saved"))
 
 
 async def _fetch_drives_and_status(store: StoreClient) -> tuple[DriveList, StatusResponse]:

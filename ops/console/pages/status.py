@@ -12,7 +12,7 @@ from ops.console.handlers import Renderer, Routes
 from ops.console.runbooks import runbook
 from ops.console.store import ConsoleError, StoreClient
 from ops.console.views.graphs import HEIGHT, traffic_graphs
-from ops.console.views.overview import active_jobs, forecast_text, summarize_health
+from ops.console.views.overview import active_jobs, forecast_text, recovery_job, summarize_health
 from ops.text.language import translate
 
 SPANS: Final = ("hour", "day", "month")
@@ -49,7 +49,7 @@ class OperatorPages:
             summary=summary,
             warning=shared_disk_warning(status),
             problems=[(each, runbook(each.runbook)) for each in summary.problems],
-            jobs=active_jobs(document),
+            jobs=list(filter(None, [recovery_job(status), *active_jobs(document)])),
             free=free,
             capacity=capacity,
             full_in=forecast_text(history.get("full_in_seconds")),

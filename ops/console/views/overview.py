@@ -7,8 +7,10 @@ from typing import Any, Final, NamedTuple
 from ops.admin.shared_disks import free_and_total_bytes
 from ops.admin.status import StatusResponse
 from ops.health.problems import Code
+from ops.health.recovery_progress import recovered_fraction, recovery_progress_text
 from ops.health.result import Health, Problem, Severity, State
 from ops.health.text import amount_text, headline_of, message_of, tolerance_text
+from ops.keeper.job_status import RepairStatus
 from ops.text.language import translate
 from ops.text.units import duration_text, size_text
 
@@ -93,6 +95,14 @@ def _display_state(health: Health) -> str:
     """Return the state, or "busy" if the store is degraded only by routine background work."""
     is_routine = all(problem.severity is Severity.INFO for problem in health.problems)
     return "busy" if health.state is State.DEGRADED and is_routine else health.state.value
+
+
+def recovery_job(status: StatusResponse) -> JobProgress | None:
+    """Return the progress of the running rebuild or rebalancing, if there is one."""
+    repair = status.jobs.repair or RepairStatus()
+    if not (text := recovery_progress_text(repair)):
+        return None
+    return JobProgress(translate("recovery.title"), "", text, "", recovered_fraction(repair))
 
 
 def active_jobs(status: Mapping[str, Any]) -> list[JobProgress]:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from gateway.metadata.watched_cache import WatchedCache
 from ops.admin.api.app import build_health_app
 from ops.admin.api.server import AdminPortServer
 from ops.config.errors import ConfigError
@@ -29,6 +30,7 @@ from ops.processes.node.drives import (
 )
 from ops.processes.node.stats import build_stats_handler
 from ops.processes.output import print_status
+from ops.processes.recovery_setting import follow_recovery_speed
 from ops.runtime.process_metrics import ProcessWatch
 from ops.store.cluster_settings import open_cluster
 from ops.store.drive_probe import run_on_drives
@@ -117,6 +119,7 @@ async def _serve_node(
     registrar: NodeRegistrar | None = None
     recording_paths: asyncio.Task[None] | None = None
     age: RollbackDetector | None = None
+    speed_watch: WatchedCache | None = None
     try:
         name = f"{options.host}:{options.listen_port}"
         before = await read_previous_drives(metastore, name, options.drives)
@@ -124,6 +127,7 @@ async def _serve_node(
         replacer = DriveReplacer(metastore, name, options.host, options.zone)
         node = await _open_node(drives, cluster, clock, randomness, replacer.replace_drive)
         _reject_duplicate_drives(node.reports())
+        speed_watch = follow_recovery_speed(metastore, node)
         adopting = build_adopt_drive_handler(node, metastore, name, cluster.cluster_id)
         verbs = {
             **build_node_rpc_handlers(node),
@@ -172,6 +176,8 @@ async def _serve_node(
         health.registered = False
         if recording_paths is not None:
             await cancel_and_wait(recording_paths)
+        if speed_watch is not None:
+            await speed_watch.close()
         if age is not None:
             await age.close()
         if registrar is not None:

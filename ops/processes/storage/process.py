@@ -14,6 +14,7 @@ from gateway.metadata.store import Metadata
 from gateway.objects.topology import MARK
 from ops.config.process_settings import ProcessSettings
 from ops.errors import OperationFailed
+from ops.processes.recovery_setting import follow_recovery_speed
 from ops.processes.storage.metadata_opening import open_metadata
 from ops.processes.storage.metadata_recovery import (
     MetadataMarkTask,
@@ -87,6 +88,7 @@ async def run_storage(
         survey.files.release()
         drives = StoreDrives(settings, owner, node, clock)
         mark_writer = MetadataMarkTask(settings.cluster_id, incarnation, owner, node)
+        speed_watch = follow_recovery_speed(owner, node)
         try:
             cluster_map = await _update_map(settings, maps, node, cluster_map, removed)
             await _ensure_root_account(settings, owner)
@@ -113,6 +115,7 @@ async def run_storage(
             await server.close()
             await mark_writer.finish()
         finally:
+            await speed_watch.close()
             await drives.close()
             await owner.close()  # the drives must still be open for its last log records
             await node.close()

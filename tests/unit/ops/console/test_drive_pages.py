@@ -161,3 +161,23 @@ def test_session_from_version_0_1_0_is_renewed_with_its_permissions(
         assert renewed.expires_ms == old.expires_ms
 
     asyncio.run(visit())
+
+
+@pytest.mark.parametrize(
+    ("repair", "expected"),
+    [
+        (
+            {"partitions_left": 9, "bytes_left": 12 * 10**11, "bytes_per_second": 85e7, "bytes_eta_seconds": 1440},
+            "1.2 TB left, 850 MB per second, done in 24 minutes",
+        ),
+        ({"partitions_left": 9}, "estimating the amount of data"),
+        ({"due": True, "keepers": 2}, "finished; a scan of the object records is verifying"),
+        ({"due": True}, ""),
+        ({"keepers": 2}, ""),
+    ],
+)  # fmt: skip
+def test_recovery_progress_appears_on_both_pages(repair: dict[str, Any], expected: str) -> None:
+    for address in ("/store", "/drives"):
+        content = page(address, "en", drive(0), duties={"repair": repair}, recovery_speed="high")
+        shown = content.partition("Rebuild and rebalancing: ")[2]
+        assert shown.startswith(expected) if expected else not shown

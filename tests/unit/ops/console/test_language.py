@@ -23,7 +23,13 @@ from storage_node.interface import DriveCondition
 CONSOLE = Path(language.__file__).parents[1] / "console"
 SOURCES = [path for kind in ("**/*.py", "*/*.html", "*/*.js") for path in CONSOLE.glob(kind)]
 SOURCES += [
-    CONSOLE.parent / name for name in ("health/text.py", "text/units.py", "admin/shared_disks.py")
+    CONSOLE.parent / name
+    for name in (
+        "health/text.py",
+        "health/recovery_progress.py",
+        "text/units.py",
+        "admin/shared_disks.py",
+    )
 ]
 """The console also shows the texts of these modules."""
 LANGUAGE_NEUTRAL = {"Ostraka", "ms", "groups", "storage", "https://login.example.com/realms/main"}
