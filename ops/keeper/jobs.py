@@ -325,9 +325,10 @@ class BackgroundJobs:
 
         return confirmed
 
-    async def _sweep(self) -> None:
-        if await self.sweep.is_due():
-            await self._guard_with_trusted_metadata(self.sweep.work)()
+    async def _sweep(self) -> bool | None:
+        if not await self.sweep.is_due():
+            return False
+        return await self._guard_with_trusted_metadata(self.sweep.work)()
 
     async def _deliver_notifications(self) -> bool:
         await self._event_targets.close_idle()

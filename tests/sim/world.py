@@ -13,6 +13,7 @@ import gateway.objects.store
 import gateway.objects.topology
 import ops.keeper.gc.garbage
 import ops.keeper.gc.orphan_rules
+import ops.keeper.gc.sweep_plan
 import placement.balance_tuning  # noqa: F401 - imports numpy once, before the seeds are forked
 import storage_node.drive.supervisor
 from gateway.metadata import keys
@@ -295,6 +296,7 @@ def prepare(world: World) -> None:
     gateway.objects.topology.POLL_SECONDS = POLL_SECONDS
     ops.keeper.gc.garbage.GRACE_SECONDS = world.profile.garbage_seconds
     ops.keeper.gc.orphan_rules.RETENTION_HOURS = 0.0  # the hardest case for slow commits
+    ops.keeper.gc.sweep_plan.SMALL_STORE_SHARDS_PER_DRIVE = 0  # sweep as in a large store
     storage_node.drive.supervisor.WRITE_BACK_TICK_SECONDS = TICK_SECONDS
     storage_node.drive.supervisor.MAINTENANCE_TICKS = 2
     root = logging.getLogger()

@@ -1,4 +1,4 @@
-"""The ledger of quarantined orphans, stored in the metadata.
+"""The sweep's state, its suspects and the ledger of quarantined orphans, stored in the metadata.
 
 Ages are measured on the ledger's own clock, which adds up the monotonic time during which a keeper
 ran the sweep. A jump of the wall clock or a store that was switched off therefore expires nothing.
@@ -6,7 +6,7 @@ The ledger is not copied to the drives: if it is lost, every retention time star
 """
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 import msgspec
@@ -16,6 +16,7 @@ from gateway.metadata.limit_records import StoreSettings
 from gateway.metadata.records import Record, RecordError, decode, encode
 from ops.errors import OperationFailed
 from ops.keeper.gc import orphan_rules
+from ops.keeper.gc.sweep_plan import SweepPosition
 from placement.ids import BlobId
 from placement.metastore.interface import (
     OPERATIONS_MAX,
@@ -28,6 +29,7 @@ from placement.metastore.interface import (
     key_unchanged_condition,
 )
 from placement.metastore.pages import iter_keys_with_prefix
+from placement.runtime.clock import Clock
 
 PAGE_ENTRIES = 1000
 
@@ -40,12 +42,21 @@ class QuarantineRecord(Record, frozen=True, kw_only=True):
     at_seconds: float
 
 
+class SuspectRecord(Record, frozen=True, kw_only=True):
+    """A blob that may be an orphan and is not quarantined yet. Every pass examines it again."""
+
+    checked_until_ms: int
+    """The sweep's `checked_until_ms` when it found the blob."""
+    has_arrived: bool = False
+    """True if an arrival journal listed the blob, and False if only the full scan found it."""
+
+
 class SweepState(Record, frozen=True, kw_only=True):
     """The state that the sweep keeps between passes and across restarts."""
 
     clock_seconds: float = 0.0
-    previous_pass_ms: int = 0
-    """When the last complete pass began."""
+    checked_until_ms: int = 0
+    """The sweep has checked all blobs that were written before this time."""
     halted_orphans: int = 0
     """How many unexplained orphans made the last pass stop, or 0 if it did not stop."""
     resumed: bool = False
@@ -53,16 +64,60 @@ class SweepState(Record, frozen=True, kw_only=True):
     reclaimed_early_blobs: int = 0
     """The number of blobs recently deleted before their retention time ended, to free space."""
     reclaimed_early_at_seconds: float = 0.0
+    position: SweepPosition | None = None
+    """None if an earlier release or `accept_orphans` wrote the state. A full scan then begins."""
+
+
+class StateChanged(Exception):
+    """Another process has changed the sweep's state, so the current pass is void."""
+
+
+class SweepStateStore:
+    """Reads and writes the sweep's state for one keeper, and runs the ledger's clock."""
+
+    def __init__(self, metastore: Metastore, clock: Clock) -> None:
+        self._metastore = metastore
+        self._clock = clock
+        self._revision: int | None = None
+        self.saved = SweepState()
+        self._counted_until: float | None = None
+        """The monotonic time to which the saved clock is advanced, or None while it is paused."""
+
+    async def refresh(self) -> bool:
+        """Read the state and start the clock. Return whether another process wrote the state."""
+        self.saved, revision = await read_sweep_state(self._metastore)
+        has_changed, self._revision = revision != self._revision, revision
+        if has_changed or self._counted_until is None:
+            self._counted_until = self._clock.monotonic()
+        return has_changed
+
+    def pause_clock(self) -> None:
+        """Discard the time since the clock was last saved, and stop it until the next `refresh`."""
+        self._counted_until = None
+
+    async def save(self, state: SweepState, *, advances_clock: bool = False) -> SweepState:
+        """Save the state and return it as it was saved. Raises StateChanged."""
+        assert self._revision is not None
+        counted_until = self._counted_until
+        if advances_clock and counted_until is not None:
+            now = self._clock.monotonic()
+            clock_seconds, counted_until = state.clock_seconds + now - counted_until, now
+            state = msgspec.structs.replace(state, clock_seconds=clock_seconds)
+        if state != self.saved:
+            revision = await write_sweep_state(self._metastore, state, self._revision)
+            if revision is None:
+                raise StateChanged
+            self.saved, self._revision, self._counted_until = state, revision, counted_until
+        return state
 
 
 @dataclass(slots=True)
 class OrphanLedger:
     """The orphan ledger as a sweep pass read it, with each blob's time of quarantine."""
 
-    state: SweepState
-    revision: int
     retention_seconds: float
     quarantined: dict[BlobId, float]
+    suspects: dict[BlobId, SuspectRecord]
 
 
 def retention_hours(settings: StoreSettings) -> float:
@@ -90,9 +145,8 @@ async def write_sweep_state(metastore: Metastore, state: SweepState, revision: i
     return result.revision if result.succeeded else None
 
 
-async def read_ledger(metastore: Metastore) -> OrphanLedger:
-    """Read the sweep's state, the retention time and all entries, deleting invalid ones."""
-    state, revision = await read_sweep_state(metastore)
+async def read_ledger(metastore: Metastore, state: SweepState) -> OrphanLedger:
+    """Read the retention time, the suspects and all entries, deleting invalid entries."""
     (found,) = await metastore.get_many([keys.STORE_SETTINGS])
     settings = StoreSettings() if found is None else decode(StoreSettings, found.value)
     quarantined: dict[BlobId, float] = {}
@@ -104,7 +158,20 @@ async def read_ledger(metastore: Metastore) -> OrphanLedger:
         else:
             quarantined[blob] = at_seconds
     await remove_entries(metastore, invalid)
-    return OrphanLedger(state, revision, retention_hours(settings) * 3600, quarantined)
+    suspects = {
+        BlobId(kv.key.removeprefix(keys.SUSPECTS)): _decode_suspect(kv, state)
+        async for kv in iter_keys_with_prefix(metastore, keys.SUSPECTS, page_keys=PAGE_ENTRIES)
+    }
+    return OrphanLedger(retention_hours(settings) * 3600, quarantined, suspects)
+
+
+async def write_suspects(
+    metastore: Metastore, old: Mapping[BlobId, SuspectRecord], new: Mapping[BlobId, SuspectRecord]
+) -> None:
+    """Change the stored suspects from `old` to `new`."""
+    operations: list[Operation] = [DeleteRange(keys.SUSPECTS + b) for b in old if b not in new]
+    operations += [Put(keys.SUSPECTS + b, encode(new[b])) for b in new if new[b] != old.get(b)]
+    await _apply(metastore, operations)
 
 
 async def add_entries(metastore: Metastore, blobs: Iterable[BlobId], at_seconds: float) -> None:
@@ -139,6 +206,14 @@ def _quarantined_at(entry: KeyValue) -> float | None:
         return decode(QuarantineRecord, entry.value).at_seconds
     except RecordError:
         return None
+
+
+def _decode_suspect(entry: KeyValue, state: SweepState) -> SuspectRecord:
+    """Decode a suspect. One with a damaged record is treated as if the scan had just found it."""
+    try:
+        return decode(SuspectRecord, entry.value)
+    except RecordError:
+        return SuspectRecord(checked_until_ms=state.checked_until_ms)
 
 
 async def _apply(metastore: Metastore, operations: list[Operation]) -> None:

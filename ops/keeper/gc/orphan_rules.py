@@ -13,7 +13,7 @@ from storage_node.interface import DriveCondition, DriveReport
 RETENTION_HOURS = 72.0
 RETENTION_HOURS_MAX = 8760
 SET_ASIDE_MAX = 100_000
-"""Maximum number of blobs in the ledger. Further orphans are left alone until there is room."""
+"""Maximum number of quarantined blobs, and of suspects. Further orphans wait until there is room."""
 RECENT_PER_DRIVE = 200
 """The number of new orphans per drive and pass that failed writes can plausibly leave."""
 OLD_PER_DRIVE = 5
@@ -33,25 +33,22 @@ EARLY_REPORT_SECONDS = 86_400.0
 class OrphanCount:
     """Counts the new orphans of one pass and decides whether failed writes can explain them.
 
-    It counts groups, so that a multipart upload counts once. `previous_pass_ms` is 0 if there was
-    no previous pass.
+    It counts groups, so that a multipart upload counts once.
     """
 
     drives: int
-    previous_pass_ms: int
     _recent: set[bytes] = field(default_factory=set)
     _old: set[bytes] = field(default_factory=set)
 
-    def add(self, envelope: ShardEnvelope, shards: int) -> None:
-        """Count an orphan of which `shards` shards exist.
+    def add(self, envelope: ShardEnvelope, shards: int, checked_until_ms: int) -> None:
+        """Count an orphan of which `shards` shards exist. `is_old` explains `checked_until_ms`.
 
         At most m shards are what remains of an object that was deleted while drives were offline.
         Any number of those is normal.
         """
         if shards <= envelope.m:
             return
-        is_old = envelope.created_ms < self.previous_pass_ms - RECENT_MARGIN_MS
-        (self._old if is_old else self._recent).add(envelope.group)
+        (self._old if is_old(envelope, checked_until_ms) else self._recent).add(envelope.group)
 
     @property
     def total(self) -> int:
@@ -64,6 +61,14 @@ class OrphanCount:
             len(self._recent) > RECENT_PER_DRIVE * self.drives
             or len(self._old) > OLD_PER_DRIVE * self.drives
         )
+
+
+def is_old(envelope: ShardEnvelope, checked_until_ms: int) -> bool:
+    """Return whether the sweep once saw an orphan in use, so that no failed write explains it.
+
+    When the orphan was found, the sweep had checked all blobs written before `checked_until_ms`.
+    """
+    return envelope.created_ms < checked_until_ms - RECENT_MARGIN_MS
 
 
 def is_unreadable_remnant(blob: BlobRef, shards: int, unseen_drives: int) -> bool:

@@ -1,37 +1,35 @@
-"""Finds orphans among the shards of a drive, and deletes an orphan once the sweep decides to.
+"""Finds orphans among listed blobs, and deletes an orphan once the sweep decides to.
 
 A deletion first claims the blob (`gateway.metadata.transactions.blob_groups.claim`), so that a slow
 upload and the sweep cannot both win.
 """
 
+import asyncio
 import logging
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from enum import Enum
+from typing import TypeVar
 
 from gateway.metadata import keys
 from gateway.metadata.multipart import uploads
-from gateway.metadata.records import ObjectRecord, RecordError, decode
-from gateway.metadata.snapshots import SnapshotPart
-from gateway.metadata.transactions.blob_groups import blobs_of, claim, confirm_garbage_claims
-from gateway.objects.interface import Objects
-from ops.keeper.blob_usage import (
-    BlobUsage,
-    blob_ref_from_envelope,
-    claim_snapshot_part,
-    look_up_blob_usage,
-)
-from ops.keeper.gc.garbage import delete_blobs
+from gateway.metadata.transactions.blob_groups import claim, confirm_garbage_claims
+from ops.keeper.blob_usage import BlobUsage, claim_snapshot_part, look_up_blob_usage
+from ops.keeper.gc.orphan_candidates import KEYS_PER_READ, CandidateFilter
+from ops.keeper.gc.orphan_shards import ListedBlobs, ListedShard, delete_shards, read_envelopes
 from ops.keeper.part_tables import PartTableCache
-from ops.keeper.repair.blob_envelopes import BlobEnvelopes, correct_envelopes, read_blob_envelopes
+from ops.keeper.repair.blob_envelopes import BlobEnvelopes, correct_envelopes
 from ops.keeper.repair.shard_rebuild import ShardRebuildError
 from placement.ids import BlobId
-from placement.metastore.interface import KeyValue, Metastore
+from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
-from storage_node.formats.shard import ShardEnvelope, decode_envelope
-from storage_node.interface import NodeInterface, ShardInfo
+from placement.runtime.supervised_tasks import gather_all
+from storage_node.formats.shard import ShardEnvelope
+from storage_node.interface import NodeInterface
 
-KEYS_PER_READ = 120
+CONCURRENT_QUERIES_MAX = 16
+
+_Item = TypeVar("_Item")
+_Result = TypeVar("_Result")
 
 log = logging.getLogger("ostraka.keeper.sweep")
 
@@ -45,73 +43,72 @@ class NotOrphanReason(Enum):
     """The blob is too young, or its shards are unreadable or disagree. It is checked again."""
 
 
-@dataclass(frozen=True, slots=True)
-class SuspectShard:
-    """A shard whose blob may be an orphan. `envelope` is None if it describes another shard."""
-
-    info: ShardInfo
-    envelope: ShardEnvelope | None
-
-
 class OrphanSearch:
-    """The metadata queries and deletions of one pass of the sweep."""
+    """The envelope reads, metadata queries and deletions of one pass of the sweep."""
 
     def __init__(
         self,
         metastore: Metastore,
         nodes: Mapping[str, NodeInterface],
         clock: Clock,
-        objects: Objects | None,
+        tables: PartTableCache | None,
     ) -> None:
-        """Without `objects`, part tables are not read and all their parts count as used."""
+        """Without `tables`, part tables are not read and all their parts count as used."""
         self._metastore = metastore
-        self._tables = None if objects is None else PartTableCache(objects)
+        self._tables = tables
         self._nodes = nodes
         self._clock = clock
         self._claimed: set[bytes] = set()
         """Groups that this pass has claimed. No record can start to use them."""
+        self._filter = CandidateFilter(metastore, tables, self._claimed)
+        self._queries = asyncio.Semaphore(CONCURRENT_QUERIES_MAX)
         self.corrected = 0
         """Shards that named the wrong owner and were rewritten."""
         self.disputed: list[str] = []
         """Blobs whose shards name different owners, with no majority."""
 
-    async def suspects(self, node: NodeInterface, page: Iterable[ShardInfo]) -> list[SuspectShard]:
-        """Return the shards that their owner's record does not use, and report damaged ones."""
-        mislabeled: list[SuspectShard] = []
-        candidates: dict[ShardEnvelope, ShardInfo] = {}
-        for info in page:
-            try:
-                envelope = decode_envelope(info.envelope)
-            except ValueError as error:
-                log.warning(
-                    "shard %d of blob %s has a damaged header: %s",
-                    info.shard.index,
-                    info.shard.blob.hex(),
-                    error,
-                )
-                await node.report_damage(info.drive, info.shard)
-                continue
-            if (envelope.blob, envelope.index) == (info.shard.blob, info.shard.index):
-                candidates[envelope] = info
+    async def find_candidates(self, shards: Iterable[ListedShard]) -> list[BlobId]:
+        """Read the envelopes of these shards, and return the blobs that need to be examined."""
+        candidates: list[bytes] = []
+        envelopes: list[ShardEnvelope] = []
+        for blob, found in (await read_envelopes(self._nodes, shards)).items():
+            if (envelope := _undisputed_envelope(found)) is None:
+                candidates.append(blob)
             else:
-                mislabeled.append(SuspectShard(info, None))
-        unclear = await self._filter_candidates(list(candidates))
-        return [
-            *mislabeled,
-            *(SuspectShard(candidates[envelope], envelope) for envelope in unclear),
-        ]
+                envelopes.append(envelope)
+        starts = range(0, len(envelopes), KEYS_PER_READ)
+        batches = [envelopes[start : start + KEYS_PER_READ] for start in starts]
+        for left in await self._map(self._filter.keep_candidates, batches):
+            candidates += [envelope.blob for envelope in left]
+        return sorted(map(BlobId, candidates))
+
+    async def still_unused(self, blobs: ListedBlobs) -> set[BlobId]:
+        """Return the blobs that are orphans according to one shard. This permits no deletion."""
+        read = await read_envelopes(self._nodes, [shards[0] for shards in blobs.values()])
+        envelopes = [e for found in read.values() if (e := _undisputed_envelope(found)) is not None]
+        usages = await self._map(self._usage, envelopes)
+        return {
+            BlobId(envelope.blob)
+            for envelope, usage in zip(envelopes, usages, strict=True)
+            if usage is BlobUsage.ORPHAN
+        }
 
     async def examine(
-        self, blob: BlobId, min_age_seconds: float
-    ) -> BlobEnvelopes | NotOrphanReason:
-        """Return the shards of a blob if all of them show that it is an orphan.
+        self, blobs: ListedBlobs, min_age_seconds: float
+    ) -> dict[BlobId, BlobEnvelopes | NotOrphanReason]:
+        """Return the shards of each blob if all of them show that it is an orphan.
 
-        Shards that name another owner than the rest are corrected.
+        `blobs` must list all shards. Blobs that no longer exist are left out. Shards that name
+        another owner than the rest are corrected.
         """
-        found = await read_blob_envelopes(self._nodes, blob)
-        if not found.shards:
-            return NotOrphanReason.UNDECIDED if found.unread else NotOrphanReason.SETTLED
-        usages = [await self.usage(group[0].envelope) for group in found.by_owner]
+        read = await read_envelopes(self._nodes, [s for shards in blobs.values() for s in shards])
+        verdicts = await self._map(lambda found: self._judge(found, min_age_seconds), read.values())
+        return dict(zip(read, verdicts, strict=True))
+
+    async def _judge(
+        self, found: BlobEnvelopes, min_age_seconds: float
+    ) -> BlobEnvelopes | NotOrphanReason:
+        usages = [await self._usage(group[0].envelope) for group in found.by_owner]
         if BlobUsage.QUEUED in usages:
             return NotOrphanReason.SETTLED
         if len(usages) > 1:
@@ -122,19 +119,41 @@ class OrphanSearch:
         if found.unread or found.age_seconds < min_age_seconds:
             return NotOrphanReason.UNDECIDED
         # Envelopes may name different records of the same owner, of which one may be in use.
-        each = {held.envelope.record: held.envelope for held in found.shards}
-        for envelope in each.values():
-            if await self.usage(envelope) is not BlobUsage.ORPHAN:
+        others = {held.envelope.record: held.envelope for held in found.shards}
+        del others[found.shards[0].envelope.record]
+        for envelope in others.values():
+            if await self._usage(envelope) is not BlobUsage.ORPHAN:
                 return NotOrphanReason.SETTLED
         return found
 
-    async def delete(self, envelope: ShardEnvelope) -> int:
-        """Claim an orphan and delete its shards. Return their number, or 0 if the claim failed."""
-        if not await self._claim(envelope):
-            return 0
-        deleted = await delete_blobs(self._nodes, [blob_ref_from_envelope(envelope)])
-        log.info("orphan blob %s removed", envelope.blob.hex())
+    async def delete(self, orphans: Iterable[BlobEnvelopes]) -> dict[BlobId, int]:
+        """Claim orphans and delete their shards. Return the number of shards deleted, by blob."""
+        deleted: dict[BlobId, int] = {}
+        by_group: dict[bytes, list[BlobEnvelopes]] = {}
+        for orphan in orphans:
+            by_group.setdefault(orphan.shards[0].envelope.group, []).append(orphan)
+
+        async def delete_group(group: list[BlobEnvelopes]) -> None:
+            for orphan in group:  # concurrent claims of one group would conflict
+                first = orphan.shards[0]
+                if await self._claim(first.envelope):
+                    await delete_shards(orphan.shards)
+                    deleted[first.shard.blob] = len(orphan.shards)
+                    log.info("orphan blob %s removed", first.shard.blob.hex())
+
+        await self._map(delete_group, by_group.values())
         return deleted
+
+    async def _map(
+        self, query: Callable[[_Item], Awaitable[_Result]], items: Iterable[_Item]
+    ) -> list[_Result]:
+        """Run `query` for all items, with a limit on concurrency that all callers share."""
+
+        async def run(item: _Item) -> _Result:
+            async with self._queries:
+                return await query(item)
+
+        return await gather_all(map(run, items))
 
     async def _claim(self, envelope: ShardEnvelope) -> bool:
         if envelope.owner_key.startswith(keys.SNAPSHOT_PARTS):
@@ -180,62 +199,13 @@ class OrphanSearch:
             self.disputed.append(blob)
             return
         try:
-            self.corrected += await correct_envelopes(first[0].envelope, found.shards)
+            corrected = await correct_envelopes(first[0].envelope, found.shards)
         except ShardRebuildError as error:
             log.info("cannot correct the owner in the shard headers of blob %s: %s", blob, error)
+        else:
+            self.corrected += corrected
 
-    async def _filter_candidates(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
-        """Return the envelopes that are neither clearly in use nor queued as garbage.
-
-        Batched reads of the owner records rule out most envelopes.
-        """
-        unclear: list[ShardEnvelope] = []
-        for start in range(0, len(envelopes), KEYS_PER_READ):
-            some = envelopes[start : start + KEYS_PER_READ]
-            found = await self._metastore.get_many([_likely_owner_key(each) for each in some])
-            for envelope, kv in zip(some, found, strict=True):
-                if kv is None or not await self._refers_to_blob(kv, envelope):
-                    unclear.append(envelope)
-        return await self._filter_unqueued(unclear)
-
-    async def _refers_to_blob(self, owner: KeyValue, envelope: ShardEnvelope) -> bool:
-        """Return whether the owner's record directly refers to the envelope's blob and group."""
-        blob = envelope.blob
-        try:
-            if owner.key.startswith(keys.SNAPSHOT_PARTS):
-                return decode(SnapshotPart, owner.value).data.blob == blob
-            if not owner.key.startswith((keys.OBJECTS, keys.VERSIONS)):
-                return False
-            record = decode(ObjectRecord, owner.value)
-        except RecordError:
-            return False
-        if record.group != envelope.group:
-            return False
-        table = record.manifest
-        if table is None:
-            return any(ref.blob == blob for ref in blobs_of(record))
-        return table.blob == blob or (
-            self._tables is not None and await self._tables.lists_blob(table, blob)
-        )
-
-    async def _filter_unqueued(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
-        """Return the envelopes whose blob and group are not in the garbage queue.
-
-        The garbage collector deletes queued blobs. Claims made by this pass do not count as queued.
-        """
-        queues = {
-            e: {keys.garbage(name) for name in (e.blob, e.group) if name not in self._claimed}
-            for e in envelopes
-        }
-        queue_keys = sorted(set().union(*queues.values()))
-        queued: set[bytes] = set()
-        for start in range(0, len(queue_keys), KEYS_PER_READ):
-            some = queue_keys[start : start + KEYS_PER_READ]
-            found = await self._metastore.get_many(some)
-            queued.update(kv.key for kv in found if kv is not None)
-        return [envelope for envelope in envelopes if queues[envelope].isdisjoint(queued)]
-
-    async def usage(self, envelope: ShardEnvelope) -> BlobUsage:
+    async def _usage(self, envelope: ShardEnvelope) -> BlobUsage:
         """Look up whether the owner named in the envelope uses the blob."""
         if envelope.group in self._claimed:
             return BlobUsage.ORPHAN
@@ -251,7 +221,9 @@ class OrphanSearch:
         return None if self._tables is None else self._tables.lists_blob
 
 
-def _likely_owner_key(envelope: ShardEnvelope) -> bytes:
-    """Return the key of the record that most likely refers to the envelope's blob."""
-    owner_key = envelope.owner_key
-    return keys.object_key_of_upload(owner_key) if owner_key.startswith(keys.UPLOADS) else owner_key
+def _undisputed_envelope(found: BlobEnvelopes) -> ShardEnvelope | None:
+    """Return an envelope if all are readable, describe their own shards and name one owner."""
+    if found.unread or (len(found.shards) > 1 and len(found.by_owner) > 1):
+        return None
+    shard, envelope = found.shards[0].shard, found.shards[0].envelope
+    return envelope if (envelope.blob, envelope.index) == (shard.blob, shard.index) else None

@@ -30,7 +30,7 @@ from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.retry import Transactions, TxnOutcome
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
-from ops.keeper.gc.orphan_search import OrphanSearch
+from ops.keeper.gc.orphan_candidates import CandidateFilter
 from ops.keeper.gc.write_windows import WriteWindowTracker
 from ops.keeper.jobs import BackgroundJobs
 from placement.errors import OutcomeUnknown
@@ -214,10 +214,10 @@ def shards_name_no_owner(world: World) -> None:
 @mutation("the sweep keeps metadata snapshots", "power")
 def snapshots_are_swept(world: World) -> None:
     """Treat every blob that no object refers to as an orphan, including metadata snapshots."""
-    is_named = OrphanSearch._refers_to_blob
+    is_named = CandidateFilter._refers_to_blob
 
     async def only_objects_name(
-        self: OrphanSearch, owner: KeyValue, envelope: ShardEnvelope
+        self: CandidateFilter, owner: KeyValue, envelope: ShardEnvelope
     ) -> bool:
         is_snapshot = owner.key.startswith(keys.SNAPSHOT_PARTS)
         return not is_snapshot and await is_named(self, owner, envelope)
@@ -228,7 +228,7 @@ def snapshots_are_swept(world: World) -> None:
     async def claimed(*ignored: Any) -> bool:
         return True
 
-    OrphanSearch._refers_to_blob = only_objects_name
+    CandidateFilter._refers_to_blob = only_objects_name
     ops.keeper.blob_usage._usage_of_part = orphan
     ops.keeper.gc.orphan_search.claim_snapshot_part = claimed
 

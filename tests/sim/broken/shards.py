@@ -6,14 +6,16 @@
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Any
+
+import msgspec
 
 import gateway.objects.local_small_reads
 import gateway.objects.reader
 import gateway.objects.store
 import gateway.operations.objects.get_object
 import ops.keeper.gc.garbage
-import ops.keeper.gc.orphan_search
 import ops.keeper.repair.absent_drives
 import ops.keeper.repair.epoch_closing
 import ops.keeper.repair.width_restoration
@@ -25,10 +27,11 @@ from gateway.metadata.objects.commits import Commits
 from gateway.metadata.objects.long_reads import LongReads
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
+from ops.keeper.blob_usage import BlobUsage
 from ops.keeper.gc.garbage import GarbageCollector
 from ops.keeper.gc.orphan_search import OrphanSearch
 from ops.keeper.repair.absent_drives import DriveStateTimer
-from ops.keeper.repair.blob_envelopes import BlobEnvelopes, read_blob_envelopes
+from ops.keeper.repair.blob_envelopes import BlobEnvelopes
 from ops.keeper.repair.blob_repair import BlobRepair
 from ops.keeper.repair.epoch_closing import EpochClosing
 from ops.keeper.repair.ranges.terms import RangeTerm
@@ -112,22 +115,22 @@ def one_shard_decides(world: World) -> None:
         data = pread(entry.envelope_length, entry.offset + HEADER_SIZE_BYTES)
         return None if data is None else bytes(data)
 
-    filter_candidates, envelopes_by_blob = OrphanSearch._filter_candidates, {}
+    judge = OrphanSearch._judge
 
-    async def remembered(self: OrphanSearch, envelopes: Any) -> Any:
-        found = await filter_candidates(self, envelopes)
-        envelopes_by_blob.update({envelope.blob: envelope for envelope in found})
-        return found
+    async def by_one_shard(self: OrphanSearch, found: Any, min_age_seconds: float) -> Any:
+        for envelope in [held.envelope for held in found.shards]:
+            if await self._usage(envelope) is BlobUsage.ORPHAN:
+                shards = [
+                    replace(
+                        held, envelope=msgspec.structs.replace(envelope, index=held.shard.index)
+                    )
+                    for held in found.shards
+                ]
+                found = BlobEnvelopes(tuple(shards), 0)
+        return await judge(self, found, min_age_seconds)
 
-    async def the_one(nodes: Any, blob: Any) -> Any:
-        found = await read_blob_envelopes(nodes, blob)
-        return BlobEnvelopes(
-            tuple(h for h in found.shards if h.envelope == envelopes_by_blob.get(blob)), 0
-        )
-
-    OrphanSearch._filter_candidates = remembered
+    OrphanSearch._judge = by_one_shard
     storage_node.drive.reader.read_envelope = unverified
-    ops.keeper.gc.orphan_search.read_blob_envelopes = the_one
 
 
 @mutation("a commit requires that the map that placed its shards is still current", "moves")

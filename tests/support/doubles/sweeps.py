@@ -19,6 +19,8 @@ class ImmediateSweep(Sweep):
         view = PlacementView(Placement(ClusterMap(Epoch(1), drives, Scheme(4, 2))), frozenset())
         super().__init__(metastore, nodes, lambda: view, clock, objects)
 
-    async def work(self) -> None:
+    async def work(self) -> bool:
         with patch.object(orphan_rules, "RETENTION_HOURS", 0.0):
-            await super().work()
+            while await super().work():
+                pass
+        return False

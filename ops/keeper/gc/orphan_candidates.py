@@ -1,0 +1,121 @@
+"""Rules out the blobs that are in use or queued as garbage, with batched metadata reads.
+
+Nearly every blob is ruled out by one envelope and one record. The rest are *candidates*, which
+`OrphanSearch` examines with all their shards.
+"""
+
+from collections.abc import Collection, Sequence
+
+from gateway.metadata import keys
+from gateway.metadata.multipart import uploads
+from gateway.metadata.records import ObjectRecord, RecordError, decode
+from gateway.metadata.snapshots import SnapshotPart
+from gateway.metadata.transactions.blob_groups import blobs_of
+from ops.keeper.part_tables import PartTableCache
+from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
+from storage_node.formats.shard import ShardEnvelope
+
+KEYS_PER_READ = 120
+"""The most envelopes that `CandidateFilter.keep_candidates` accepts."""
+
+
+class CandidateFilter:
+    """Decides from one envelope per blob which blobs may be orphans or have a wrong envelope."""
+
+    def __init__(
+        self, metastore: Metastore, tables: PartTableCache | None, claimed: Collection[bytes]
+    ) -> None:
+        """`claimed` holds the groups that are in the garbage queue only as claims of the sweep."""
+        self._metastore = metastore
+        self._tables = tables
+        self._claimed = claimed
+
+    async def keep_candidates(self, envelopes: Sequence[ShardEnvelope]) -> list[ShardEnvelope]:
+        """Return the envelopes that are neither clearly in use nor queued as garbage."""
+        left = list(envelopes)
+        for drop in (self._drop_owned, self._drop_referenced, self._drop_queued):
+            if left:
+                left = await drop(left)
+        return [envelope for envelope in left if not await self._is_uploaded_part(envelope)]
+
+    async def _drop_owned(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
+        owners = await self._metastore.get_many([_likely_owner_key(each) for each in envelopes])
+        return [
+            envelope
+            for envelope, owner in zip(envelopes, owners, strict=True)
+            if owner is None or not await self._refers_to_blob(owner, envelope)
+        ]
+
+    async def _drop_referenced(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
+        """Drop the blobs that a noncurrent version, a copy or a renamed object uses."""
+        prefixes = [keys.group_references_prefix(envelope.group) for envelope in envelopes]
+        references = await self._metastore.read(
+            [Range(prefix, prefix_end(prefix), limit=1, keys_only=True) for prefix in prefixes]
+        )
+        user_keys = {
+            envelope: found.kvs[0].key.removeprefix(prefix)
+            for envelope, prefix, found in zip(envelopes, prefixes, references, strict=True)
+            if found.kvs
+        }
+        users = await self._metastore.get_many(list(user_keys.values())) if user_keys else ()
+        used = {
+            envelope
+            for envelope, user in zip(user_keys, users, strict=True)
+            if user is not None and await self._refers_to_blob(user, envelope)
+        }
+        return [envelope for envelope in envelopes if envelope not in used]
+
+    async def _drop_queued(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
+        """Drop the blobs that the garbage collector will delete."""
+        names = sorted(
+            {name for e in envelopes for name in (e.blob, e.group) if name not in self._claimed}
+        )
+        queued: set[bytes] = set()
+        for start in range(0, len(names), KEYS_PER_READ):
+            some = names[start : start + KEYS_PER_READ]
+            found = await self._metastore.get_many([keys.garbage(name) for name in some])
+            queued.update(name for name, kv in zip(some, found, strict=True) if kv is not None)
+        return [e for e in envelopes if queued.isdisjoint((e.blob, e.group))]
+
+    async def _is_uploaded_part(self, envelope: ShardEnvelope) -> bool:
+        """Return whether a multipart upload, which may be unfinished, uses the blob."""
+        if not envelope.owner_key.startswith(keys.UPLOADS):
+            return False
+        try:
+            return await uploads.blob_in_use(
+                self._metastore,
+                envelope.owner_key,
+                envelope.blob,
+                record=envelope.record,
+                table_names=None if self._tables is None else self._tables.lists_blob,
+            )
+        except RecordError:
+            return False
+
+    async def _refers_to_blob(self, user: KeyValue, envelope: ShardEnvelope) -> bool:
+        """Return whether a record refers to the blob, and confirms the envelope's group and owner."""
+        blob = envelope.blob
+        try:
+            if user.key.startswith(keys.SNAPSHOT_PARTS):
+                return decode(SnapshotPart, user.value).data.blob == blob
+            if not user.key.startswith((keys.OBJECTS, keys.VERSIONS)):
+                return False
+            record = decode(ObjectRecord, user.value)
+        except RecordError:
+            return False
+        if record.group != envelope.group or {user.key, record.group_owner}.isdisjoint(
+            (envelope.owner_key, _likely_owner_key(envelope))
+        ):
+            return False
+        table = record.manifest
+        if table is None:
+            return any(ref.blob == blob for ref in blobs_of(record))
+        return table.blob == blob or (
+            self._tables is not None and await self._tables.lists_blob(table, blob)
+        )
+
+
+def _likely_owner_key(envelope: ShardEnvelope) -> bytes:
+    """Return the key of the record that most likely refers to the envelope's blob."""
+    owner_key = envelope.owner_key
+    return keys.object_key_of_upload(owner_key) if owner_key.startswith(keys.UPLOADS) else owner_key

@@ -1,0 +1,106 @@
+"""Locates shards and reads their envelopes for the sweep, many at a time and on all drives."""
+
+import logging
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from ops.keeper.repair.blob_envelopes import BlobEnvelopes, StoredShard
+from placement.ids import BlobId, DriveId
+from placement.runtime.supervised_tasks import gather_all
+from storage_node.formats.shard import decode_envelope
+from storage_node.interface import NodeInterface, ShardId, ShardInfo, ShardOutcome
+
+SHARDS_PER_CALL = 500
+
+log = logging.getLogger("ostraka.keeper.sweep")
+
+
+class ListedShard(NamedTuple):
+    """A shard that a drive's index lists. Only `locate_shards` fills in `length`."""
+
+    node: str
+    drive: DriveId
+    shard: ShardId
+    length: int = 0
+
+
+ListedBlobs = Mapping[BlobId, Sequence[ListedShard]]
+
+
+async def locate_shards(nodes: Mapping[str, NodeInterface], blobs: Sequence[BlobId]) -> ListedBlobs:
+    """Ask all nodes for the shards of the blobs. Blobs without shards are left out."""
+    located: dict[BlobId, list[ListedShard]] = {}
+    names = sorted(nodes)
+    for start in range(0, len(blobs), SHARDS_PER_CALL):
+        some = blobs[start : start + SHARDS_PER_CALL]
+        responses = await gather_all([nodes[name].locate(some) for name in names])
+        for name, response in zip(names, responses, strict=True):
+            for info in (info for infos in response for info in infos):
+                listed = ListedShard(name, info.drive, info.shard, info.length)
+                located.setdefault(info.shard.blob, []).append(listed)
+    return located
+
+
+async def read_envelopes(
+    nodes: Mapping[str, NodeInterface], shards: Iterable[ListedShard]
+) -> dict[BlobId, BlobEnvelopes]:
+    """Read the envelopes of the shards, and report damaged shards to their nodes.
+
+    A blob is left out if all of the given shards have been deleted since they were listed.
+    """
+    by_drive: dict[tuple[str, DriveId], list[ShardId]] = defaultdict(list)
+    for listed in shards:
+        by_drive[listed.node, listed.drive].append(listed.shard)
+    read: dict[BlobId, list[StoredShard]] = defaultdict(list)
+    await gather_all(
+        _read_drive(nodes[name], drive, wanted[start : start + SHARDS_PER_CALL], read)
+        for (name, drive), wanted in by_drive.items()
+        for start in range(0, len(wanted), SHARDS_PER_CALL)
+    )
+    asked = Counter(shard.blob for wanted in by_drive.values() for shard in wanted)
+    return {
+        blob: BlobEnvelopes(tuple(read[blob]), count - len(read[blob]))
+        for blob, count in asked.items()
+        if blob in read
+    }
+
+
+async def _read_drive(
+    node: NodeInterface,
+    drive: DriveId,
+    shards: Sequence[ShardId],
+    read: dict[BlobId, list[StoredShard]],
+) -> None:
+    """Add the readable envelopes to `read`, and an entry for each blob that still exists."""
+    missing: list[ShardId] = []
+    results = await node.stat([(drive, shard) for shard in shards])
+    for shard, result in zip(shards, results, strict=True):
+        if result is ShardOutcome.MISSING:
+            missing.append(shard)
+            continue
+        readable = read.setdefault(shard.blob, [])
+        if isinstance(result, ShardInfo) and (stored := _decode(node, result)) is not None:
+            readable.append(stored)
+        elif result is not ShardOutcome.DRIVE_FAILED:
+            log.warning("shard %d of blob %s has a damaged header", shard.index, shard.blob.hex())
+            await node.report_damage(drive, shard)
+    if not missing:
+        return
+    holders = await node.holders_on({drive: [shard.blob for shard in missing]})
+    for shard in missing:
+        if (drive, shard.index) in holders.get(shard.blob, ()):  # its file has disappeared
+            read.setdefault(shard.blob, [])
+            await node.report_damage(drive, shard)
+
+
+def _decode(node: NodeInterface, info: ShardInfo) -> StoredShard | None:
+    try:
+        envelope = decode_envelope(info.envelope)
+    except ValueError:
+        return None
+    return StoredShard(node, info.drive, info.shard, envelope, info.age_seconds)
+
+
+async def delete_shards(shards: Sequence[StoredShard]) -> None:
+    await gather_all(held.node.delete([(held.drive, held.shard)]) for held in shards)

@@ -1,0 +1,123 @@
+"""The sweep's position, and the rules for how fast its full scan proceeds. Pure.
+
+A full scan walks all blob ids. It is spread over as many passes as it needs. Neighboring ids are on
+the same few drives, so the ids are divided into *lanes*, which are walked at the same time.
+"""
+
+from enum import IntEnum
+
+from msgspec import field
+from msgspec.structs import replace
+
+from gateway.metadata.records import Record
+from storage_node.interface import BLOB_IDS_END
+
+LANES_MAX = 128
+PAGE_SHARDS = 3000
+"""The number of shards, on all drives together, that a lane examines at a time."""
+PAGE_SHARDS_PER_DRIVE = 250
+SMALL_STORE_SHARDS_PER_DRIVE = 1000
+"""Up to this size, a scan reads the envelope of every shard instead of one per blob."""
+_ID_SIZE_BYTES = 16
+_ID_COUNT = 1 << 8 * _ID_SIZE_BYTES
+
+
+class Urgency(IntEnum):
+    """How soon a full scan is needed."""
+
+    ROUTINE = 0
+    SOON = 1
+    """Some orphans may be in no arrival journal, for example because a node has restarted."""
+    NOW = 2
+    """An operator, a drain or a full drive waits for the scan, so passes follow without a pause."""
+
+
+SCAN_SECONDS = {Urgency.ROUTINE: 30.0, Urgency.SOON: 150.0, Urgency.NOW: 600.0}
+"""The time that one pass spends on the full scan."""
+
+
+class SweepPosition(Record, frozen=True, kw_only=True):
+    """How far the sweep has read the drives' arrival journals and the blob ids."""
+
+    marks: dict[bytes, bytes] = field(default_factory=dict)
+    """The mark in each drive's arrival journal, by drive id."""
+    cursors: tuple[bytes, ...] = ()
+    """The next blob id of each lane. It is empty between two scans."""
+    scan_number: int = 0
+    scan_began_ms: int = 0
+    overflow: int = 0
+    """The number of suspects that this scan found and had no room to remember."""
+    urgency: Urgency = Urgency.ROUTINE
+    next_urgency: Urgency = Urgency.ROUTINE
+    swept_epoch: int = 0
+    """The last map epoch for which the sweep has checked whether a drain needs a scan."""
+
+
+def request_scan(position: SweepPosition, urgency: Urgency) -> SweepPosition:
+    """Ask for a scan of all blobs. A scan that has begun is finished and followed by another."""
+    if position.cursors:
+        position = replace(position, next_urgency=max(position.next_urgency, urgency))
+    return replace(position, urgency=max(position.urgency, urgency))
+
+
+def begin_scan(position: SweepPosition, drives: int, shards: int, now_ms: int) -> SweepPosition:
+    """Divide the ids into enough lanes to keep all drives busy."""
+    lanes = 1 + min(drives // 2, shards // PAGE_SHARDS, LANES_MAX - 1)
+    cursors = tuple(_encode_id(_ID_COUNT * lane // lanes) for lane in range(lanes))
+    return replace(position, cursors=cursors, scan_began_ms=now_ms, overflow=0)
+
+
+def page_width(drives: int, shards: int) -> int:
+    """Return the width of a range of ids that holds about one page of a store's shards.
+
+    Ids are random, so the estimate is good. An open range would make every drive list shards for
+    which the page has no room.
+    """
+    return _ID_COUNT * min(PAGE_SHARDS, PAGE_SHARDS_PER_DRIVE * max(drives, 1)) // max(shards, 1)
+
+
+def next_page(position: SweepPosition, lane: int, width: int) -> tuple[bytes, bytes] | None:
+    """Return the range of ids that a lane examines next, or None if the lane is finished."""
+    start = position.cursors[lane]
+    lane_end = _encode_id(_ID_COUNT * (lane + 1) // len(position.cursors))
+    if start >= lane_end:
+        return None
+    return start, min(_encode_id(int.from_bytes(start, "big") + width), lane_end)
+
+
+def advance_lane(position: SweepPosition, lane: int, cursor: bytes) -> SweepPosition:
+    cursors = position.cursors
+    return replace(position, cursors=(*cursors[:lane], cursor, *cursors[lane + 1 :]))
+
+
+def is_scan_complete(position: SweepPosition) -> bool:
+    return bool(position.cursors) and not unscanned_fraction(position)
+
+
+def unscanned_fraction(position: SweepPosition) -> float:
+    """Return the fraction of all ids that the current scan has not reached, or 0 between scans."""
+    lanes = len(position.cursors)
+    left = sum(
+        max(_ID_COUNT * (lane + 1) // lanes - int.from_bytes(cursor, "big"), 0)
+        for lane, cursor in enumerate(position.cursors)
+    )
+    return left / _ID_COUNT
+
+
+def end_scan(position: SweepPosition) -> SweepPosition:
+    return replace(
+        position,
+        cursors=(),
+        scan_number=position.scan_number + 1,
+        urgency=position.next_urgency,
+        next_urgency=Urgency.ROUTINE,
+    )
+
+
+def restart_scan(position: SweepPosition) -> SweepPosition:
+    """Abandon the current scan, and ask for a new one without delay."""
+    return replace(position, cursors=(), urgency=Urgency.NOW, next_urgency=Urgency.ROUTINE)
+
+
+def _encode_id(number: int) -> bytes:
+    return BLOB_IDS_END if number >= _ID_COUNT else number.to_bytes(_ID_SIZE_BYTES, "big")
