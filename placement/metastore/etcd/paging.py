@@ -42,7 +42,7 @@ SnapshotReader = Callable[[Sequence[Range]], Awaitable[tuple[RangeResult, ...]]]
 
 
 class _Interval(NamedTuple):
-    """What is known about the keys between two neighboring bounds of the histogram.
+    """Describes the keys between two neighboring bounds of the histogram.
 
     `size` is the estimated number of keys. `key_scale` is the distance between neighboring keys in
     the page that was read just before the interval. `jump_scales` are the distances that were
@@ -136,18 +136,18 @@ def _guess_ends(
 ) -> Iterator[bytes]:
     """Yield ends at growing distances from `begin` inside a large interval, and finally `end`.
 
-    `skips` means that the read does not continue where an earlier one stopped. The guesses
-    together cost no more than counting the interval would.
+    The first guesses assume that the keys stay as dense as they were, unless the read `skips` keys
+    instead of continuing an earlier read. The next guesses assume a gap like the recent ones. The
+    requests for all guesses cost no more than counting the interval would.
     """
     scale = interval.key_scale + wanted.bit_length() + 1
     scales = [] if skips else list(range(scale, scale + _GAP_SCALE + 1, _STEP_SCALE))
     jump = min(interval.jump_scales, default=-8 * len(begin))
     scale = max(scales[-1] + _STEP_SCALE if scales else scale, jump)
     scales += range(scale, scale + _GAP_SCALE, _STEP_SCALE)
-    guesses, widest = (
-        min(interval.size // REQUEST_COST_KEYS, _GUESSES_MAX),
-        _scale_between(begin, end),
-    )
+    # Spread the remaining guesses evenly over the scales up to the width of the interval.
+    guesses = min(interval.size // REQUEST_COST_KEYS, _GUESSES_MAX)
+    widest = _scale_between(begin, end)
     step = max((widest - scales[-1]) // max(guesses - len(scales), 1), _STEP_SCALE)
     scales += range(scales[-1] + step, widest, step)
     for scale in scales[:guesses]:

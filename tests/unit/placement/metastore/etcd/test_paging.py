@@ -16,7 +16,7 @@ BUCKET = b"o/bucket01"
 
 
 class CountingEtcd:
-    """Answers range requests as etcd does, and adds up the requests and the keys it counts."""
+    """Responds to range requests as etcd does, and adds up the requests and the keys it counts."""
 
     def __init__(self, keys: list[bytes]) -> None:
         self.revisions = [[], keys]
@@ -24,7 +24,7 @@ class CountingEtcd:
         self.after_request: Callable[[], None] = lambda: None
         self.requests = self.counted = 0
 
-    def answer(self, request: Range, current: int) -> RangeResult:
+    def respond(self, request: Range, current: int) -> RangeResult:
         keys, end = self.revisions[request.revision or current], request.range_end
         first = bisect_left(keys, request.key)
         last = len(keys) if end == b"\x00" else bisect_left(keys, end or request.key + b"\x00")
@@ -34,7 +34,7 @@ class CountingEtcd:
         return RangeResult(current, kvs, size < count, count)
 
     async def send(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
-        results = tuple(self.answer(each, len(self.revisions) - 1) for each in requests)
+        results = tuple(self.respond(each, len(self.revisions) - 1) for each in requests)
         self.requests += 1
         self.counted += sum(result.count for result in results)
         self.after_request()
@@ -94,7 +94,7 @@ def test_pages_equal_plain_reads_of_one_snapshot_while_keys_change(
         etcd.after_request = change_keys
         for _ in range(150):
             requests = [some_range() for _ in range(rng.randrange(1, 4))]
-            plain = [etcd.answer(each, len(etcd.revisions) - 1) for each in requests]
+            plain = [etcd.respond(each, len(etcd.revisions) - 1) for each in requests]
             found = await read_in_parts(etcd.send, etcd.histogram, requests)
             for page, expected in zip(found, plain, strict=True):
                 assert (page.revision, page.kvs) == (expected.revision, expected.kvs)
