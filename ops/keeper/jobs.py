@@ -82,7 +82,9 @@ class BackgroundJobs:
         self._waits = roles.awaited_drives
         nodes = clients.live_nodes
         self.guard = DeletionGuard(clients.metastore)
-        self.garbage = GarbageCollector(clients.metastore, clients.objects, nodes, clients.clock)
+        self.garbage = GarbageCollector(
+            clients.metastore, clients.objects, nodes, clients.clock, clients.topology
+        )
         self.sweep = Sweep(clients.metastore, nodes, self.view, clients.clock, clients.objects)
         self.repair = Repair(
             clients.metastore,

@@ -10,7 +10,8 @@ kept until all write windows that were open at its creation have closed
 
 import asyncio
 import logging
-from collections.abc import Mapping, Sequence
+import math
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from gateway.metadata import keys
@@ -20,9 +21,10 @@ from gateway.metadata.transactions.blob_groups import claim, confirm_garbage_cla
 from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
 from gateway.objects.manifest import decode_parts
+from ops.keeper.batches import BATCH_TXNS, chunks, commit_all, run_concurrently
 from ops.keeper.gc.garbage_counts import GarbageCounts
+from ops.keeper.gc.garbage_shards import DriveOrders, delete_blobs
 from ops.keeper.gc.write_windows import WriteWindowTracker
-from placement.ids import BlobId
 from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
@@ -34,16 +36,22 @@ from placement.metastore.interface import (
 )
 from placement.metastore.pages import iter_pages_with_prefix
 from placement.runtime.clock import Clock
-from storage_node.interface import NodeInterface, ShardId
+from placement.runtime.supervised_tasks import gather_all
+from storage_node.interface import NodeInterface
 
 GRACE_SECONDS = 30.0
 """The wait before deletion, which lets a gateway that has read a record open its shards."""
 RETENTION_SECONDS = 90.0
 """The minimum lifetime of a queue entry, for older gateways that do not use write windows."""
 PAGE_ENTRIES = 500
-BLOBS_PER_CALL = 256
-ENTRIES_AT_ONCE = 64
-"""The number of entries that are claimed concurrently, so that they share round trips."""
+STEP_ENTRIES_PER_DRIVE = 64
+"""A step handles this many entries per drive, so that the requests to nodes stay full and the rate
+grows with the cluster.
+"""
+STEP_ENTRIES_MAX = 8192
+STEP_ENTRIES_PER_TXN_IN_FLIGHT = 1024
+PART_LISTS_AT_ONCE = 32
+"""The number of multipart objects whose parts are listed concurrently. Each has up to 10,000."""
 
 log = logging.getLogger("ostraka.keeper.garbage")
 
@@ -57,11 +65,16 @@ class GarbageEntryState:
 
     first_seen: float
     revision: int
+    last_pass: int = 0
+    """The number of the last pass that found the entry in the queue."""
     done: bool = False
 
 
+QueueEntry = tuple[KeyValue, GarbageEntryState]
+
+
 class GarbageCollector:
-    """The background job that deletes queued garbage. `pending` counts uncollected entries."""
+    """The background job that deletes queued garbage."""
 
     def __init__(
         self,
@@ -69,81 +82,99 @@ class GarbageCollector:
         objects: Objects,
         nodes: Mapping[str, NodeInterface],
         clock: Clock,
+        topology: DriveOrders | None = None,
     ) -> None:
+        """Without a `topology`, all drives are searched for every blob."""
         self._metastore = metastore
         self._objects = objects
         self._nodes = nodes
         self._clock = clock
+        self._topology = topology
         self._windows = WriteWindowTracker(metastore, clock)
         self._seen: dict[bytes, GarbageEntryState] = {}
         self._done = 0
+        self._pass = 0
+        self._position = keys.GARBAGE
+        self._read_bytes_in_pass = 0
         self.waiting = GarbageCounts(metastore, clock)
-        self.pending = 0
         self.read_bytes = 0
         """The size of deleted objects that are kept because a client is still reading them."""
         self.deleted = 0
         """The number of entries whose shards this process deleted."""
 
+    @property
+    def pending(self) -> int:
+        """The number of uncollected entries."""
+        return len(self._seen) - self._done
+
+    @property
+    def _step_entries(self) -> int:
+        drives = 1 if self._topology is None else len(self._topology.map.drives)
+        return min(max(drives, 1) * STEP_ENTRIES_PER_DRIVE, STEP_ENTRIES_MAX)
+
     async def work(self) -> bool:
-        """Process the whole queue once, page by page. Return True if any shards were deleted."""
-        start, end = keys.GARBAGE, prefix_end(keys.GARBAGE)
-        seen: dict[bytes, GarbageEntryState] = {}
-        pending, busy, waiting = 0, False, False
-        kept: dict[bytes, int] = {}
-        await self._windows.read()
-        while True:
-            page = await self._metastore.range(Range(start, end, limit=PAGE_ENTRIES))
-            for kv in page.kvs:
-                entry = self._seen.get(kv.key)
-                if entry is None or entry.revision != kv.mod_revision:
-                    entry = GarbageEntryState(self._clock.monotonic(), kv.mod_revision)
-                seen[kv.key] = entry
-            entries = [(kv, seen[kv.key]) for kv in page.kvs]
-            busy = await self._process_queue_entries(entries, kept) or busy
-            pending += sum(not entry.done for _, entry in entries)
-            waiting = waiting or any(entry.done for _, entry in entries)
-            await self.waiting.update(self._done)
-            if not page.more:
-                break
-            start = page.kvs[-1].key + b"\x00"
-        self._seen = seen  # drops entries that left the queue
-        self._done = sum(entry.done for entry in seen.values())
-        self.pending, self.read_bytes = pending, sum(kept.values())
-        if waiting:
-            await self._windows.advance()
-        return busy
+        """Process the next entries of the queue. Return whether more may be due at once.
 
-    async def _process_queue_entries(
-        self, entries: Sequence[tuple[KeyValue, GarbageEntryState]], kept: dict[bytes, int]
-    ) -> bool:
-        """Delete the shards of due entries and drop expired entries. Return True if any were
-        deleted.
-
-        Entries that must stay for readers are added to `kept` with their sizes.
+        If a step fails, its entries wait for the next pass, so they cannot block the others.
         """
-        now = self._clock.monotonic()
-        due: list[tuple[KeyValue, GarbageEntryState]] = []
-        over: list[KeyValue] = []
-        for kv, entry in entries:
-            age = now - entry.first_seen
-            if not entry.done:
-                if age >= GRACE_SECONDS:
-                    due.append((kv, entry))
-            elif age >= RETENTION_SECONDS and self._windows.closed_since(kv.mod_revision):
-                over.append(kv)
-        for start in range(0, len(over), ENTRIES_AT_ONCE):
-            await asyncio.gather(
-                *map(self._drop_queue_entry, over[start : start + ENTRIES_AT_ONCE])
-            )
-        if due:
-            # Check after the grace period, by which time every long read has registered itself.
-            read = await self._groups_being_read()
-            kept.update((kv.key, read[kv.key]) for kv, _ in due if kv.key in read)
-            due = [(kv, entry) for kv, entry in due if kv.key not in read]
-        deleted = False
-        for start in range(0, len(due), ENTRIES_AT_ONCE):
-            deleted = await self._collect(due[start : start + ENTRIES_AT_ONCE]) or deleted
-        return deleted
+        await self._windows.read()
+        due, expired, has_more = await self._read_queue()
+        due = await self._exclude_groups_being_read(due)
+        if not has_more:
+            self._end_pass()
+        await self._in_batches(self._drop, expired)
+        deleted = await self._collect(due)
+        await self.waiting.update(self._done)
+        if self._done:
+            await self._windows.advance()
+        return deleted or has_more
+
+    async def _read_queue(self) -> tuple[list[QueueEntry], list[QueueEntry], bool]:
+        """Read pages until there is enough work for a step.
+
+        Return the entries to collect, the entries to drop, and whether more pages follow.
+        """
+        due: list[QueueEntry] = []
+        expired: list[QueueEntry] = []
+        start, end, has_more = self._position, prefix_end(keys.GARBAGE), True
+        while has_more and max(len(due), len(expired)) < self._step_entries:
+            page = await self._metastore.range(Range(start, end, limit=PAGE_ENTRIES))
+            now = self._clock.monotonic()
+            for kv in page.kvs:
+                entry = self._track(kv, now)
+                age = now - entry.first_seen
+                if not entry.done:
+                    if age >= GRACE_SECONDS:
+                        due.append((kv, entry))
+                elif age >= RETENTION_SECONDS and self._windows.closed_since(kv.mod_revision):
+                    expired.append((kv, entry))
+            await self.waiting.update(self._done)
+            has_more = page.more
+            start = page.kvs[-1].key + b"\x00" if has_more else keys.GARBAGE
+        self._position = start
+        return due, expired, has_more
+
+    def _track(self, kv: KeyValue, now: float) -> GarbageEntryState:
+        """Return an entry's state. An entry that was queued again starts a new grace period."""
+        entry = self._seen.get(kv.key)
+        if entry is None or entry.revision != kv.mod_revision:
+            self._done -= entry is not None and entry.done
+            entry = self._seen[kv.key] = GarbageEntryState(now, kv.mod_revision)
+        entry.last_pass = self._pass
+        return entry
+
+    def _end_pass(self) -> None:
+        """Forget the entries that another keeper has dropped, and update the totals."""
+        self._seen = {key: e for key, e in self._seen.items() if e.last_pass == self._pass}
+        self._done = sum(entry.done for entry in self._seen.values())
+        self.read_bytes, self._read_bytes_in_pass = self._read_bytes_in_pass, 0
+        self._pass += 1
+
+    async def _exclude_groups_being_read(self, due: list[QueueEntry]) -> list[QueueEntry]:
+        # Check after the grace period, by which time every long read has registered itself.
+        read = await self._groups_being_read() if due else {}
+        self._read_bytes_in_pass += sum(read.get(kv.key, 0) for kv, _ in due)
+        return [(kv, entry) for kv, entry in due if kv.key not in read]
 
     async def _groups_being_read(self) -> dict[bytes, int]:
         """Return the sizes of the groups that long reads are using, by garbage queue key."""
@@ -157,46 +188,62 @@ class GarbageCollector:
                 )
         return sizes
 
-    async def _collect(self, due: Sequence[tuple[KeyValue, GarbageEntryState]]) -> bool:
-        """Claim the entries and delete their shards, batching the deletions of simple objects."""
-        claims = await asyncio.gather(
-            *(self._claim(kv, entry) for kv, entry in due), return_exceptions=True
-        )
-        blobs: list[BlobRef] = []
-        claimed: list[GarbageEntryState] = []
-        failed: BaseException | None = None
-        await confirm_garbage_claims(
-            self._metastore,
-            [
-                kv.key
-                for (kv, _), record in zip(due, claims, strict=True)
-                if isinstance(record, GarbageRecord)
-            ],
-        )
-        for (_, entry), record in zip(due, claims, strict=True):
-            if isinstance(record, BaseException):
-                failed = record
-                continue
-            if record is None:
-                continue
-            if record.manifest is None and not record.owner_key.startswith(keys.UPLOADS):
-                blobs += record.blobs
-            else:
-                await self._delete(record)
-            claimed.append(entry)
-        for start in range(0, len(blobs), BLOBS_PER_CALL):
-            await delete_blobs(self._nodes, blobs[start : start + BLOBS_PER_CALL])
-        for entry in claimed:
+    async def _in_batches(
+        self,
+        work: Callable[[Sequence[QueueEntry]], Awaitable[None]],
+        entries: Sequence[QueueEntry],
+    ) -> None:
+        workers = math.ceil(self._step_entries / STEP_ENTRIES_PER_TXN_IN_FLIGHT)
+        await run_concurrently(work, chunks(entries, BATCH_TXNS), workers)
+
+    async def _collect(self, due: Sequence[QueueEntry]) -> bool:
+        """Claim the entries and delete their shards. Return whether any were collected."""
+        claimed: list[tuple[GarbageEntryState, GarbageRecord]] = []
+        failed: Exception | None = None
+        try:
+            await self._in_batches(lambda batch: self._claim_batch(batch, claimed), due)
+        except Exception as error:
+            failed = error  # the other claims are still valid
+        await self._delete([record for _, record in claimed])
+        for entry, _ in claimed:
             self._finish(entry)
         self.deleted += len(claimed)
         if failed is not None:
             raise failed
         return bool(claimed)
 
-    async def _claim(self, kv: KeyValue, entry: GarbageEntryState) -> GarbageRecord | None:
-        """Claim an entry so that no record can use its group again, and return its record.
+    async def _claim_batch(
+        self, batch: Sequence[QueueEntry], claimed: list[tuple[GarbageEntryState, GarbageRecord]]
+    ) -> None:
+        """Claim entries so that no record can use their groups again, and add them to `claimed`."""
+        plans = await asyncio.gather(
+            *(self._plan_claim(kv, entry) for kv, entry in batch), return_exceptions=True
+        )
+        ready = [
+            (kv, entry, *plan)
+            for (kv, entry), plan in zip(batch, plans, strict=True)
+            if isinstance(plan, tuple)
+        ]
+        txns = [txn for *_, txn in ready if txn is not None]
+        revisions = iter(await commit_all(self._metastore, txns))
+        won: dict[bytes, tuple[GarbageEntryState, GarbageRecord]] = {}
+        for kv, entry, record, txn in ready:
+            # A claim fails after a concurrent change, and is retried in the next pass.
+            if revision := entry.revision if txn is None else next(revisions):
+                entry.revision = revision
+                won[kv.key] = entry, record
+        await confirm_garbage_claims(self._metastore, list(won))
+        claimed += won.values()
+        for plan in plans:
+            if isinstance(plan, BaseException):
+                raise plan
 
-        Return None if the entry must not be collected, or not yet.
+    async def _plan_claim(
+        self, kv: KeyValue, entry: GarbageEntryState
+    ) -> tuple[GarbageRecord, Txn | None] | None:
+        """Return an entry's record with the transaction that claims it, if it needs one.
+
+        Return None if the entry's blobs must not be deleted.
         """
         try:
             record = decode(GarbageRecord, kv.value)
@@ -211,77 +258,77 @@ class GarbageCollector:
             self._finish(entry)
             return None
         if not record.group or record.claimed:
-            return record
-        txn = await claim(
-            self._metastore,
-            record.group,
-            record.owner_key,
-            now_ms=self._clock.now_ms(),
-        )
+            return record, None
+        now_ms = self._clock.now_ms()
+        txn = await claim(self._metastore, record.group, record.owner_key, now_ms=now_ms)
         if txn is None:
             # Another record uses the group. The last record to be deleted queues it again.
             self._finish(entry)
             return None
-        claimed = await self._metastore.txn(txn)
-        if not claimed.succeeded:
-            return None  # a concurrent change: retry in the next round
-        entry.revision = claimed.revision
-        return record
+        # If the group was queued again since the page was read, its grace period starts again.
+        unchanged = key_unchanged_condition(kv.key, kv.mod_revision)
+        return record, Txn((*txn.compares, unchanged), txn.success)
 
     def _finish(self, entry: GarbageEntryState) -> None:
         entry.done = True
         self._done += 1
 
-    async def _delete(self, record: GarbageRecord) -> None:
-        refs = list(record.blobs)
-        if record.manifest is not None:
-            try:
-                table = decode_parts(await self._objects.read_bytes(record.manifest))
-                refs += [part.data for part in table]
-            except (ObjectsError, RecordError) as error:
-                # The sweep finds the parts by their envelopes.
-                log.warning(
-                    "cannot read part table %s, so the sweep will delete its parts later: %s",
-                    record.manifest.blob.hex(),
-                    error,
-                )
-            refs.append(record.manifest)  # last, so that deletion can restart after a crash
-        for start in range(0, len(refs), BLOBS_PER_CALL):
-            await delete_blobs(self._nodes, refs[start : start + BLOBS_PER_CALL])
-        if record.group and record.owner_key.startswith(keys.UPLOADS):
-            await self._delete_parts(record.group)
+    async def _delete(self, records: Sequence[GarbageRecord]) -> None:
+        """Delete the blobs of claimed entries.
 
-    async def _delete_parts(self, upload_id: bytes) -> None:
-        """Delete the blobs and then the records of an aborted upload's parts."""
-        found = False
-        async for page in remaining_parts(self._metastore, upload_id):
-            found = True
-            for start in range(0, len(page), BLOBS_PER_CALL):
-                some = [part.data for part in page[start : start + BLOBS_PER_CALL]]
-                await delete_blobs(self._nodes, some)
-        if found:
-            await delete_part_records(self._metastore, upload_id)
+        Part tables and part records go last, so that deletion can restart after a crash.
+        """
+        refs = [ref for record in records for ref in record.blobs]
+        uploads_with_parts: list[bytes] = []
 
-    async def _drop_queue_entry(self, kv: KeyValue) -> None:
-        dropped = await self._metastore.txn(
+        async def add_parts(record: GarbageRecord) -> None:
+            if record.manifest is not None:
+                refs.extend(await self._read_part_table(record.manifest))
+            if _is_upload(record):
+                pages = [page async for page in remaining_parts(self._metastore, record.group)]
+                refs.extend(part.data for page in pages for part in page)
+                if pages:
+                    uploads_with_parts.append(record.group)
+
+        multipart = [each for each in records if each.manifest is not None or _is_upload(each)]
+        for some in chunks(multipart, PART_LISTS_AT_ONCE):
+            await gather_all(map(add_parts, some))
+            if len(refs) >= STEP_ENTRIES_MAX:
+                await self._delete_blobs(refs)
+                refs.clear()
+        await self._delete_blobs(refs)
+        await self._delete_blobs([each.manifest for each in records if each.manifest is not None])
+        for uploads in chunks(uploads_with_parts, PART_LISTS_AT_ONCE):
+            await gather_all(delete_part_records(self._metastore, each) for each in uploads)
+
+    async def _delete_blobs(self, refs: Sequence[BlobRef]) -> None:
+        for some in chunks(refs, STEP_ENTRIES_MAX):
+            await delete_blobs(self._nodes, some, self._topology)
+
+    async def _read_part_table(self, manifest: BlobRef) -> list[BlobRef]:
+        try:
+            return [part.data for part in decode_parts(await self._objects.read_bytes(manifest))]
+        except (ObjectsError, RecordError) as error:
+            # The sweep finds the parts by their envelopes.
+            log.warning(
+                "cannot read part table %s, so the sweep will delete its parts later: %s",
+                manifest.blob.hex(),
+                error,
+            )
+            return []
+
+    async def _drop(self, batch: Sequence[QueueEntry]) -> None:
+        txns = [
             Txn((key_unchanged_condition(kv.key, kv.mod_revision),), (DeleteRange(kv.key),))
-        )
-        if dropped.succeeded:
-            self._done -= 1
-            self.waiting.record_drop()
-
-
-async def delete_blobs(nodes: Mapping[str, NodeInterface], refs: list[BlobRef]) -> int:
-    """Delete all shards of the blobs on all nodes, and return the number of shards deleted."""
-    deleted = 0
-    blobs = [BlobId(ref.blob) for ref in refs]
-    for node in nodes.values():
-        shards = [
-            (drive, ShardId(blob, index))
-            for blob, holders in zip(blobs, await node.holders(blobs), strict=True)
-            for drive, index in holders
+            for kv, _ in batch
         ]
-        if shards:
-            await node.delete(shards)
-            deleted += len(shards)
-    return deleted
+        for (kv, _), revision in zip(batch, await commit_all(self._metastore, txns), strict=True):
+            if revision:
+                del self._seen[kv.key]
+                self._done -= 1
+                self.waiting.record_drop()
+
+
+def _is_upload(record: GarbageRecord) -> bool:
+    """Return whether the group is a multipart upload, which has part records if it was aborted."""
+    return bool(record.group) and record.owner_key.startswith(keys.UPLOADS)

@@ -371,7 +371,7 @@ def ages_by_the_wall_clock(world: World) -> None:
 
     begin = GarbageCollector.__init__
 
-    def begun(self: GarbageCollector, metastore: Any, objects: Any, nodes: Any, clock: Any) -> None:
-        begin(self, metastore, objects, nodes, Wall(clock))
+    def begun(self: Any, metastore: Any, objects: Any, nodes: Any, clock: Any, *more: Any) -> None:
+        begin(self, metastore, objects, nodes, Wall(clock), *more)
 
     GarbageCollector.__init__ = begun

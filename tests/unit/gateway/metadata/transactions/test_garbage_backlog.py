@@ -220,24 +220,24 @@ def test_failed_claim_does_not_block_collection_of_other_entries() -> None:
     async def scenario(harness: BacklogHarness) -> None:
         deleted: list[BlobRef] = []
 
-        async def delete_blobs(nodes: object, refs: list[BlobRef]) -> int:
+        async def delete_blobs(nodes: object, refs: list[BlobRef], topology: object) -> int:
             deleted.extend(refs)
             return len(refs)
 
         await harness.overwrites(SLOWED)
         await harness.keep(0.0)
-        txn, calls = harness.rig.memory.txn, 0
+        read, calls = harness.rig.memory.read, 0
 
-        async def failing(request: Txn) -> object:
+        async def failing(requests: list[Range]) -> object:
             nonlocal calls
             calls += 1
             if calls == 7:
                 raise MetastoreUnavailable("temporarily unavailable")
-            return await txn(request)
+            return await read(requests)
 
         with pytest.MonkeyPatch.context() as patched:
             patched.setattr(garbage, "delete_blobs", delete_blobs)
-            patched.setattr(harness.rig.memory, "txn", failing)
+            patched.setattr(harness.rig.memory, "read", failing)
             harness.rig.clock.seconds += GRACE_SECONDS
             with pytest.raises(MetastoreUnavailable):
                 await harness.keeper.work()

@@ -1,15 +1,17 @@
-"""Commits independent transactions together, as the children of one parent transaction.
+"""Splits a job's work into batches, and commits independent transactions together.
 
-Each child keeps its own comparisons, so a child that fails does not affect the others.
+The transactions become the children of one parent. Each child keeps its own comparisons, so a child
+that fails does not affect the others.
 """
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TypeVar
 
 from placement.metastore.coalesce import QueuedWrite, pop_write_batch
 from placement.metastore.interface import Metastore, Txn, TxnResult
 from placement.metastore.wire import encode_txn
+from placement.runtime.supervised_tasks import gather_all
 
 BATCH_TXNS = 100
 """The number of transactions that a job prepares and commits at a time."""
@@ -20,6 +22,20 @@ T = TypeVar("T")
 def chunks(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
     for start in range(0, len(items), size):
         yield items[start : start + size]
+
+
+async def run_concurrently(
+    work: Callable[[T], Awaitable[None]], items: Iterator[T], workers: int
+) -> None:
+    """Pass each item to `work` in one of `workers` tasks. A task stops at its first error, which is
+    raised when all have finished.
+    """
+
+    async def run_worker() -> None:
+        for item in items:
+            await work(item)
+
+    await gather_all(run_worker() for _ in range(workers))
 
 
 def plan_batches(txns: Sequence[Txn]) -> Iterator[list[int]]:

@@ -1,0 +1,149 @@
+"""Finds and deletes the shards of unused blobs, on all nodes concurrently.
+
+A blob is first looked up on its likely drives: the preferred drives and the first spare under each
+cluster map in use, and any drive that is out but online. All drives are searched only if a shard is
+missing there, or if that spare holds one. Writes and repairs use spares in order, so surplus copies
+on spares usually include the first. The sweep deletes any copy that is left elsewhere.
+"""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from itertools import islice
+from typing import Protocol, TypeVar
+
+from gateway.metadata.records import BlobRef
+from ops.keeper.batches import chunks, run_concurrently
+from placement.cluster_map import ClusterMap, DriveState, MapDrive
+from placement.ids import BlobId, DriveId
+from placement.runtime.supervised_tasks import gather_all
+from storage_node.interface import NodeInterface, ShardId
+
+LOOKUPS_PER_CALL = 64
+"""A node handles a request's drives in turn, so small requests let its drives work concurrently."""
+DELETES_PER_CALL = 256
+BLOBS_PER_CALL = 256
+"""The number of blobs per request when all drives are searched."""
+DRIVES_PER_DELETE = 6
+"""A node gets one concurrent delete request for this many drives. Each request deletes a few shards
+per group commit, so one at a time is slow, and many at once would block the node's event loop.
+"""
+
+T = TypeVar("T")
+FoundShards = dict[BlobId, set[tuple[str, DriveId, int]]]
+"""The node, drive and index of the shards of each blob."""
+
+
+class DriveOrders(Protocol):
+    """The part of `Topology` that tells where shards are placed."""
+
+    @property
+    def map(self) -> ClusterMap: ...
+
+    @property
+    def offline(self) -> frozenset[DriveId]: ...
+
+    def candidate_drives_per_map(
+        self, blob: BlobId, width: int
+    ) -> Sequence[Sequence[MapDrive]]: ...
+
+
+async def delete_blobs(
+    nodes: Mapping[str, NodeInterface], refs: Sequence[BlobRef], topology: DriveOrders | None = None
+) -> int:
+    """Delete the shards of the blobs and return their number. Raises PeerUnavailable.
+
+    Without a `topology`, all drives are searched for every blob.
+    """
+    nodes = dict(nodes)
+    widths = dict(sorted((BlobId(ref.blob), ref.k + ref.m) for ref in refs))
+    found = {} if topology is None else await _find_on_likely_drives(nodes, widths, topology)
+    found |= await _find_on_all_drives(nodes, [blob for blob in widths if blob not in found])
+    shards: dict[str, list[tuple[DriveId, ShardId]]] = {}
+    for blob, holders in found.items():
+        for name, drive, index in sorted(holders):
+            shards.setdefault(name, []).append((drive, ShardId(blob, index)))
+
+    async def delete(name: str, some: Sequence[tuple[DriveId, ShardId]]) -> None:
+        await nodes[name].delete(some)
+
+    await _call_nodes(shards, delete, DELETES_PER_CALL, DRIVES_PER_DELETE)
+    return sum(map(len, shards.values()))
+
+
+async def _find_on_likely_drives(
+    nodes: Mapping[str, NodeInterface], widths: Mapping[BlobId, int], topology: DriveOrders
+) -> FoundShards:
+    """Return the shards of those blobs that are complete without a spare."""
+    lookups: dict[str, list[tuple[DriveId, BlobId]]] = {}
+    expected: dict[BlobId, dict[DriveId, str]] = {}
+    offline = topology.offline
+    out_but_online = {
+        drive.drive_id: drive.node
+        for drive in topology.map.drives
+        if drive.state is DriveState.OUT and drive.drive_id not in offline
+    }
+    for some in chunks(list(widths), BLOBS_PER_CALL):
+        for blob in some:
+            width = widths[blob]
+            orders = [
+                list(islice(order, width + 1))
+                for order in topology.candidate_drives_per_map(blob, width)
+            ]
+            preferred = {d.drive_id: d.node for order in orders for d in order[:width]}
+            spares = {d.drive_id: d.node for order in orders for d in order[width:]}
+            expected[blob] = preferred | out_but_online
+            for drive, name in (expected[blob] | spares).items():
+                if name in nodes:
+                    lookups.setdefault(name, []).append((drive, blob))
+        await asyncio.sleep(0)  # computing placement must not block the keeper's other jobs
+    found: FoundShards = {blob: set() for blob in widths}
+
+    async def look_up(name: str, some: Sequence[tuple[DriveId, BlobId]]) -> None:
+        wanted: dict[DriveId, list[BlobId]] = {}
+        for drive, blob in some:
+            wanted.setdefault(drive, []).append(blob)
+        for blob, holders in (await nodes[name].holders_on(wanted)).items():
+            found[blob].update((name, drive, index) for drive, index in holders)
+
+    await _call_nodes(lookups, look_up, LOOKUPS_PER_CALL, drives_per_call=1)
+    return {
+        blob: holders
+        for blob, holders in found.items()
+        if {index for _, _, index in holders} == set(range(widths[blob]))
+        and all(drive in expected[blob] for _, drive, _ in holders)
+    }
+
+
+async def _find_on_all_drives(
+    nodes: Mapping[str, NodeInterface], blobs: Sequence[BlobId]
+) -> FoundShards:
+    found: FoundShards = {blob: set() for blob in blobs}
+
+    async def search(name: str) -> None:
+        for some in chunks(blobs, BLOBS_PER_CALL):
+            for blob, holders in zip(some, await nodes[name].holders(some), strict=True):
+                found[blob].update((name, drive, index) for drive, index in holders)
+
+    await gather_all(map(search, nodes))
+    return found
+
+
+async def _call_nodes(
+    items: Mapping[str, Sequence[tuple[DriveId, T]]],
+    call: Callable[[str, Sequence[tuple[DriveId, T]]], Awaitable[None]],
+    items_per_call: int,
+    drives_per_call: int,
+) -> None:
+    """Pass each node's items to `call` by drive, with one concurrent call per `drives_per_call`."""
+
+    async def call_node(name: str) -> None:
+        ordered = sorted(items[name], key=lambda item: item[0])
+        drives = len({drive for drive, _ in ordered})
+        await run_concurrently(
+            lambda some: call(name, some),
+            chunks(ordered, items_per_call),
+            math.ceil(drives / drives_per_call),
+        )
+
+    await gather_all(map(call_node, items))

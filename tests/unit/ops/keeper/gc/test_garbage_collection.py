@@ -1,0 +1,197 @@
+"""Garbage collection asks few drives, works in batches, and leaves no shard behind."""
+
+import asyncio
+import random
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import replace
+
+import pytest
+
+from gateway.metadata import keys
+from gateway.metadata.records import BlobRef
+from ops.keeper.gc import garbage
+from ops.keeper.gc.garbage import GRACE_SECONDS, RETENTION_SECONDS, GarbageCollector
+from placement.cluster_map import DriveState, MapDrive
+from placement.errors import PeerUnavailable
+from placement.hashing import Placement
+from placement.ids import BlobId, DriveId
+from placement.metastore.interface import Put, Range, RangeResult, Txn, prefix_end
+from storage_node.interface import ShardHolder, ShardId, ShardOutcome
+from tests.support.doubles.memory_node import MemoryNode
+from tests.support.doubles.metadata_doubles import Rig
+from tests.support.doubles.queued_garbage import (
+    FixedTopology,
+    blob_ref,
+    placement_of,
+    queue_garbage,
+)
+
+
+class SearchedNode(MemoryNode):
+    """A node that records the blobs for which all its drives were searched."""
+
+    def __init__(self, drives: Sequence[DriveId], searched: set[BlobId]) -> None:
+        super().__init__(drives)
+        self._searched = searched
+
+    async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
+        self._searched.update(blobs)
+        return await super().holders(blobs)
+
+    async def holders_on(self, blobs):
+        self._called("holders_on")
+        found: dict[BlobId, list[ShardHolder]] = {}
+        for drive, wanted in blobs.items():
+            shards = {} if self.drives[drive].fails else self.drives[drive].shards
+            for blob in wanted:
+                held = [(drive, index) for index in range(6) if ShardId(blob, index) in shards]
+                found.setdefault(blob, []).extend(held)
+        return found
+
+
+class Cluster(Rig):
+    """Ten nodes with three drives each."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        drives = {f"n{n}": [DriveId(bytes([n, d]) * 8) for d in range(3)] for n in range(10)}
+        self.searched: set[BlobId] = set()
+        self.nodes = {name: SearchedNode(ids, self.searched) for name, ids in drives.items()}
+        self.drives = {d: node.drives[d] for node in self.nodes.values() for d in node.drives}
+        self.topology = FixedTopology([placement_of(drives)])
+        self.job = GarbageCollector(self.faulty, None, self.nodes, self.clock, self.topology)  # type: ignore[arg-type]
+        self._random = random.Random(1)
+
+    async def add_garbage(self, count: int) -> list[BlobRef]:
+        refs = [blob_ref(self._random.randbytes(16)) for _ in range(count)]
+        for ref in refs:
+            self.store(ref, self.order(ref)[:6])
+        await queue_garbage(self.memory, refs)
+        return refs
+
+    def order(self, ref: BlobRef) -> Sequence[MapDrive]:
+        return self.topology.placements[0].read_order(BlobId(ref.blob), 6)
+
+    def store(self, ref: BlobRef, drives: Sequence[MapDrive]) -> None:
+        for index, drive in enumerate(drives):
+            self.drives[drive.drive_id].store(ShardId(BlobId(ref.blob), index), b"", b"")
+
+    def blobs(self) -> set[bytes]:
+        """Return the blobs that have a shard on an online drive."""
+        return {s.blob for drive in self.drives.values() if not drive.fails for s in drive.shards}
+
+    async def run_for(self, *pauses: float) -> None:
+        for seconds in pauses:
+            self.clock.seconds += seconds
+            while await self.job.work():
+                pass
+
+
+def play(scenario: Callable[[Cluster], Coroutine[None, None, None]]) -> None:
+    asyncio.run(scenario(Cluster()))
+
+
+def test_correctly_placed_blobs_are_collected_in_batches_without_a_search() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.add_garbage(300)
+        await cluster.run_for(0, GRACE_SECONDS)
+        assert (cluster.blobs(), cluster.searched) == (set(), set())
+        assert len(cluster.faulty.transactions) == 3
+        assert sum(len(node.calls) for node in cluster.nodes.values()) <= 50
+        await cluster.run_for(*[RETENTION_SECONDS] * 3)
+        queue = await cluster.memory.range(Range(keys.GARBAGE, prefix_end(keys.GARBAGE)))
+        assert (queue.count, cluster.job.pending, cluster.job.deleted) == (0, 0, 300)
+        assert len(cluster.faulty.transactions) < 10
+
+    play(scenario)
+
+
+def test_only_blobs_with_missing_shards_or_on_spares_are_searched_everywhere() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        moved, copied, *_ = await cluster.add_garbage(20)
+        cluster.drives[cluster.order(moved)[0].drive_id].shards.pop(ShardId(BlobId(moved.blob), 0))
+        cluster.store(moved, cluster.order(moved)[20:21])
+        cluster.store(copied, cluster.order(copied)[6:10])
+        await cluster.run_for(0, GRACE_SECONDS)
+        assert (cluster.blobs(), cluster.searched) == (set(), {moved.blob, copied.blob})
+
+    play(scenario)
+
+
+def test_shards_on_spares_are_found_while_their_preferred_drives_are_offline() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        (ref,) = await cluster.add_garbage(1)
+        first, second = cluster.order(ref)[:2]
+        cluster.store(ref, cluster.order(ref)[15:17])
+        cluster.drives[first.drive_id].fails = ShardOutcome.DRIVE_FAILED
+        for drive in cluster.nodes.pop(second.node).drives.values():
+            drive.fails = ShardOutcome.DRIVE_FAILED
+        await cluster.run_for(0, GRACE_SECONDS)
+        assert cluster.blobs() == set()
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("is_epoch_open", [True, False])
+def test_both_copies_of_moved_shards_are_deleted(is_epoch_open: bool) -> None:
+    """More than m leftover shards of a blob would count towards halting the sweep."""
+
+    async def scenario(cluster: Cluster) -> None:
+        refs = await cluster.add_garbage(40)
+        (old,) = cluster.topology.placements
+        state = DriveState.DRAINING if is_epoch_open else DriveState.OUT
+        drives = tuple(replace(d, state=state) if d.slot < 12 else d for d in old.map.drives)
+        new = Placement(replace(old.map, drives=drives), [old.map])
+        cluster.topology.placements = [new, old] if is_epoch_open else [new]
+        for ref in refs[:20] if is_epoch_open else refs:
+            cluster.store(ref, cluster.order(ref)[:6])
+        await cluster.run_for(0, GRACE_SECONDS)
+        assert (cluster.blobs(), cluster.searched) == (set(), set())
+
+    play(scenario)
+
+
+def test_entries_stay_queued_until_an_unreachable_node_responds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(garbage, "STEP_ENTRIES_MAX", 20)
+    monkeypatch.setattr(garbage, "PAGE_ENTRIES", 10)
+
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.add_garbage(70)
+        await cluster.run_for(0)
+        cluster.nodes["n3"].down = True
+        with pytest.raises(PeerUnavailable):
+            await cluster.run_for(GRACE_SECONDS)
+        assert cluster.job.pending == 70
+        cluster.nodes["n3"].down = False
+        await cluster.run_for(0, 0)
+        assert (cluster.blobs(), cluster.job.pending, cluster.job.deleted) == (set(), 0, 70)
+
+    play(scenario)
+
+
+def test_group_that_is_queued_again_during_a_step_gets_a_new_grace_period(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Its last copy was deleted just now, and a reader may be about to open the shards."""
+
+    async def scenario(cluster: Cluster) -> None:
+        again, used, *_ = await cluster.add_garbage(10)
+        await cluster.memory.txn(Txn((), (Put(keys.reference(used.blob, b"o/copy"), b""),)))
+        await cluster.run_for(0)
+        read = cluster.faulty.range
+
+        async def queue_after_the_page(request: Range) -> RangeResult:
+            if request.key == keys.LONG_READS:
+                monkeypatch.setattr(cluster.faulty, "range", read)
+                await queue_garbage(cluster.memory, [again])
+            return await read(request)
+
+        monkeypatch.setattr(cluster.faulty, "range", queue_after_the_page)
+        await cluster.run_for(GRACE_SECONDS)
+        assert cluster.blobs() == {again.blob, used.blob}
+        await cluster.run_for(GRACE_SECONDS)
+        assert cluster.blobs() == {used.blob}
+
+    play(scenario)
