@@ -7,6 +7,7 @@ module is imported lazily, so small clusters never load numpy.
 """
 
 from collections.abc import Sequence
+from functools import lru_cache
 
 import numpy as np
 from numpy.typing import NDArray
@@ -59,7 +60,10 @@ class BulkRanking:
 
     def draws(self, partitions: range) -> Floats:
         """Return the unweighted draws of these partitions."""
-        return _exponential_draws(self._domain, partitions, self._slots)
+        slot_count = (int(self._slots.max()) | 63) + 1
+        if slot_count > 2 * len(self._slots):
+            return _exponential_draws(self._domain, partitions, self._slots)
+        return _draws_of_all_slots(self._domain, partitions, slot_count).take(self._slots, axis=1)
 
     def leading_slots(self, partitions: range, length: int) -> tuple[Integers, list[int]]:
         """Return each partition's first `length` slots, and the rows that contain a near tie."""
@@ -110,6 +114,12 @@ class BulkRanking:
             best.append(np.minimum.reduceat(keys, self._host_starts, axis=1)[:, hosts[-1]])
             np.put_along_axis(keys, best[-1] & mask, np.iinfo(np.int64).max, axis=1)
         return np.concatenate(best, axis=1), np.concatenate(hosts)
+
+
+@lru_cache(maxsize=1)
+def _draws_of_all_slots(domain: bytes, partitions: range, slot_count: int) -> Floats:
+    """Cached, because the maps of a lineage need the same draws, one map after the other."""
+    return _exponential_draws(domain, partitions, np.arange(slot_count))
 
 
 def _exponential_draws(domain: bytes, partitions: range, slots: Integers) -> Floats:

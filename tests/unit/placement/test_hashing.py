@@ -237,7 +237,7 @@ def test_a_thousand_drives_take_little_memory_and_are_not_all_ranked(
         size_bytes, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert size_bytes < 1024 * 300
+    assert size_bytes < 1 << 20  # Complete orders would take 10 MiB.
 
 
 def test_a_new_map_reuses_the_rankings_of_its_whole_lineage(
