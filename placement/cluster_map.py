@@ -11,7 +11,10 @@ from placement.errors import MetadataFormatTooNew
 from placement.ids import DriveId, Epoch, Slot
 from placement.schemes import Scheme, StorageClassSchemes
 
-PARTITIONS_DEFAULT = 1 << 12
+PARTITIONS_MIN = 1 << 12
+"""The partition count of a `serve` store. It balances up to 300 drives."""
+PARTITIONS_DEFAULT = 1 << 14
+"""The partition count of a new cluster. It balances up to 1,200 drives."""
 PARTITIONS_MAX = 1 << 16
 PARTITION_COUNTS = tuple(1 << bits for bits in range(12, 17))
 """The partition counts that an operator can choose from."""
@@ -108,7 +111,7 @@ class ClusterMap:
     epoch: Epoch
     drives: tuple[MapDrive, ...]
     scheme: Scheme
-    partition_count: int = PARTITIONS_DEFAULT
+    partition_count: int = PARTITIONS_MIN
     open_epochs: tuple[Epoch, ...] = field(default=())
     """Earlier epochs whose shards may not all have been moved yet, newest first."""
     lineage: tuple[Epoch, ...] = ()

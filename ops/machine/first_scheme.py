@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from ops.admin.drives.plans import max_shards_per_domain
-from placement.cluster_map import PARTITIONS_DEFAULT
+from placement.cluster_map import PARTITIONS_MIN
 from placement.map_changes import first_map
 from placement.membership.records import DriveRecord
 from placement.schemes import Scheme, default_scheme
@@ -20,6 +20,7 @@ def scheme_for_machines(records: Sequence[DriveRecord]) -> Scheme:
         return usual
     for data in range(usual.k, 0, -1):
         scheme = Scheme(data, usual.m)
-        if max_shards_per_domain(first_map(records, scheme, PARTITIONS_DEFAULT)) <= scheme.m:
+        # The spread over machines is the same for any partition count, and the smallest is fastest.
+        if max_shards_per_domain(first_map(records, scheme, PARTITIONS_MIN)) <= scheme.m:
             return scheme
     return usual

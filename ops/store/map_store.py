@@ -1,5 +1,6 @@
 """Reads the cluster map from the metadata store and changes it by compare-and-swap."""
 
+import asyncio
 from collections.abc import Callable, Sequence
 
 from gateway.metadata import keys
@@ -7,6 +8,7 @@ from gateway.metadata.records import CurrentMapEpochRecord, decode, encode
 from ops.errors import OperationFailed
 from placement.cluster_map import ClusterMap
 from placement.errors import MetadataFormatTooNew, OutcomeUnknown
+from placement.hashing import BULK_DRIVES
 from placement.ids import Epoch
 from placement.metastore.interface import Compare, Metastore, Put, Txn, key_unchanged_condition
 
@@ -77,7 +79,9 @@ class MapStore:
                 raise OperationFailed(
                     "there is no cluster map yet: run `ostraka admin init`", "no_map"
                 )
-            new = edit(cluster_map)
+            # Balancing a large map takes seconds, during which leases must still be renewed.
+            is_large = len(cluster_map.drives) >= BULK_DRIVES
+            new = await asyncio.to_thread(edit, cluster_map) if is_large else edit(cluster_map)
             if await self.replace(new, revision, compares):
                 return new
             if compares and (await self.current())[1] == revision:

@@ -1,39 +1,71 @@
-"""Placement: look-ups from the cached table, what a change of the map costs, balance and movement.
+"""Placement and polling: their memory and CPU in one worker, and the balance of maps.
 
-`python tests/bench/bench_placement.py [--json]`. Look-ups are of random blobs under a map whose tables are
-filled; *all tables* are the homes of every partition. Balance: the drives that hold most, and least,
-against their shares by weight, and what is moved when a drive joins or leaves, against its share.
+`python tests/bench/bench_placement.py [--json] [PART...]`. The parts are:
+
+- `worker`: the memory and CPU that a worker spends on placement once it has read and written small and
+  large blobs in every partition, with and without a full lineage, and the time of one lookup.
+- `polls`: the cost of a round that polls every node, against a round that polls the nodes that are due.
+  The nodes are real RPC servers with made-up reports.
+- `changes`: the cost of adding a drive, for the admin command and for the processes that follow the map.
+- `balance`: the drives that hold most and least against their shares by weight, the data that moves when a
+  drive joins or leaves against its share, and the drives that share a partition with one drive.
 """
 
 import argparse
+import asyncio
 import json
 import random
+import tempfile
 import time
-from collections.abc import Callable
+import tracemalloc
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any, cast
 
+from gateway.metadata import keys
+from gateway.metadata.records import CurrentMapEpochRecord, encode
+from gateway.objects.topology import Topology
 from placement.balance import balance_map, measure_imbalance, rebalance_with_drives
-from placement.cluster_map import PARTITIONS_DEFAULT, ClusterMap, MapDrive
+from placement.cluster_map import PARTITIONS_DEFAULT, PARTITIONS_MIN, ClusterMap, MapDrive
 from placement.fair_shares import fair_shares
 from placement.hashing import Placement
 from placement.ids import BlobId, DriveId, Epoch, Partition, Slot
+from placement.map_changes import LINEAGE_MAX
+from placement.membership.records import DriveRecord, NodeRecord
+from placement.membership.view import MembershipView
+from placement.metastore.interface import Put, Txn
+from placement.metastore.memory import MemoryMetastore
+from placement.rpc.client import RpcClient
+from placement.rpc.server import RpcServer
+from placement.runtime.clock import SystemClock
+from placement.runtime.malloc import tune_allocator
 from placement.schemes import Scheme
+from storage_node.interface import DriveCondition, DriveReport, NodeInterface
+from storage_node.node import Node
+from storage_node.rpc.client import NodeClient
+from storage_node.rpc.server import build_node_rpc_handlers
 
-DRIVES, PARTITIONS, HOSTS, ZONES = 300, 1 << 14, 50, 5
+SMALL = (6, PARTITIONS_DEFAULT, 3, 1)
+LARGE = (1000, PARTITIONS_DEFAULT, 50, 1)
 SIZES = (
-    (6, PARTITIONS_DEFAULT, 6, 1),
-    (7, PARTITIONS_DEFAULT, 7, 1),
-    (12, PARTITIONS_DEFAULT, 6, 1),
-    (30, PARTITIONS_DEFAULT, 30, 1),
-    (30, PARTITIONS_DEFAULT, 10, 3),
-    (100, PARTITIONS_DEFAULT, 20, 5),
-    (DRIVES, PARTITIONS_DEFAULT, HOSTS, ZONES),
-    (DRIVES, PARTITIONS, HOSTS, ZONES),
-    (1000, PARTITIONS, 100, 10),
+    (6, PARTITIONS_MIN, 6, 1),
+    (7, PARTITIONS_MIN, 7, 1),
+    (12, PARTITIONS_MIN, 6, 1),
+    (30, PARTITIONS_MIN, 30, 1),
+    (30, PARTITIONS_MIN, 10, 3),
+    (100, PARTITIONS_MIN, 20, 5),
+    (300, PARTITIONS_MIN, 50, 5),
+    (1000, PARTITIONS_MIN, 50, 1),
+    (300, PARTITIONS_DEFAULT, 50, 5),
+    LARGE,
+    (1000, PARTITIONS_DEFAULT, 100, 10),
 )
 """Drives, partitions, hosts, zones."""
 LOOKUPS = 200_000
 ROUNDS = 5
+POLL_ROUNDS = 100
+WORKERS_PER_MACHINE = 16
 Row = dict[str, object]
 
 
@@ -62,52 +94,173 @@ def cpu_ms(work: Callable[[], object]) -> float:
     return round((time.thread_time() - before) * 1e3, 2)
 
 
-def lookups(placement: Placement, name: str) -> Row:
-    """Measure lookups per second on one core."""
-    width = placement.map.scheme.width
+def reports_of(drives: Sequence[MapDrive]) -> tuple[DriveReport, ...]:
+    up = DriveCondition.UP
+    return tuple(
+        DriveReport(d.drive_id, f"/mnt/{d.slot}", up, 1 << 44, 1 << 43, 9, 0, 0) for d in drives
+    )
+
+
+def drives_by_node(cluster: ClusterMap) -> dict[str, list[MapDrive]]:
+    nodes: dict[str, list[MapDrive]] = {}
+    for drive in cluster.drives:
+        nodes.setdefault(drive.node, []).append(drive)
+    return nodes
+
+
+async def topology_of(maps: Sequence[ClusterMap], nodes: Mapping[str, NodeInterface]) -> Topology:
+    """Return a topology that has loaded the last of `maps`, and whose drives are all registered."""
+    clock = SystemClock()
+    metastore = MemoryMetastore(clock)
+    for cluster in maps:
+        current = Put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=cluster.epoch)))
+        await metastore.txn(
+            Txn((), (Put(keys.map_epoch_key(cluster.epoch), cluster.encode()), current))
+        )
+    view = MembershipView(metastore, clock)
+    for drive in maps[-1].drives:
+        place: dict[str, Any] = {"address": drive.node, "host": drive.host, "zone": drive.zone}
+        view.nodes[drive.node] = NodeRecord(name=drive.node, run=b"", started_ms=0, **place)
+        view.drives[drive.drive_id] = DriveRecord(
+            drive=drive.drive_id,
+            node=drive.node,
+            path="",
+            condition="up",
+            capacity_bytes=1,
+            **place,
+        )
+    topology = Topology(nodes, metastore, clock, view=view)
+    await topology.start()
+    await topology.close()
+    return topology
+
+
+class ReportingNode:
+    """A node that only reports its drives as up."""
+
+    def __init__(self, drives: Sequence[MapDrive]) -> None:
+        self._drives = drives
+
+    async def reports(self) -> tuple[DriveReport, ...]:
+        return reports_of(self._drives)
+
+
+def worker(drives: int, partitions: int, hosts: int, zones: int, ancestors: int) -> Row:
+    """Measure a worker's placement under a map to which `ancestors` drives were added in turn."""
+    whole = cluster_of(drives, partitions, hosts, zones)
+    maps = [
+        replace(
+            whole,
+            epoch=Epoch(number + 1),
+            drives=whole.drives[: drives - ancestors + number],
+            lineage=tuple(map(Epoch, range(1, number + 1))),
+        )
+        for number in range(ancestors + 1)
+    ]
+    nodes = {
+        name: cast("NodeInterface", ReportingNode(own))
+        for name, own in drives_by_node(whole).items()
+    }
     chance = random.Random(1)
     blobs = [BlobId(chance.randbytes(16)) for _ in range(LOOKUPS)]
-    best = 1e9
-    for _ in range(ROUNDS):
-        before = time.process_time()
+
+    def use(topology: Topology) -> None:
         for blob in blobs:
-            placement.write_order(blob, width)
-        best = min(best, time.process_time() - before)
-    return {"case": name, "per_second": round(LOOKUPS / best)}
+            for size_bytes, width in ((1, 3), (1 << 20, 6)):
+                topology.plan_write(blob, size_bytes)
+                topology.expected_drives(blob, width)
+
+    def nanoseconds(lookup: Callable[[BlobId, int], object]) -> int:
+        best = min(
+            cpu_ms(lambda: any(lookup(blob, 3) is None for blob in blobs)) for _ in range(ROUNDS)
+        )
+        return round(best * 1e6 / LOOKUPS)
+
+    topology = asyncio.run(topology_of(maps, nodes))
+    row: Row = {
+        "case": f"worker, {drives} drives, {partitions} partitions, {ancestors} earlier maps",
+        "first_use_cpu_ms": round(cpu_ms(lambda: use(topology)) - cpu_ms(lambda: use(topology))),
+        "small_put_lookup_ns": nanoseconds(topology.plan_write),
+        "small_get_lookup_ns": nanoseconds(topology.expected_drives),
+    }
+    topology = asyncio.run(topology_of(maps, nodes))
+    tracemalloc.start()
+    use(topology)
+    row["memory_mib"] = round(tracemalloc.get_traced_memory()[0] / (1 << 20), 1)
+    tracemalloc.stop()
+    return row
 
 
-def changes() -> list[Row]:
-    """Measure the cost of changing a large map, for the admin command and for the processes that
-    follow it.
-    """
-    cluster = balance_map(cluster_of(DRIVES, PARTITIONS, HOSTS, ZONES))
-    size = f"{PARTITIONS} partitions, {DRIVES} drives"
+async def polls(drives: int, partitions: int, hosts: int, zones: int) -> list[Row]:
+    """Serve the nodes in this thread, and measure a worker that polls them from another thread."""
+    cluster = cluster_of(drives, partitions, hosts, zones)
+    servers: dict[str, RpcServer] = {}
+    answered = 0
+
+    def serve_reports(own: Sequence[MapDrive]) -> tuple[DriveReport, ...]:
+        nonlocal answered
+        answered += 1
+        return reports_of(own)
+
+    async def poll(directory: str, *, every_node: bool) -> float:
+        clients = {
+            name: NodeClient(await RpcClient.connect(f"{directory}/{name}", name="worker"))
+            for name in servers
+        }
+        topology = await topology_of([cluster], clients)
+        nonlocal answered
+        answered, before = 0, time.thread_time()
+        for _ in range(POLL_ROUNDS):
+            await (topology.poll() if every_node else topology.poll_due_nodes())
+        seconds = time.thread_time() - before
+        for client in clients.values():
+            await client.close()
+        return seconds
+
+    found: list[Row] = []
+    with tempfile.TemporaryDirectory() as directory:
+        for name, own in drives_by_node(cluster).items():
+            node = cast("Node", SimpleNamespace(reports=lambda own=own: serve_reports(own)))
+            servers[name] = RpcServer(build_node_rpc_handlers(node), name=name)
+            await servers[name].listen_unix(f"{directory}/{name}")
+        for every_node in (True, False):
+            before = time.thread_time()
+            seconds = await asyncio.to_thread(asyncio.run, poll(directory, every_node=every_node))
+            # There are as many machines as nodes, so a node answers all polls of one machine's workers.
+            scale = WORKERS_PER_MACHINE / POLL_ROUNDS
+            found.append(
+                {
+                    "case": f"polling {'every node' if every_node else 'due nodes'}, {drives} drives, {hosts} nodes",
+                    "worker_cpu_ms_per_second": round(seconds * 1e3 / POLL_ROUNDS, 2),
+                    "node_polls_per_second": round(answered * scale),
+                    "node_cpu_ms_per_second": round((time.thread_time() - before) * 1e3 * scale, 1),
+                }
+            )
+        for server in servers.values():
+            await server.close()
+    return found
+
+
+def changes(drives: int, partitions: int, hosts: int, zones: int) -> Row:
+    """Measure the CPU time to create a map, to add a drive, and to follow that change."""
+    before = time.thread_time()
+    cluster = balance_map(cluster_of(drives, partitions, hosts, zones))
+    created = time.thread_time()
+    tuned = rebalance_with_drives(cluster, (*cluster.drives, drive_of(drives, hosts, zones, 1.0)))
+    added = time.thread_time()
+    grown = replace(tuned, epoch=Epoch(2), lineage=(Epoch(1),))
     placement = Placement(cluster)
-    filled = cpu_ms(lambda: fill(placement))
-    grown = cluster
-
-    def change() -> None:
-        nonlocal grown
-        drives = (*cluster.drives, drive_of(DRIVES, HOSTS, ZONES, 1.0))
-        tuned = rebalance_with_drives(cluster, drives)
-        grown = replace(tuned, epoch=Epoch(2), lineage=(Epoch(1),))
-
-    tuned = cpu_ms(change)
+    fill(placement)
     after = Placement(grown, [cluster], placement)
-    blob = BlobId(bytes(16))
-    first = cpu_ms(lambda: after.write_order(blob, cluster.scheme.width))
-    followed = cpu_ms(lambda: fill(after))
     closed = Placement(replace(grown, epoch=Epoch(3)), [cluster], after)
-    quiet = cpu_ms(lambda: fill(closed))
-    return [
-        {"case": f"all tables, {size}", "cpu_ms": filled},
-        {"case": f"one drive more: the change itself, {size}", "cpu_ms": tuned},
-        {"case": f"one drive more: first look-up, {size}", "cpu_ms": first},
-        {"case": f"one drive more: all tables, {size}", "cpu_ms": followed},
-        {"case": f"a change that moves nothing: all tables, {size}", "cpu_ms": quiet},
-        lookups(placement, "look-ups"),
-        lookups(after, "look-ups, after a change"),
-    ]
+    return {
+        "case": f"one more drive, {drives} drives, {partitions} partitions",
+        "first_map_cpu_ms": round((created - before) * 1e3),
+        "change_cpu_ms": round((added - created) * 1e3),
+        "first_lookup_cpu_ms": cpu_ms(lambda: after.preferred_drives(Partition(0), 6)),
+        "all_partitions_cpu_ms": cpu_ms(lambda: fill(after)),
+        "all_partitions_after_moves_end_cpu_ms": cpu_ms(lambda: fill(closed)),
+    }
 
 
 def balance(drives: int, partitions: int, hosts: int, zones: int) -> Row:
@@ -123,6 +276,10 @@ def balance(drives: int, partitions: int, hosts: int, zones: int) -> Row:
         "by_weight_below_percent": round(below * 100, 2),
     }
     row |= _off("new", now)
+    shared = [
+        own for own in Placement(now).leading_drives(now.scheme.width) if now.drives[0] in own
+    ]
+    row["peers_of_one_drive"] = len({drive.slot for own in shared for drive in own}) - 1
     more = rebalance_with_drives(now, (*now.drives, drive_of(drives, hosts, zones, 1.0)))
     row |= _off("joined", more)
     row["joined_moved_by_share"] = _moved(now, more, _share(more, -1))
@@ -154,16 +311,22 @@ def _moved(before: ClusterMap, after: ClusterMap, share: float) -> float:
     return round(moved / (width * count) / share, 3)
 
 
-def rows() -> list[Row]:
-    return [*changes(), *(balance(*size) for size in SIZES)]
+PARTS: dict[str, Callable[[], list[Row]]] = {
+    "worker": lambda: [worker(*SMALL, 0), worker(*LARGE, 0), worker(*LARGE, LINEAGE_MAX)],
+    "polls": lambda: [row for size in (SMALL, LARGE) for row in asyncio.run(polls(*size))],
+    "changes": lambda: [changes(*SMALL), changes(*LARGE)],
+    "balance": lambda: [balance(*size) for size in SIZES],
+}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--json", action="store_true", help="print JSON")
-    as_json = parser.parse_args().json
-    found = rows()
-    if as_json:
+    parser.add_argument("parts", nargs="*", choices=PARTS, help="the parts to run (default: all)")
+    options = parser.parse_args()
+    tune_allocator()  # as every process does
+    found = [row for part in options.parts or PARTS for row in PARTS[part]()]
+    if options.json:
         print(json.dumps(found))
         return
     for row in found:

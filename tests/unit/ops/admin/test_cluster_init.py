@@ -101,7 +101,8 @@ def test_drives_with_data_get_a_new_map_only_with_discard_data(
             OperationFailed, match="1 drives hold data of a cluster whose metadata is lost"
         ):
             await init(discard_data=False)
-        assert (await init(discard_data=True)).epoch == 1
+        first = await init(discard_data=True)
+        assert (first.epoch, first.partition_count) == (1, 16384)
         await registrar.close()
 
     asyncio.run(scenario())

@@ -1,14 +1,16 @@
 """Changes of the cluster map: lost responses and failed conditions."""
 
 import asyncio
+import dataclasses
 
+import msgspec
 import pytest
 
 from ops.errors import OperationFailed
 from ops.store.map_store import MapStore
-from placement.cluster_map import PARTITIONS_DEFAULT
+from placement.cluster_map import PARTITIONS_DEFAULT, ClusterMap
 from placement.errors import OutcomeUnknown
-from placement.ids import DriveId
+from placement.ids import DriveId, Epoch
 from placement.map_changes import add_drives, first_map
 from placement.metastore.interface import Txn, TxnResult, key_unchanged_condition
 from placement.metastore.memory import MemoryMetastore
@@ -63,5 +65,20 @@ def test_failed_condition_of_the_caller_is_not_reported_as_contention() -> None:
             )
         assert raised.value.code == "map_condition_failed"
         assert (await maps.current())[0] == first
+
+    asyncio.run(scenario())
+
+
+def test_a_large_map_is_edited_without_blocking_the_event_loop() -> None:
+    async def scenario() -> None:
+        maps, loop = MapStore(MemoryMetastore(SystemClock())), asyncio.get_running_loop()
+        drives = [msgspec.structs.replace(drive(), drive=bytes([n]) * 16) for n in range(64)]
+        assert await maps.replace(first_map(drives, None, 16), 0)
+
+        def edit(current: ClusterMap) -> ClusterMap:
+            asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result(10)
+            return dataclasses.replace(current, epoch=Epoch(2))
+
+        assert (await maps.change(edit)).epoch == 2
 
     asyncio.run(scenario())
