@@ -242,6 +242,13 @@ class NodeInterface(Protocol):
         """
         ...
 
+    def as_probe(self) -> "NodeInterface":
+        """Return a view of this connection for test requests.
+
+        They run at once like a client's requests, but background work does not yield to them.
+        """
+        ...
+
     async def put(
         self,
         shards: Sequence[PutShardRequest],

@@ -5,7 +5,7 @@ It has no bucket record, so no gateway can list or address it. Its object record
 see them. The sweep follows any owner key, so it needs no exception.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from gateway.metadata import keys
@@ -85,6 +85,25 @@ def canary_metadata(
     )
 
 
+class _ProbedNodes(Mapping[str, NodeInterface]):
+    """The nodes as the canary uses them, so that an idle store recovers at full speed."""
+
+    def __init__(self, nodes: Mapping[str, NodeInterface]) -> None:
+        self._nodes = nodes
+
+    def __getitem__(self, name: str) -> NodeInterface:
+        return self._nodes[name].as_probe()
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._nodes
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._nodes)
+
+    def __len__(self) -> int:
+        return len(self._nodes)
+
+
 class CanaryObjects(ObjectStore):
     """Stores blobs like a gateway, and remembers the last one so that it can be deleted at once."""
 
@@ -96,7 +115,9 @@ class CanaryObjects(ObjectStore):
         randomness: Randomness,
         joint: PutAndCommitClient | None,
     ) -> None:
-        super().__init__(nodes, topology, clock, randomness, joint=joint, marks_damage=False)
+        super().__init__(
+            _ProbedNodes(nodes), topology, clock, randomness, joint=joint, marks_damage=False
+        )
         self._last: StagedWrite | None = None
 
     async def commit(self, staged: StagedWrite, owner_key: bytes, record: bytes) -> StoredBlob:

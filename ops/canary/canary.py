@@ -90,9 +90,8 @@ class Canary:
         randomness = clients.randomness
         nodes, joint = clients.nodes, None
         if clients.machine is not None:
-            # The keeper's own node client has a lower priority than S3 requests.
             nodes = {NODE: RemoteNodeClient(clients.rpc)}
-            joint = PutAndCommitClient(clients.rpc, NODE)
+            joint = PutAndCommitClient(clients.rpc, NODE, is_probe=True)
         self._objects = CanaryObjects(nodes, clients.topology, clock, randomness, joint)
         self._transactions = CanaryTransactions(
             clients.metastore, clock=clock, randomness=randomness

@@ -73,7 +73,7 @@ class Request:
         self.header = header
         self.payload = payload
         self.priority = decode_priority(flags)
-        """The priority of a background request, or None if a client waits for the response."""
+        """The priority of a background request, or None for any other request."""
         self.is_job = bool(flags & JOB)
         self.deadline_ms = deadline_ms
         """The caller's timeout in milliseconds from when it sent the request, or 0 for no limit."""
@@ -83,6 +83,11 @@ class Request:
         self._id = request_id
         self._open = True
         self._task: asyncio.Task[None] | None = None
+
+    @property
+    def is_from_client(self) -> bool:
+        """Whether the request is client traffic, to which background work yields."""
+        return self.priority is None and not self.is_job
 
     @property
     def open(self) -> bool:

@@ -95,6 +95,9 @@ class NodeClient:
     priority = ROUTINE_PRIORITY
     """The priority of background requests."""
 
+    is_probe = False
+    """Whether this client's requests are excluded from the node's client traffic."""
+
     def __init__(self, rpc: RpcClient) -> None:
         self._rpc = rpc
         self._window = SendWindow()
@@ -102,6 +105,11 @@ class NodeClient:
     def at_priority(self, priority: int) -> Self:
         view = copy.copy(self)
         view.background, view.priority = True, priority
+        return view
+
+    def as_probe(self) -> Self:
+        view = copy.copy(self)
+        view.background, view.is_probe = False, True
         return view
 
     async def _call(
@@ -118,7 +126,12 @@ class NodeClient:
             priority, timeout_seconds = self.priority, BACKGROUND_TIMEOUT_SECONDS
         try:
             return await self._rpc.call(
-                verb, header, payload, timeout_seconds=timeout_seconds, priority=priority
+                verb,
+                header,
+                payload,
+                timeout_seconds=timeout_seconds,
+                priority=priority,
+                is_job=self.is_probe,
             )
         except RemoteError as error:
             kind = _ERRORS.get(error.code, PeerUnavailable)

@@ -257,7 +257,7 @@ class LocalNodeClient(NodeClient):
 
     def get_now(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | None, ...]:
         """Read shards from the page cache. Never blocks or raises. For None results, call `get`."""
-        if not self.background:
+        if not (self.background or self.is_probe):
             self._notices.record_cached_read()
         return tuple([self._try_direct_read(read) for read in reads])
 
@@ -327,7 +327,8 @@ class LocalNodeClient(NodeClient):
         drive = self._drives.get(drive_id)
         if drive is None:  # direct reads were disabled in the meantime
             return [None] * len(reads)
-        self._notices.record_disk_read(drive_id)
+        if not self.is_probe:
+            self._notices.record_disk_read(drive_id)
         began = monotonic()
         try:
             spans = [drive.find_plausible_span(read) for read in reads]

@@ -75,8 +75,9 @@ class PutAndCommitClient:
     their number.
     """
 
-    def __init__(self, rpc: RpcClient, node: str) -> None:
+    def __init__(self, rpc: RpcClient, node: str, *, is_probe: bool = False) -> None:
         self.node = node
+        self._is_probe = is_probe
         self._rpc = rpc
         self._loop = asyncio.get_running_loop()
         self._waiting: list[_PendingWrite] = []
@@ -116,6 +117,7 @@ class PutAndCommitClient:
             wire.encode([write.message for write in waiting]),
             [part for write in waiting for part in write.payload],
             timeout_seconds=TIMEOUT_SECONDS,
+            is_job=self._is_probe,
         )
         call.add_done_callback(partial(_deliver_responses, waiting))
 

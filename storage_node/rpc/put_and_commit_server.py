@@ -104,6 +104,8 @@ def build_put_and_commit_handlers(node: Node, owner: MetadataOwner) -> Mapping[i
         start = 0
         for number, message in enumerate(messages):
             end = start + message.size_bytes
+            if request.is_from_client:
+                node.record_client_access([shard.drive for shard in message.shards])
             promise = _WritePromise(batch, number, len(message.shards))
             try:
                 start_write(message, request.payload[start:end], promise)
@@ -116,7 +118,6 @@ def build_put_and_commit_handlers(node: Node, owner: MetadataOwner) -> Mapping[i
     ) -> None:
         """Store a write's shards and submit its transaction. Raises ValueError if invalid."""
         shards = wire.require_batch_size(message.shards)
-        node.record_client_access([shard.drive for shard in shards])
         txn = Txn(message.compares, message.success, message.failure)
         if shards and owner.takes_cargo:
             cargo = LogAttachedShards(node, shards, payload)

@@ -107,7 +107,8 @@ class _NodeHandlers:
         """Return the node for a client's request, or its queues for a background request."""
         if request.priority is not None:
             return BackgroundRequests(self._node, request.priority)
-        self._node.record_client_access(drives)
+        if request.is_from_client:
+            self._node.record_client_access(drives)
         return self._node
 
     def put(self, request: Request) -> Awaitable[None] | None:
@@ -120,7 +121,8 @@ class _NodeHandlers:
 
         try:
             shards = wire.require_batch_size(_read_put(request.header))
-            self._node.record_client_access([shard.drive for shard in shards])
+            if request.is_from_client:
+                self._node.record_client_access([shard.drive for shard in shards])
             self._node.put(shards, request.payload, done)
         except NodeBusy as error:
             request.fail(NodeErrorCode.BUSY, str(error))
@@ -137,7 +139,7 @@ class _NodeHandlers:
     async def open(self, request: Request) -> None:
         """Handle OPEN. It takes no turn in the budget, because creating a file flushes nothing."""
         shards = _parse_shards(_read_open(request.header))
-        if request.priority is None:
+        if request.is_from_client:
             self._node.record_client_access([drive for drive, _ in shards])
         opened = await self._node.open_shards(shards)
         tokens = self._staged_tokens(request.connection)

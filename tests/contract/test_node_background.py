@@ -74,11 +74,14 @@ def test_blocked_drive_delays_neither_clients_nor_other_drives(tmp_path):
     play(tmp_path, NodeClient, scenario)
 
 
-def test_node_learns_of_reads_that_bypass_it(tmp_path):
+def test_node_learns_of_reads_that_bypass_it_and_ignores_probes(tmp_path):
     async def scenario(client, drives, node):
         blob = BlobId(os.urandom(16))
         await client.at_priority(0).put(copies(drives, blob, BODY, 1), [BODY])
         await node.drives[drives[0]].index_writer.write_back()
+        probe = client.as_probe()
+        await probe.get([GetShardRequest(drives[0], ShardId(blob, 0), 0, 99)])
+        await probe.put(copies(drives, os.urandom(16), BODY, 1), [BODY])
         assert node.budget.step_bytes(drives[0]) > STEP_BYTES
         assert await client.get([GetShardRequest(drives[0], ShardId(blob, 0), 0, 99)]) == (BODY,)
         assert node.drives[drives[0]].counters.gets == 0

@@ -108,6 +108,7 @@ class Call:
         self.header = memoryview(header)
         self.payload = memoryview(payload)
         self.priority: int | None = None
+        self.is_from_client = True
         self.deadline_ms = 0
         self.on_cancel = None
         self.open = True
@@ -144,6 +145,7 @@ class Link:
         *,
         timeout_seconds: float | None = 30.0,
         priority: int | None = None,
+        is_job: bool = False,
     ) -> Reply:
         """Send a request and return the reply. Raise PeerUnavailable or RemoteError on failure."""
         network, process = self._network, self._process
@@ -164,7 +166,7 @@ class Link:
         if not lost:
             at = max(loop.time() + network.delay(process), self._sent_until)
             self._sent_until = at
-            arguments = (server, self._connection, verb, header, data, priority, pending)
+            arguments = (server, self._connection, verb, header, data, priority, is_job, pending)
             delayed = network.match_delayed_call(verb, process)
             if delayed is None:
                 loop.call_at(at, self._arrive, *arguments, context=server.process.context)
@@ -213,6 +215,7 @@ class Link:
         header: bytes,
         payload: bytes,
         priority: int | None,
+        is_job: bool,
         pending: "asyncio.Future[Any]",
     ) -> None:
         """Pass a request to its handler. This runs in the context of the server's process."""
@@ -227,7 +230,7 @@ class Link:
             network.loop.call_at(at, _settle, pending, result, context=self._process.context)
 
         call = Call(connection, verb, header, payload, respond)
-        call.priority = priority
+        call.priority, call.is_from_client = priority, priority is None and not is_job
         working = server.handlers[verb](call)
         if working is not None:
             process.start(_run_handler(working, call))

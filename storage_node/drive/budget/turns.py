@@ -36,6 +36,8 @@ charging it would stop recovery on a saturated drive.
 STEP_CPU_SECONDS = 0.001
 """The approximate CPU time that one short step costs the node, including its RPC."""
 LOOKUP_REST_SECONDS_MAX = 0.25
+REST_CHECK_SECONDS = 0.5
+"""How often a long rest checks whether the clients have left or the recovery speed has changed."""
 
 
 class Step:
@@ -155,6 +157,7 @@ class _DriveBudget:
         """The queued waiters that can share a flush, by ticket."""
         self._running = 0
         self._rests_until = -math.inf
+        self._rest_speed = node.speed
         self._timer: asyncio.TimerHandle | None = None
         self.client_seen_at = -math.inf
 
@@ -183,7 +186,8 @@ class _DriveBudget:
         if step.holders:
             return
         self._running -= 1
-        if self.is_in_use() and self.is_shared():
+        if self._must_rest():
+            self._rest_speed = self._node.speed
             charged = min(_now() - step.began, step.accesses * ACCESS_SECONDS_MAX)
             self._rests_until = (
                 max(step.began, self._rests_until) + charged / self._node.speed.share
@@ -194,21 +198,27 @@ class _DriveBudget:
         while self._queue:
             self._start_step()
 
+    def _must_rest(self) -> bool:
+        return self.is_in_use() and self.is_shared()
+
     def _has_room(self) -> bool:
         return bool(self._queue) and self._running < (1 if self.is_shared() else CALLS_MAX)
 
     def _start_steps(self) -> None:
         loop = asyncio.get_running_loop()
         while self._timer is None and self._has_room():
-            if self._rests_until > _now() and self.is_shared():
-                self._timer = loop.call_at(self._rests_until, self._end_rest)
+            if self._rests_until > _now() and self._must_rest():
+                until = min(self._rests_until, _now() + REST_CHECK_SECONDS)
+                self._timer = loop.call_at(until, self._check_rest, until)
             elif (start := self._node.reserve_cpu()) > _now():
                 self._timer = loop.call_at(start, self._use_reserved_cpu)
             else:
                 self._start_step()
 
-    def _end_rest(self) -> None:
-        self._timer, self._rests_until = None, -math.inf
+    def _check_rest(self, rested_until: float) -> None:
+        self._timer = None
+        if rested_until >= self._rests_until or self._node.speed is not self._rest_speed:
+            self._rests_until = -math.inf
         self._start_steps()
 
     def _use_reserved_cpu(self) -> None:

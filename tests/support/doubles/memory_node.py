@@ -79,6 +79,9 @@ class MemoryNode:
         self.calls: list[str] = []
         self._tokens = 0
 
+    def as_probe(self) -> "MemoryNode":
+        return self
+
     def at_priority(self, priority: int) -> "MemoryNode":
         return self
 

@@ -96,6 +96,18 @@ def test_speed_applies_at_once_in_both_directions() -> None:
     assert run(scenario) == pytest.approx([800, 20], abs=CALLS_MAX)
 
 
+def test_new_speed_ends_a_long_rest() -> None:
+    async def scenario() -> int:
+        budget = NodeBudget(lambda: False)
+        async with budget.turn(DRIVE, accesses=1000):
+            await asyncio.sleep(20)
+            budget.record_client_access(DRIVE)
+        budget.speed = RecoverySpeed.HIGH
+        return await count_steps(budget, [DRIVE], lambda: budget.record_client_access(DRIVE), 0.01)
+
+    assert run(scenario) > 80
+
+
 def test_recovery_goes_on_when_clients_saturate_the_drive() -> None:
     async def scenario() -> int:
         budget = NodeBudget(lambda: False)
