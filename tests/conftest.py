@@ -1,10 +1,12 @@
 """Settings of all test suites: no deadline for property tests, and the slowest files first."""
 
+import functools
 import gc
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import httpx._transports.default as httpx_transport
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
@@ -21,6 +23,9 @@ for name, examples in (("ostraka", 40), ("soak", 500)):
         print_blob=True,
     )
 settings.load_profile("ostraka")
+
+# Otherwise every client, and so every `httpx.get`, parses all root certificates, which takes 35 ms.
+httpx_transport.create_ssl_context = functools.cache(httpx_transport.create_ssl_context)  # type: ignore[attr-defined]
 
 TESTS = Path(__file__).parent
 LONGEST_FIRST = (
@@ -77,12 +82,15 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_collection() -> Iterator[None]:
     """Disable garbage collection while pytest creates a million long-lived objects, then freeze
     them.
+
+    The tests then collect less often than by default, which saves a tenth of their CPU time.
     """
     gc.disable()
     try:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(10_000, 10, 50)
         gc.enable()
 
 

@@ -21,6 +21,9 @@ _OPTIONS = (
     *("--headless=new", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"),
     *("--disable-background-networking", "--disable-component-update", "--hide-scrollbars"),
     "--in-process-gpu",
+    # Chromium would render its own toolbar, which no test sees, and keep a spare renderer.
+    "--disable-features=InitialWebUI,WebUIOmniboxPopup,WebUIOmniboxAimPopup,WebUIReloadButton,"
+    "PreloadTopChromeWebUI,SpareRendererForSitePerProcess",
 )
 
 FAULTS = """

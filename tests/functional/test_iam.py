@@ -8,11 +8,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import boto3
 import pytest
 from botocore.config import Config
 
 from tests.functional.conftest import empty_and_delete, error_of
+from tests.support.aws_session import SESSION
 from tests.support.iam_clients import User, client_of, policy, session_clients, trust
 from tests.support.store_process import StoreProcess
 
@@ -446,7 +446,7 @@ def test_presigned_urls_work_with_sessions(
     credentials = user.sts.get_session_token()["Credentials"]
     parts = [credentials[name] for name in ("AccessKeyId", "SecretAccessKey", "SessionToken")]
     for version in ("s3v4", "s3"):
-        s3 = boto3.client(
+        s3 = SESSION.client(
             "s3", endpoint_url=store.endpoint, region_name="us-east-1",
             aws_access_key_id=parts[0], aws_secret_access_key=parts[1],
             aws_session_token=parts[2], config=Config(signature_version=version),

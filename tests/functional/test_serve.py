@@ -19,7 +19,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import boto3
 import pytest
 from botocore.auth import S3SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
@@ -36,6 +35,7 @@ from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock
 from tests.functional.conftest import error_of
 from tests.support import warm_start
+from tests.support.aws_session import SESSION
 from tests.support.iam_clients import client_of
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, processes_of, served
 from tests.support.waiting import eventually
@@ -521,7 +521,7 @@ def _read_by_virtual_host(store: StoreProcess) -> bytes:
     s3.put_object(Bucket="vhost", Key="a/b", Body=b"by host")
     port = int(store.endpoint.rpartition(":")[2])
     access_key, secret_key = store.credentials
-    presigned = boto3.client(
+    presigned = SESSION.client(
         "s3",
         endpoint_url=f"http://s3.test:{port}",
         aws_access_key_id=access_key,

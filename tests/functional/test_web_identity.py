@@ -5,13 +5,13 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-import boto3
 import pytest
 from botocore import UNSIGNED
 from botocore.config import Config
 
 from tests.functional.conftest import empty_and_delete, error_of
 from tests.functional.openid_provider import openid_provider
+from tests.support.aws_session import SESSION
 from tests.support.doubles.web_token_maker import TokenMaker
 from tests.support.iam_clients import session_clients
 from tests.support.store_process import StoreProcess
@@ -72,7 +72,7 @@ def test_a_providers_token_is_exchanged_for_a_role(
     trusted = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
     role = iam.create_role(RoleName="ci", AssumeRolePolicyDocument=trusted)["Role"]["Arn"]
     iam.attach_role_policy(RoleName="ci", PolicyArn=READ_ONLY)
-    sts = boto3.client(
+    sts = SESSION.client(
         "sts", endpoint_url=store.endpoint, region_name="us-east-1",
         config=Config(signature_version=UNSIGNED, retries={"total_max_attempts": 1}),
     )  # fmt: skip
@@ -115,7 +115,7 @@ def test_a_provider_whose_url_ends_in_a_slash(
     ]
     assert arn.endswith("/idp/")
     assert iam.get_open_id_connect_provider(OpenIDConnectProviderArn=arn)["Url"] == url
-    sts = boto3.client(
+    sts = SESSION.client(
         "sts", endpoint_url=store.endpoint, region_name="us-east-1",
         config=Config(signature_version=UNSIGNED, retries={"total_max_attempts": 1}),
     )  # fmt: skip

@@ -2,16 +2,17 @@
 
 import json
 import time
+from functools import cached_property
 from typing import Any
 
-import boto3
 from botocore.config import Config
 
+from tests.support.aws_session import SESSION
 from tests.support.store_process import StoreProcess
 
 
 def client_of(store: StoreProcess, service: Any, key: str, secret: str, token: str = "") -> Any:
-    return boto3.client(
+    return SESSION.client(
         service,
         endpoint_url=store.endpoint,
         region_name="us-east-1",
@@ -47,9 +48,19 @@ class User:
         self.arn: str = iam.create_user(UserName=name, Path=path)["User"]["Arn"]
         key = iam.create_access_key(UserName=name)["AccessKey"]
         self.key, self.secret = key["AccessKeyId"], key["SecretAccessKey"]
-        self.s3 = store.client(self.key, self.secret)
-        self.iam = client_of(store, "iam", self.key, self.secret)
-        self.sts = client_of(store, "sts", self.key, self.secret)
+        self._store = store
+
+    @cached_property
+    def s3(self) -> Any:
+        return self._store.client(self.key, self.secret)
+
+    @cached_property
+    def iam(self) -> Any:
+        return client_of(self._store, "iam", self.key, self.secret)
+
+    @cached_property
+    def sts(self) -> Any:
+        return client_of(self._store, "sts", self.key, self.secret)
 
 
 def policy(effect: str, action: str | list[str], resource: str | list[str] = "*") -> str:

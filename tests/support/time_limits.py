@@ -29,28 +29,24 @@ def pytest_unconfigure() -> None:
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> Iterator[None]:
-    """Limit each phase separately, because pytest cancels the running timer after a failure."""
-    yield from _limited(item)
-
-
-@pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
-    yield from _limited(item)
-
-
-@pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
-    yield from _limited(item)
-
-
-def _limited(item: pytest.Item) -> Iterator[None]:
-    if seconds := _timeout_seconds(item):
-        _limit(EXCESS * seconds)
+def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
+    _limit_test(item)
     try:
-        yield
+        return (yield)
     finally:
         faulthandler.cancel_dump_traceback_later()
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_exception_interact(node: pytest.Item | pytest.Collector) -> None:
+    """Limit the teardown of a failed test, because pytest has just canceled the timer."""
+    if isinstance(node, pytest.Item):
+        _limit_test(node)
+
+
+def _limit_test(item: pytest.Item) -> None:
+    if seconds := _timeout_seconds(item):
+        _limit(EXCESS * seconds)
 
 
 def _limit(seconds: float) -> None:

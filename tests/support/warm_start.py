@@ -171,8 +171,10 @@ def _load() -> None:
     import ops.processes.node.process
     import ops.processes.serve  # noqa: F401
     from gateway.metadata.sealing import CLUSTER_KEY_SIZE_BYTES, SealingKey
+    from ops.build import build_id
     from ops.cli.main import build_cli_parser
     from ops.processes.roles import load_role
+    from ops.text.language import languages
     from placement.codec import codec_for
 
     for role in ("storage", "worker", "keeper", "admin", "console"):
@@ -181,6 +183,8 @@ def _load() -> None:
         importlib.import_module(late)
     for with_admin in (False, True):
         build_cli_parser(with_admin=with_admin)
+    build_id()
+    languages()
     codec_for(4, 2)  # opens ISA-L
     SealingKey(bytes(CLUSTER_KEY_SIZE_BYTES))  # makes OpenSSL load its algorithms
 

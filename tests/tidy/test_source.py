@@ -62,6 +62,11 @@ def tree(path: Path) -> ast.Module:
 
 
 @cache
+def nodes_of(module: ast.Module) -> list[ast.AST]:
+    return list(ast.walk(module))
+
+
+@cache
 def project() -> dict[str, object]:
     return tomllib.loads((ROOT / "pyproject.toml").read_text())
 
@@ -70,7 +75,7 @@ def uses_of_clocks(module: ast.Module) -> Iterator[str]:
     """Yield direct uses of the clock or of randomness, such as `time.time()`, and imports that hide
     them.
     """
-    for node in ast.walk(module):
+    for node in nodes_of(module):
         match node:
             case ast.Attribute(value=ast.Name(id=owner), attr=name) if owner in CLOCKS:
                 allowed = CLOCKS[owner]
@@ -140,7 +145,7 @@ def module_name(path: Path) -> str:
 
 def imports_of(module: ast.Module, names: set[str]) -> Iterator[str]:
     """Yield the project modules that a module imports, including imports for type checking."""
-    for node in ast.walk(module):
+    for node in nodes_of(module):
         if isinstance(node, ast.Import):
             yield from names.intersection(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module in names:
@@ -262,7 +267,7 @@ def imported_distributions() -> dict[str, set[str]]:
     of_module = packages_distributions()
     found: dict[str, set[str]] = {}
     for path in FILES:
-        for node in ast.walk(tree(path)):
+        for node in nodes_of(tree(path)):
             names: list[str] = []
             if isinstance(node, ast.Import):
                 names = [alias.name for alias in node.names]
