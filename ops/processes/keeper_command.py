@@ -27,7 +27,7 @@ from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import FINISH_SECONDS
 from ops.keeper.repair.absent_drives import OfflineDriveMonitor
 from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
-from ops.keeper.repair.ranges.roster import ClusterRoster
+from ops.keeper.repair.ranges.roster import REPAIR, ClusterRoster
 from ops.keeper.repair.repair import ClusterRoles
 from ops.keeper.runner import Job, Keeper
 from ops.processes.admin_port import AdminApiPort
@@ -44,7 +44,6 @@ from placement.runtime.cpu_pressure import CpuPressure, CpuPressureMeter, no_cpu
 
 CHECK_SECONDS = 1.0
 PUBLISH_SECONDS = 2.0
-REPAIR = "repair"
 ON_EVERY_KEEPER = ("ranges", "quarantine")
 """The jobs that have no single leader, because the keepers share the ranges of partitions."""
 SHARED_LEADERS = {"moves": REPAIR, "census": REPAIR}

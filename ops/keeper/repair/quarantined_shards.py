@@ -65,7 +65,10 @@ class QuarantineRepair:
         is tried again.
         """
         term = self._term()
-        if term is None or (term.keepers > 1 and self._clock.monotonic() < self._poll_at):
+        if term is None or not term.ranges:
+            self._failed, self.unrepairable = set(), set()
+            return False
+        if term.keepers > 1 and self._clock.monotonic() < self._poll_at:
             return False
         listed = await self._list_entries(term)
         current = {entry for entries in listed for entry in entries}

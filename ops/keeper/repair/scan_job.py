@@ -33,7 +33,7 @@ from ops.keeper.repair.placement_view import (
     with_offline_locations,
 )
 from ops.keeper.repair.ranges.layout import RangeLayout
-from ops.keeper.repair.ranges.records import has_open_requests, post_requests
+from ops.keeper.repair.ranges.records import RangeRequest, has_open_requests, post_requests
 from ops.keeper.repair.ranges.roster import KeeperReport
 from ops.keeper.repair.scan_state import (
     SavedScan,
@@ -42,7 +42,14 @@ from ops.keeper.repair.scan_state import (
     restarted_drives,
     save_scan,
 )
-from ops.keeper.repair.shard_scan import BlobPage, LocatedBlob, locate_blobs, scan_blob_pages
+from ops.keeper.repair.shard_scan import (
+    PAGE_BLOBS,
+    BlobPage,
+    LocatedBlob,
+    blobs_per_lookup,
+    locate_blobs,
+    scan_blob_pages,
+)
 from ops.keeper.repair.tolerance_counts import RedundancyCounter, ToleranceCounts
 from placement.cluster_map import DriveState
 from placement.errors import PeerUnavailable
@@ -132,8 +139,9 @@ class _RunningScan:
     unreachable_since: float | None = None
     missing_by_slot: Counter[int] = field(default_factory=Counter)
     requested_slots: set[int] = field(default_factory=set)
-    requested_partitions: set[int] = field(default_factory=set)
-    """What this scan has asked the range leaders for. It asks for nothing twice."""
+    """The drives whose missing shards this scan has asked the range leaders for, once each."""
+    is_page_handed_over: bool = False
+    """Whether the range leaders have already tried to move the shards of the next page."""
 
 
 class ShardScan:
@@ -263,7 +271,7 @@ class ShardScan:
         saved = await load_scan(self._metastore) if self._may_resume else None
         self._is_saved |= saved is not None
         if saved is not None and self._resume(scan, saved, view):
-            await self._request(scan)
+            await self._request(scan, RangeRequest())
         else:
             partitions, slots = await damage_marks.read_marks(self._metastore, _awaited_slots(view))
             # A drive that returns or drains may hold surplus shards of any partition.
@@ -272,7 +280,12 @@ class ShardScan:
                 or self.progress.misplaced
                 or any(drive.state is DriveState.DRAINING for drive in view.placement.map.drives)
             )
-            await self._request(scan, everything=everything, partitions=partitions, slots=slots)
+            request = RangeRequest(
+                everything=everything,
+                partitions=() if everything else tuple(sorted(partitions)),
+                slots=tuple(sorted(slots)),
+            )
+            await self._request(scan, request)
         self._may_resume = False
         return scan
 
@@ -303,19 +316,10 @@ class ShardScan:
 
     # -- Working with the range leaders --
 
-    async def _request(
-        self,
-        scan: _RunningScan,
-        *,
-        everything: bool = False,
-        partitions: set[int] | frozenset[int] = frozenset(),
-        slots: set[int] | frozenset[int] = frozenset(),
-    ) -> None:
+    async def _request(self, scan: _RunningScan, request: RangeRequest) -> None:
         view = self._view()
         layout = RangeLayout(view.placement.map.partition_count)
-        await post_requests(
-            self._metastore, layout, everything=everything, partitions=partitions, slots=slots
-        )
+        await post_requests(self._metastore, layout, request)
         scan.view, scan.waiting_since = _drive_states(view), self._clock.monotonic()
         self._on_request()
 
@@ -331,28 +335,23 @@ class ShardScan:
         self, scan: _RunningScan, view: PlacementView, blobs: Sequence[LocatedBlob]
     ) -> bool:
         """Ask the range leaders for what they can do better, and return whether there was any."""
-        partitions, missing = set[int](), Counter[int]()
+        missing = scan.missing_by_slot.copy()
         for blob in blobs:
             order = drive_order(view, blob)
-            if needs_moves(view, blob):
-                partitions.add(view.placement.partition(BlobId(blob.ref.blob)))
             if blob.tolerance >= 0:
                 missing.update(
                     order[i].slot for i in rebuildable_shards(view, blob) if i < len(order)
                 )
-        missing += scan.missing_by_slot
-        slots, partitions = (
-            missing.keys() - scan.requested_slots,
-            partitions - scan.requested_partitions,
-        )
+        slots = missing.keys() - scan.requested_slots
+        misplaced = [blob.ref for blob in blobs if needs_moves(view, blob)]
         if any(missing[slot] >= OWN_REBUILDS_MAX for slot in slots):
-            await self._request(scan, everything=True, slots=slots)
+            await self._request(scan, RangeRequest(everything=True, slots=tuple(sorted(slots))))
             scan.requested_slots |= slots
-        elif partitions:
-            await self._request(scan, partitions=partitions)
-            scan.requested_partitions |= partitions
+        elif misplaced and not scan.is_page_handed_over:
+            await self._request(scan, RangeRequest(blobs=tuple(misplaced[:PAGE_BLOBS])))
+            scan.is_page_handed_over = True
         else:
-            scan.missing_by_slot = missing
+            scan.missing_by_slot, scan.is_page_handed_over = missing, False
         return scan.waiting_since is not None
 
     # -- Reading the records --
@@ -360,7 +359,7 @@ class ShardScan:
     async def _walk(self, scan: _RunningScan) -> None:
         """Examine the next records, and finish the scan after the last one."""
         if _drive_states(self._view()) != scan.view:
-            await self._request(scan)
+            await self._request(scan, RangeRequest())
             return
         began = self._clock.monotonic()
         if scan.findings is None:
@@ -389,7 +388,9 @@ class ShardScan:
         self, scan: _RunningScan, findings: ScanFindings, until: float
     ) -> bool:
         """Examine pages until the monotonic time `until`, and return True after the last one."""
-        pages = scan_blob_pages(self._metastore, self._objects, findings.position)
+        pages = scan_blob_pages(
+            self._metastore, self._objects, findings.position, blobs_per_lookup(len(self._nodes))
+        )
         async with aclosing(pages):
             async for page in pages:
                 if (

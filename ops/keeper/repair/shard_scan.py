@@ -38,6 +38,7 @@ BLOBS_PER_CALL = 128
 """The number of blobs per request to a node. It is small, so that client requests are not
 delayed.
 """
+BLOBS_PER_NODE = 64
 LOOKUPS_PER_CALL = 256
 """The number of lookups of one blob on one drive per request to a node."""
 
@@ -111,7 +112,7 @@ class BlobPage:
     not be decoded.
     """
 
-    next: ScanPosition
+    next: ScanPosition = ScanPosition()  # noqa: RUF009
     refs: list[BlobRef] = field(default_factory=list)
     unlisted: list[tuple[BlobRef, Exception]] = field(default_factory=list)
     damaged: list[KeyValue] = field(default_factory=list)
@@ -121,15 +122,23 @@ _RecordPages = AsyncIterator[tuple[Sequence[KeyValue], bytes]]
 """Pages of records, each with the key at which the scan continues."""
 
 
+def blobs_per_lookup(node_count: int) -> int:
+    """Return how many blobs to locate together, so that calls per blob do not grow with the nodes."""
+    return min(BLOBS_PER_NODE * node_count, 2 * PAGE_BLOBS)
+
+
 async def scan_blob_pages(
     metastore: Metastore,
     objects: Objects,
     start: ScanPosition = ScanPosition(),  # noqa: B008
+    blobs_min: int = 0,
 ) -> AsyncGenerator[BlobPage]:
     """Yield pages of the blobs of all parts, uploads, objects, versions and metadata snapshots.
 
     A blob may be yielded twice. The scan is not atomic, so records that a blob can move to are read
     after those it can move from: parts become objects, and objects are copied and renamed.
+
+    Pages of one step are joined until they hold `blobs_min` blobs or records.
     """
     steps: tuple[tuple[type[Record], Callable[[bytes], _RecordPages]], ...] = (
         (PartRecord, partial(_pages_with_prefix, metastore, keys.PARTS, PAGE_RECORDS)),
@@ -139,10 +148,15 @@ async def scan_blob_pages(
         (SnapshotPart, partial(_pages_with_prefix, metastore, keys.SNAPSHOT_PARTS, PAGE_RECORDS)),
     )
     for step, (kind, read) in list(enumerate(steps))[start.step :]:
+        page, records = BlobPage(), 0
         async for kvs, key in read(start.key if step == start.step else b""):
-            page = BlobPage(ScanPosition(step, key))
+            page.next, records = ScanPosition(step, key), records + max(len(kvs), 1)
             for kv in kvs:
                 await _add_blobs(page, kind, kv, objects)
+            if max(len(page.refs), records) >= blobs_min:
+                yield page
+                page, records = BlobPage(), 0
+        if records:
             yield page
 
 

@@ -11,7 +11,12 @@ from typing import Any, NamedTuple
 
 from gateway.objects.interface import Objects
 from ops.keeper.repair.placement_view import PlacementView
-from ops.keeper.repair.shard_scan import LocatedBlob, locate_blobs, scan_blob_pages
+from ops.keeper.repair.shard_scan import (
+    LocatedBlob,
+    blobs_per_lookup,
+    locate_blobs,
+    scan_blob_pages,
+)
 from placement.ids import DriveId
 from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
@@ -197,15 +202,18 @@ class ToleranceCounts:
         began = turn = self._clock.monotonic()
         counter = RedundancyCounter()
         damaged: set[bytes] = set()
+        replaced = self._newest
         # An unreadable part table counts as one lost blob.
-        async for page in scan_blob_pages(self._metastore, self._objects):
+        size = blobs_per_lookup(len(self._nodes))
+        async for page in scan_blob_pages(self._metastore, self._objects, blobs_min=size):
             damaged.update(kv.key for kv in page.damaged)
             for blob in await locate_blobs(page.refs, self._nodes, self._view().placement):
                 counter.add(blob)
             await self._clock.sleep((self._clock.monotonic() - turn) * PAUSE_FACTOR)
             turn = self._clock.monotonic()
         self.damaged = len(damaged)
-        if not self._view().awaited:
+        # A count that a shard scan has stored since is newer than the start of this one.
+        if not self._view().awaited and self._newest is replaced:
             self.take(counter, began)
 
     def status(self, live: frozenset[DriveId]) -> dict[str, Any] | None:

@@ -26,7 +26,7 @@ from placement.schemes import Scheme
 from storage_node.drive.drive import Drive
 from storage_node.formats.segment_record import HEADER_SIZE_BYTES, parse_shard_key, shard_key
 from storage_node.index.index import IndexEntry, decode_entry, encode_entry
-from storage_node.interface import ShardId
+from storage_node.interface import BLOB_IDS_END, ShardId
 from tests.sim.checks import all_entries, held_shards
 from tests.sim.client import Response, etag_of
 from tests.sim.drive_faults import DriveFaults
@@ -342,6 +342,12 @@ class ScenarioContext:
 
         await self.wait_until("a keeper leads", lambda: bool(leading()))
         return leading()[0]
+
+    async def shards_on(self, drive: DriveId) -> set[tuple[BlobId, int]]:
+        node = self.world.nodes[self.host_of(drive)].node
+        assert node is not None
+        listed = await node.shard_keys(b"", BLOB_IDS_END, 4096)
+        return {shard for keys in listed if keys.drive == drive for shard in keys.shards()}
 
     def repair_of(self, keeper: int) -> Any:
         jobs = self.world.keepers[keeper].jobs

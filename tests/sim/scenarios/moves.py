@@ -156,9 +156,12 @@ async def delete_from_a_former_leader_arrives_late(context: ScenarioContext) -> 
     context.world.keepers[1].process.pause(PAUSE_SECONDS)
     assert await context.faults.change_map(lambda current, new: return_to_service(current, [drive]))
     await context.sleep(PAUSE_SECONDS - 1.0)
+    held = await context.shards_on(drive)
     assert late.arrive is not None
     late.arrive()
-    await context.sleep(1.0)
+    await context.sleep(0.5)
+    if not held <= await context.shards_on(drive):
+        raise InvariantViolation("a node deleted shards for a former leader of their range")
 
 
 @scenario("deletes_ignore_the_roster", **TWO_KEEPERS)

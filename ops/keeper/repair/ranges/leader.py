@@ -15,7 +15,7 @@ from ops.keeper.repair.blob_repair import BlobRepairs
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.ranges import records
 from ops.keeper.repair.ranges.layout import RangeLayout
-from ops.keeper.repair.ranges.passes import UNSURVEYED, PartitionPass
+from ops.keeper.repair.ranges.passes import UNSURVEYED, PartitionPass, repair_known_blobs
 from ops.keeper.repair.ranges.plan import RepairPlan, partitions_per_pass
 from ops.keeper.repair.ranges.roster import KeeperReport, Roster, Seat
 from ops.keeper.repair.ranges.suspects import PartitionSignatures, SuspectRules
@@ -81,6 +81,8 @@ class RangeLeader:
         self._queue: list[tuple[int, int, PartitionPass]] = []
         self._arrivals = itertools.count()
         self._workers: list[asyncio.Task[None]] = []
+        self._blob_requests: dict[asyncio.Task[None], set[int]] = {}
+        """The workers that repair blobs named in requests, with the ranges of those requests."""
         self._woken = asyncio.Event()
         self._unreachable_since: float | None = None
         self._failed: dict[int, int] = {}
@@ -148,7 +150,12 @@ class RangeLeader:
             self._plan.accept(number, revision, request)
         self._requests = requests
         self._plan_passes(term, has_new_requests=bool(new))
-        while len(self._workers) < min(WORKERS, len(self._passes)):
+        if refs := [ref for _, request in new.values() for ref in request.blobs]:
+            task = asyncio.create_task(repair_known_blobs(term, self._repairs, self._view(), refs))
+            task.add_done_callback(lambda _: self.wake())
+            self._workers.append(task)
+            self._blob_requests[task] = set(new)
+        while len(self._workers) - len(self._blob_requests) < min(WORKERS, len(self._passes)):
             self._workers.append(asyncio.create_task(self._run_steps(term)))
         await self._report_progress()
 
@@ -161,11 +168,13 @@ class RangeLeader:
             await cancel_and_wait(worker)
         self._passes.clear()
         self._queue.clear()
+        self._blob_requests.clear()
 
     def _collect_workers(self) -> None:
         """Forget the workers that have ended, and raise the error of one that crashed."""
         for worker in [worker for worker in self._workers if worker.done()]:
             self._workers.remove(worker)
+            self._blob_requests.pop(worker, None)
             worker.result()
 
     async def _begin_term(self, seat: Seat) -> RangeTerm:
@@ -177,7 +186,7 @@ class RangeLeader:
         self._plan.forget(self._failed)
         self._plan.lead(term.ranges, await records.read_progress(self._metastore, term.ranges))
         self.term, self._signed, self._requests, self._failed = term, None, {}, {}
-        if seat.count > 1:
+        if seat.count > 1 or not seat.is_active:
             log.info(
                 "this keeper now repairs %d of the %d ranges of partitions",
                 len(term.ranges),
@@ -280,7 +289,7 @@ class RangeLeader:
 
     async def _report_progress(self) -> None:
         """Publish this keeper's report, close finished requests, and save the plan when due."""
-        waiting = self._plan.ranges_with_requested_work()
+        waiting = self._plan.ranges_with_requested_work().union(*self._blob_requests.values())
         done = {n: revision for n, (revision, _) in self._requests.items() if n not in waiting}
         # The report goes first, because the shard scan reads it once the requests are closed.
         if done or self._clock.monotonic() >= self._publish_at:

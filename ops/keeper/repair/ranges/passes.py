@@ -2,10 +2,11 @@
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from gateway.metadata.records import BlobRef
 from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.repair.blob_repair import REPAIR_ERRORS, BlobRepair, BlobRepairs
 from ops.keeper.repair.drive_listing import PAGE_KEYS, ShardLocations, list_blobs
@@ -13,7 +14,8 @@ from ops.keeper.repair.placement_view import PlacementView, count_misplaced
 from ops.keeper.repair.ranges.layout import id_fraction
 from ops.keeper.repair.ranges.suspects import SuspectRules
 from ops.keeper.repair.ranges.terms import RangeTerm
-from ops.keeper.repair.shard_scan import LocatedBlob
+from ops.keeper.repair.shard_scan import LocatedBlob, locate_blobs
+from placement.errors import PeerUnavailable
 from placement.ids import BlobId
 from placement.runtime.clock import Clock
 from storage_node.interface import MOVE_PRIORITY, NodeInterface
@@ -166,3 +168,23 @@ class PartitionPass:
             log.debug("blob %s was not examined: %s", suspect.blob.hex(), error)
         self._suspects_in_page -= 1
         self.examined += 1
+
+
+async def repair_known_blobs(
+    term: RangeTerm, repairs: BlobRepairs, view: PlacementView, refs: Sequence[BlobRef]
+) -> None:
+    """Repair blobs that the shard scan found out of place. The scan checks the result."""
+    try:
+        nodes = await term.fence()
+        found = await locate_blobs(refs, nodes)
+    except PeerUnavailable as error:
+        log.info("%d misplaced blobs were not located: %s", len(refs), error)
+        return
+
+    async def repair(blob: LocatedBlob) -> None:
+        async with repairs.exclusive(BlobId(blob.ref.blob)):
+            await BlobRepair(repairs, nodes, view, blob).repair(term.delete_surplus)
+
+    async with asyncio.TaskGroup() as group:
+        for blob in found:
+            await repairs.start(group, MOVE_PRIORITY, partial(repair, blob))

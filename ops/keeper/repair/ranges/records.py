@@ -4,13 +4,18 @@ Neither is needed for safety. If one is lost or damaged, the range is listed aga
 """
 
 import logging
-from collections.abc import Collection, Iterable, Mapping
+from collections import defaultdict
+from collections.abc import Mapping
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from gateway.metadata import keys
-from gateway.metadata.records import Record, RecordError, decode, encode
+from gateway.metadata.records import BlobRef, Record, RecordError, decode, encode
 from ops.keeper.repair.ranges.layout import RangeLayout
 from placement.cluster_map import PARTITIONS_MAX
+from placement.hashing import partition_of
+from placement.ids import BlobId
 from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
@@ -34,12 +39,14 @@ class RangeRequest(Record, frozen=True, kw_only=True):
     """Asks the leader of a range to finish its work, after which it deletes the request.
 
     The leader also lists `partitions` again, or all of them with `everything`. `slots` are drives
-    that lack some of their shards.
+    that lack some of their shards. `blobs` are repaired without a listing, which also works with
+    nodes of earlier releases.
     """
 
     everything: bool = False
     partitions: tuple[int, ...] = ()
     slots: tuple[int, ...] = ()
+    blobs: tuple[BlobRef, ...] = ()
 
 
 class RangeProgress(Record, frozen=True, kw_only=True):
@@ -54,27 +61,25 @@ class RangeProgress(Record, frozen=True, kw_only=True):
     pass_size: int = PARTITIONS_MAX
 
 
-async def post_requests(
-    metastore: Metastore,
-    layout: RangeLayout,
-    *,
-    everything: bool = False,
-    partitions: Iterable[int] = (),
-    slots: Collection[int] = (),
-) -> None:
-    """Post a request for every range. Only a request for `everything` replaces open requests."""
-    by_range: dict[int, list[int]] = {number: [] for number in range(layout.range_count)}
-    for partition in () if everything else sorted(partitions):
-        by_range.get(partition // layout.range_size, []).append(partition)
-    doubted = tuple(sorted(slots))
+async def post_requests(metastore: Metastore, layout: RangeLayout, request: RangeRequest) -> None:
+    """Post each range's part of a request. Only one for `everything` replaces open requests."""
+    partitions: dict[int, list[int]] = defaultdict(list)
+    blobs: dict[int, list[BlobRef]] = defaultdict(list)
+    for partition in request.partitions:
+        partitions[partition // layout.range_size].append(partition)
+    for ref in request.blobs:
+        blobs[partition_of(BlobId(ref.blob), layout.range_count)].append(ref)
     puts = tuple(
         Put(
             _REQUESTS + bytes([number]),
-            encode(RangeRequest(everything=everything, partitions=tuple(some), slots=doubted)),
+            encode(
+                replace(request, partitions=tuple(partitions[number]), blobs=tuple(blobs[number]))
+            ),
         )
-        for number, some in by_range.items()
+        for number in range(layout.range_count)
     )
-    await metastore.txn(Txn(() if everything else (prefix_empty_condition(_REQUESTS),), puts))
+    compares = () if request.everything else (prefix_empty_condition(_REQUESTS),)
+    await metastore.txn(Txn(compares, puts))
 
 
 async def has_open_requests(metastore: Metastore) -> bool:

@@ -4,20 +4,25 @@ Every keeper of a cluster holds one key in the roster under its lease. The keepe
 in the order of their keys. A keeper that sees the roster change writes its key again, and the
 revision of that write is its new term. Two keepers can briefly believe that they lead the same
 range. That is safe, because `terms` lets only the later term delete shards.
+
+A keeper of an earlier release is not in the roster. While one leads the job `repair`, it does all
+the repair work alone, as it expects to, and the roster leads no ranges.
 """
 
 import logging
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import msgspec
 
 from placement.errors import MetastoreUnavailable
-from placement.membership.leadership import Leadership
+from placement.membership.leadership import Leadership, leader_key
 from placement.membership.records import LEADERS
 from placement.metastore.interface import Metastore, Range, prefix_end
 
 ROSTER = LEADERS + b"ranges/"
+REPAIR = "repair"
+"""The name of the job whose leader runs the shard scan."""
 ONLY_TERM = 1
 """The term of a keeper that has no rivals, as under `serve`."""
 
@@ -50,6 +55,14 @@ class Seat:
     term: int
     index: int = 0
     count: int = 1
+    is_active: bool = True
+    """False while a keeper of an earlier release leads repair."""
+
+
+class _Members(NamedTuple):
+    keys: list[tuple[bytes, int]]
+    """The roster's keys with their creation revisions."""
+    is_active: bool
 
 
 class Roster(Protocol):
@@ -111,8 +124,8 @@ class ClusterRoster:
         self._key = ROSTER + name.encode()
         self._report = KeeperReport()
         self._seat: Seat | None = None
-        self._members: list[tuple[bytes, int]] = []
-        """The keys of the roster when the seat was taken, with their creation revisions."""
+        self._members: _Members | None = None
+        """The roster when the seat was taken."""
         self.others: dict[bytes, KeeperReport] = {}
 
     async def refresh(self) -> Seat:
@@ -122,10 +135,13 @@ class ClusterRoster:
         self._seat = None
         term = await self._write(self._report)
         members = await self._read_members()
-        names = [key for key, _ in members]
+        names = [key for key, _ in members.keys]
         if self._key not in names:
             raise MetastoreUnavailable("this keeper's lease expired while it joined the roster")
-        self._members, self._seat = members, Seat(term, names.index(self._key), len(names))
+        self._members, self._seat = (
+            members,
+            Seat(term, names.index(self._key), len(names), members.is_active),
+        )
         return self._seat
 
     async def read_reports(self) -> None:
@@ -146,10 +162,16 @@ class ClusterRoster:
     async def _write(self, report: KeeperReport) -> int:
         return await self._leadership.put_leased(self._key, msgspec.json.encode(report))
 
-    async def _read_members(self) -> list[tuple[bytes, int]]:
-        found = await self._metastore.range(Range(ROSTER, prefix_end(ROSTER)))
+    async def _read_members(self) -> _Members:
+        found, leader = await self._metastore.read(
+            [Range(ROSTER, prefix_end(ROSTER)), Range(leader_key(REPAIR))]
+        )
         self.others = {kv.key: _decode_report(kv.value) for kv in found.kvs if kv.key != self._key}
-        return [(kv.key, kv.create_revision) for kv in found.kvs]
+        leases = {kv.lease for kv in found.kvs}
+        return _Members(
+            [(kv.key, kv.create_revision) for kv in found.kvs],
+            is_active=all(kv.lease in leases for kv in leader.kvs),
+        )
 
 
 def _decode_report(value: bytes) -> KeeperReport:

@@ -56,7 +56,7 @@ class RangeTerm:
         self.seat = seat
         self.keepers = seat.count
         self.layout = layout
-        self.ranges = layout.share_of(seat.index, seat.count)
+        self.ranges = layout.share_of(seat.index, seat.count) if seat.is_active else range(0)
         self.first_bytes = layout.first_bytes_of(self.ranges)
         self._roster = roster
         self._metastore = metastore

@@ -10,10 +10,11 @@ from gateway.metadata.records import BlobRef
 from ops.keeper.repair import scan_job
 from ops.keeper.repair import shard_scan as inventory
 from ops.keeper.repair.repair import ClusterRoles
+from ops.keeper.repair.scan_state import load_scan
 from placement.buffer import Buffer
-from placement.errors import PeerUnavailable
+from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.ids import BlobId
-from placement.metastore.interface import DeleteRange, Txn
+from placement.metastore.interface import DeleteRange, Txn, exists
 from storage_node.interface import PutShardRequest, ShardHolder, ShardId, ShardOutcome
 from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.repair_cluster import DRIVES, Cluster, SteppedRepair, run
@@ -24,6 +25,7 @@ def test_scan_resumes_where_a_node_failed_to_respond(monkeypatch: pytest.MonkeyP
     minutes.
     """
     monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
+    monkeypatch.setattr(inventory, "BLOBS_PER_NODE", 1)
 
     async def scenario(cluster: Cluster) -> None:
         cluster.wipe(DRIVES[1])
@@ -116,6 +118,7 @@ def test_new_leader_resumes_the_scan_unless_the_nodes_restarted(
     monkeypatch: pytest.MonkeyPatch, has_node_restarted: bool
 ) -> None:
     monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
+    monkeypatch.setattr(inventory, "BLOBS_PER_NODE", 1)
     monkeypatch.setattr(scan_job, "STEP_SECONDS", 0.0)
     monkeypatch.setattr(scan_job, "SAVE_SECONDS", 0.0)
 
@@ -141,6 +144,19 @@ def test_new_leader_resumes_the_scan_unless_the_nodes_restarted(
         assert third.progress.walked == 40
 
     run(scenario)
+
+
+def test_former_leader_does_not_save_its_scan(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A later leader would resume it, and trust findings from before another leader's term."""
+    monkeypatch.setattr(scan_job, "SAVE_SECONDS", 0.0)
+
+    async def scenario(cluster: Cluster) -> None:
+        lost = ClusterRoles(scan_leadership=lambda: (exists(b"m/lead/repair"),))
+        with pytest.raises(MetastoreUnavailable, match="another keeper"):
+            await cluster.new_keeper(roles=lost).work()
+        assert await load_scan(cluster.metastore) is None
+
+    run(scenario, objects=1)
 
 
 def test_shard_locations_are_queried_from_all_nodes_concurrently() -> None:

@@ -172,7 +172,9 @@ def test_a_restarted_keeper_skips_the_partitions_that_were_done(large_store, mon
     async def scenario(cluster):
         await cluster.repair.work()
         lose(cluster, MANY[0])
-        await records.post_requests(cluster.metastore, RangeLayout(64), everything=True)
+        await records.post_requests(
+            cluster.metastore, RangeLayout(64), records.RangeRequest(everything=True)
+        )
         ranges = cluster.repair.ranges
         await ranges.update()
         await run_until(lambda: ranges.partitions_left <= 10)
@@ -206,16 +208,55 @@ def test_bytes_left_are_estimated_during_a_rebuild(monkeypatch):
     run(scenario, objects=200, drives=MANY[:12])
 
 
-def test_the_scan_rebuilds_shards_while_a_node_is_too_old_to_list_them():
+def test_shards_are_rebuilt_and_moved_while_a_node_is_too_old_to_list_them():
+    """An operator waits for that before upgrading the next machine."""
+
     async def scenario(cluster):
         async def too_old(*_):
             raise NodeTooOld("unknown verb")
 
         cluster.node.shard_keys = too_old
+        before = {drive: set(held.shards) for drive, held in cluster.node.drives.items()}
         cluster.wipe(DRIVES[0])
+        await cluster.repair.work()  # small objects get a copy on a spare drive
         cluster.live = frozenset(DRIVES)
         await cluster.repair.work()
-        assert set((await tolerances(cluster)).values()) == {2}
+        assert cluster.repair.totals().moved
+        assert {drive: set(held.shards) for drive, held in cluster.node.drives.items()} == before
+        assert not cluster.repair.progress.misplaced
+
+    run(scenario)
+
+
+def test_a_leader_of_an_earlier_release_is_not_fenced_off():
+    """It sends no requests to the roster, so nobody else would move the shards that it finds."""
+
+    async def scenario(cluster):
+        earlier = Leadership(cluster.metastore, "earlier", cluster.clock)
+        assert await earlier.leads("repair")
+        keeper, leadership = join(cluster, "a")
+        exists = add_surplus_copy(cluster)
+        await keeper.finish_passes()
+        await keeper.quarantine.work()
+        assert (exists(), set(cluster.node.terms)) == (True, {0})
+        await earlier.close()
+        assert await leadership.leads("repair")
+        await keeper.finish_passes()
+        assert not exists()
+
+    run(scenario)
+
+
+def test_two_tasks_of_a_keeper_never_repair_one_blob_at_once():
+    async def scenario(cluster):
+        exists = add_surplus_copy(cluster)
+        ref = next(ref for ref in cluster.refs if ref.k == 1 and ref.size_bytes)
+        async with cluster.repair._repairs.exclusive(ref.blob):
+            repairing = asyncio.create_task(cluster.repair.finish_passes())
+            await asyncio.wait([repairing], timeout=0.05)
+            assert exists()
+        await repairing
+        assert not exists()
 
     run(scenario)
 
