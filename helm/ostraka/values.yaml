@@ -389,7 +389,8 @@ node:
   extraArgs: []
 
 # In mode `cluster`, the keepers, which run background jobs such as repair, rebalancing and garbage
-# collection. One keeper leads each job, and the others are on standby.
+# collection. All keepers share repair and rebalancing, so more keepers rebuild a drive faster. The
+# other jobs have one leader each.
 keeper:
   # Number of keeper pods.
   replicas: 2

@@ -170,8 +170,8 @@ def keeper(
     audit_log: AuditLog = "",
     audit_authorization_file: AuditAuthorizationFile = None,
 ) -> None:
-    """Run a cluster's background jobs, in the foreground. Run two keepers for redundancy: each job
-    has one leader.
+    """Run a cluster's background jobs, in the foreground. Run at least two keepers. They share
+    repair, and each other job has one leader.
 
     A keeper serves the admin API and writes objects (S3 Inventory reports), so give it the same
     options for TLS, the audit log and encryption as the gateways.
