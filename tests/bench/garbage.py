@@ -23,7 +23,7 @@ from typing import Any
 from gateway.metadata.records import BlobRef
 from ops.keeper.batches import chunks
 from ops.keeper.gc import garbage
-from ops.keeper.repair.shard_scan import PAGE_RECORDS, locate_blobs
+from ops.keeper.repair.shard_scan import PAGE_RECORDS, blobs_per_lookup, locate_blobs
 from ops.keeper.runner import Job, Keeper
 from placement.hashing import Placement
 from placement.ids import BlobId, DriveId
@@ -123,7 +123,7 @@ async def count_work(node_count: int, drives: int) -> dict[str, Counter[str]]:
         refs = random_blobs(BLOBS)
         await store(nodes, placement, refs)
         counts.clear()
-        for page in chunks(refs, PAGE_RECORDS):
+        for page in chunks(refs, max(PAGE_RECORDS, blobs_per_lookup(len(nodes)))):
             assert not any(blob.missing for blob in await locate_blobs(page, clients, placement))
         scan = counts.copy()
         counts.clear()
