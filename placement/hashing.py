@@ -52,7 +52,7 @@ CACHED_SPARES_MIN = 4
 BULK_DRIVES = 64
 """With at least this many drives, prefixes are computed with numpy, a block at a time."""
 BULK_DRAWS = 1 << 17
-"""A pass over all partitions uses numpy if it needs this many hashes, which repays loading it."""
+"""Ranking all partitions uses numpy if it needs this many hashes, which repays loading it."""
 BLOCK_DRAWS = 1 << 15
 """The approximate number of hashes per block of partitions: about a millisecond of work."""
 
@@ -379,7 +379,7 @@ class DriveRanking:
 
     @cached_property
     def bulk(self) -> "BulkRanking":
-        """The same ranking for many partitions at once. The first use loads numpy."""
+        """An object that ranks these drives for many partitions at once. Using it loads numpy."""
         from placement.partition_tables import BulkRanking
 
         return BulkRanking(HASH_DOMAIN, self.drives, self.zones, self.hosts, is_flat=self._is_flat)

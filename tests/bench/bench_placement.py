@@ -195,11 +195,11 @@ async def polls(drives: int, partitions: int, hosts: int, zones: int) -> list[Ro
     """Serve the nodes in this thread, and measure a worker that polls them from another thread."""
     cluster = cluster_of(drives, partitions, hosts, zones)
     servers: dict[str, RpcServer] = {}
-    answered = 0
+    replies = 0
 
     def serve_reports(own: Sequence[MapDrive]) -> tuple[DriveReport, ...]:
-        nonlocal answered
-        answered += 1
+        nonlocal replies
+        replies += 1
         return reports_of(own)
 
     async def poll(directory: str, *, every_node: bool) -> float:
@@ -208,8 +208,8 @@ async def polls(drives: int, partitions: int, hosts: int, zones: int) -> list[Ro
             for name in servers
         }
         topology = await topology_of([cluster], clients)
-        nonlocal answered
-        answered, before = 0, time.thread_time()
+        nonlocal replies
+        replies, before = 0, time.thread_time()
         for _ in range(POLL_ROUNDS):
             await (topology.poll() if every_node else topology.poll_due_nodes())
         seconds = time.thread_time() - before
@@ -232,7 +232,7 @@ async def polls(drives: int, partitions: int, hosts: int, zones: int) -> list[Ro
                 {
                     "case": f"polling {'every node' if every_node else 'due nodes'}, {drives} drives, {hosts} nodes",
                     "worker_cpu_ms_per_second": round(seconds * 1e3 / POLL_ROUNDS, 2),
-                    "node_polls_per_second": round(answered * scale),
+                    "node_polls_per_second": round(replies * scale),
                     "node_cpu_ms_per_second": round((time.thread_time() - before) * 1e3 * scale, 1),
                 }
             )
