@@ -105,12 +105,13 @@ class SnapshotPart(Record, frozen=True, kw_only=True):
 class SnapshotState(Record, frozen=True, kw_only=True):
     """The progress of the newest snapshot.
 
-    Pages have been written up to the key `cursor`. `paged` means that all are written, and the last
-    was read at `paged_revision`. Changes are written up to revision `logged`, as of `logged_ms`,
-    and change parts reach revision `told`. `before` and `changes_before` are the values for the
-    next part. `alone` means that changes before this snapshot's start were lost. `complete_ms` is
-    when the drives last held a full copy before this snapshot began. `kept` lists the numbers of
-    the newest complete snapshots, including this one, oldest first.
+    The keys have been copied, page by page, up to `cursor`. `paged` means that all keys are copied,
+    and that the last page was read at `paged_revision`. Changes are written up to revision
+    `logged`, as of `logged_ms`, and change parts reach revision `told`. `before` and
+    `changes_before` are the values for the next part. `alone` means that changes before this
+    snapshot's start were lost. `complete_ms` is when the drives last held a full copy before this
+    snapshot began. `kept` lists the numbers of the newest complete snapshots, including this one,
+    oldest first.
     """
 
     chain: bytes

@@ -10,7 +10,6 @@ from gateway.domain.storage.new_key_prediction import (
     NewKeyPrediction,
 )
 from gateway.metadata import keys
-from gateway.metadata.access_check import check_bucket_access, check_object_access
 from gateway.metadata.buckets.buckets import Buckets, OwnedBuckets
 from gateway.metadata.entries import (
     BucketEntry,
@@ -21,11 +20,12 @@ from gateway.metadata.identities.accounts import Accounts, Identity
 from gateway.metadata.identities.credentials import CredentialFactory
 from gateway.metadata.identities.identities import Identities
 from gateway.metadata.objects.commits import Commits
-from gateway.metadata.objects.long_reads import LongReads
 from gateway.metadata.objects.object_changes import ObjectChanges
+from gateway.metadata.objects.read_leases import LongReads
 from gateway.metadata.objects.renames import Renames
 from gateway.metadata.objects.version_deletes import VersionDeletes
 from gateway.metadata.objects.version_store import VersionStore
+from gateway.metadata.record_authorization import check_bucket_access, check_object_access
 from gateway.metadata.records import BucketRecord
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.settings.destinations import Destinations

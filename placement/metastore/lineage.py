@@ -55,13 +55,13 @@ _decoder = msgspec.msgpack.Decoder(Lineage)
 
 
 def encode_lineage(runs: Lineage, cluster_id: bytes) -> bytes:
-    """Encode the runs with a checksum that also covers the store's id."""
+    """Encode a store's list of starts, with a checksum that also covers the store's id."""
     data = _VERSION + msgspec.msgpack.encode(runs)
     return data + xxhash.xxh3_64_digest(cluster_id + data)
 
 
 def decode_lineage(stored: bytes, cluster_id: bytes) -> Lineage:
-    """Parse stored runs. Return none if they are corrupt, from another store or too new."""
+    """Parse a stored list of starts. Return () if it is corrupt, from another store or too new."""
     data, checksum = stored[:-_CHECKSUM_SIZE_BYTES], stored[-_CHECKSUM_SIZE_BYTES:]
     if data[:1] != _VERSION or xxhash.xxh3_64_digest(cluster_id + data) != checksum:
         return ()

@@ -7,7 +7,6 @@ import msgspec
 
 from gateway.domain.versions import ENABLED
 from gateway.metadata import keys
-from gateway.metadata.access_check import check_bucket_access
 from gateway.metadata.buckets.cors import unpack_cors
 from gateway.metadata.buckets.lifecycle import unpack_lifecycle
 from gateway.metadata.buckets.notifications import unpack_notifications
@@ -24,6 +23,7 @@ from gateway.metadata.errors import (
 )
 from gateway.metadata.identities.policies import load_bucket_policy
 from gateway.metadata.limit_records import UsageRecord
+from gateway.metadata.record_authorization import check_bucket_access
 from gateway.metadata.records import (
     BucketRecord,
     GarbageRecord,

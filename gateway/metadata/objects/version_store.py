@@ -9,13 +9,13 @@ from gateway.domain.notifications import EventCause
 from gateway.domain.version_listing import VersionItem, VersionPage, VersionPosition
 from gateway.domain.versions import UNVERSIONED, VersionStamp
 from gateway.metadata import keys
-from gateway.metadata.access_check import check_object_access
 from gateway.metadata.buckets.buckets import Buckets
 from gateway.metadata.buckets.replication import queue_updated_version
 from gateway.metadata.entries import BucketEntry, CommittedDelete, ObjectEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
 from gateway.metadata.objects.event_queue import queue_event
 from gateway.metadata.objects.version_commits import VersionCommits
+from gateway.metadata.record_authorization import check_object_access
 from gateway.metadata.records import ListedVersion, ObjectRecord, encode
 from gateway.metadata.transactions.retry import Transactions
 from gateway.metadata.unreadable import decode_versions_for_listing

@@ -98,8 +98,9 @@ class Transactions:
         """Run a transaction, resending it if its response is lost.
 
         Raises OutcomeUnknown if no attempt got a response, and MetastoreUnavailable if none was
-        sent. Raises ShardsNotStored if the carrier fails, and GarbageBacklogged if the transaction
-        queues garbage while the backlog is full; in both cases nothing was applied.
+        sent. Raises ShardsNotStored if shards that were sent with the transaction could not be
+        stored, and GarbageBacklogged if the transaction queues garbage while the backlog is full;
+        in both cases nothing was applied.
         """
         queued = count_garbage_entries(txn.success)
         if queued:

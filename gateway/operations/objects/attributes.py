@@ -8,8 +8,8 @@ import msgspec
 from gateway.authorization import get_authorizer
 from gateway.context import Context
 from gateway.domain.versions import format_version_id
-from gateway.metadata.access_check import check_object_access
 from gateway.metadata.entries import etag_text
+from gateway.metadata.record_authorization import check_object_access
 from gateway.metadata.records import ObjectRecord, PartRef
 from gateway.objects.manifest import visible_parts
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal

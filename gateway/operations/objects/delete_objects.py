@@ -11,11 +11,11 @@ from gateway.context import Context
 from gateway.domain.conditions import DeleteConditions
 from gateway.domain.notifications import EventCause
 from gateway.domain.versions import VersionIdKind, classify_version_id, format_version_id
-from gateway.metadata.access_check import check_object_access
 from gateway.metadata.entries import BucketEntry, CommittedDelete, ObjectEntry
 from gateway.metadata.errors import MetadataError
 from gateway.metadata.objects.commits import DeleteRequest
 from gateway.metadata.objects.version_deletes import VersionDelete
+from gateway.metadata.record_authorization import check_object_access
 from gateway.operation import (
     AnyOperation,
     Operation,

@@ -16,7 +16,6 @@ from gateway.domain.storage_classes import StorageChoice
 from gateway.domain.tags import Tags
 from gateway.domain.versions import ENABLED
 from gateway.kms.interface import KeyServiceError
-from gateway.metadata.access_check import check_object_access
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import (
     MetadataError,
@@ -24,6 +23,7 @@ from gateway.metadata.errors import (
     NoSuchKey,
     PreconditionFailed,
 )
+from gateway.metadata.record_authorization import check_object_access
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.commit import commit_blob

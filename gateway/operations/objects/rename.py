@@ -22,10 +22,10 @@ from gateway.domain.conditions import (
     evaluate_read,
 )
 from gateway.domain.notifications import EventCause
-from gateway.metadata.access_check import check_object_access
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import NoSuchKey, PreconditionFailed
 from gateway.metadata.objects.renames import RenameRequest
+from gateway.metadata.record_authorization import check_object_access
 from gateway.metadata.records import ObjectRecord
 from gateway.operation import (
     AnyOperation,

@@ -5,7 +5,7 @@ shards. Ages are measured on this process's monotonic clock, from when it first 
 claimed entry makes a late commit fail, and records which commit ended the group. It is therefore
 kept until all write windows that were open at its creation have closed
 (`gateway.metadata.transactions.write_windows`). Groups that a client is still reading are kept
-(`gateway.metadata.objects.long_reads`).
+(`gateway.metadata.objects.read_leases`).
 """
 
 import asyncio

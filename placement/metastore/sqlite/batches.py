@@ -20,7 +20,7 @@ BatchWork = Callable[[int], tuple[object, list[KeyChangeStates]]]
 
 
 class QueuedTxn(NamedTuple):
-    """A queued write and the promise for its result. No client waits for an `is_background` one."""
+    """A queued write and the future for its result. No client waits for an `is_background` one."""
 
     work: Txn | BatchWork
     promise: Any

@@ -219,7 +219,7 @@ class LogState:
         self._is_startup_term = True
 
     def begin_term(self, place: TermId) -> None:
-        """Start the term `place`, or the next term if `place` is not later than the current one."""
+        """Start a new section (term) of the log: `place`, or the next if `place` is not newer."""
         self._follows, self._is_startup_term = self._last, False
         self.set_term(max(place, self.place._replace(term=self.place.term + 1)))
 

@@ -24,7 +24,7 @@ import storage_node.drive.committer
 import storage_node.drive.reader
 from gateway.metadata import keys
 from gateway.metadata.objects.commits import Commits
-from gateway.metadata.objects.long_reads import LongReads
+from gateway.metadata.objects.read_leases import LongReads
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from ops.keeper.blob_usage import BlobUsage

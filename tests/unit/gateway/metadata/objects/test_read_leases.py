@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 import msgspec
 
 from gateway.metadata import keys
-from gateway.metadata.objects.long_reads import READ_SECONDS_MAX, REGISTER_AFTER_SECONDS, LongReads
+from gateway.metadata.objects.read_leases import READ_SECONDS_MAX, REGISTER_AFTER_SECONDS, LongReads
 from gateway.metadata.transactions.blob_groups import garbage_write
 from gateway.objects.reader import BlobStream
 from gateway.s3.message import ResponseStream
