@@ -24,7 +24,7 @@ READ, WRITE, READ_ACP, WRITE_ACP = "READ", "WRITE", "READ_ACP", "WRITE_ACP"
 FULL_CONTROL: Final = "FULL_CONTROL"
 PERMISSIONS: Final = frozenset({READ, WRITE, READ_ACP, WRITE_ACP, FULL_CONTROL})
 GRANTS_MAX = 100
-"""Source: S3 User Guide, "How is an access policy specified": up to 100 grants."""
+"""The most grants in one ACL (S3 User Guide, "How is an access policy specified")."""
 
 BUCKET_OWNER_FULL_CONTROL: Final = "bucket-owner-full-control"
 _GROUP_GRANTS: Final[dict[str, Grants]] = {

@@ -275,7 +275,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
     def idle_since(self) -> float | None:
         """Return when the connection became idle, or None if it is busy or was just opened.
 
-        Return infinity if it became idle after the last `sweep`.
+        Return infinity if it became idle after the last periodic check for timeouts (`sweep`).
         """
         if self._phase is not ConnectionPhase.HEAD or self._pending or self._writer.unsent_bytes():
             return None

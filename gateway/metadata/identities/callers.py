@@ -90,7 +90,7 @@ async def load_session_principal(
 def _with_session(
     principal: Principal, session: PrincipalSession, *, user_id: str = ""
 ) -> Principal:
-    """Return the principal acting through a session. Sessions never have root's privileges."""
+    """Return the principal of temporary credentials. Sessions never have root's privileges."""
     return msgspec.structs.replace(
         principal,
         session=session,

@@ -272,7 +272,7 @@ async def claim_blob_for_deletion(
     record: bytes = b"",
     table_names: PartTableCheck | None = None,
 ) -> bool:
-    """Ensure that an unused blob of an upload is never used, so that its shards may be deleted.
+    """Reserve an upload's unused blob for deletion, so that no later commit can refer to it.
 
     Return False if the blob is in use or a concurrent change interfered. This writes the garbage
     entry `g/<blob>`, which an uncommitted UploadPart requires to be absent. The conditions of the

@@ -203,8 +203,7 @@ class LogState:
             self.has_log = True
 
     def begin_startup_term(self, number: int, revision: int) -> None:
-        """Start a separate term for the changes that a new process makes before its drives are
-        open.
+        """Start a separate section (term) of the log for changes made before the drives are open.
 
         The previous term may have left an unfinished batch on the drives that starts at the same
         revision.
@@ -274,7 +273,7 @@ class LogState:
         self.leases = []
 
     def confirm_term(self) -> None:
-        """Note that both the file and the drives have recorded the current term."""
+        """Note that the file and the drives both know the log's current term (its newest section)."""
         self._last = self.place.term
         self._is_term_unwritten = False
 
