@@ -99,14 +99,14 @@ async def _find_on_likely_drives(
         await asyncio.sleep(0)  # computing placement must not block the keeper's other jobs
     found: FoundShards = {blob: set() for blob in widths}
 
-    async def look_up(name: str, some: Sequence[tuple[DriveId, BlobId]]) -> None:
+    async def query_node(name: str, some: Sequence[tuple[DriveId, BlobId]]) -> None:
         wanted: dict[DriveId, list[BlobId]] = {}
         for drive, blob in some:
             wanted.setdefault(drive, []).append(blob)
         for blob, holders in (await nodes[name].holders_on(wanted)).items():
             found[blob].update((name, drive, index) for drive, index in holders)
 
-    await _call_nodes(lookups, look_up, LOOKUPS_PER_CALL, drives_per_call=1)
+    await _call_nodes(lookups, query_node, LOOKUPS_PER_CALL, drives_per_call=1)
     return {
         blob: holders
         for blob, holders in found.items()
