@@ -8,6 +8,7 @@ give one run each. With --tb, the time for a full disk is extrapolated from the 
 
 import argparse
 import asyncio
+import gc
 import itertools
 import logging
 import multiprocessing
@@ -83,6 +84,7 @@ def main() -> int:
     errors.addFilter(lambda record: bool(record.exc_info))  # the failure of a drive is expected
     logging.basicConfig(level=logging.ERROR, handlers=[errors])
     tune_allocator()
+    gc.set_threshold(200_000, 100, 100)  # the heap is large and holds little garbage
 
     rows: list[Row] = []
     with multiprocessing.get_context("fork").Pool(1, maxtasksperchild=1) as pool:

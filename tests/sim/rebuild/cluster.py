@@ -14,6 +14,10 @@ from gateway.domain.storage.ranges import StripeGeometry
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, BucketRecord, ObjectRecord, encode
 from ops.keeper.jobs import BackgroundJobs
+from ops.keeper.repair.placement_view import PlacementView
+from ops.keeper.repair.ranges.layout import RangeLayout
+from ops.keeper.repair.ranges.records import RangeProgress, save_progress
+from ops.keeper.repair.ranges.suspects import PartitionSignatures
 from ops.processes.node.drives import UNASSIGNED_SLOT
 from ops.store.map_store import MapStore
 from placement.codec import checksum_bytes
@@ -53,11 +57,13 @@ from tests.sim.rebuild.hardware import (
 SCHEME = Scheme(4, 2)
 BUCKET_ID = BucketId(b"bucket00")
 CPU_SECONDS_PER_MESSAGE = 0.0001
-SETTLE_SECONDS = 20.0
+SETTLE_SECONDS = 4.0
 """The time that the keepers get to share out their work before the drive fails."""
 STALL_SECONDS = 60.0
-OMITTED_JOBS = ("scrub", "sweep", "snapshot")
-"""These jobs pace themselves by the clock or by the amount of data, so they cannot be scaled."""
+OMITTED_JOBS = ("repair", "census", "scrub", "sweep", "snapshot")
+"""These jobs read the whole store, which is not simulated. "repair" is the scan of all records,
+which only verifies what the range leaders have rebuilt.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +140,7 @@ class RebuildCluster:
         placement = await self._write_first_map()
         lost = self._random.choice(placement.map.drives).drive_id
         partitions = await self._fill(placement, lost)
+        await self._mark_as_repaired(placement)
         with _patched_keepers():
             for number in range(self._setup.machines):
                 process = self._process(f"keeper{number}")
@@ -248,6 +255,19 @@ class RebuildCluster:
             disk.add_shard_file(shard_file_path(drive.root, shard), footer)
             entry = encode_entry(0, 0, len(envelope), len(self._body), 0, 0)
             drive.index.put(shard_key(blob, index), entry)
+
+    async def _mark_as_repaired(self, placement: Placement) -> None:
+        """Store the progress of a healthy, full cluster, which lists each partition separately."""
+        layout = RangeLayout(self._setup.partitions)
+        signatures = PartitionSignatures(PlacementView(placement, frozenset(self._drives)))
+        progress = {
+            number: RangeProgress(
+                signatures=tuple(signatures.of(Partition(p)) for p in layout.partitions_of(number)),
+                pass_size=1,
+            )
+            for number in range(layout.range_count)
+        }
+        await save_progress(self._etcd.store, progress)
 
     def _record_stored_shard(self, path: str) -> None:
         if (name := os.path.basename(path)) in self._missing:

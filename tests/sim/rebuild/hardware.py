@@ -1,6 +1,7 @@
 """Hard disks, CPU cores and network links that take virtual time."""
 
 import asyncio
+import functools
 import os
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -25,6 +26,13 @@ Access = Callable[[float], float]
 
 LINK_BYTES_PER_SECOND = 10e9 / 8
 LATENCY_SECONDS = 0.0002
+PACKET_SIZE_BYTES = 1500
+
+
+@functools.lru_cache(maxsize=64)
+def _shared_slice(body: bytes, start: int, end: int) -> bytes:
+    """Return the same object for every read of a range, so that reads in flight take no memory."""
+    return body[start:end]
 
 
 class TimedDisk(Disk):
@@ -66,7 +74,7 @@ class TimedDisk(Disk):
     def pread(self, fd: int, length: int, offset: int) -> bytes:
         inode, path = self._fds[fd]
         body_length = self._body_lengths.get(inode.number, 0)
-        data = self._body[offset : min(offset + length, body_length)]
+        data = _shared_slice(self._body, offset, min(offset + length, body_length))
         data += super().pread(fd, length - len(data), max(0, offset - body_length))
         if data and self._holds_shards(path):
             size = len(data)
@@ -182,12 +190,13 @@ class Resource:
         self._seconds_per_byte = seconds_per_byte
         self._idle_at = 0.0
 
-    async def handle(self, size_bytes: int) -> None:
+    def enqueue(self, size_bytes: int) -> float:
+        """Queue a message, and return the seconds until it has been handled."""
         now = asyncio.get_running_loop().time()
         seconds = self._seconds_per_message + size_bytes * self._seconds_per_byte
         self.busy_seconds += seconds
         self._idle_at = max(now, self._idle_at) + seconds
-        await asyncio.sleep(self._idle_at - now)
+        return self._idle_at - now
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,5 +236,9 @@ class MeteredLink(Link):
 
 
 async def _transfer(sender: Endpoint, receiver: Endpoint, size_bytes: int) -> None:
-    for resource in (sender.core, sender.sending, receiver.receiving, receiver.core):
-        await resource.handle(size_bytes)
+    path = (sender.core, sender.sending, receiver.receiving, receiver.core)
+    if size_bytes <= PACKET_SIZE_BYTES:  # one timer instead of four makes the run much faster
+        await asyncio.sleep(max(resource.enqueue(size_bytes) for resource in path))
+        return
+    for resource in path:
+        await asyncio.sleep(resource.enqueue(size_bytes))

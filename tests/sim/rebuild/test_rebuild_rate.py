@@ -1,0 +1,27 @@
+"""A rebuild gets faster as the cluster grows. Time is virtual, so the result is exact."""
+
+import multiprocessing
+
+import pytest
+
+from tests.sim.rebuild.__main__ import simulate
+from tests.sim.rebuild.cluster import Setup
+
+
+@pytest.mark.soak
+def test_four_times_the_disks_rebuild_a_drive_in_less_than_half_the_time() -> None:
+    setups = [
+        Setup(
+            machines=12,
+            disks_per_machine=disks,
+            partitions=256 * disks,
+            object_bytes=1 << 20,
+            shards=1000,
+            cpu_ms_per_mb=10.0,
+            seed=1,
+        )
+        for disks in (1, 4)
+    ]
+    with multiprocessing.get_context("spawn").Pool(1, maxtasksperchild=1) as pool:
+        few, many = pool.map(simulate, setups, chunksize=1)
+    assert many.seconds < few.seconds / 2
