@@ -43,7 +43,8 @@ are timed separately.
 class ReadContext:
     """The state that all blob readers of a process share.
 
-    `report` is called for each missing or damaged shard, once the blob has been read without it.
+    `report` is called for each missing or damaged shard, normally once the blob has been read
+    without it.
     """
 
     nodes: Mapping[str, NodeInterface]
@@ -102,6 +103,10 @@ class BlobReader:
             self._context.topology.record_outcome(location.drive, outcome)
         else:
             self._bad.append(location)
+            # Report this even if the read fails, so that status knows. With several stripes, the
+            # quarantine would take the shard's intact stripes from a blob that needs them.
+            if outcome is ShardOutcome.DAMAGED and self.geometry.stripes == 1:
+                self._context.report(location, self.blob)
             forget = getattr(self._context.nodes.get(location.node), "forget", None)
             if forget is not None:  # only clients of local nodes cache locations
                 forget(location.drive, ShardId(self.blob, location.index))

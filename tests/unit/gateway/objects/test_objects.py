@@ -198,6 +198,23 @@ def test_corrupt_shards_are_skipped_and_reported(size: int, tmp_path: Path) -> N
     run(one_node(tmp_path), scenario)
 
 
+def test_corrupt_shards_of_an_unreadable_small_blob_are_reported(tmp_path: Path) -> None:
+    """Otherwise status would go on saying that every object can be read."""
+
+    async def scenario(f: Fixture) -> None:
+        stored, node = await f.write(bytes(3000) * 7), f.nodes["n0"]
+        held = sorted((s.index, d.drive_id, s) for d in node.drives.values() for s in d.shards)
+        for _, drive, shard in held[:2]:
+            node.drives[drive].flip(shard, 100)
+        del node.drives[held[2][1]].shards[held[2][2]]  # it may have been deleted
+        with pytest.raises(BlobDamaged):
+            await f.read(stored)
+        await asyncio.sleep(0)
+        assert set(node.reported) == {(drive, shard) for _, drive, shard in held[:2]}
+
+    run(one_node(tmp_path), scenario)
+
+
 @pytest.mark.parametrize(
     ("flipped", "size"),
     [((3, 4), LARGE), *((pair, 50_000) for pair in itertools.combinations(range(6), 2))],
