@@ -253,6 +253,41 @@ tests:
               summary: 's: shards are missing and none has been rebuilt for an hour'
               runbook_url: ops/runbooks/OstrakaRepairStalls.md
       - {eval_time: 150m, alertname: OstrakaRepairStalls}
+  # Shards move for three hours, a long scan verifies them, and then that scan stalls.
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_repairs_pending{job="s"}', values: '1x420'}
+      - {series: 'ostraka_repairs_total{job="s"}', values: '5x420'}
+      - {series: 'ostraka_recovery_throughput_bytes{job="s"}', values: '9000000x180 0x240'}
+      - {series: 'ostraka_background_left{job="s",duty="repair"}', values: '0x180 900000-600x180 792000x60'}
+      - {series: 'ostraka_background_rate{job="s",duty="repair"}', values: '0x180 10x180 0x60'}
+    alert_rule_test:
+      - {eval_time: 170m, alertname: OstrakaRepairStalls}
+      - {eval_time: 250m, alertname: OstrakaRepairStalls}
+      - {eval_time: 350m, alertname: OstrakaRepairStalls}
+      - eval_time: 400m
+        alertname: OstrakaRepairStalls
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'warning'}
+            exp_annotations:
+              summary: 's: shards are missing and none has been rebuilt for an hour'
+              runbook_url: ops/runbooks/OstrakaRepairStalls.md
+  # Short scans are repeated, but the missing shards cannot be rebuilt.
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_repairs_pending{job="s"}', values: '1x100'}
+      - {series: 'ostraka_repairs_total{job="s"}', values: '5x100'}
+      - {series: 'ostraka_recovery_throughput_bytes{job="s"}', values: '0x100'}
+      - {series: 'ostraka_background_left{job="s",duty="repair"}', values: '0x10 90-9x10 0x10 90-9x10 0x10 90-9x10 0x10 90-9x10'}
+      - {series: 'ostraka_background_rate{job="s",duty="repair"}', values: '1x100'}
+    alert_rule_test:
+      - eval_time: 80m
+        alertname: OstrakaRepairStalls
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'warning'}
+            exp_annotations:
+              summary: 's: shards are missing and none has been rebuilt for an hour'
+              runbook_url: ops/runbooks/OstrakaRepairStalls.md
   # Garbage is queued faster than it is freed, then freed.
   - interval: 1m
     input_series:

@@ -196,7 +196,7 @@ HEALTH = Dashboard(
                 Panel(
                     title="Recovery rate",
                     description="Shard bytes that all keepers rebuild or move per second.",
-                    queries=(_gauge_query("ostraka_recovery_bytes_per_second", "rate"),),
+                    queries=(_gauge_query("ostraka_recovery_throughput_bytes", "rate"),),
                     unit="Bps",
                 ),
                 Panel(

@@ -19,7 +19,7 @@ def recovery_metric_families(repair: RepairStatus, speed: RecoverySpeed) -> Iter
             bytes_left,
         ),
         (
-            "bytes_per_second",
+            "throughput_bytes",
             "Shard bytes that all keepers together rebuild or move per second.",
             repair.bytes_per_second,
         ),

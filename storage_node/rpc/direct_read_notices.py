@@ -12,7 +12,7 @@ NOTICE_INTERVAL_SECONDS = 0.25
 
 
 class DirectReadNotices:
-    """Sends a notice after the first direct read, and then one per interval while reads go on."""
+    """Sends a notice after the first direct read, and then one per interval while reads continue."""
 
     def __init__(self, send: Callable[[list[DriveId]], Awaitable[object]]) -> None:
         self._send = send

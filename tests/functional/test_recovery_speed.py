@@ -19,7 +19,7 @@ def wait_for_log(store, text):
     eventually(is_logged, 10)
 
 
-def test_recovery_speed_is_applied_shown_and_audited(tmp_path):
+def test_recovery_speed_is_applied_reported_and_audited(tmp_path):
     audit = tmp_path / "audit.log"
     options = ("--drives", "1", "--workers", "1", "--audit-log", str(audit), *LOG_INFO)
     with served(tmp_path / "data", options) as store, console_of(store) as address:

@@ -11,7 +11,7 @@ T = TypeVar("T")
 DiskPosition = tuple[int, int]
 """A segment id and an offset in that segment."""
 NO_POSITION: Final[DiskPosition] = (sys.maxsize, 0)
-"""The position of shard files and writes. They follow each pass over the segments."""
+"""The position of shard files and writes. They are served after the segments in each pass."""
 
 ROUTINE_TURN_INTERVAL = 8
 """One turn in this many goes to routine work, so that a long rebuild does not stop it."""
@@ -19,7 +19,7 @@ OLDEST_TURN_INTERVAL = 32
 """One turn in this many goes to the step that has waited longest, so that no step waits forever."""
 
 _SortKey = tuple[int, int, DiskPosition, int]
-"""The priority, the number of the pass over the disk, the position and the ticket."""
+"""The priority, the number of the elevator's pass, the position and the ticket."""
 
 
 class TurnQueue(Generic[T]):
