@@ -102,10 +102,12 @@ class OrphanSearch:
         another owner than the rest are corrected.
         """
         read = await read_envelopes(self._nodes, [s for shards in blobs.values() for s in shards])
-        verdicts = await self._map(lambda found: self._judge(found, min_age_seconds), read.values())
+        verdicts = await self._map(
+            lambda found: self._evaluate(found, min_age_seconds), read.values()
+        )
         return dict(zip(read, verdicts, strict=True))
 
-    async def _judge(
+    async def _evaluate(
         self, found: BlobEnvelopes, min_age_seconds: float
     ) -> BlobEnvelopes | NotOrphanReason:
         usages = [await self._usage(group[0].envelope) for group in found.by_owner]

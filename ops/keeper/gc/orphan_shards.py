@@ -58,10 +58,10 @@ async def read_envelopes(
         for (name, drive), wanted in by_drive.items()
         for start in range(0, len(wanted), SHARDS_PER_CALL)
     )
-    asked = Counter(shard.blob for wanted in by_drive.values() for shard in wanted)
+    requested = Counter(shard.blob for wanted in by_drive.values() for shard in wanted)
     return {
         blob: BlobEnvelopes(tuple(read[blob]), count - len(read[blob]))
-        for blob, count in asked.items()
+        for blob, count in requested.items()
         if blob in read
     }
 

@@ -52,7 +52,7 @@ log = logging.getLogger("ostraka.keeper.sweep")
 
 @dataclass(frozen=True, slots=True)
 class SweepContext:
-    """What all passes of one keeper share."""
+    """The clients and the state store that all passes of one keeper share."""
 
     metastore: Metastore
     nodes: Mapping[str, NodeInterface]

@@ -115,7 +115,7 @@ def one_shard_decides(world: World) -> None:
         data = pread(entry.envelope_length, entry.offset + HEADER_SIZE_BYTES)
         return None if data is None else bytes(data)
 
-    judge = OrphanSearch._judge
+    evaluate = OrphanSearch._evaluate
 
     async def by_one_shard(self: OrphanSearch, found: Any, min_age_seconds: float) -> Any:
         for envelope in [held.envelope for held in found.shards]:
@@ -127,9 +127,9 @@ def one_shard_decides(world: World) -> None:
                     for held in found.shards
                 ]
                 found = BlobEnvelopes(tuple(shards), 0)
-        return await judge(self, found, min_age_seconds)
+        return await evaluate(self, found, min_age_seconds)
 
-    OrphanSearch._judge = by_one_shard
+    OrphanSearch._evaluate = by_one_shard
     storage_node.drive.reader.read_envelope = unverified
 
 
