@@ -6,8 +6,8 @@
 
 Each cluster has 12 machines and uses 4+2. Progress is read from the drives: a shard counts when its
 file appears. "MB/s" runs from the first shard that is read to the last shard that is stored.
-"steady MB/s" leaves out the first and the last tenth of the shards. "delay s" is the time from the
-failure to the first read. See `tests/support/hard_disk.py` for the model.
+"delay s" is the time from the failure to the first read. See `tests/support/hard_disk.py` for the
+model.
 """
 
 import argparse
@@ -42,18 +42,21 @@ CLIENTS = 2
 SATURATED = 0.8
 """The utilization from which a disk, a process or the machine's CPUs count as the limit."""
 OBJECT_KIB = {"drives": 576, "release": 8192, "clients": 1024}
-"""Default object sizes. The smallest shard files cost the least CPU per disk access, so with them a
-machine with few cores can keep 48 disks busy.
-"""
-SHARDS_PER_DRIVE_MAX = 500
+"""Default object sizes. The smallest shard files cost the least CPU per disk access."""
+DRIVES_SLOWDOWN = 6.0
+"""Two cores cannot keep 48 disks busy at any object size, so `drives` slows all disks down."""
+SHARDS_PER_DRIVE_MAX = 400
 DRIVE_SIZE_BYTES_MAX = 300 << 20
 
 
 class FilledCluster:
     """A running cluster that holds equal-sized objects and can lose a drive."""
 
-    def __init__(self, cluster: HardDiskCluster, object_bytes: int, objects: int) -> None:
+    def __init__(
+        self, cluster: HardDiskCluster, object_bytes: int, objects: int, slowdown: float
+    ) -> None:
         self._cluster = cluster
+        self._slowdown = slowdown
         self._objects = objects
         self._body = random.Random(0).randbytes(object_bytes)
         self._target = _load.Target(cluster.endpoints[0], *cluster.credentials)
@@ -62,6 +65,7 @@ class FilledCluster:
     def fill(self) -> None:
         _load.request(self._target.connect(), _load.Signer(self._target), "PUT", "/bench")
         self._request_every_object("PUT")
+        self._cluster.set_slow(True, self._slowdown)
 
     def read_back(self) -> None:
         """Verify every object. After a complete rebuild, first kill as many machines as may fail."""
@@ -150,16 +154,15 @@ class FilledCluster:
 
         shard_mb, watched_seconds = len(self._body) / K / 1e6, ended - began
         seconds = (times[-1] if self._is_rebuilt else ended) - began
-        steady = times[len(times) // 10 : -(len(times) // 10)]
-        busy = [disk.busy_seconds / watched_seconds for disk in usage]
+        busy = [disk.busy_seconds * self._slowdown / watched_seconds for disk in usage]
         cpu_share = cpu.total() / watched_seconds / usable_cpus()
         row: Row = {
             "drives": len(usage_before),
             "object KiB": len(self._body) >> 10,
+            "slowdown": self._slowdown,
             "shards": f"{len(times)}/{len(shards)}",
             "seconds": round(seconds, 1),
             "MB/s": round(len(times) * shard_mb / seconds, 1),
-            "steady MB/s": round((len(steady) - 1) * shard_mb / (steady[-1] - steady[0]), 1),
             "seeks/shard": round(sum(disk.seeks for disk in usage) / len(times), 1),
             "mean disk %": round(100 * statistics.mean(busy)),
             "top disk %": round(100 * max(busy)),
@@ -210,9 +213,8 @@ def filled_cluster(
         cluster.start()
         try:
             objects = options.shards * drives // (K + M)
-            filled = FilledCluster(cluster, options.object_kib << 10, objects)
+            filled = FilledCluster(cluster, options.object_kib << 10, objects, options.slowdown)
             filled.fill()
-            cluster.set_slow(True)
             yield filled
             filled.read_back()
         finally:
@@ -235,12 +237,12 @@ def with_ratio(base: Row, other: Row, *columns: str) -> list[Row]:
 
 def compare_drives(options: argparse.Namespace) -> list[Row]:
     few, many = (measure_rebuild(options, f"{drives} drives", drives) for drives in (12, 48))
-    return with_ratio(few, many, "MB/s", "steady MB/s")
+    return with_ratio(few, many, "MB/s")
 
 
 def compare_releases(options: argparse.Namespace) -> list[Row]:
     other = measure_rebuild(options, "checkout", 12, options.checkout.resolve())
-    return with_ratio(other, measure_rebuild(options, "this tree", 12), "MB/s", "steady MB/s")
+    return with_ratio(other, measure_rebuild(options, "this tree", 12), "MB/s")
 
 
 def compare_latencies(options: argparse.Namespace) -> list[Row]:
@@ -280,8 +282,13 @@ def main() -> int:
     parser.add_argument("--checkout", type=Path, metavar="DIR", help="the release to compare with")
     parser.add_argument("--object-kib", type=int, help=f"object size; default: {OBJECT_KIB}")
     parser.add_argument("--shards", type=int, help="shards per drive; default: by object size")
+    parser.add_argument(
+        "--slowdown",
+        type=float,
+        help=f"stretch every disk access; default: 1, and {DRIVES_SLOWDOWN:g} for drives",
+    )
     parser.add_argument("--keepers", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=15.0, help="time limit of one rebuild")
+    parser.add_argument("--seconds", type=float, default=25.0, help="time limit of one rebuild")
     parser.add_argument("--json", action="store_true", help="print JSON")
     given = parser.parse_args()
     if given.comparison == "release" and not given.checkout:
@@ -294,6 +301,7 @@ def main() -> int:
             continue
         options = argparse.Namespace(**vars(given))
         options.object_kib = given.object_kib or OBJECT_KIB[name]
+        options.slowdown = given.slowdown or (DRIVES_SLOWDOWN if name == "drives" else 1.0)
         fitting = K * DRIVE_SIZE_BYTES_MAX // (options.object_kib << 10)
         options.shards = given.shards or min(SHARDS_PER_DRIVE_MAX, fitting)
         rows += compare(options)

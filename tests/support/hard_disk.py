@@ -102,12 +102,13 @@ class DiskStateFile:
             os.close(fd)
 
     @property
-    def is_slow(self) -> bool:
-        return bool(self._values[0])
+    def slowdown(self) -> float:
+        """The real seconds that one second of the model takes. 0 switches the model off."""
+        return self._values[0]
 
-    @is_slow.setter
-    def is_slow(self, slow: bool) -> None:
-        self._values[0] = float(slow)
+    @slowdown.setter
+    def slowdown(self, factor: float) -> None:
+        self._values[0] = factor
 
     def usage(self, drive: int) -> DiskUsage:
         """Return the usage of the node's drive at this position among its `--drive` options."""
@@ -198,18 +199,19 @@ class _SlowSystemCalls:
     def start_flush(self, fd: int) -> float:
         """Queue a flush, and return the seconds until it ends."""
         file = self._files.get(fd)
-        return self._request(file, HardDisk.flush) if file and self._state.is_slow else 0.0
+        return self._request(file, HardDisk.flush) if file and self._state.slowdown else 0.0
 
     def _uncached_file(self, fd: int) -> _OpenFile | None:
         file = self._files.get(fd)
-        return file if file and file.holds_shards and self._state.is_slow else None
+        return file if file and file.holds_shards and self._state.slowdown else None
 
     def _request(self, file: _OpenFile, request: Callable[..., float], *extent: int) -> float:
+        slowdown = self._state.slowdown or 1.0  # the model may have just been switched off
         with self._lock:
-            disk, now = self._disks[file.drive], time.monotonic()
+            disk, now = self._disks[file.drive], time.monotonic() / slowdown
             end = request(disk, now, file.path, *extent)
             self._state.set_usage(file.drive, disk.usage)
-        return end - now
+        return (end - now) * slowdown
 
 
 def _replace_linux_aio(start_flush: Callable[[int], float]) -> None:

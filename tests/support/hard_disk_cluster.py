@@ -34,10 +34,13 @@ class HardDiskCluster(LocalCluster):
             if (checkout / ".venv").exists():
                 self._python = str(checkout / ".venv/bin/python")
 
-    def set_slow(self, slow: bool) -> None:
-        """Switch the model on or off for all nodes that have been started."""
+    def set_slow(self, slow: bool, slowdown: float = 1.0) -> None:
+        """Switch the model on or off for all nodes that have been started.
+
+        `slowdown` stretches every access, and must be the same each time that the model is on.
+        """
         for state in self._states.values():
-            state.is_slow = slow
+            state.slowdown = slowdown if slow else 0.0
 
     def disk_usage(self) -> dict[Path, DiskUsage]:
         """Return the work that each drive, by directory, has been given while the model was on."""
