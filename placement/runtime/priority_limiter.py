@@ -42,9 +42,23 @@ class PriorityLimiter:
             heapq.heappop(self._waiters)
 
     @asynccontextmanager
-    async def holding(self, amount: int, priority: int) -> AsyncIterator[None]:
+    async def holding(self, amount: int, priority: int) -> AsyncIterator["Reservation"]:
         await self.acquire(amount, priority)
+        reservation = Reservation(self, amount)
         try:
-            yield
+            yield reservation
         finally:
-            self.release(amount)
+            reservation.shrink_to(0)
+
+
+class Reservation:
+    """An amount that a task holds from a `PriorityLimiter`."""
+
+    def __init__(self, limiter: PriorityLimiter, amount: int) -> None:
+        self._limiter = limiter
+        self._amount = amount
+
+    def shrink_to(self, amount: int) -> None:
+        """Release everything above `amount`, which must not exceed what is held."""
+        released, self._amount = self._amount - amount, amount
+        self._limiter.release(released)

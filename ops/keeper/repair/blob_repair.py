@@ -10,6 +10,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 
@@ -29,7 +30,7 @@ from ops.keeper.repair.shard_rebuild import (
     RebuildDestination,
     RebuildSource,
     ShardRebuildError,
-    rebuild_memory_bytes,
+    in_reading_order,
     rebuild_shard,
 )
 from ops.keeper.repair.shard_scan import LocatedBlob, ShardLocation
@@ -45,7 +46,7 @@ from storage_node.interface import MOVE_PRIORITY, READABLE, NodeInterface, Shard
 
 BLOBS_AT_ONCE = 192
 """The most blobs that one keeper repairs at once. The nodes limit the load on each drive."""
-MEMORY_BYTES_MAX = 128 << 20
+MEMORY_BYTES_MAX = 256 << 20
 """The most shard data that one keeper's rebuilds hold in memory."""
 REPAIR_ERRORS = (ShardRebuildError, PeerUnavailable, MetastoreUnavailable)
 """The errors after which a later attempt to repair a blob may succeed."""
@@ -143,7 +144,8 @@ async def _read_agreed_envelope(
 
     If only one shard is readable, its envelope is returned.
     """
-    unread = [(index, held[0]) for index, held in sorted(shards.items()) if held]
+    held_indexes = [index for index, held in shards.items() if held]
+    unread = [(index, shards[index][0]) for index in in_reading_order(blob, held_indexes)]
     found: list[StoredShard] = []
     while unread and len(found) < 2:
         count = 2 - len(found)
@@ -285,8 +287,8 @@ class BlobRepair:
             index,
             encode_envelope(envelope),
         )
-        async with self._repairs.memory.holding(rebuild_memory_bytes(blob.ref, is_move), priority):
-            size_bytes = await rebuild_shard(blob.ref, sources, destination)
+        reserve = partial(self._repairs.memory.holding, priority=priority)
+        size_bytes = await rebuild_shard(blob.ref, sources, destination, reserve)
         blob.shards.setdefault(index, []).append(ShardLocation(drive.node, drive.drive_id))
         if is_move:
             counts.moved += 1

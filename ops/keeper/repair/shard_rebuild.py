@@ -1,6 +1,7 @@
 """Rebuilds a missing shard from k others in bounded memory."""
 
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 
 from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, StripeGeometry
@@ -9,6 +10,7 @@ from placement.buffer import Buffer
 from placement.codec import checksum_bytes, codec_for
 from placement.fragment_binding import matches_checksum, shard_checksum_seed, stripe_checksum_seed
 from placement.ids import BlobId, DriveId
+from placement.runtime.priority_limiter import PriorityLimiter, Reservation
 from placement.runtime.supervised_tasks import gather_all
 from storage_node.interface import (
     SEGMENT_SHARD_SIZE_BYTES_MAX,
@@ -21,8 +23,10 @@ from storage_node.interface import (
     StagedShard,
 )
 
-STRIPES_PER_STEP = 8
-"""The number of stripes rebuilt per step, which takes 8 MiB of memory with 1 MiB stripes."""
+STRIPES_PER_STEP = 16
+"""The number of stripes rebuilt per step. A hard disk then spends more time reading than seeking."""
+
+ReserveMemory = Callable[[int], AbstractAsyncContextManager[Reservation]]
 
 
 class ShardRebuildError(Exception):
@@ -52,28 +56,48 @@ def geometry_of(ref: BlobRef) -> StripeGeometry:
     return StripeGeometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
 
 
-def rebuild_memory_bytes(ref: BlobRef, is_copy: bool) -> int:
-    """Return about how much memory it takes to copy one of a blob's shards, or to compute it."""
-    step_bytes = min(ref.size_bytes, STRIPES_PER_STEP * ref.stripe_size_bytes) // ref.k
-    return step_bytes * (2 if is_copy else ref.k + 2)
+def in_reading_order(blob: bytes, indexes: Collection[int]) -> list[int]:
+    """Order shard indexes by a rotation that depends on the blob.
+
+    All blobs of a partition have the same drives, and this spreads the reads over all of them.
+    """
+    ordered = sorted(indexes)
+    turn = blob[-1] % len(ordered) if ordered else 0
+    return ordered[turn:] + ordered[:turn]
+
+
+def _no_memory_limit(size_bytes: int) -> AbstractAsyncContextManager[Reservation]:
+    return PriorityLimiter(size_bytes).holding(size_bytes, 0)
 
 
 async def rebuild_shard(
-    ref: BlobRef, sources: Mapping[int, RebuildSource], destination: RebuildDestination
+    ref: BlobRef,
+    sources: Mapping[int, RebuildSource],
+    destination: RebuildDestination,
+    reserve: ReserveMemory = _no_memory_limit,
 ) -> int:
     """Rebuild a shard at `destination`, and return the bytes written. Raises ShardRebuildError.
 
     `sources` is keyed by shard index. Damaged sources are skipped as long as k remain. A source
-    with the destination's index is simply copied.
+    with the destination's index is simply copied. Each step holds its memory through `reserve`.
     """
     geometry = geometry_of(ref)
     usable = dict(sources)
     if len(usable) < ref.k:
         raise ShardRebuildError(f"only {len(usable)} of the {ref.k} required shards are left")
+
+    @asynccontextmanager
+    async def rebuilt(first: int, last: int) -> AsyncIterator[Buffer]:
+        length = geometry.shard_offset(last) - geometry.shard_offset(first)
+        async with reserve(length * (1 if destination.index in usable else ref.k + 2)) as memory:
+            body = await _rebuild_stripes(ref, geometry, usable, destination.index, first, last)
+            memory.shrink_to(length)
+            yield body
+
     if geometry.shard_size_bytes <= SEGMENT_SHARD_SIZE_BYTES_MAX:
-        body = await _rebuild_stripes(ref, geometry, usable, destination.index, 0, geometry.stripes)
-        return await _put_rebuilt_shard(ref, destination, body)
-    return await _write_file(ref, geometry, usable, destination)
+        async with rebuilt(0, geometry.stripes) as body:
+            return await _put_rebuilt_shard(ref, destination, body)
+    return await _write_file(ref, geometry, rebuilt, destination)
 
 
 async def _put_rebuilt_shard(ref: BlobRef, destination: RebuildDestination, body: Buffer) -> int:
@@ -88,7 +112,7 @@ async def _put_rebuilt_shard(ref: BlobRef, destination: RebuildDestination, body
 async def _write_file(
     ref: BlobRef,
     geometry: StripeGeometry,
-    sources: dict[int, RebuildSource],
+    rebuilt: Callable[[int, int], AbstractAsyncContextManager[Buffer]],
     destination: RebuildDestination,
 ) -> int:
     node, shard = destination.node, ShardId(BlobId(ref.blob), destination.index)
@@ -99,11 +123,12 @@ async def _write_file(
     try:
         for first in range(0, geometry.stripes, STRIPES_PER_STEP):
             last = min(first + STRIPES_PER_STEP, geometry.stripes)
-            body = await _rebuild_stripes(ref, geometry, sources, destination.index, first, last)
-            outcome = await node.append(destination.drive, staged.token, [body])
+            async with rebuilt(first, last) as body:
+                outcome = await node.append(destination.drive, staged.token, [body])
+                length += len(body)
+                del body  # its memory is no longer reserved
             if outcome is not ShardOutcome.DONE and outcome is not ShardOutcome.STORED:
                 raise ShardRebuildError(f"the drive returned {outcome.name}")
-            length += len(body)
         commit = CommitShardRequest(destination.drive, staged.token, destination.envelope, length)
         (outcome,) = await node.commit([commit])
     except BaseException:
@@ -148,7 +173,8 @@ async def _rebuild_stripes(
     while len(good) < ref.k:
         if len(sources) < ref.k:
             raise ShardRebuildError(f"only {len(sources)} of the {ref.k} required shards are left")
-        await gather_all(map(read, sorted(sources.keys() - good.keys())[: ref.k - len(good)]))
+        unread = [index for index in in_reading_order(ref.blob, sources) if index not in good]
+        await gather_all(map(read, unread[: ref.k - len(good)]))
     # Use the sources' checksum format, because an older gateway may be unable to read the newer one.
     sample = max(good)
     is_placed = checksum_bytes(good[sample][0]) != memoryview(bodies[sample])[:CHECKSUM_SIZE_BYTES]

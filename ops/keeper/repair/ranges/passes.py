@@ -24,6 +24,8 @@ UNSURVEYED = -1
 """The priority of a pass whose first page is yet to be listed. Surveys come before all repairs."""
 STEP_SECONDS = 10.0
 """A step starts no further repair after this long, so that a more urgent pass can take over."""
+BLOBS_PER_PARTITION = 16
+"""The most blobs of one partition in repair at once. They all wait for the same few drives."""
 CLEAN_PAGE_KEYS = 4096
 """The number of shards that each drive lists for a page, where nothing seems to need repair."""
 
@@ -134,6 +136,12 @@ class PartitionPass:
     ) -> bytes | None:
         """Repair the suspects up to `priority`. If time runs out, return the next one's id."""
         deadline = self._clock.monotonic() + STEP_SECONDS
+        room = asyncio.Semaphore(BLOBS_PER_PARTITION * len(self.signatures))
+
+        async def repair(suspect: Suspect) -> None:
+            await self._repair(nodes, view, suspect)
+            room.release()
+
         async with asyncio.TaskGroup() as group:
             for suspect in suspects:
                 if suspect.priority > priority:
@@ -141,8 +149,8 @@ class PartitionPass:
                     self._skipped += 1
                     self._suspects_in_page -= 1
                 elif self._clock.monotonic() < deadline:
-                    repair = partial(self._repair, nodes, view, suspect)
-                    await self._repairs.start(group, suspect.priority, repair)
+                    await room.acquire()
+                    await self._repairs.start(group, suspect.priority, partial(repair, suspect))
                 else:
                     return suspect.blob
         return None
