@@ -15,6 +15,7 @@ import multiprocessing
 import os
 import sys
 import tempfile
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 from placement.runtime.descriptors import raise_descriptor_limit
@@ -30,11 +31,18 @@ PARTITIONS_PER_DRIVE = 16
 
 
 def simulate(setup: Setup) -> Rebuild:
-    """Run one simulation. Use a separate process, because its tasks and files are never closed."""
-    with tempfile.TemporaryDirectory(prefix="ostraka-sim-", dir=_tmpfs_directory()) as directory:
-        loop = VirtualLoop()
-        asyncio.set_event_loop(loop)
-        return loop.run_until_complete(RebuildCluster(loop, Path(directory), setup).run())
+    """Run one simulation in a separate process, because its tasks and files are never closed."""
+    with (
+        tempfile.TemporaryDirectory(prefix="ostraka-sim-", dir=_tmpfs_directory()) as directory,
+        ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as process,
+    ):
+        return process.submit(_run, setup, Path(directory)).result()
+
+
+def _run(setup: Setup, directory: Path) -> Rebuild:
+    loop = VirtualLoop()
+    asyncio.set_event_loop(loop)
+    return loop.run_until_complete(RebuildCluster(loop, directory, setup).run())
 
 
 def describe(setup: Setup, rebuild: Rebuild) -> Row:
@@ -87,30 +95,29 @@ def main() -> int:
     gc.set_threshold(200_000, 100, 100)  # the heap is large and holds little garbage
 
     rows: list[Row] = []
-    with multiprocessing.get_context("fork").Pool(1, maxtasksperchild=1) as pool:
-        for disks in options.disks:
-            fitting = 1 << (PARTITIONS_PER_DRIVE * options.machines * disks - 1).bit_length()
-            setups = [
-                Setup(
-                    machines=options.machines,
-                    disks_per_machine=disks,
-                    partitions=options.partitions or fitting,
-                    object_bytes=object_bytes,
-                    shards=shards,
-                    cpu_ms_per_mb=options.cpu_ms_per_mb,
-                    seed=options.seed,
-                )
-                for shards in sizes
-            ]
-            runs = list(zip(setups, pool.map(simulate, setups, chunksize=1), strict=True))
-            rows.append(describe(*runs[0]))
-            for (smaller, faster), (setup, rebuild) in itertools.pairwise(runs):
-                slope = (rebuild.seconds - faster.seconds) / (setup.shards - smaller.shards)
-                rows.append(describe(setup, rebuild) | {"ms/shard": round(1000 * slope, 2)})
-            if options.tb:
-                added_shards = options.tb * 1e12 / rebuild.shard_bytes - setup.shards
-                hours = (rebuild.seconds + slope * added_shards) / 3600
-                rows[-1][f"hours for {options.tb:g} TB"] = round(hours, 1)
+    for disks in options.disks:
+        fitting = 1 << (PARTITIONS_PER_DRIVE * options.machines * disks - 1).bit_length()
+        setups = [
+            Setup(
+                machines=options.machines,
+                disks_per_machine=disks,
+                partitions=options.partitions or fitting,
+                object_bytes=object_bytes,
+                shards=shards,
+                cpu_ms_per_mb=options.cpu_ms_per_mb,
+                seed=options.seed,
+            )
+            for shards in sizes
+        ]
+        runs = [(setup, simulate(setup)) for setup in setups]
+        rows.append(describe(*runs[0]))
+        for (smaller, faster), (setup, rebuild) in itertools.pairwise(runs):
+            slope = (rebuild.seconds - faster.seconds) / (setup.shards - smaller.shards)
+            rows.append(describe(setup, rebuild) | {"ms/shard": round(1000 * slope, 2)})
+        if options.tb:
+            added_shards = options.tb * 1e12 / rebuild.shard_bytes - setup.shards
+            hours = (rebuild.seconds + slope * added_shards) / 3600
+            rows[-1][f"hours for {options.tb:g} TB"] = round(hours, 1)
     print(table(rows))
     return 0
 

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 from placement.buffer import Buffer
 from placement.rpc.client import Reply
 from storage_node.formats.layout import FILES, TMP
+from storage_node.interface import SEGMENT_SHARD_SIZE_BYTES_MAX
 from storage_node.io.flush import FlushGroup
 from storage_node.io.offload import InlineBlockingExecutor
 from tests.sim.disk import Inode, Status
@@ -219,6 +220,17 @@ class MeteredNetwork(Network):
         return LATENCY_SECONDS
 
 
+_payloads_by_length: dict[int, bytes] = {}
+
+
+def _shared_copy(payload: memoryview) -> memoryview:
+    """Use one buffer for all equal payloads, because one process holds all keepers' memory."""
+    if len(payload) not in _payloads_by_length:
+        _payloads_by_length[len(payload)] = bytes(payload)
+    shared = _payloads_by_length[len(payload)]
+    return memoryview(shared) if shared.startswith(payload) else payload
+
+
 class MeteredLink(Link):
     """A connection whose requests and responses occupy the cores and links at both ends."""
 
@@ -231,6 +243,8 @@ class MeteredLink(Link):
         client, server = endpoints[self._process.name], endpoints[self._address]
         await _transfer(client, server, len(header) + sum(map(len, payload)))
         reply = await super().call(verb, header, payload, **options)
+        if len(reply.payload) > SEGMENT_SHARD_SIZE_BYTES_MAX:
+            reply = Reply(reply.header, _shared_copy(reply.payload))
         await _transfer(server, client, len(reply.header) + len(reply.payload))
         return reply
 

@@ -1,7 +1,5 @@
 """A rebuild gets faster as the cluster grows. Time is virtual, so the result is exact."""
 
-import multiprocessing
-
 import pytest
 
 from tests.sim.rebuild.__main__ import simulate
@@ -22,6 +20,5 @@ def test_four_times_the_disks_rebuild_a_drive_in_less_than_half_the_time() -> No
         )
         for disks in (1, 4)
     ]
-    with multiprocessing.get_context("spawn").Pool(1, maxtasksperchild=1) as pool:
-        few, many = pool.map(simulate, setups, chunksize=1)
+    few, many = map(simulate, setups)
     assert many.seconds < few.seconds / 2
