@@ -276,7 +276,7 @@ async def _readable_plan(
                 if blob not in bad:
                     report(f"part {part.part} of snapshot {part.number} cannot be read: {error}")
                 bad.add(blob)
-                usable = plan.truncate_before(position)
+                usable = plan.drop_parts_from(position)
                 break
         if usable is not None:
             return usable, len(bad)

@@ -112,8 +112,10 @@ class DivergedDriveGuard:
         """The last log revision that each drive has flushed during this run, by slot."""
 
     def check(self, root: str, slot: int) -> None:
-        """Raise ForeignDriveContent if the drive diverged or lost records in this run. Raises
-        OSError.
+        """Verify that a drive's metadata history matches the store's.
+
+        Raises ForeignDriveContent if the histories have diverged, or if the drive has lost log
+        records that it flushed since the store started. Raises OSError if it cannot be read.
         """
         runs = read_lineage(self._files, root, self._cluster_id)
         flushed = self.flushed.get(slot)

@@ -120,7 +120,7 @@ class RedundancyCounter:
     def add(self, blob: LocatedBlob) -> None:
         self._m = max(self._m, blob.ref.m)
         one = BlobTotal(1, blob.ref.size_bytes)
-        places = self._masks_of(blob)
+        places = self._drive_bitmasks_of(blob)
         if places in self._held or len(self._held) < self._sets_max:
             self._held[places] = self._held.get(places, NOTHING).plus(one)
         else:
@@ -141,7 +141,7 @@ class RedundancyCounter:
         """Return the count. It is a view that later additions change."""
         return BlobsByDrives(self._bits, self._held, self._coarse, self._m)
 
-    def _masks_of(self, blob: LocatedBlob) -> DriveMasks:
+    def _drive_bitmasks_of(self, blob: LocatedBlob) -> DriveMasks:
         masks = []
         seen = shared = 0
         for locations in blob.shards.values():

@@ -160,7 +160,7 @@ async def _serve_node(
         )
         health.node, health.name = node, record.name
         age = RollbackDetector(metastore, cluster.cluster_id, node.reports, node.is_in_place, clock)
-        await _retry_age_check(age.check)
+        await _retry_rollback_check(age.check)
         registrar = await _register_node(metastore, record, node, clock, cluster.cluster_id)
         health.registered = True
         ready()
@@ -191,7 +191,7 @@ async def _serve_node(
         await metastore.close()
 
 
-async def _retry_age_check(work: Callable[[], Awaitable[None]]) -> None:
+async def _retry_rollback_check(work: Callable[[], Awaitable[None]]) -> None:
     while True:
         try:
             return await work()

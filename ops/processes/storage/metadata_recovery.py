@@ -256,7 +256,7 @@ def fail_unless_drives_marked_lost(
     )
 
 
-class MetadataMarkTask:
+class MetadataRevisionRecorder:
     """Records the metadata's revision on the drives every second, and checks for damage."""
 
     def __init__(self, cluster_id: bytes, incarnation: int, owner: SqliteOwner, node: Node) -> None:

@@ -17,7 +17,7 @@ from ops.errors import OperationFailed
 from ops.processes.recovery_setting import follow_recovery_speed
 from ops.processes.storage.metadata_opening import open_metadata
 from ops.processes.storage.metadata_recovery import (
-    MetadataMarkTask,
+    MetadataRevisionRecorder,
     fail_unless_drives_marked_lost,
     recover_recent_objects,
     require_log_drives,
@@ -87,7 +87,7 @@ async def run_storage(
         node = await _open_node(settings, incarnation, cluster_map, maps, survey.files, admission)
         survey.files.release()
         drives = StoreDrives(settings, owner, node, clock)
-        mark_writer = MetadataMarkTask(settings.cluster_id, incarnation, owner, node)
+        mark_writer = MetadataRevisionRecorder(settings.cluster_id, incarnation, owner, node)
         speed_watch = follow_recovery_speed(owner, node)
         try:
             cluster_map = await _update_map(settings, maps, node, cluster_map, removed)

@@ -159,9 +159,11 @@ def _guess_ends(
 
 
 def _key_scale(kvs: Sequence[KeyValue]) -> int:
-    """Return the scale of the distance between neighboring keys among at least two.
+    """Estimate the base-2 logarithm of the average distance between neighboring keys.
 
-    The denser half is used, because one jump, such as to the next folder, dwarfs all other gaps.
+    `kvs` must be sorted and hold at least two keys. Each key is read as a fraction between 0 and 1.
+    Only the denser half of `kvs` is used, because one jump, such as to the next folder, dwarfs all
+    other gaps.
     """
     half = len(kvs) // 2
     lower = _scale_between(kvs[0].key, kvs[half].key)
