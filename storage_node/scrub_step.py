@@ -50,7 +50,7 @@ class ScrubResult(msgspec.Struct, array_like=True):
     """The result of a step. `done` is the finished fraction of the pass, and 1 at its end.
 
     A step lasts only a few seconds, so `done` may be less than requested. `damaged` holds the keys
-    of the shards that were quarantined. `skipped` counts the shards that were passed over because
+    of the shards that were quarantined. `skipped` counts the shards that were skipped because
     reading them made the drive fail.
     """
 

@@ -114,7 +114,7 @@ class DriveScrubber:
     # -- Segments --
 
     async def _scrub_segments(self) -> None:
-        """Verify segments in ascending order, including those that are written meanwhile.
+        """Verify segments in ascending order, including those that are written in the meantime.
 
         Compaction copies shards to the newest segment, so it cannot move one behind the position.
         """
@@ -351,7 +351,7 @@ class DriveScrubber:
         """Have a shard verified on its own and quarantined if it is damaged."""
         drive = self._drive
         async with self._budget.turn(drive.id):
-            if drive.find(key) is None:  # deleted or quarantined meanwhile
+            if drive.find(key) is None:  # deleted or quarantined in the meantime
                 return
             await self._node.report_damage(drive.id, parse_shard_key(key))
         if key in drive.index.damaged:

@@ -1,4 +1,4 @@
-"""What a node tells background jobs from its indexes, and the terms of range leaders."""
+"""A node lists shards from its indexes, and enforces the terms of range leaders."""
 
 import os
 import random
@@ -38,7 +38,7 @@ def test_pages_list_every_shard_once_whether_or_not_it_was_written_back(tmp_path
     play(tmp_path, NodeClient, scenario)
 
 
-def test_holders_on_looks_only_at_the_named_drives(tmp_path):
+def test_holders_on_queries_only_the_named_drives(tmp_path):
     async def scenario(client, drives, node):
         stored, unknown = BlobId(os.urandom(16)), BlobId(os.urandom(16))
         await client.put(copies(drives, stored, BODY, 1), [BODY])

@@ -27,7 +27,7 @@ from storage_node.interface import NodeInterface
 
 @dataclass(frozen=True, slots=True)
 class ClusterRoles:
-    """What repair needs to know about a cluster. The defaults describe `serve`."""
+    """The parts of repair that differ in a cluster. The defaults describe `serve`."""
 
     roster: Roster = field(default_factory=SoleKeeper)
     awaited_drives: Callable[[], frozenset[DriveId]] = frozenset

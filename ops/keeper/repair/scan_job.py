@@ -369,7 +369,7 @@ class ShardScan:
             is_complete = await self._examine_pages(scan, scan.findings, began + STEP_SECONDS)
             scan.unreachable_since = None
         except PeerUnavailable as error:
-            # The scan goes on from the same page. Starting over could starve the last blobs.
+            # The scan continues from the same page. Starting over could starve the last blobs.
             if scan.unreachable_since is None:
                 scan.unreachable_since = began
                 log.info("the shard scan is waiting for a node: %s", error)

@@ -18,7 +18,7 @@ log = logging.getLogger("ostraka.keeper.repair")
 
 
 class ScanFindings(msgspec.Struct, array_like=True):
-    """What a shard scan has found up to `position`, under the map of `epoch`.
+    """The results of a shard scan up to `position`, under the map of `epoch`.
 
     `live` and `lost` are the drives in those states when the scan began. `offline` are the drives
     that were waited for at any time during the scan, and `interrupted` those that failed or whose

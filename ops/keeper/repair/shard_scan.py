@@ -334,7 +334,7 @@ async def _find_complete_blobs(
                 lookups[drive.node].append((drive.drive_id, blob))
     located = {ref.blob: LocatedBlob(ref, {}) for ref, _ in preferred}
 
-    async def look_up(name: str) -> None:
+    async def query_node(name: str) -> None:
         pairs = sorted(lookups[name])
         for start in range(0, len(pairs), LOOKUPS_PER_CALL):
             wanted: dict[DriveId, list[BlobId]] = {}
@@ -346,7 +346,7 @@ async def _find_complete_blobs(
                     if (location := ShardLocation(name, drive)) not in held:
                         held.append(location)
 
-    await gather_all(map(look_up, nodes))
+    await gather_all(map(query_node, nodes))
     return [
         found
         for ref, drives in preferred

@@ -231,7 +231,7 @@ def range_leaders_announce_no_term(world: World) -> None:
 
 @mutation("a range leader deletes a shard only if the roster of keepers is unchanged", "moves")
 def deletes_ignore_the_roster(world: World) -> None:
-    """Let a former range leader go on deleting shards."""
+    """Let a former range leader continue to delete shards."""
 
     async def no_refusal(self: RangeTerm) -> None:
         return None

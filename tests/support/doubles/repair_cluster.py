@@ -8,7 +8,7 @@ from typing import Any
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, CurrentMapEpochRecord, ObjectRecord, encode
 from ops.keeper.repair.placement_view import PlacementView
-from ops.keeper.repair.ranges.roster import Seat, SoleKeeper
+from ops.keeper.repair.ranges.roster import Assignment, SoleKeeper
 from ops.keeper.repair.repair import ClusterRoles, Repair
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.codec import checksum_bytes, codec_for
@@ -53,11 +53,11 @@ class _SettableRoster(SoleKeeper):
     def __init__(self, cluster: "Cluster") -> None:
         self._cluster = cluster
 
-    async def refresh(self) -> Seat:
-        return Seat(self._cluster.term)
+    async def refresh(self) -> Assignment:
+        return Assignment(self._cluster.term)
 
-    async def is_current(self, seat: Seat) -> bool:
-        return seat.term == self._cluster.term
+    async def is_current(self, assignment: Assignment) -> bool:
+        return assignment.term == self._cluster.term
 
 
 class SteppedRepair(Repair):

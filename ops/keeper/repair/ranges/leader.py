@@ -17,7 +17,7 @@ from ops.keeper.repair.ranges import records
 from ops.keeper.repair.ranges.layout import RangeLayout
 from ops.keeper.repair.ranges.passes import UNSURVEYED, PartitionPass, repair_known_blobs
 from ops.keeper.repair.ranges.plan import RepairPlan, partitions_per_pass
-from ops.keeper.repair.ranges.roster import KeeperReport, Roster, Seat
+from ops.keeper.repair.ranges.roster import Assignment, KeeperReport, Roster
 from ops.keeper.repair.ranges.suspects import PartitionSignatures, SuspectRules
 from ops.keeper.repair.ranges.terms import MayDelete, RangeTerm
 from placement.errors import PeerUnavailable
@@ -137,8 +137,12 @@ class RangeLeader:
     async def update(self) -> None:
         """Plan and start passes, and report their progress. Raises MetastoreUnavailable."""
         self._collect_workers()
-        seat = await self._roster.refresh()
-        term = self.term if self.term and self.term.seat == seat else await self._begin_term(seat)
+        assignment = await self._roster.refresh()
+        term = (
+            self.term
+            if self.term and self.term.assignment == assignment
+            else await self._begin_term(assignment)
+        )
         requests = await records.read_requests(self._metastore, term.ranges)
         new = {n: one for n, one in requests.items() if one != self._requests.get(n)}
         if new:
@@ -177,16 +181,16 @@ class RangeLeader:
             self._blob_requests.pop(worker, None)
             worker.result()
 
-    async def _begin_term(self, seat: Seat) -> RangeTerm:
+    async def _begin_term(self, assignment: Assignment) -> RangeTerm:
         await self.close()
         term = RangeTerm(
-            seat, self._layout, self._roster, self._metastore, self._nodes, self._may_delete
+            assignment, self._layout, self._roster, self._metastore, self._nodes, self._may_delete
         )
         await self._refresh_map()
         self._plan.forget(self._failed)
         self._plan.lead(term.ranges, await records.read_progress(self._metastore, term.ranges))
         self.term, self._signed, self._requests, self._failed = term, None, {}, {}
-        if seat.count > 1 or not seat.is_active:
+        if assignment.count > 1 or not assignment.is_active:
             log.info(
                 "this keeper now repairs %d of the %d ranges of partitions",
                 len(term.ranges),

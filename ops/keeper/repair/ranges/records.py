@@ -1,4 +1,4 @@
-"""What repair keeps in the metadata for each range: a request, and the leader's progress.
+"""The records that repair keeps for each range: a request, and the leader's progress.
 
 Neither is needed for safety. If one is lost or damaged, the range is listed again.
 """

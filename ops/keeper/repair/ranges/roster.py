@@ -49,7 +49,7 @@ class KeeperReport(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Seat:
+class Assignment:
     """A keeper's place in one version of the roster: number `index` of `count`, during `term`."""
 
     term: int
@@ -73,20 +73,20 @@ class Roster(Protocol):
         """The reports of the other keepers at the last `refresh`, by a key unique to each run."""
         ...
 
-    async def refresh(self) -> Seat:
-        """Return this keeper's seat, which has a new term if the roster has changed."""
+    async def refresh(self) -> Assignment:
+        """Return this keeper's assignment, which has a new term if the roster has changed."""
         ...
 
     async def read_reports(self) -> None:
         """Bring `others` up to date."""
         ...
 
-    async def is_current(self, seat: Seat) -> bool:
-        """Check linearizably that the roster has not changed since `seat` was taken."""
+    async def is_current(self, assignment: Assignment) -> bool:
+        """Check linearizably that the roster has not changed since `assignment`."""
         ...
 
-    def resign(self, seat: Seat) -> None:
-        """Give up `seat` because a node knows a later term. The next `refresh` takes a new one."""
+    def resign(self, assignment: Assignment) -> None:
+        """Give up `assignment` because a node knows a later term. `refresh` then makes another."""
         ...
 
     async def publish(self, report: KeeperReport) -> None: ...
@@ -99,16 +99,16 @@ class SoleKeeper:
     def others(self) -> dict[bytes, KeeperReport]:
         return {}
 
-    async def refresh(self) -> Seat:
-        return Seat(ONLY_TERM)
+    async def refresh(self) -> Assignment:
+        return Assignment(ONLY_TERM)
 
     async def read_reports(self) -> None:
         """Do nothing, because there are no other keepers."""
 
-    async def is_current(self, seat: Seat) -> bool:
+    async def is_current(self, assignment: Assignment) -> bool:
         return True
 
-    def resign(self, seat: Seat) -> None:
+    def resign(self, assignment: Assignment) -> None:
         """Do nothing, because no other keeper can begin a term."""
 
     async def publish(self, report: KeeperReport) -> None:
@@ -123,36 +123,36 @@ class ClusterRoster:
         self._leadership = leadership
         self._key = ROSTER + name.encode()
         self._report = KeeperReport()
-        self._seat: Seat | None = None
+        self._assignment: Assignment | None = None
         self._members: _Members | None = None
-        """The roster when the seat was taken."""
+        """The roster at the time of the assignment."""
         self.others: dict[bytes, KeeperReport] = {}
 
-    async def refresh(self) -> Seat:
-        seat = self._seat
-        if seat is not None and await self.is_current(seat):
-            return seat
-        self._seat = None
+    async def refresh(self) -> Assignment:
+        assignment = self._assignment
+        if assignment is not None and await self.is_current(assignment):
+            return assignment
+        self._assignment = None
         term = await self._write(self._report)
         members = await self._read_members()
         names = [key for key, _ in members.keys]
         if self._key not in names:
             raise MetastoreUnavailable("this keeper's lease expired while it joined the roster")
-        self._members, self._seat = (
+        self._members, self._assignment = (
             members,
-            Seat(term, names.index(self._key), len(names), members.is_active),
+            Assignment(term, names.index(self._key), len(names), members.is_active),
         )
-        return self._seat
+        return self._assignment
 
     async def read_reports(self) -> None:
         await self._read_members()
 
-    async def is_current(self, seat: Seat) -> bool:
-        return await self._read_members() == self._members and seat == self._seat
+    async def is_current(self, assignment: Assignment) -> bool:
+        return await self._read_members() == self._members and assignment == self._assignment
 
-    def resign(self, seat: Seat) -> None:
-        if seat == self._seat:
-            self._seat = None
+    def resign(self, assignment: Assignment) -> None:
+        if assignment == self._assignment:
+            self._assignment = None
 
     async def publish(self, report: KeeperReport) -> None:
         if report != self._report:

@@ -107,11 +107,12 @@ class SuspectRules:
             self._widths[partition, seen] = [
                 scheme.width
                 for scheme in reversed(self._schemes)
-                if scheme.k <= seen < scheme.width and self._is_in_doubt(blob, seen, scheme.width)
+                if scheme.k <= seen < scheme.width
+                and self._may_lack_shards(blob, seen, scheme.width)
             ] + [seen]
         return self._widths[partition, seen]
 
-    def _is_in_doubt(self, blob: BlobId, first: int, width: int) -> bool:
+    def _may_lack_shards(self, blob: BlobId, first: int, width: int) -> bool:
         """Return whether a preferred drive of the shards from index `first` on may lack them."""
         placement = self._view.placement
         now, *before = itertools.islice(

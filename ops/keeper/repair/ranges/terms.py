@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, decode
 from ops.keeper.repair.ranges.layout import RangeLayout
-from ops.keeper.repair.ranges.roster import Roster, Seat
+from ops.keeper.repair.ranges.roster import Assignment, Roster
 from ops.keeper.repair.shard_rebuild import ShardRebuildError
 from ops.keeper.repair.shard_scan import ShardLocation
 from placement.errors import MetastoreUnavailable, PeerUnavailable
@@ -46,17 +46,21 @@ class RangeTerm:
 
     def __init__(
         self,
-        seat: Seat,
+        assignment: Assignment,
         layout: RangeLayout,
         roster: Roster,
         metastore: Metastore,
         nodes: Mapping[str, NodeInterface],
         may_delete: MayDelete,
     ) -> None:
-        self.seat = seat
-        self.keepers = seat.count
+        self.assignment = assignment
+        self.keepers = assignment.count
         self.layout = layout
-        self.ranges = layout.share_of(seat.index, seat.count) if seat.is_active else range(0)
+        self.ranges = (
+            layout.share_of(assignment.index, assignment.count)
+            if assignment.is_active
+            else range(0)
+        )
         self.first_bytes = layout.first_bytes_of(self.ranges)
         self._roster = roster
         self._metastore = metastore
@@ -71,7 +75,9 @@ class RangeTerm:
         Call this before each listing, because a node that has restarted has forgotten the term.
         """
         nodes = dict(sorted(self._nodes.items()))
-        await gather_all([n.begin_term(self.seat.term, self.first_bytes) for n in nodes.values()])
+        await gather_all(
+            [n.begin_term(self.assignment.term, self.first_bytes) for n in nodes.values()]
+        )
         return nodes
 
     async def delete_surplus(self, epoch: Epoch, location: ShardLocation, shard: ShardId) -> None:
@@ -108,7 +114,7 @@ class RangeTerm:
     async def _refusal(self) -> str | None:
         if not await self._may_delete():
             return "deletion is on hold"
-        if not await self._roster.is_current(self.seat):
+        if not await self._roster.is_current(self.assignment):
             return "this keeper may no longer lead the range"
         return None
 
@@ -126,11 +132,11 @@ class RangeTerm:
             if (node := self._nodes.get(name)) is None:
                 raise PeerUnavailable(f"node {name} is offline")
             await node.delete_surplus(
-                self.seat.term, [(one.location.drive, one.shard) for one in deletions]
+                self.assignment.term, [(one.location.drive, one.shard) for one in deletions]
             )
         except PeerUnavailable as error:
             refusal = str(error)
             if isinstance(error, Superseded):
-                self._roster.resign(self.seat)
+                self._roster.resign(self.assignment)
         for deletion in deletions:
             deletion.refusal = refusal

@@ -199,7 +199,7 @@ def test_corrupt_shards_are_skipped_and_reported(size: int, tmp_path: Path) -> N
 
 
 def test_corrupt_shards_of_an_unreadable_small_blob_are_reported(tmp_path: Path) -> None:
-    """Otherwise status would go on saying that every object can be read."""
+    """Otherwise status would keep saying that every object can be read."""
 
     async def scenario(f: Fixture) -> None:
         stored, node = await f.write(bytes(3000) * 7), f.nodes["n0"]

@@ -151,7 +151,7 @@ def test_least_redundant_blobs_are_rebuilt_first(monkeypatch, blobs_per_pass):
 
 
 def test_shards_of_a_drive_marked_out_are_rebuilt_without_the_scan():
-    """That includes the last shard of a blob, whose absence the indexes do not show."""
+    """The last shard of a blob is rebuilt too, although the indexes do not show its absence."""
 
     async def scenario(cluster):
         cluster.wipe(MANY[0])
@@ -300,7 +300,7 @@ def test_a_keeper_that_a_node_rejects_takes_a_new_term():
         keeper, _ = join(cluster, "a")
         await keeper.work()
         exists = add_surplus_copy(cluster)
-        await cluster.node.begin_term(keeper.ranges.term.seat.term + 1)  # an earlier release
+        await cluster.node.begin_term(keeper.ranges.term.assignment.term + 1)  # an earlier release
         keeper.scan.restart()
         await keeper.work()
         assert not exists()
