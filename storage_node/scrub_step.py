@@ -1,6 +1,6 @@
 """The request and the result of one step of the scrub on one drive.
 
-A pass over a drive first reads its segments from start to end, and then walks its index to verify
+A pass first reads the segments of a drive from start to end, and then walks its index to verify
 the shard files. The node keeps no state between steps: the keeper stores the position.
 """
 
