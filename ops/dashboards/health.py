@@ -508,7 +508,7 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Oldest scrub age",
-                    description="Time since the least recently scrubbed partition was verified. By "
+                    description="Time since the least recently scrubbed data was verified. By "
                     "default, a pass takes 14 days.",
                     queries=(
                         Query(
