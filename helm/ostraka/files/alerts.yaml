@@ -56,7 +56,7 @@ groups:
           summary: "{{ $labels.job }}: {{ $value }} damaged shards on {{ $labels.drive }}"
           runbook_url: ops/runbooks/OstrakaShardsDamaged.md
       - alert: OstrakaRepairStalls
-        expr: min by (job) (min_over_time(ostraka_repairs_pending[1h])) > 0 and max by (job) (increase(ostraka_repairs_total[1h])) < 1 unless max by (job) (max_over_time(ostraka_recovery_throughput_bytes[1h])) > 0 unless (min by (job) (min_over_time(ostraka_background_left{duty="repair"}[1h])) > 0 and max by (job) (ostraka_background_rate{duty="repair"}) > 0)
+        expr: min by (job) (min_over_time(ostraka_repairs_pending[1h])) > 0 and max by (job) (increase(ostraka_repairs_total[1h])) < 1 unless max by (job) (max_over_time(ostraka_recovery_throughput_bytes[1h])) > 0 unless max by (job) (ostraka_background_rate{duty="repair"} * min_over_time(ostraka_background_left{duty="repair"}[1h])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

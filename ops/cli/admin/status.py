@@ -169,8 +169,11 @@ def _job_lines(response: StatusResponse, now_seconds: float) -> Iterator[str]:
         yield scrub_line(jobs.scrub)
     if jobs.snapshot:
         yield snapshot_line(jobs.snapshot)
+    # The shard scan waits for rebuilds and moves, and a rate lingers after its work has ended.
+    is_idle = {"repair": repair.partitions_left > 0, "moves": not response.moving}
     for name, job in jobs.items():
-        yield from filter(None, (progress_line(name, job), failure_line(name, job, now_seconds)))
+        progress = "" if is_idle.get(name) else progress_line(name, job)
+        yield from filter(None, (progress, failure_line(name, job, now_seconds)))
 
 
 def _drive_table(drives: Sequence[DriveStatus], now_seconds: float) -> Table:

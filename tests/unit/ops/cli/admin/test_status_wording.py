@@ -19,3 +19,11 @@ def test_nouns_and_verbs_agree_with_the_count(count: int, line: str) -> None:
     jobs = JobStatuses(repair=RepairStatus(rebuilt_shards=count))
     status = StatusResponse(state=State.OK, drives=[], tolerance=2, jobs=jobs)
     assert list(_job_lines(status, 0)) == [line]
+
+
+@pytest.mark.parametrize("partitions_left", [0, 3])
+def test_the_scan_shows_no_estimate_while_it_waits_for_a_rebuild(partitions_left: int) -> None:
+    repair = RepairStatus(unit="objects", left=9, eta_seconds=61, partitions_left=partitions_left)
+    status = StatusResponse(state=State.OK, drives=[], tolerance=2, jobs=JobStatuses(repair=repair))
+    is_listed = any(line.startswith("repair: 9 objects left") for line in _job_lines(status, 0))
+    assert is_listed == (partitions_left == 0)
