@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import dataclasses
 import logging
+import math
 from collections.abc import Mapping, Sequence
 
 from gateway.domain.storage.drive_load import DriveLoads
@@ -23,7 +24,7 @@ from gateway.domain.storage.write_plan import (
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, decode
 from gateway.metadata.transactions.write_windows import is_open, window_compare
-from placement.cluster_map import ClusterMap, MapDrive
+from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.errors import (
     MetadataFormatTooNew,
     MetastoreUnavailable,
@@ -119,6 +120,8 @@ class Topology:
         self._writable: frozenset[Slot] = frozenset()
         self._recovering: frozenset[DriveId] = frozenset()
         self._lost: frozenset[DriveId] = frozenset()
+        self.outage_seen_at = -math.inf
+        """The monotonic time at which a drive that is not marked out was last seen offline."""
         self._writable_count = 0
         """The number of writable drives that the newest map places shards on."""
         self._unhealthy: frozenset[Slot] = frozenset()
@@ -498,6 +501,8 @@ class Topology:
             full = drive.drive_id in self._full_at
             if condition in _WRITABLE and registered and not failed and not full:
                 writable.add(drive.slot)
+            if (condition not in READABLE or failed) and drive.state is not DriveState.OUT:
+                self.outage_seen_at = now
             slow = self._slow_until.get(drive.drive_id, 0.0) > now
             if condition not in READABLE or failed or slow:
                 unhealthy.add(drive.slot)

@@ -2,6 +2,7 @@
 
 import asyncio
 import hmac
+import math
 import socket
 from collections import deque
 from collections.abc import Mapping, Sequence
@@ -27,6 +28,8 @@ from storage_node.interface import NodeInterface
 _CLOCKS_MAX_AGE_SECONDS: Final = 15.0
 _FAILED_READS_SECONDS: Final = 60.0
 _SAMPLES_MAX: Final = 256
+_OUTAGE_MARGIN_SECONDS = 2.0
+"""Gateway workers learn that a drive is back at their next poll, so their reads may fail longer."""
 
 
 def summarize_etcd(statuses: Sequence[MemberStatus], *, responds: bool) -> ObservedEtcdState:
@@ -125,17 +128,18 @@ class FailedReadTracker:
 
     def __init__(self) -> None:
         self._total = 0
-        self._were_drives_online = False  # the first sample is only a baseline
+        self._sampled_at = -math.inf  # the first sample is only a baseline
         self._failures: deque[tuple[float, int]] = deque(maxlen=_SAMPLES_MAX)
 
-    def sample(self, total: int, now: float, *, are_drives_online: bool) -> None:
+    def sample(self, total: int, now: float, outage_seen_at: float) -> None:
         """Record the workers' running total of failed reads.
 
-        Failures while drives are offline are ignored, because they end when the drives return.
+        Failures are ignored if a drive was offline since the previous sample, however briefly,
+        because they end when the drive returns.
         """
-        if total > self._total and are_drives_online and self._were_drives_online:
+        if total > self._total and outage_seen_at + _OUTAGE_MARGIN_SECONDS < self._sampled_at:
             self._failures.append((now, total - self._total))
-        self._total, self._were_drives_online = max(total, self._total), are_drives_online
+        self._total, self._sampled_at = max(total, self._total), now
 
     def recent(self, now: float) -> int:
         """Return the number of failures in the last minute."""

@@ -29,7 +29,6 @@ from ops.history.traffic_log import TrafficLog
 from ops.monitoring.metrics import DriveCounts, StoreCounts
 from ops.runtime.process_metrics import ProcessWatch
 from ops.store.clients import Clients
-from placement.cluster_map import DriveState
 from placement.recovery_speed import RecoverySpeed, parse_recovery_speed
 
 
@@ -146,10 +145,7 @@ class AdminBackend:
     async def _sample_requests(self) -> RequestCounts:
         """Return the workers' request counters. The traffic log calls this every few seconds."""
         total, topology = await self._workers.request_counts(), self.clients.topology
-        in_use = {d.drive_id for d in topology.map.drives if d.state is not DriveState.OUT}
         self._failed_reads.sample(
-            total.unreadable_reads,
-            self.clients.clock.monotonic(),
-            are_drives_online=in_use.isdisjoint(topology.offline),
+            total.unreadable_reads, self.clients.clock.monotonic(), topology.outage_seen_at
         )
         return total

@@ -264,10 +264,11 @@ def test_stale_record_gives_no_offline_time():
 
 def test_failed_reads_count_for_a_minute_unless_drives_were_offline():
     reads = FailedReadTracker()
-    reads.sample(5, 0.0, are_drives_online=False)
-    reads.sample(7, 5.0, are_drives_online=True)
+    reads.sample(3, -5.0, outage_seen_at=-99.0)
+    reads.sample(5, 0.0, outage_seen_at=-1.0)  # the outage began and ended between two samples
+    reads.sample(7, 5.0, outage_seen_at=-1.0)
     assert reads.recent(5.0) == 0
-    reads.sample(8, 10.0, are_drives_online=True)
+    reads.sample(8, 10.0, outage_seen_at=-1.0)
     assert (reads.recent(69.0), reads.recent(70.0)) == (1, 0)
     assert assess(machine("uuuuuu", failed_reads=1)).state == "unavailable"
 
