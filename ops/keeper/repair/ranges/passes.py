@@ -24,7 +24,7 @@ UNSURVEYED = -1
 """The priority of a pass whose first page is yet to be listed. Surveys come before all repairs."""
 STEP_SECONDS = 10.0
 """A step starts no further repair after this long, so that a more urgent pass can take over."""
-BLOBS_PER_PARTITION = 16
+BLOBS_PER_PARTITION = 8
 """The most blobs of one partition in repair at once. They all wait for the same few drives."""
 CLEAN_PAGE_KEYS = 4096
 """The number of shards that each drive lists for a page, where nothing seems to need repair."""
