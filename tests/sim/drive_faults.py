@@ -91,7 +91,10 @@ class DriveFaults:
                 at = self._random.randrange(entry.length + entry.envelope_length + frame)
                 at += entry.offset
                 disk = world.disks[drive.root.strip("/")]
-                disk.corrupt(drive.reader.path_of(shard, entry), at)
+                try:
+                    disk.corrupt(drive.reader.path_of(shard, entry), at)
+                except FileNotFoundError:  # compaction has dropped a record that was damaged before
+                    continue
                 self.flipped.append((drive.id, shard))
                 self._nemesis.record_fault(
                     "bit flipped", f"{disk.name} {shard.blob.hex()}.{shard.index}"
