@@ -36,10 +36,16 @@ async def an_object_is_replaced_under_a_slow_reader(context: ScenarioContext) ->
     """The reader must receive the whole old object, even if the keeper's wall clock jumps."""
     slow, quick = context.client(0), context.client(1)
     await context.put_long(quick)
+    # The collector must run twice before the read takes its lease, once on each side of the jump.
+    jobs = context.world.keepers[0].jobs
+    assert jobs is not None
+    collector, passes = jobs.duties.garbage, jobs.duties.garbage._pass
+    await context.wait_until("the collector has run", lambda: collector._pass > passes)
+    await context.sleep(2.0)
     reading = context.start(context.read_long(slow, pace=4.0))
     await context.sleep(0.5)
     await quick.send("DELETE", f"/pots/{LONG_KEY}")
-    await context.sleep(3.5)
+    await context.sleep(2.0)
     context.world.keepers[0].process.wall_offset_seconds += 3600.0
     await reading
 
