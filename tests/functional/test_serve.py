@@ -327,8 +327,8 @@ def test_health_and_metrics_are_public_but_status_is_not(store: StoreProcess, s3
         urllib.request.urlopen(store.admin_url + "/api/v1/status", timeout=10)
     assert raised.value.code == 403
     raised.value.close()
+    eventually(lambda: is_healthy(store), 30)  # the keeper's first scan may still be running
     status = store.admin("status")
-    assert status["state"] == "ok"
     assert status["tolerance"] == 2
     assert len(status["drives"]) == 6
 
@@ -433,7 +433,8 @@ def test_tls_serves_both_addressing_styles(tmp_path: Path) -> None:
         store.start()
         assert store.endpoint.startswith("https://")
         # A command on the same machine trusts the certificate, whatever host name it is for.
-        assert call_admin(URL_DEFAULT, store.directory, "GET", "/api/v1/status")["state"] == "ok"
+        status = call_admin(URL_DEFAULT, store.directory, "GET", "/api/v1/status")
+        assert len(status["drives"]) == 6
         s3 = store.client()
         s3.create_bucket(Bucket="tls")
         s3.put_object(Bucket="tls", Key="k", Body=b"x" * 70_000)
