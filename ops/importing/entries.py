@@ -1,0 +1,29 @@
+"""The entries from which the report of an import is built."""
+
+from enum import StrEnum
+from typing import NamedTuple
+
+
+class Outcome(StrEnum):
+    """What an import did with one item, or would do in a dry run."""
+
+    COPIED = "copied"
+    UPDATED = "updated"
+    DELETED = "deleted"
+    UNCHANGED = "unchanged"
+    NOTE = "note"
+    """The user should know about this item, but nothing is missing."""
+    LEFT_BEHIND = "left_behind"
+    """The item is missing or different in the destination, so the command fails."""
+
+
+class Entry(NamedTuple):
+    """The outcome for one item. `kind` is a singular noun, such as "user" or "bucket setting".
+
+    `reason` is a complete sentence that explains a NOTE or LEFT_BEHIND. It never contains a secret.
+    """
+
+    kind: str
+    name: str
+    outcome: Outcome
+    reason: str = ""
