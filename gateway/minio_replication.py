@@ -24,6 +24,7 @@ from gateway.domain.versions import (
     order_from_version_id,
     version_bytes,
 )
+from gateway.s3.checksums import ChecksumType, parse_checksum_header
 from gateway.s3.errors import invalid_argument
 from gateway.s3.message import S3Request
 
@@ -33,6 +34,8 @@ _MODIFIED: Final = "x-minio-source-mtime"
 _ETAG: Final = "x-minio-source-etag"
 _MARKER: Final = "x-minio-source-deletemarker"
 _VERSION: Final = "versionId"
+_ALGORITHM: Final = "x-amz-checksum-algorithm"
+_CHECKSUM_TYPE: Final = "x-amz-checksum-type"
 _TIME: Final = re.compile(
     r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(?:Z|([+-])([01]\d|2[0-3]):([0-5]\d))",
     re.ASCII,
@@ -60,6 +63,7 @@ def translate_request(request: S3Request) -> None:
     header removes the specified version. Other deletes create a delete marker or remove an existing
     one, so they keep their versionId and DeleteObject decides. Raises InvalidArgument.
     """
+    _translate_checksum(request)
     text = request.headers.get(_MODIFIED)
     is_delete = request.method == "DELETE"
     if text is None or (is_delete and request.headers.get(_MARKER) != "true"):
@@ -73,6 +77,32 @@ def translate_request(request: S3Request) -> None:
         request.query.pop(_VERSION, None)
     replica = ReplicaVersionStamp(make_version_id(order, random), order // 10**6)
     request.headers[REPLICA_HEADER] = format_replica_header(replica)
+
+
+def _translate_checksum(request: S3Request) -> None:
+    """Rewrite MinIO's checksum headers as the headers that an S3 client would send.
+
+    MinIO starts an upload with the checksum of the finished object, which ends in "-N" if it is
+    composite. Only that value is reliable: depending on the release, the algorithm header is
+    missing and the type header is missing or wrong. The checksum is verified when the upload is
+    completed.
+    """
+    headers = request.headers
+    checksum = parse_checksum_header(headers)
+    if checksum is None:
+        return
+    algorithm, value = checksum
+    is_composite = "-" in value
+    headers.pop(_ALGORITHM, None)
+    headers.pop(_CHECKSUM_TYPE, None)
+    if "uploads" in request.query:
+        # S3 has no full-object hashes for uploads. Such an object gets the default checksum.
+        if is_composite or algorithm.is_crc:
+            kind = ChecksumType.COMPOSITE if is_composite else ChecksumType.FULL_OBJECT
+            headers[_ALGORITHM], headers[_CHECKSUM_TYPE] = algorithm.text, kind.value
+    elif is_composite and "uploadId" not in request.query:
+        # An upload with one part can arrive as a PutObject, which has no composite checksum.
+        del headers[algorithm.header]
 
 
 def parse_source_version_uuid(request: S3Request) -> bytes:

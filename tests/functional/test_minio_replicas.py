@@ -1,6 +1,8 @@
 """A MinIO server replicates to this store: versions keep their dates, order and ids."""
 
 import re
+import zlib
+from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -23,9 +25,9 @@ def at(second: int) -> str:
 
 
 @contextmanager
-def replicating(s3: Any, **headers: str) -> Iterator[None]:
+def replicating(s3: Any, checksum: dict[str, str] | None = None, **headers: str) -> Iterator[None]:
     """Make requests look like those of a replicating MinIO server. `version` goes in the query
-    string.
+    string, and `checksum` holds `x-amz-checksum-` headers.
     """
     version = headers.pop("version", "")
 
@@ -36,6 +38,8 @@ def replicating(s3: Any, **headers: str) -> Iterator[None]:
         request.headers["X-Amz-Replication-Status"] = "REPLICA"
         for name, value in headers.items():
             request.headers[f"X-Minio-Source-{name}"] = value
+        for name, value in (checksum or {}).items():
+            request.headers[f"X-Amz-Checksum-{name}"] = value
 
     s3.meta.events.register_first("before-sign.s3", add_headers)
     try:
@@ -132,6 +136,70 @@ def test_multipart_upload_keeps_the_version_id_from_its_creation(s3: Any, target
         )
     response = s3.head_object(Bucket=target, Key="k", VersionId=OLD)
     assert (response["ContentLength"], response["LastModified"].second) == (5 * MIB + 1, 20)
+
+
+def crc32(data: bytes) -> bytes:
+    return zlib.crc32(data).to_bytes(4, "big")
+
+
+PART = b"the only part"
+PART_CRC = b64encode(crc32(PART)).decode()
+COMPOSITE_CRC = b64encode(crc32(crc32(PART))).decode()
+
+
+def replicate_upload(s3: Any, bucket: str, first: dict[str, str], last: dict[str, str]) -> None:
+    """Replicate an upload whose first and last requests have these `x-amz-checksum-` headers."""
+    names = {"Bucket": bucket, "Key": "k"}
+    with replicating(s3, first, version=OLD):
+        upload = s3.create_multipart_upload(**names)["UploadId"]
+    with replicating(s3, {"type": "COMPOSITE"}):
+        part = s3.upload_part(
+            **names, UploadId=upload, PartNumber=1, Body=PART, ChecksumCRC32=PART_CRC
+        )
+    parts = [{"PartNumber": 1, "ETag": part["ETag"], "ChecksumCRC32": part["ChecksumCRC32"]}]
+    with replicating(s3, last, Mtime=at(20)):
+        s3.complete_multipart_upload(**names, UploadId=upload, MultipartUpload={"Parts": parts})
+
+
+@pytest.mark.parametrize("value", [f"{COMPOSITE_CRC}-1", PART_CRC])
+@pytest.mark.parametrize("other", [{}, {"type": "COMPOSITE"}, {"algorithm": "CRC32"}])
+def test_multipart_upload_keeps_its_checksum(
+    s3: Any, target: str, value: str, other: dict[str, str]
+) -> None:
+    """`other` is what the MinIO releases of 2024, January 2025 and later send with the value."""
+    last = value.partition("-")[0] if "algorithm" in other else value
+    replicate_upload(s3, target, {"crc32": value, **other}, {"crc32": last, **other})
+    response = s3.head_object(Bucket=target, Key="k", VersionId=OLD, ChecksumMode="ENABLED")
+    assert response["ChecksumCRC32"] == value
+
+
+def test_multipart_upload_with_a_wrong_checksum_is_rejected(s3: Any, target: str) -> None:
+    wrong = {"crc32": "AAAAAA==-1"}
+    with pytest.raises(ClientError, match="BadDigest"):
+        replicate_upload(s3, target, wrong, wrong)
+
+
+def test_upload_with_one_part_can_arrive_as_a_single_request(
+    store: StoreProcess, target: str
+) -> None:
+    s3 = store.client(request_checksum_calculation="when_required")
+    with replicating(s3, {"crc32": f"{COMPOSITE_CRC}-1"}, version=OLD, Mtime=at(20)):
+        s3.put_object(Bucket=target, Key="k", Body=PART)
+    assert bodies(s3, target) == [(PART, 20)]
+
+
+def test_locked_versions_need_no_checksum(store: StoreProcess, target: str) -> None:
+    s3 = store.client(request_checksum_calculation="when_required")
+    rule = {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}
+    configuration = {"ObjectLockEnabled": "Enabled", "Rule": rule}
+    s3.put_object_lock_configuration(Bucket=target, ObjectLockConfiguration=configuration)
+    names = {"Bucket": target, "Key": "k"}
+    assert error_of(s3.put_object, **names, Body=b"x") == ("InvalidRequest", 400)
+    put(s3, target, OLDER, 10, b"older")
+    with replicating(s3, version=OLD):
+        upload = s3.create_multipart_upload(**names)["UploadId"]
+    s3.upload_part(**names, UploadId=upload, PartNumber=1, Body=PART)
+    s3.delete_object(**names, VersionId=OLDER, BypassGovernanceRetention=True)
 
 
 @pytest.mark.parametrize("path", ["live", "ready"])

@@ -240,7 +240,8 @@ async def _upload_part(context: Context, params: UploadPartInput) -> StoredPart:
     bucket_and_upload = await find_open_upload(context, params.target)
     upload, payload = bucket_and_upload[1].record, params.payload
     _check_part_algorithm(upload, payload.algorithm)
-    if bucket_and_upload[0].record.object_lock:
+    # A replicating MinIO server sends part checksums only if the original upload had them.
+    if bucket_and_upload[0].record.object_lock and not upload.source_version:
         lock = resolve_upload_lock(bucket_and_upload[0].record, upload, context.clock.now_ms())
         require_checksum_if_locked(lock, "Put Part", has_checksum=payload.has_md5_or_checksum)
     data_key = await part_data_key(context, upload, params.encryption)
@@ -301,6 +302,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         decode=_decode_create,
         handle=_create_upload,
         encode=_encode_create,
+        body_checksums=False,  # MinIO sends the checksum of the finished object
     ),
     Operation(
         name="UploadPart",

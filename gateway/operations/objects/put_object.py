@@ -288,7 +288,8 @@ async def _write_object(
             entry, estimate_put_usage(entry, previous, put.payload)
         )
     lock = resolve_version_lock(entry.record, put.lock, context.clock)
-    if entry.record.object_lock:
+    # A replicating MinIO server sends a checksum only if the original upload had one.
+    if entry.record.object_lock and put.cause.replica is None:
         require_checksum_if_locked(lock, "Put Object", has_checksum=put.payload.has_md5_or_checksum)
     access = default_ownership(entry, put.principal)
     if put.acl is not None:
