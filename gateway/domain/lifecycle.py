@@ -3,6 +3,9 @@
 An object expires at the first midnight UTC that is at least the rule's number of days after its
 creation. A noncurrent version counts its days from the creation of its successor. Source: Amazon S3
 User Guide, "Lifecycle configuration elements" and "Expiring objects".
+
+Three actions are MinIO's extensions: ExpiredObjectAllVersions, DelMarkerExpiration, and
+NewerNoncurrentVersions without a number of days.
 """
 
 from typing import Final, NamedTuple
@@ -44,7 +47,7 @@ class LifecycleRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
     expire_days: int | None = None
     expire_at_ms: int | None = None
     expire_lone_markers: bool = False
-    noncurrent_days: int | None = None
+    noncurrent_days: int | None = None  # 0 if the rule only limits the number of versions
     noncurrent_kept: int = 0
     abort_days: int | None = None
     bare_prefix: bool = False  # written in the legacy form, without a Filter
@@ -53,6 +56,8 @@ class LifecycleRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
     noncurrent_transitions: tuple[Transition, ...] = ()
     transition_minimum: str = ""  # the configuration's default minimum size, as given
     idle_expiration: bool | None = None  # for a no-op Expiration: whether its flag was explicit
+    expire_all_versions: bool = False  # `expire_days` deletes the object with all its versions
+    marker_days: int | None = None  # the age at which a current marker and all versions are deleted
 
 
 LifecycleRules = tuple[LifecycleRule, ...]
@@ -110,20 +115,46 @@ def current_expiry(
     return first
 
 
+def are_all_versions_expired(
+    rules: LifecycleRules,
+    key: str,
+    *,
+    is_marker: bool,
+    tags: Tags,
+    size_bytes: int,
+    modified_ms: int,
+    now_ms: int,
+    day_ms: int = DAY_MS,
+) -> bool:
+    """Return whether a rule deletes every version of a key. The arguments describe its current
+    version.
+    """
+    for rule in rules:
+        object_days = rule.expire_days if rule.expire_all_versions else None
+        days = rule.marker_days if is_marker else object_days
+        if (
+            days is not None
+            and midnight_after_days_ms(modified_ms, days, day_ms) <= now_ms
+            and rule_matches(rule, key, tags, size_bytes)
+        ):
+            return True
+    return False
+
+
 def is_lone_marker_expired(
     rules: LifecycleRules, key: str, *, modified_ms: int, now_ms: int, day_ms: int = DAY_MS
 ) -> bool:
     """Return whether a delete marker with no other versions has expired.
 
     It expires immediately if a rule says so, or by age if a rule expires objects after a number of
-    days. Markers have no tags or size.
+    days. Markers have no tags or size, so a size filter does not limit an explicit expiration.
     """
     for rule in rules:
+        if rule.expire_lone_markers and rule.enabled and key.startswith(rule.prefix):
+            return True
         bounded = rule.size_above_bytes is not None or rule.size_below_bytes is not None
         if bounded or not rule_matches(rule, key, (), 0):
             continue
-        if rule.expire_lone_markers:
-            return True
         if (
             rule.expire_days is not None
             and midnight_after_days_ms(modified_ms, rule.expire_days, day_ms) <= now_ms

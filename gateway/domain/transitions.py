@@ -151,7 +151,7 @@ def _find_order_error(rule: LifecycleRule, *, noncurrent: bool) -> str | None:
     name, action = _element_names(noncurrent=noncurrent)
     moves = rule.noncurrent_transitions if noncurrent else rule.transitions
     expiration = "NoncurrentVersionExpiration" if noncurrent else "Expiration"
-    ends = rule.noncurrent_days if noncurrent else rule.expire_days
+    ends = (rule.noncurrent_days or None) if noncurrent else rule.expire_days
     dated = rule.expire_at_ms
     for move in moves:
         if ends is not None and move.at_ms is None and move.days >= ends:

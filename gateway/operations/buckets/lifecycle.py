@@ -20,10 +20,10 @@ from gateway.operations.bucket_settings import (
 from gateway.s3.documents.lifecycle import (
     LIFECYCLE_DOCUMENT_LIMIT_BYTES,
     LifecycleFields,
+    malformed_lifecycle,
     parse_lifecycle,
     rule_element,
 )
-from gateway.s3.elements import malformed_xml
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import xml_response
@@ -96,7 +96,10 @@ def _check_storage_class(context: Context, name: str) -> None:
     if reason is not None:
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, f"The storage class {reason}.")
     if name not in TRANSITION_ORDER and context.objects.schemes.for_class(name) is None:
-        raise malformed_xml("StorageClass must be a class that objects can transition to")
+        raise malformed_lifecycle(
+            f"objects cannot transition to the storage class {name[:64]}. To create a class, run:"
+            " ostraka admin scheme class set"
+        )
 
 
 async def _set_lifecycle_rules(context: Context, params: SetLifecycleInput) -> None:

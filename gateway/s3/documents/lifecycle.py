@@ -14,6 +14,7 @@ from gateway.s3.elements import (
     filter_condition_elements,
     malformed_xml,
     name_of,
+    parse_boolean,
     parse_document,
     text_of,
 )
@@ -29,7 +30,12 @@ NEWER_VERSIONS_MAX: Final = 100
 _DAYS_MAX: Final = 2**31 - 1
 _INTEGER: Final = re.compile(r"-?[0-9]{1,18}")
 _ACTIONS: Final = frozenset(
-    {"Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload"}
+    {
+        "Expiration",
+        "NoncurrentVersionExpiration",
+        "AbortIncompleteMultipartUpload",
+        "DelMarkerExpiration",
+    }
 )
 _RULE: Final = _ACTIONS | {"ID", "Status", "Filter", "Prefix"}
 _TRANSITIONS: Final = {
@@ -39,6 +45,7 @@ _TRANSITIONS: Final = {
 """Maps the actions that may be repeated in a rule to their field names."""
 TRANSITIONS_MAX: Final = 64
 """Maximum transitions per rule. Each needs its own storage class, and no store has more classes."""
+_ALL_VERSIONS: Final = "ExpiredObjectAllVersions"
 _FILTERS: Final = frozenset({"Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"})
 
 LifecycleFields = dict[str, Any]
@@ -68,7 +75,23 @@ def parse_lifecycle(text: bytes) -> list[LifecycleFields]:
 
     Raises MalformedXML, InvalidArgument or InvalidRequest.
     """
-    nodes = list(parse_document(text, "LifecycleConfiguration"))
+    try:
+        return _parse_rules(parse_document(text, "LifecycleConfiguration"))
+    except S3Error as error:
+        if error.code is not ErrorCode.MALFORMED_XML:
+            raise
+        raise malformed_lifecycle(error.details["Reason"]) from error
+
+
+def malformed_lifecycle(reason: str) -> S3Error:
+    """Return a MalformedXML error with the reason in its message, which is all that mc displays."""
+    code = ErrorCode.MALFORMED_XML
+    return S3Error(code, f"{code.message}: {reason}", details={"Reason": reason})
+
+
+def _parse_rules(root: "etree._Element") -> list[LifecycleFields]:
+    # MinIO's exports include the time of the last change.
+    nodes = [node for node in root if name_of(node) != "ExpiryUpdatedAt"]
     if not 1 <= len(nodes) <= RULES_MAX or any(name_of(node) != "Rule" for node in nodes):
         raise malformed_xml(f"a LifecycleConfiguration must contain 1 to {RULES_MAX} rules")
     rules = [_parse_rule(node) for node in nodes]
@@ -103,6 +126,8 @@ def _parse_rule(node: "etree._Element") -> LifecycleFields:
         rule.update(_parse_noncurrent_expiration(parts["NoncurrentVersionExpiration"]))
     if "AbortIncompleteMultipartUpload" in parts:
         rule.update(_parse_abort_upload(parts["AbortIncompleteMultipartUpload"]))
+    if "DelMarkerExpiration" in parts:
+        rule.update(_parse_marker_expiration(parts["DelMarkerExpiration"]))
     rule.update(transitions)
     _reject_invalid_combinations(rule)
     return rule
@@ -138,7 +163,10 @@ def _split_rule(node: "etree._Element") -> tuple[dict[str, "etree._Element"], Li
 def _parse_transition(node: "etree._Element") -> LifecycleFields:
     parts = children_of(node, frozenset({"Days", "Date", "StorageClass"}))
     if "StorageClass" not in parts or len(parts) != 2:
-        raise malformed_xml("a Transition must contain a StorageClass and either Days or a Date")
+        raise malformed_xml(
+            "a Transition must contain a StorageClass and either Days or a Date"
+            " (mc omits Days if it is 0)"
+        )
     transition: LifecycleFields = {"storage_class": _parse_storage_class(parts["StorageClass"])}
     if "Date" in parts:
         return {**transition, "at_ms": _parse_midnight_ms(text_of(parts["Date"]).strip())}
@@ -185,10 +213,11 @@ def _reject_invalid_combinations(rule: LifecycleFields) -> None:
     for field, action in (
         ("expire_lone_markers", "ExpiredObjectDeleteMarker"),
         ("abort_days", "AbortIncompleteMultipartUpload"),
+        ("marker_days", "DelMarkerExpiration"),
     ):
         if field in rule and rule.get("tags"):
             raise S3Error(ErrorCode.INVALID_REQUEST, f"{action} cannot be specified with Tags.")
-        if field == "abort_days" and field in rule and sized:
+        if field != "expire_lone_markers" and field in rule and sized:
             raise S3Error(
                 ErrorCode.INVALID_REQUEST, f"{action} cannot be specified with Object Size."
             )
@@ -232,13 +261,21 @@ def _parse_condition(name: str, node: "etree._Element") -> tuple[str, str | int]
 
 
 def _parse_expiration(node: "etree._Element") -> LifecycleFields:
-    parts = children_of(node, frozenset({"Days", "Date", "ExpiredObjectDeleteMarker"}))
+    parts = children_of(
+        node, frozenset({"Days", "Date", "ExpiredObjectDeleteMarker", _ALL_VERSIONS})
+    )
+    all_versions = _ALL_VERSIONS in parts and parse_boolean(text_of(parts.pop(_ALL_VERSIONS)))
     if len(parts) > 1:
-        raise malformed_xml("an Expiration may contain only one element")
+        raise malformed_xml(
+            "an Expiration may contain only one of Days, Date and ExpiredObjectDeleteMarker"
+        )
+    if "Days" in parts:
+        days = _parse_days(parts["Days"], "Expiration")
+        return {"expire_days": days, "expire_all_versions": all_versions}
+    if all_versions:
+        raise malformed_xml(f"an Expiration with {_ALL_VERSIONS} must contain Days")
     if not parts:
         return {"idle_expiration": False}
-    if "Days" in parts:
-        return {"expire_days": _parse_days(parts["Days"], "Expiration")}
     if "Date" in parts:
         return {"expire_at_ms": _parse_midnight_ms(text_of(parts["Date"]).strip())}
     text = text_of(parts["ExpiredObjectDeleteMarker"]).strip()
@@ -265,11 +302,11 @@ def _parse_midnight_ms(text: str) -> int:
 
 def _parse_noncurrent_expiration(node: "etree._Element") -> LifecycleFields:
     parts = children_of(node, frozenset({"NoncurrentDays", "NewerNoncurrentVersions"}))
-    if "NoncurrentDays" not in parts:
-        raise malformed_xml("a NoncurrentVersionExpiration must contain NoncurrentDays")
-    fields = {
-        "noncurrent_days": _parse_days(parts["NoncurrentDays"], "NoncurrentVersionExpiration")
-    }
+    action = "NoncurrentVersionExpiration"
+    if not parts:
+        raise malformed_xml(f"a {action} must contain NoncurrentDays or NewerNoncurrentVersions")
+    days = _parse_days(parts["NoncurrentDays"], action) if "NoncurrentDays" in parts else 0
+    fields = {"noncurrent_days": days}
     if "NewerNoncurrentVersions" in parts:
         fields["noncurrent_kept"] = _parse_newer_versions(parts["NewerNoncurrentVersions"])
     return fields
@@ -290,6 +327,13 @@ def _parse_abort_upload(node: "etree._Element") -> LifecycleFields:
         raise malformed_xml("AbortIncompleteMultipartUpload must contain DaysAfterInitiation")
     days = _parse_days(parts["DaysAfterInitiation"], "AbortIncompleteMultipartUpload")
     return {"abort_days": days}
+
+
+def _parse_marker_expiration(node: "etree._Element") -> LifecycleFields:
+    parts = children_of(node, frozenset({"Days"}))
+    if not parts:
+        raise malformed_xml("DelMarkerExpiration must contain Days")
+    return {"marker_days": _parse_days(parts["Days"], "DelMarkerExpiration")}
 
 
 def _optional_element(name: str, value: int | None) -> str:
@@ -313,7 +357,8 @@ def rule_element(rule: LifecycleFields) -> str:
         parts.append(f"<Filter>{_render_filter_xml(rule)}</Filter>")
     parts.append(f"<Status>{'Enabled' if rule['enabled'] else 'Disabled'}</Status>")
     if rule["expire_days"] is not None:
-        parts.append(f"<Expiration><Days>{rule['expire_days']}</Days></Expiration>")
+        versions = element(_ALL_VERSIONS, "true") if rule["expire_all_versions"] else ""
+        parts.append(f"<Expiration><Days>{rule['expire_days']}</Days>{versions}</Expiration>")
     elif rule["expire_at_ms"] is not None:
         parts.append(f"<Expiration>{_date_element(rule['expire_at_ms'])}</Expiration>")
     elif rule["expire_lone_markers"]:
@@ -328,7 +373,7 @@ def rule_element(rule: LifecycleFields) -> str:
             since = _date_element(transition["at_ms"])
         parts.append(f"<Transition>{since}{_storage_class_element(transition)}</Transition>")
     if rule["noncurrent_days"] is not None:
-        days = _optional_element("NoncurrentDays", rule["noncurrent_days"])
+        days = _optional_element("NoncurrentDays", rule["noncurrent_days"] or None)
         newer_versions = _optional_element(
             "NewerNoncurrentVersions", rule["noncurrent_kept"] or None
         )
@@ -345,6 +390,9 @@ def rule_element(rule: LifecycleFields) -> str:
     if rule["abort_days"] is not None:
         days = _optional_element("DaysAfterInitiation", rule["abort_days"])
         parts.append(f"<AbortIncompleteMultipartUpload>{days}</AbortIncompleteMultipartUpload>")
+    if rule["marker_days"] is not None:
+        days = _optional_element("Days", rule["marker_days"])
+        parts.append(f"<DelMarkerExpiration>{days}</DelMarkerExpiration>")
     return f"<Rule>{''.join(parts)}</Rule>"
 
 

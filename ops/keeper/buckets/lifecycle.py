@@ -5,18 +5,23 @@ rules have changed since. Expirations are committed in batches, in which each su
 its own. Locked versions never expire, but may be transitioned. A transition changes only the storage
 class and where the bytes are stored.
 
+If a rule expires all versions of a key, the current version is deleted last, so an older version
+never becomes current. Each of the other deletes also compares the current version.
+
 A pass reads only the records under the rules' prefixes. It runs page by page and saves its position,
 so that it resumes after an outage or on another keeper and always reaches the last buckets. A record
 that cannot be read, expired or transitioned is counted, and evaluated again in the next pass.
 """
 
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 from gateway.domain.lifecycle import (
     LifecycleRules,
+    are_all_versions_expired,
     current_expiry,
     is_lone_marker_expired,
     is_noncurrent_expired,
@@ -282,12 +287,16 @@ class Lifecycle:
         """Expire the current objects that are due, and return those that are not due."""
         staying: list[ObjectEntry] = []
         expired: list[ObjectEntry] = []
+        deleted: list[ObjectEntry] = []
         for kv in page.kvs:
             version = self._read(kv)
             if version is None:
                 continue
             record = version.record
             if is_unreplicated(page.entry, record):
+                continue
+            if page.entry.record.versioning and self._are_all_versions_expired(page, version):
+                (staying if self._is_locked(record) else deleted).append(version)
                 continue
             due = current_expiry(
                 page.rules,
@@ -303,7 +312,27 @@ class Lifecycle:
                 expired.append(version)
         build = self._add_marker_txn if page.entry.record.versioning else self._delete_object_txn
         self.progress.expired += await self._expire(page.entry, expired, build)
+        self.progress.expired += await self._expire(
+            page.entry, deleted, self._delete_last_version_txn
+        )
         return staying
+
+    def _are_all_versions_expired(self, page: _Page, current: ObjectEntry) -> bool:
+        record = current.record
+        return not is_unreplicated(page.entry, record) and are_all_versions_expired(
+            page.rules,
+            current.key,
+            is_marker=record.delete_marker,
+            tags=record.tags,
+            size_bytes=record.size_bytes,
+            modified_ms=record.modified_ms,
+            now_ms=self._clock.now_ms(),
+            day_ms=self._day_ms,
+        )
+
+    def _is_locked(self, record: ObjectRecord) -> bool:
+        lock = ObjectLock(record.retention, record.legal_hold)
+        return is_locked(lock, now_ms=self._clock.now_ms(), bypass=False)
 
     async def _delete_object_txn(self, entry: BucketEntry, version: ObjectEntry) -> Txn:
         target = blob_groups.ObjectToDelete(
@@ -399,41 +428,55 @@ class Lifecycle:
         async for page in self._scan_record_pages(entry, family):
             staying: list[_NoncurrentVersion] = []
             expired: list[ObjectEntry] = []
-            current_ms = await self._current_versions_created_ms(page)
+            currents = await self._read_current_versions(page)
+            ending = {
+                object_key: current
+                for object_key, current in currents.items()
+                if self._are_all_versions_expired(page, current)
+            }
             for kv in page.kvs:
                 version = self._read(kv)
                 object_key = keys.current_key_of_version(kv.key)
                 if object_key != key:
-                    key, succeeded_ms, newer = object_key, current_ms[object_key], 0
+                    key, succeeded_ms, newer = object_key, self._clock.now_ms(), 0
+                    if key in currents:
+                        succeeded_ms = _became_current_ms(currents[key].record)
                 if version is None:
                     newer += 1  # keep `succeeded_ms`, which is an upper bound for the next version
                     continue
                 waits = is_unreplicated(page.entry, version.record)
-                if not waits and self._is_expired(page.rules, version, succeeded_ms, newer):
+                is_due = key in ending or self._is_expired(page.rules, version, succeeded_ms, newer)
+                if is_due and not waits and not self._is_locked(version.record):
                     expired.append(version)
                 elif not waits and not version.record.delete_marker:
                     staying.append(_NoncurrentVersion(version, succeeded_ms, newer))
                 succeeded_ms, newer = _became_current_ms(version.record), newer + 1
             self.progress.noncurrent += await self._expire(
-                page.entry, expired, self._delete_version_txn
+                page.entry, expired, partial(self._delete_version_txn, ending)
             )
             yield
             if has_transitions(page.rules):
                 async for _ in self._transition_noncurrent(page, staying):
                     yield
 
-    async def _delete_version_txn(self, entry: BucketEntry, version: ObjectEntry) -> Txn:
-        unchanged = key_unchanged_condition(version.record_key, version.mod_revision)
+    async def _delete_version_txn(
+        self, ending: Mapping[bytes, ObjectEntry], entry: BucketEntry, version: ObjectEntry
+    ) -> Txn:
+        """Build the transaction that deletes a noncurrent version.
+
+        `ending` has the current version of each key whose versions all expire.
+        """
+        current = ending.get(keys.current_key_of_version(version.record_key))
+        evaluated = (version,) if current is None else (version, current)
+        unchanged = [key_unchanged_condition(e.record_key, e.mod_revision) for e in evaluated]
         writes = versions.remove(version, self._clock.now_ms())
         events = self._event_writes(entry, EXPIRATION, version, DELETED)
-        return Txn((entry.unchanged, unchanged), writes.operations(events))
+        return Txn((entry.unchanged, *unchanged), writes.operations(events))
 
     def _is_expired(
         self, rules: LifecycleRules, version: ObjectEntry, succeeded_ms: int, newer: int
     ) -> bool:
         record, now_ms = version.record, self._clock.now_ms()
-        if is_locked(ObjectLock(record.retention, record.legal_hold), now_ms=now_ms, bypass=False):
-            return False
         return is_noncurrent_expired(
             rules,
             version.key,
@@ -445,20 +488,15 @@ class Lifecycle:
             day_ms=self._day_ms,
         )
 
-    async def _current_versions_created_ms(self, page: _Page) -> dict[bytes, int]:
-        """Return when the current version of each key in a page of noncurrent versions was created.
-
-        A key without a current version gets the present time.
-        """
-        object_keys = [keys.current_key_of_version(kv.key) for kv in page.kvs]
-        created_ms = dict.fromkeys(object_keys, self._clock.now_ms())
-        for some in chunks(list(created_ms), OPERATIONS_MAX // 2):
+    async def _read_current_versions(self, page: _Page) -> dict[bytes, ObjectEntry]:
+        """Return the current version of each key in a page of noncurrent versions."""
+        object_keys = dict.fromkeys(keys.current_key_of_version(kv.key) for kv in page.kvs)
+        currents: dict[bytes, ObjectEntry] = {}
+        for some in chunks(list(object_keys), OPERATIONS_MAX // 2):
             for kv in await self._metadata.metastore.get_many([*some, *map(keys.marker, some)]):
                 if kv is not None and (current := self._read(kv)) is not None:
-                    created_ms[keys.current_key_of_version(kv.key)] = _became_current_ms(
-                        current.record
-                    )
-        return created_ms
+                    currents[keys.current_key_of_version(kv.key)] = current
+        return currents
 
     async def _expire_markers(self, page: _Page) -> None:
         expired: list[ObjectEntry] = []
@@ -467,26 +505,38 @@ class Lifecycle:
             if version is None or is_unreplicated(page.entry, version.record):
                 continue
             modified_ms, now_ms = version.record.modified_ms, self._clock.now_ms()
-            if is_lone_marker_expired(
+            if self._are_all_versions_expired(page, version) or is_lone_marker_expired(
                 page.rules, version.key, modified_ms=modified_ms, now_ms=now_ms, day_ms=self._day_ms
             ):
                 expired.append(version)
-        self.progress.markers += await self._expire(page.entry, expired, self._delete_marker_txn)
+        self.progress.markers += await self._expire(
+            page.entry, expired, self._delete_last_version_txn
+        )
 
-    async def _delete_marker_txn(self, entry: BucketEntry, marker: ObjectEntry) -> Txn | None:
-        """Build the transaction that deletes a marker. Return None if its key has other versions."""
-        object_key = keys.current_key_of_version(marker.record_key)
+    async def _delete_last_version_txn(
+        self, entry: BucketEntry, current: ObjectEntry
+    ) -> Txn | None:
+        """Build the transaction that deletes a current object or marker permanently.
+
+        Return None if its key has other versions.
+        """
+        object_key = keys.current_key_of_version(current.record_key)
         behind = keys.noncurrent_versions_prefix(object_key)
         others = await self._metadata.metastore.range(
             Range(behind, prefix_end(behind), limit=1, keys_only=True)
         )
         if others.kvs:
             return None
-        # Compare the marker's revision, not its id, which a new object in a suspended bucket would
+        # Compare the version's revision, not its id, which a new object in a suspended bucket would
         # share.
-        slot = versions.KeyState(object_key, 0, marker.mod_revision, marker)
+        if current.record.delete_marker:
+            slot = versions.KeyState(object_key, 0, current.mod_revision, current)
+        else:  # the object may be queued for re-encoding
+            slot = versions.KeyState(
+                object_key, current.mod_revision, 0, current, reduced_width=True
+            )
         writes = versions.promote(slot, None, reduced_width=False, now_ms=self._clock.now_ms())
-        events = self._event_writes(entry, EXPIRATION, marker, DELETED)
+        events = self._event_writes(entry, EXPIRATION, current, DELETED)
         return Txn((entry.unchanged, *slot.compares), writes.operations(events))
 
     async def _abort_uploads(self, page: _Page) -> None:

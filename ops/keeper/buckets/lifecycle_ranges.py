@@ -11,9 +11,14 @@ _ACTS_ON: dict[bytes, Callable[[LifecycleRule], bool]] = {
         rule.expire_days is not None or rule.expire_at_ms is not None or bool(rule.transitions)
     ),
     keys.VERSIONS: lambda rule: (
-        rule.noncurrent_days is not None or bool(rule.noncurrent_transitions)
+        rule.noncurrent_days is not None
+        or bool(rule.noncurrent_transitions)
+        or rule.expire_all_versions
+        or rule.marker_days is not None
     ),
-    keys.MARKERS: lambda rule: rule.expire_lone_markers or rule.expire_days is not None,
+    keys.MARKERS: lambda rule: (
+        rule.expire_lone_markers or rule.expire_days is not None or rule.marker_days is not None
+    ),
     keys.UPLOADS: lambda rule: rule.abort_days is not None,
 }
 """For each kind of record, whether a rule has an action for it."""

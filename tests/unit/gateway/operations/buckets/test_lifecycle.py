@@ -142,6 +142,12 @@ def test_lone_delete_marker_expires_immediately_or_by_age() -> None:
     assert not is_lone_marker_expired((tagged,), "k", modified_ms=0, now_ms=DAY_MS)
 
 
+def test_size_filter_does_not_limit_the_explicit_expiration_of_markers() -> None:
+    rules = (_rule(expire_lone_markers=True, size_above_bytes=5, prefix="a"),)
+    assert is_lone_marker_expired(rules, "a", modified_ms=0, now_ms=0)
+    assert not is_lone_marker_expired(rules, "b", modified_ms=0, now_ms=0)
+
+
 def test_incomplete_upload_is_aborted_after_its_days() -> None:
     rules = (_rule(abort_days=1, prefix="a"),)
     assert upload_expiry(rules, "a", begun_ms=0) == Expiry(DAY_MS, rules[0].id)
@@ -187,6 +193,43 @@ def test_invalid_rule_is_rejected_as_by_aws(rule: str, code: str) -> None:
     with pytest.raises(S3Error) as raised:
         parse_lifecycle(_document(rule))
     assert raised.value.code.code == code
+
+
+ALL_VERSIONS = "<ExpiredObjectAllVersions>true</ExpiredObjectAllVersions>"
+MARKERS = "<DelMarkerExpiration><Days>3</Days></DelMarkerExpiration>"
+
+
+@pytest.mark.parametrize(
+    "action",
+    [
+        f"<Expiration><Days>2</Days>{ALL_VERSIONS}</Expiration>",
+        MARKERS,
+        "<NoncurrentVersionExpiration><NewerNoncurrentVersions>2</NewerNoncurrentVersions>"
+        "</NoncurrentVersionExpiration>",
+    ],
+)
+def test_minio_actions_are_returned_as_sent(action: str) -> None:
+    rule = f"<Rule><ID>i</ID>{FILTER}{STATUS}{action}</Rule>"
+    exported = f"{rule}<ExpiryUpdatedAt>2026-01-02T03:04:05Z</ExpiryUpdatedAt>"
+    (fields,) = parse_lifecycle(
+        f"<LifecycleConfiguration>{exported}</LifecycleConfiguration>".encode()
+    )
+    assert rule_element(msgspec.structs.asdict(LifecycleRule(**fields))) == rule
+
+
+@pytest.mark.parametrize(
+    ("rule", "reason"),
+    [
+        (f"{FILTER}<Expiration>{ALL_VERSIONS}</Expiration>", "AllVersions must contain Days"),
+        (f"{FILTER}<DelMarkerExpiration/>", "DelMarkerExpiration must contain Days"),
+        (f"{FILTER}{EXPIRE}<Unknown/>", "Unknown is not expected"),
+        (f"<Filter><Tag><Key>a</Key><Value/></Tag></Filter>{MARKERS}", "with Tags"),
+        (f"<Filter><ObjectSizeLessThan>1</ObjectSizeLessThan></Filter>{MARKERS}", "Object Size"),
+    ],
+)
+def test_message_of_a_rejection_gives_the_reason(rule: str, reason: str) -> None:
+    with pytest.raises(S3Error, match=reason):
+        parse_lifecycle(_document(STATUS + rule))
 
 
 def test_duplicate_rule_ids_are_rejected() -> None:

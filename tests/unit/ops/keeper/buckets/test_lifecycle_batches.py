@@ -46,8 +46,8 @@ class Bucket(Rig):
             await self.put(name)
         self.clock.wall_ms += 3 * DAY_MS
 
-    async def put(self, name: str) -> None:
-        record, key = self.record(), self.entry.object_key(name)
+    async def put(self, name: str, **fields: Any) -> None:
+        record, key = msgspec.structs.replace(self.record(), **fields), self.entry.object_key(name)
         await self.metadata.commits.commit(self.entry, key, record, stored=stored(record))
 
     async def run_pass(self) -> lifecycle.LifecycleProgress:
@@ -62,6 +62,17 @@ class Bucket(Rig):
 
     async def names(self) -> list[str]:
         return [keys.s3_key_of_record_key(k).decode() for k in await self.keys_under(keys.OBJECTS)]
+
+    async def versions(self) -> list[str]:
+        """Return the name of every version and marker, in alphabetical order."""
+        found = [
+            k
+            for kind in (keys.OBJECTS, keys.VERSIONS, keys.MARKERS)
+            for k in await self.keys_under(kind)
+        ]
+        return sorted(
+            keys.s3_key_of_record_key(keys.current_key_of_version(k)).decode() for k in found
+        )
 
 
 def test_only_records_under_the_rules_prefixes_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -172,5 +183,84 @@ def test_copies_of_one_object_expire_in_the_same_pass() -> None:
             await bucket.memory.txn(Txn((), (Put(key, encode(copy)), reference)))
         assert (await bucket.run_pass()).expired == 3
         assert not await bucket.keys_under(keys.REFERENCES)
+
+    asyncio.run(scenario())
+
+
+ALL_VERSIONS = rule(expire_days=2, expire_all_versions=True)
+
+
+def test_all_versions_expire_with_the_current_version() -> None:
+    async def scenario() -> None:
+        bucket = Bucket()
+        await bucket.fill(["old", "renewed"] * 3, ALL_VERSIONS, versioning="Enabled")
+        await bucket.put("renewed")
+        await bucket.run_pass()
+        assert await bucket.names() == ["old", "renewed"], "the current version is deleted last"
+        await bucket.run_pass()
+        assert await bucket.versions() == ["renewed"] * 4
+        assert len(await bucket.keys_under(keys.GARBAGE)) == 3
+
+    asyncio.run(scenario())
+
+
+def test_locked_versions_survive_the_expiration_of_all_versions() -> None:
+    async def scenario() -> None:
+        bucket = Bucket()
+        await bucket.fill(["current", "noncurrent"], ALL_VERSIONS, versioning="Enabled")
+        until_ms = bucket.clock.now_ms() + 9 * DAY_MS
+        await bucket.put("current", legal_hold=True)
+        await bucket.put("noncurrent", retention=("GOVERNANCE", until_ms))
+        await bucket.put("noncurrent")
+        for days, left in ((3, ["current", "noncurrent", "noncurrent"]), (7, ["current"])):
+            bucket.clock.wall_ms += days * DAY_MS
+            await bucket.run_pass()
+            await bucket.run_pass()
+            assert await bucket.versions() == left
+
+    asyncio.run(scenario())
+
+
+def test_versions_survive_if_their_key_is_written_after_evaluation(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario() -> None:
+        bucket = Bucket()
+        await bucket.fill(["k", "k"], ALL_VERSIONS, versioning="Enabled")
+        real_txn = bucket.faulty.txn
+
+        async def commit_after_a_client(txn: Txn) -> TxnResult:
+            monkeypatch.setattr(bucket.faulty, "txn", real_txn)
+            await bucket.put("k")
+            return await real_txn(txn)
+
+        monkeypatch.setattr(bucket.faulty, "txn", commit_after_a_client)
+        assert (await bucket.run_pass()).skipped == 1
+        assert await bucket.versions() == ["k"] * 3
+
+    asyncio.run(scenario())
+
+
+def test_old_delete_marker_expires_with_all_versions() -> None:
+    async def scenario() -> None:
+        bucket = Bucket()
+        rules = rule("deleted", expire_days=1), rule(marker_days=5)
+        await bucket.fill(["deleted", "kept"] * 2, *rules, versioning="Enabled")
+        for left in (3, 3, 0):  # the first pass adds the marker
+            await bucket.run_pass()
+            assert await bucket.versions() == ["deleted"] * left + ["kept"] * 2
+            bucket.clock.wall_ms += 3 * DAY_MS
+
+    asyncio.run(scenario())
+
+
+def test_surplus_versions_expire_without_a_number_of_days() -> None:
+    async def scenario() -> None:
+        bucket = Bucket()
+        await bucket.fill(
+            ["k"] * 5, rule(noncurrent_days=0, noncurrent_kept=2), versioning="Enabled"
+        )
+        await bucket.run_pass()
+        assert await bucket.versions() == ["k"] * 3
 
     asyncio.run(scenario())
