@@ -16,7 +16,7 @@ from ops.runtime.cpu_limit import usable_cpus
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
-TIMEOUT_SECONDS = 1800
+TIMEOUT_SECONDS = 3600
 Row = dict[str, object]
 
 

@@ -41,8 +41,10 @@ class Signer:
         self._key = key
         self._scope = f"{self._day}/{REGION}/s3/aws4_request"
 
-    def headers(self, method: str, path: str, query: str = "") -> dict[str, str]:
-        return self._signed(method, path, query, "UNSIGNED-PAYLOAD")[0]
+    def headers(
+        self, method: str, path: str, query: str = "", payload: str = "UNSIGNED-PAYLOAD"
+    ) -> dict[str, str]:
+        return self._signed(method, path, query, payload)[0]
 
     def chunked(self, method: str, path: str, body: bytes) -> tuple[dict[str, str], bytes]:
         """Return the headers and the encoded body of a request with one signed chunk.

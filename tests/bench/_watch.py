@@ -3,6 +3,7 @@
 import os
 import subprocess
 import threading
+import time
 from pathlib import Path
 
 from tests.support.local_cluster import descendants
@@ -25,6 +26,11 @@ def cpu_seconds(root: int) -> float:
             continue
         total += sum(int(field) for field in fields[11:15])
     return total / TICKS
+
+
+def own_cpu_seconds(pid: int) -> float:
+    """User and system time of one running process, at a finer resolution than /proc has."""
+    return time.clock_gettime(~pid << 3 | 2)  # the id that clock_getcpuclockid(3) returns
 
 
 def proportional_bytes(root: int) -> int:

@@ -1,0 +1,247 @@
+"""Starts Ostraka, MinIO and Garage on six drive directories, as one machine or as three.
+
+The machines of a cluster are groups of processes, each with its own address in a private network.
+Every store flushes before it acknowledges a write. Clients talk to the first machine.
+"""
+
+import os
+import re
+import secrets
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from botocore.config import Config
+from botocore.exceptions import BotoCoreError, ClientError
+
+from tests.bench._load import REGION, Target
+from tests.bench._watch import tree
+from tests.support.aws_session import SESSION
+from tests.support.local_cluster import awaiting_descendants, etcd_binary
+from tests.support.store_process import CLEAN_ENVIRONMENT
+from tests.support.waiting import eventually
+
+BUCKET = "compare"
+DRIVES = 6
+START_SECONDS = 60
+ADDRESSES = ("192.0.2.1", "192.0.2.2", "192.0.2.3")
+"""MinIO does not form a cluster on loopback addresses if it runs in a container."""
+PORT = 9000
+_IS_PRIVATE = "BENCHMARK_HAS_PRIVATE_NETWORK"
+
+
+def enter_private_network() -> None:
+    """Continue in a new network namespace that has only `ADDRESSES`, by restarting this program."""
+    if _IS_PRIVATE not in os.environ:
+        command = ["unshare", "--map-root-user", "--net", sys.executable, *sys.orig_argv[1:]]
+        os.execvpe(command[0], command, {**os.environ, _IS_PRIVATE: "1"})
+    commands = ["link set lo up", *(f"address add {address}/32 dev lo" for address in ADDRESSES)]
+    program = shutil.which("ip") or "/sbin/ip"
+    subprocess.run([program, "-batch", "-"], input="\n".join(commands), text=True, check=True)
+
+
+class Store:
+    """The processes of one store. Subclasses say how to start them."""
+
+    def __init__(self, program: str, directory: Path, machines: int) -> None:
+        self.program, self.directory, self.machines = program, directory, machines
+        # Garage accepts only keys of this form.
+        self.access_key, self.secret_key = f"GK{secrets.token_hex(12)}", secrets.token_hex(32)
+        self.endpoint = f"http://{ADDRESSES[0]}:{PORT}"
+        self._processes: list[subprocess.Popen[bytes]] = []
+
+    @classmethod
+    def version(cls, program: str) -> str:
+        """Return the first line that the program prints for `--version`, without remarks."""
+        printed = subprocess.check_output([program, "--version"], text=True)
+        return re.split(r" [(\[]|\n", printed)[0]
+
+    @property
+    def target(self) -> Target:
+        return Target(self.endpoint, self.access_key, self.secret_key)
+
+    @property
+    def roots(self) -> list[int]:
+        """The process ids of the machines' main processes."""
+        return [process.pid for process in self._processes]
+
+    def client(self) -> Any:
+        return SESSION.client(
+            "s3",
+            endpoint_url=self.endpoint,
+            aws_access_key_id=self.access_key,
+            aws_secret_access_key=self.secret_key,
+            region_name=REGION,
+            config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}),
+        )
+
+    @contextmanager
+    def running(self) -> Iterator["Store"]:
+        """Start the store, create the bucket, and kill all processes when the block ends."""
+        try:
+            self._start()
+            end = time.monotonic() + START_SECONDS
+            while not self._create_bucket():
+                assert time.monotonic() < end, f"not ready:\n{self._log(0).read_text()[-2000:]}"
+                time.sleep(0.3)
+            yield self
+        finally:
+            for process in self._processes:
+                with awaiting_descendants(process.pid):
+                    for pid in tree(process.pid):
+                        with suppress(ProcessLookupError):
+                            os.kill(pid, signal.SIGKILL)
+                    process.wait()
+
+    def _start(self) -> None:
+        raise NotImplementedError
+
+    def _create_bucket(self) -> bool:
+        self._check_processes()
+        try:
+            self.client().create_bucket(Bucket=BUCKET)
+        except (BotoCoreError, ClientError):
+            return False
+        return True
+
+    def _check_processes(self) -> None:
+        for machine, process in enumerate(self._processes):
+            assert process.poll() is None, self._log(machine).read_text()
+
+    def _log(self, machine: int) -> Path:
+        return self.directory / f"machine{machine}.log"
+
+    def _drives(self, machine: int) -> list[Path]:
+        count = DRIVES // self.machines
+        drives = [self.directory / f"drive{machine * count + number}" for number in range(count)]
+        for drive in drives:
+            drive.mkdir(exist_ok=True)
+        return drives
+
+    def _spawn(self, words: Sequence[object], environment: Mapping[str, str]) -> None:
+        with self._log(len(self._processes)).open("w") as log:
+            self._processes.append(
+                subprocess.Popen(
+                    [self.program, *map(str, words)],
+                    env={**CLEAN_ENVIRONMENT, **environment},
+                    cwd=self.directory,
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                )
+            )
+
+    def _command_output(self, *words: object) -> str:
+        """Run one of the program's other commands, repeating it until the store is ready for it."""
+        end = time.monotonic() + START_SECONDS
+        while True:
+            done = subprocess.run(
+                [self.program, *map(str, words)], capture_output=True, text=True, check=False
+            )
+            if done.returncode == 0:
+                return done.stdout
+            self._check_processes()
+            assert time.monotonic() < end, done.stderr
+            time.sleep(0.3)
+
+
+class Ostraka(Store):
+    """`serve`, or three machines of `up` with TLS between them. Both use 4+2."""
+
+    def _start(self) -> None:
+        root = {
+            "OSTRAKA_ROOT_ACCESS_KEY": self.access_key,
+            "OSTRAKA_ROOT_SECRET_KEY": self.secret_key,
+        }
+        if self.machines == 1:
+            self._spawn(["serve", "store", "--bind", ADDRESSES[0]], root)
+        else:
+            for machine in range(self.machines):
+                self._spawn(self._up_command(machine), {} if machine else root)
+        eventually(self._are_all_ready, START_SECONDS)
+
+    def _up_command(self, machine: int) -> list[object]:
+        first, address = self.directory / "m0", ADDRESSES[machine]
+        words: list[object] = ["up", "--foreground", "--dir", self.directory / f"m{machine}"]
+        words += ["--name", f"m{machine}", "--address", address, "--bind", address]
+        words += ["--etcd-program", etcd_binary(), "--accept-faulty-etcd"]
+        words += [word for drive in self._drives(machine) for word in ("--drive", drive)]
+        if machine:
+            eventually((first / "machine.json").exists, START_SECONDS)
+            invitation = self._command_output("invite", "--dir", first).split()
+            words += ["--join", invitation[invitation.index("--join") + 1]]
+        return words
+
+    def _are_all_ready(self) -> bool:
+        self._check_processes()
+        return all("ready http://" in self._log(n).read_text() for n in range(self.machines))
+
+
+class MinIO(Store):
+    """4+2, with plain HTTP between the machines."""
+
+    def _start(self) -> None:
+        # All addresses are local, so MinIO tells the machines apart by their ports.
+        hosts = [f"{ADDRESSES[machine]}:{PORT + machine}" for machine in range(self.machines)]
+        drives = [
+            f"http://{host}{drive}" if self.machines > 1 else drive
+            for machine, host in enumerate(hosts)
+            for drive in self._drives(machine)
+        ]
+        environment = {
+            "MINIO_ROOT_USER": self.access_key,
+            "MINIO_ROOT_PASSWORD": self.secret_key,
+            "MINIO_STORAGE_CLASS_STANDARD": "EC:2",
+            "MINIO_ROOTDISK_THRESHOLD_SIZE": "1",  # accepts drives on the root filesystem
+            "MINIO_BROWSER": "off",
+            "MINIO_UPDATE": "off",
+            "HOME": str(self.directory),
+        }
+        for host in hosts:
+            self._spawn(["server", "--address", host, *drives], environment)
+
+
+class Garage(Store):
+    """One copy on each machine, with flushes turned on."""
+
+    def _start(self) -> None:
+        rpc_secret = secrets.token_hex(32)
+        files = [self.directory / f"garage{machine}.toml" for machine in range(self.machines)]
+        for machine, file in enumerate(files):
+            file.write_text(self._settings(machine, rpc_secret))
+            self._spawn(["-c", file, "server"], {"RUST_LOG": "warn"})
+        nodes = [self._command_output("-c", file, "node", "id", "-q").strip() for file in files]
+        commands: list[Sequence[str]] = [["node", "connect", node] for node in nodes[1:]]
+        commands += [
+            ["layout", "assign", "-z", f"zone{machine}", "-c", "100G", node.partition("@")[0]]
+            for machine, node in enumerate(nodes)
+        ]
+        commands += [
+            ["layout", "apply", "--version", "1"],
+            ["key", "import", "--yes", self.access_key, self.secret_key],
+            ["key", "allow", "--create-bucket", self.access_key],
+        ]
+        for command in commands:
+            self._command_output("-c", files[0], *command)
+
+    def _settings(self, machine: int, rpc_secret: str) -> str:
+        drives = [f'{{ path = "{drive}", capacity = "50G" }}' for drive in self._drives(machine)]
+        return f"""
+            metadata_dir = "{self.directory}/metadata{machine}"
+            data_dir = [{", ".join(drives)}]
+            replication_factor = {self.machines}
+            metadata_fsync = true
+            data_fsync = true
+            rpc_bind_addr = "{ADDRESSES[machine]}:3901"
+            rpc_public_addr = "{ADDRESSES[machine]}:3901"
+            rpc_secret = "{rpc_secret}"
+            [s3_api]
+            s3_region = "{REGION}"
+            api_bind_addr = "{ADDRESSES[machine]}:{PORT}"
+        """
