@@ -5,8 +5,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from gateway.domain.imports import IMPORT_HEADER, ImportRequest, parse_import_header
 from gateway.domain.notifications import EventCause
-from gateway.domain.replication import REPLICA_HEADER, parse_replica_header
+from gateway.domain.replication import REPLICA_HEADER, ReplicaVersionStamp, parse_replica_header
 from gateway.s3.errors import invalid_argument
 from gateway.s3.message import Principal, S3Request, S3Response
 
@@ -92,13 +93,35 @@ def get_principal(request: S3Request) -> Principal:
 def build_event_cause(request: S3Request, event: str) -> EventCause:
     """Describe the request's change for event notifications and replication.
 
-    Raises InvalidArgument if the replica header is malformed.
+    Raises InvalidArgument if the replica header or the import header is malformed.
     """
     principal = get_principal(request)
     identity = principal.user_id or principal.account_id
-    replica, header = None, request.headers.get(REPLICA_HEADER)
-    if header is not None:
-        replica = parse_replica_header(header)
-        if replica is None:
-            raise invalid_argument(REPLICA_HEADER, header, "The replica's version is not valid.")
-    return EventCause(event, identity, request.remote, request.request_id, replica, request.host_id)
+    replica, imported = None, None
+    if IMPORT_HEADER in request.headers:
+        imported = decode_import_request(request)
+    elif REPLICA_HEADER in request.headers:
+        replica = _decode_replica(request)
+    return EventCause(
+        event, identity, request.remote, request.request_id, replica, request.host_id, imported
+    )
+
+
+def decode_import_request(request: S3Request) -> ImportRequest | None:
+    """Decode the import header, or return None if there is none. Raises InvalidArgument."""
+    header = request.headers.get(IMPORT_HEADER)
+    if header is None:
+        return None
+    replica = _decode_replica(request) if REPLICA_HEADER in request.headers else None
+    imported = parse_import_header(header, replica)
+    if imported is None:
+        raise invalid_argument(IMPORT_HEADER, header, "The import header is not valid.")
+    return imported
+
+
+def _decode_replica(request: S3Request) -> ReplicaVersionStamp:
+    header = request.headers[REPLICA_HEADER]
+    replica = parse_replica_header(header)
+    if replica is None:
+        raise invalid_argument(REPLICA_HEADER, header, "The replica's version is not valid.")
+    return replica

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from gateway.domain.imports import ImportRequest
 from gateway.domain.replication import ReplicaVersionStamp
 
 _KINDS: Final[dict[str, tuple[str, ...]]] = {
@@ -79,7 +80,7 @@ class EventCause(NamedTuple):
 
     `event` has no "s3:" prefix, and for a removal is only the family. `principal` is the caller's
     id and `remote` its address. `replica` is set if the write replicates a version from another
-    store.
+    store, and `imported` if the request comes from `ostraka import`.
     """
 
     event: str
@@ -88,6 +89,7 @@ class EventCause(NamedTuple):
     request_id: str = ""
     replica: ReplicaVersionStamp | None = None
     host_id: str = ""
+    imported: ImportRequest | None = None
 
 
 def destination_arn(name: str) -> str:

@@ -5,7 +5,7 @@ of the 16 random bytes that follow it. An id therefore locates its record withou
 be guessed. Source: S3 User Guide, "How S3 Versioning works" (opaque strings of at most 1,024 bytes;
 the null version's id is "null").
 
-A version replicated from a MinIO server uses its MinIO UUID as the random bytes, and can also be
+A version replicated or imported from MinIO uses its MinIO UUID as the random bytes, and can also be
 looked up by that 16-byte id.
 """
 

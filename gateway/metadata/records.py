@@ -12,10 +12,12 @@ from typing import TypeVar
 import msgspec
 
 from gateway.domain.bucket_logging import LoggingTarget
+from gateway.domain.imports import ImportMark, public_version_id
 from gateway.domain.storage.ciphertext import plain_size
 
 VERSION = 1
 _PREFIX = bytes([VERSION])
+_ABSENT = msgspec.Raw()
 
 
 class Record(msgspec.Struct, array_like=True, frozen=True, kw_only=True, gc=False):
@@ -111,6 +113,12 @@ class ObjectRecord(Record, frozen=True, kw_only=True):
     replication: str = ""  # a ReplicationStatus, or "" if no rule applies
     replicas: tuple[tuple[bytes, str], ...] = ()  # (destination id, ReplicationStatus);
     # legacy records with a single destination have () and use only `replication`
+    imported: ImportMark | None = None
+
+    @property
+    def public_version_id(self) -> bytes:
+        """The version id that clients see."""
+        return public_version_id(self.version_id, self.imported)
 
     @property
     def hold(self) -> bool | None:
@@ -158,7 +166,7 @@ class ListedObject(Record, frozen=True, kw_only=True):
 
 
 class ListedVersion(ListedObject, frozen=True, kw_only=True):
-    """The fields of an ObjectRecord up to `delete_marker`, for version listings."""
+    """The fields of an ObjectRecord for version listings. Old records lack the last ones."""
 
     version_id: bytes
     order: int
@@ -167,6 +175,13 @@ class ListedVersion(ListedObject, frozen=True, kw_only=True):
     legal_hold: msgspec.Raw
     encryption: msgspec.Raw
     delete_marker: bool
+    group_owner: msgspec.Raw = _ABSENT
+    acl: msgspec.Raw = _ABSENT
+    scheme: msgspec.Raw = _ABSENT
+    hold_lifted: bool = False
+    replication: msgspec.Raw = _ABSENT
+    replicas: msgspec.Raw = _ABSENT
+    imported: ImportMark | None = None
 
 
 class BucketEncryption(Record, frozen=True, kw_only=True):
@@ -322,6 +337,7 @@ class UploadRecord(Record, frozen=True, kw_only=True):
     begun_with: tuple[tuple[str, str], ...] = ()  # initial headers that policies can test
     source_version: bytes = b""  # the version's UUID, if a MinIO server is replicating it
     initiator_id: str = ""  # the user's or role's id; "" for root and in old records
+    imported: bytes = b""  # the source and upload digest of an ImportRequest
 
     @property
     def hold(self) -> bool | None:

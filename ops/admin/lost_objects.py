@@ -379,7 +379,7 @@ class _VersionLossChecker:
         return LostObject(
             bucket=version.bucket,
             key=keys.s3_key_of_record_key(keys.current_key_of_version(version.kv.key)).decode(),
-            version_id=format_version_id(record.version_id),
+            version_id=format_version_id(record.public_version_id),
             is_latest=version.kv.key.startswith(keys.OBJECTS),
             size_bytes=record.size_bytes,
             shards_left=loss.left,

@@ -101,7 +101,7 @@ class ShardLocator:
             raise unavailable(error) from error
         reached = begin + len(blobs)
         left = f"{pinned}.{reached}" if reached < len(refs) else ""
-        return ShardsPage(format_version_id(version.record.version_id), tuple(blobs), left)
+        return ShardsPage(format_version_id(version.record.public_version_id), tuple(blobs), left)
 
     async def _require_version(self, bucket: str, key: str, version_id: str) -> ObjectEntry:
         (kv,) = await self._clients.metastore.get_many([keys.bucket(bucket)])

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 import msgspec
 
 from gateway.domain.encryption import EncryptionKind
+from gateway.domain.imports import LIFECYCLE_MARKER_HEADERS
 from gateway.domain.notifications import EventCause
 from gateway.domain.replication import (
     Replication,
@@ -30,7 +31,6 @@ _PACKED: CompressedSettingCodec[Replication] = CompressedSettingCodec(
 )
 pack_replication = _PACKED.pack
 _LIFECYCLE_EVENT = "LifecycleExpiration"
-_LIFECYCLE_MARKER_HEADERS = (("made-by", "lifecycle"),)
 """Pseudo-header on delete markers created by lifecycle rules. Such markers are never replicated,
 not even with existing objects.
 """
@@ -120,7 +120,7 @@ def queue_existing_version(
     assert entry.replication is not None
     if record.replication == ReplicationStatus.REPLICA:
         return ()
-    if record.delete_marker and record.headers == _LIFECYCLE_MARKER_HEADERS:
+    if record.delete_marker and record.headers == LIFECYCLE_MARKER_HEADERS:
         return ()
     status = statuses_by_destination(entry.replication, record).get(destination, "")
     object_key = keys.current_key_of_version(record_key)
@@ -142,7 +142,7 @@ def queue_new_version(
             record, replication=ReplicationStatus.REPLICA, replicas=()
         ), ()
     if record.delete_marker and cause is not None and cause.event.startswith(_LIFECYCLE_EVENT):
-        return msgspec.structs.replace(record, headers=_LIFECYCLE_MARKER_HEADERS), ()
+        return msgspec.structs.replace(record, headers=LIFECYCLE_MARKER_HEADERS), ()
     is_internal_marker = record.delete_marker and cause is None
     if entry.replication is None or not record.version_id or is_internal_marker:
         return _with_statuses(record, {}), ()

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from gateway.domain.conditions import DeleteConditions, WriteConditions
+from gateway.domain.imports import IMPORT_HEADER
 from gateway.domain.notifications import EventCause
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import Buckets
@@ -14,9 +15,11 @@ from gateway.metadata.errors import (
     CommitPreconditionFailed,
     MetadataError,
     NewKeyPredictionFailed,
+    PreconditionFailed,
     contention_error,
 )
 from gateway.metadata.objects.event_queue import DELETED, queue_event
+from gateway.metadata.objects.imported_versions import as_imported, require_removable
 from gateway.metadata.objects.preconditions import check_delete_conditions, check_write_conditions
 from gateway.metadata.objects.version_commits import RACES_MAX, PendingWrite, VersionCommits
 from gateway.metadata.records import ObjectRecord, encode
@@ -120,6 +123,10 @@ class Commits:
             or source is not None
             or (previous is not None and previous.record.group == record.group)
         )
+        if cause is not None and cause.imported is not None:
+            if cause.imported.version is None:
+                raise PreconditionFailed(IMPORT_HEADER)
+            record, value = as_imported(record, cause.imported.source, cause.imported.version), None
         preconditions, extra = list(compares), list(operations)
         reduced_width, is_copy = False, False
         if stored is not None:
@@ -197,6 +204,10 @@ class Commits:
         record, record_key = write.record, write.object_key
         if write.conditions is not None:
             check_write_conditions(write.conditions, record_key, previous)
+        if record.imported is not None:
+            if record.version_id:  # only a versioned bucket can keep the id
+                raise PreconditionFailed(IMPORT_HEADER)
+            require_removable(write.cause, previous)
         revision, replaced = (
             (0, None) if previous is None else (previous.mod_revision, previous.record)
         )
@@ -266,6 +277,7 @@ class Commits:
                 check_delete_conditions(conditions, record_key, previous)
             if previous is None:
                 return CommittedDelete(None)
+            require_removable(cause, previous)
             target = ObjectToDelete(record_key, previous.record, previous.mod_revision)
             txn = self._delete_txn(entry, (target,), cause)
             applied = await self._transactions.run(txn)

@@ -88,7 +88,7 @@ def queue_event(
         key=key,
         size_bytes=record.size_bytes,
         etag=etag_text(record),
-        version=format_version_id(record.version_id) if record.version_id else "",
+        version=format_version_id(record.public_version_id) if record.version_id else "",
         request_id=cause.request_id or record.commit_id.hex().upper(),
         storage_class=record.storage_class if cause.event == TRANSITION else "",
         replication=replication,

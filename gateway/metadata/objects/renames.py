@@ -160,6 +160,7 @@ class Renames:
             found,
             commit_id=rename.commit_id,
             group_owner=b"" if owner == rename.destination else owner,
+            imported=None,
         )
         if not entry.record.versioning:
             return record

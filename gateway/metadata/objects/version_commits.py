@@ -12,6 +12,7 @@ from typing import NamedTuple
 import msgspec
 
 from gateway.domain.conditions import DeleteConditions, WriteConditions
+from gateway.domain.imports import IMPORT_HEADER
 from gateway.domain.notifications import EventCause
 from gateway.domain.object_lock import ObjectLock, is_locked
 from gateway.domain.replication import REPLICA_HEADER
@@ -38,6 +39,11 @@ from gateway.metadata.errors import (
 )
 from gateway.metadata.objects import versions
 from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED, queue_event
+from gateway.metadata.objects.imported_versions import (
+    as_imported,
+    require_removable,
+    require_supersedable,
+)
 from gateway.metadata.objects.preconditions import check_delete_conditions, check_write_conditions
 from gateway.metadata.objects.versions import KeyState
 from gateway.metadata.records import (
@@ -181,6 +187,8 @@ class VersionCommits:
     async def _full_version_id(self, object_key: bytes, random: bytes) -> bytes:
         """Find the version id that ends in these random bytes, or else return an unused id."""
         async for kv in self._all_versions(object_key):
+            if random not in kv.value:  # much cheaper than decoding
+                continue
             version_id = record_or_placeholder(kv.key, kv.value).version_id
             if version_id.endswith(random):
                 return version_id
@@ -280,7 +288,10 @@ class VersionCommits:
                 check_write_conditions(conditions, write.object_key, state.object)
             if await self._find_existing_replica(entry, write.object_key, write.cause) is not None:
                 raise PreconditionFailed(REPLICA_HEADER)  # the new blob is not needed
-            record = self._with_final_id_and_order(entry, state, record, write.cause)
+            if write.cause is not None and write.cause.imported is not None:
+                await self._require_room_for_import(entry, state, record)
+            else:
+                record = self._with_final_id_and_order(entry, state, record, write.cause)
             record, tasks = queue_new_version(entry, write.object_key, record, write.cause)
             ended = versions.replaced_null_version(state, record)
             self.require_unlocked(ended)
@@ -339,6 +350,24 @@ class VersionCommits:
         if cause is None or cause.replica is None or not cause.replica.version_id:
             return None
         return (await self.find(entry, object_key, cause.replica.version_id))[1]
+
+    async def _require_room_for_import(
+        self, entry: BucketEntry, state: KeyState, record: ObjectRecord
+    ) -> None:
+        """Raise PreconditionFailed unless an imported version's id and order are both unused.
+
+        The version may become current only in place of one that no client wrote.
+        """
+        assert record.imported is not None
+        if state.present is None:
+            return
+        if record.order > state.order:
+            require_supersedable(record.imported.source, state.present.record)
+        (taken,) = await self._metastore.get_many([keys.version(state.object_key, record.order)])
+        if record.order == state.order or taken is not None:
+            raise PreconditionFailed(IMPORT_HEADER)
+        if not record.version_id and (await self.find(entry, state.object_key, b""))[1] is not None:
+            raise PreconditionFailed(IMPORT_HEADER)
 
     def _with_final_id_and_order(
         self, entry: BucketEntry, state: KeyState, record: ObjectRecord, cause: EventCause | None
@@ -423,6 +452,11 @@ class VersionCommits:
         conditional delete of a key without versions does nothing.
         """
         marker = self.new_delete_marker(entry)
+        imported = None if cause is None else cause.imported
+        if imported is not None:
+            if imported.version is None:
+                raise PreconditionFailed(IMPORT_HEADER)
+            marker = as_imported(marker, imported.source, imported.version)
         with self._transactions.key_locks.for_key(object_key) as key_lock:
             for race in range(RACES_MAX):
                 entry, state = await self.read_key_state(entry, object_key)
@@ -433,8 +467,11 @@ class VersionCommits:
                 known = await self._find_existing_replica(entry, object_key, cause)
                 if known is not None:
                     return CommittedDelete(None, known.record)
-                marker = self.with_new_version_id_and_order(entry, marker, above=state.order)
-                marker = self._with_final_id_and_order(entry, state, marker, cause)
+                if imported is not None:
+                    await self._require_room_for_import(entry, state, marker)
+                else:
+                    marker = self.with_new_version_id_and_order(entry, marker, above=state.order)
+                    marker = self._with_final_id_and_order(entry, state, marker, cause)
                 marker, tasks = queue_new_version(entry, object_key, marker, cause)
                 now_ms = self._clock.now_ms()
                 events = queue_event(entry, cause, object_key, marker, now_ms, kind=MARKER_CREATED)
@@ -478,6 +515,7 @@ class VersionCommits:
                 return maybe_deleted  # it was deleted, at the latest just before its replacement
             if found is None:
                 return None
+            require_removable(cause, found)
             self.require_deletable(entry, found, conditions, bypass=bypass_governance)
             txn = await self._delete_version_txn(entry, object_key, found, cause)
             if txn is not None:

@@ -128,6 +128,9 @@ def insert_noncurrent_writes(state: KeyState, record: ObjectRecord) -> tuple[byt
     # Rewrite the current version, so that a concurrent delete of it fails and picks its successor
     # again.
     writes.put(state.present.record_key, encode(state.present.record))
+    if not record.version_id:
+        order = record.order.to_bytes(8, "big")
+        writes.put(keys.null_version_pointer_key(state.object_key), order)
     if not record.delete_marker:
         owner = record.group_owner or state.object_key
         record = msgspec.structs.replace(record, group_owner=owner)

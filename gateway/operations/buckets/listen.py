@@ -229,7 +229,7 @@ def _object_fields(change: ObjectChange) -> dict[str, Any]:
         fields |= {"size": record.size_bytes, "eTag": etag_text(record)}
         fields["contentType"] = record.content_type or "binary/octet-stream"
     if record is not None and record.version_id:
-        fields["versionId"] = format_version_id(record.version_id)
+        fields["versionId"] = format_version_id(record.public_version_id)
     return {**fields, "sequencer": f"{change.revision:016X}"}
 
 

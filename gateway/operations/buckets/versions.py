@@ -4,8 +4,11 @@ from dataclasses import dataclass
 
 import msgspec
 
+from gateway.authorization import access_denied, is_action_allowed
 from gateway.context import Context
+from gateway.domain.imports import ImportRequest, public_version_id, state_digest, version_origin
 from gateway.domain.listing import StartMode
+from gateway.domain.tags import Tags
 from gateway.domain.version_listing import (
     VersionItem,
     VersionListing,
@@ -22,7 +25,14 @@ from gateway.domain.versions import (
 )
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord, ListedVersion
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
+from gateway.operation import (
+    AnyOperation,
+    Operation,
+    ResourceKind,
+    RouteMatch,
+    decode_import_request,
+    get_principal,
+)
 from gateway.operations.acl_grants import owner_elements
 from gateway.operations.bucket_settings import (
     BucketTarget,
@@ -43,7 +53,7 @@ from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES, parse_v
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import format_modified_time
 from gateway.s3.message import Principal, S3Request, S3Response
-from gateway.s3.xml import boolean_element, element, xml_response
+from gateway.s3.xml import boolean_element, element, escape, xml_response
 
 # Versioning state
 
@@ -107,6 +117,7 @@ class ListVersionsInput:
     marker_version: bytes | None
     keys_max: int
     url_encoded: bool
+    imported: ImportRequest | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,11 +150,16 @@ def _decode_list(request: S3Request) -> ListVersionsInput:
         marker_version=marker_version,
         keys_max=parse_max_keys(query.get("max-keys")),
         url_encoded=parse_listing_options(request),
+        imported=decode_import_request(request),
     )
 
 
 async def _list_versions(context: Context, params: ListVersionsInput) -> ListVersionsResult:
     entry = await context.metadata.bucket(params.bucket, params.principal)
+    if params.imported is not None and not is_action_allowed(
+        params.principal, entry, "s3:ReplicateObject", f"{params.prefix}*"
+    ):
+        raise access_denied()
     question = VersionQuery(
         params.prefix.encode(),
         params.delimiter.encode(),
@@ -190,9 +206,11 @@ def _encode_list(output: ListVersionsResult) -> S3Response:
     if params.url_encoded:
         head.append("<EncodingType>url</EncodingType>")
     head.append(boolean_element("IsTruncated", listing.last is not None))
+    if params.imported is not None:
+        head.append(element("ImportSource", params.imported.source.hex()))
     names = escape_keys([item.key for item in listing.items], params)
     versions = [
-        _render_version_element(name, item, output.owners[item.value.owner])
+        _render_version_element(name, item, output.owners[item.value.owner], params.imported)
         for name, item in zip(names, listing.items, strict=True)
     ]
     prefixes = prefix_elements(listing.prefixes, params)
@@ -213,13 +231,18 @@ def _next_marker_elements(output: ListVersionsResult) -> list[str]:
             return [key_element("NextKeyMarker", prefix.decode(), output.params)]
 
 
-def _render_version_element(name: str, item: VersionItem[ListedVersion], owner: str) -> str:
+def _render_version_element(
+    name: str, item: VersionItem[ListedVersion], owner: str, imported: ImportRequest | None
+) -> str:
     record = item.value
+    version_id = format_version_id(public_version_id(record.version_id, record.imported))
     head = (
-        f"<Key>{name}</Key><VersionId>{format_version_id(record.version_id)}</VersionId>"
+        f"<Key>{name}</Key><VersionId>{version_id}</VersionId>"
         f"{boolean_element('IsLatest', item.latest)}"
         f"<LastModified>{format_modified_time(record.modified_ms)}</LastModified>"
     )
+    if imported is not None:
+        head += _render_import_element(record, imported.source)
     if record.delete_marker:
         return f"<DeleteMarker>{head}{owner}</DeleteMarker>"
     etag = record.etag.hex()
@@ -230,6 +253,20 @@ def _render_version_element(name: str, item: VersionItem[ListedVersion], owner: 
         f"<Size>{record.size_bytes}</Size>{owner}"
         f"<StorageClass>{record.storage_class or 'STANDARD'}</StorageClass></Version>"
     )
+
+
+def _render_import_element(record: ListedVersion, source: bytes) -> str:
+    """Render what an import needs to compare a version with its source without reading it."""
+    decode, mark = msgspec.msgpack.decode, record.imported
+    origin = version_origin(source, mark, decode(record.headers, type=Tags))
+    state = state_digest(decode(record.tags), decode(record.retention), decode(record.legal_hold))
+    attributes = (
+        f'id="{format_version_id(record.version_id)}" order="{record.order}" origin="{origin}" '
+        f'state="{state.hex()}"'
+    )
+    if mark is not None:
+        attributes += f' imported-state="{mark.state.hex()}" etag="{escape(mark.source_etag)}"'
+    return f"<Import {attributes}/>"
 
 
 OPERATIONS: tuple[AnyOperation, ...] = (

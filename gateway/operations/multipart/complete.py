@@ -25,6 +25,7 @@ from gateway.domain.multipart import (
     part_list_digest,
 )
 from gateway.domain.notifications import EventCause
+from gateway.domain.object_lock import UNLOCKED, ObjectLock
 from gateway.domain.storage_classes import scheme_from_record
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
@@ -62,7 +63,7 @@ from gateway.operations.objects.headers import (
     parse_write_conditions,
     quoted_etag,
 )
-from gateway.operations.objects.lock_headers import resolve_upload_lock
+from gateway.operations.objects.lock_headers import resolve_imported_lock, resolve_upload_lock
 from gateway.operations.objects.put_object import check_write_conditions
 from gateway.operations.objects.versions import version_headers, written_version_id
 from gateway.s3.addressing import object_url
@@ -196,7 +197,8 @@ def assemble_object_from_parts(
         entry.number: UploadedPart(entry.record.etag, entry.record.size_bytes) for entry in entries
     }
     problem = check_part_list(params.listed, stored_parts)
-    if problem is not None:
+    keeps_small_parts = isinstance(problem, PartTooSmall) and params.cause.imported is not None
+    if problem is not None and not keeps_small_parts:
         raise _part_list_error(problem, params)
     by_number = {entry.number: entry for entry in entries}
     chosen = [by_number.pop(part.number) for part in params.listed]
@@ -346,6 +348,9 @@ async def _complete_upload(context: Context, params: CompleteUploadInput) -> Com
                 params.encryption,
                 checksummed=bool(upload.record.checksum_algorithm),
             )
+        if params.cause.imported is not None:
+            target = params.target
+            resolve_imported_lock(bucket, UNLOCKED, target.principal, target.key, context.clock)
         state, is_same_request = upload.record.state, upload.record.token == params.token
         if state == DONE:
             result = upload.record.result
@@ -443,7 +448,10 @@ async def _finish(
     commit_id = context.randomness.token(8)
     table = encode_parts(assembly.parts)
     stamp = context.metadata.versions.stamp(bucket, previous)
-    lock = resolve_upload_lock(bucket.record, upload.record, now_ms)
+    if params.cause.imported is None:
+        lock = resolve_upload_lock(bucket.record, upload.record, now_ms)
+    else:
+        lock = ObjectLock(upload.record.retention, upload.record.hold)
     inline = len(table) <= INLINE_TABLE_SIZE_BYTES_MAX
 
     def build(manifest: BlobRef | None) -> ObjectRecord:

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from gateway.context import Context
+from gateway.domain.imports import ImportRequest
 from gateway.domain.multipart_listing import (
     UPLOADS_MAX,
     PositionAfterPrefix,
@@ -15,7 +16,14 @@ from gateway.domain.multipart_listing import (
 from gateway.metadata.multipart import uploads
 from gateway.metadata.multipart.uploads import PartList
 from gateway.metadata.records import UploadRecord
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
+from gateway.operation import (
+    AnyOperation,
+    Operation,
+    ResourceKind,
+    RouteMatch,
+    decode_import_request,
+    get_principal,
+)
 from gateway.operations.acl_grants import AccountDisplay, account_element, look_up_accounts
 from gateway.operations.buckets.listing import key_element, parse_encoding_type, prefix_elements
 from gateway.operations.multipart.parts import (
@@ -157,6 +165,7 @@ class ListUploadsInput:
     upload_id_marker: str
     question: UploadQuery
     url_encoded: bool
+    imported: ImportRequest | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,6 +198,7 @@ def _decode_uploads(request: S3Request) -> ListUploadsInput:
         upload_id_marker=id_marker,
         question=UploadQuery(prefix.encode(), delimiter.encode(), after, uploads_max),
         url_encoded=parse_encoding_type(request),
+        imported=decode_import_request(request),
     )
 
 
@@ -201,6 +211,13 @@ async def _list_uploads(context: Context, params: ListUploadsInput) -> ListUploa
     return ListUploadsResult(
         params, listing, await look_up_accounts(context, ids, params.principal)
     )
+
+
+def _import_element(upload: UploadRecord, imported: ImportRequest | None) -> str:
+    """Render the digest by which an import recognizes an upload that it started."""
+    if imported is None or not upload.imported.startswith(imported.source):
+        return ""
+    return element("Import", upload.imported.removeprefix(imported.source).hex())
 
 
 def _encode_uploads(listed: ListUploadsResult) -> S3Response:
@@ -241,7 +258,7 @@ def _encode_uploads(listed: ListUploadsResult) -> S3Response:
             f"<UploadId>{item.upload_id.hex()}</UploadId>{account_elements}"
             f"{element('StorageClass', record.storage_class or 'STANDARD')}"
             f"<Initiated>{format_modified_time(record.created_ms)}</Initiated>"
-            f"{_checksum_elements(record)}</Upload>"
+            f"{_checksum_elements(record)}{_import_element(record, params.imported)}</Upload>"
         )
     return xml_response(
         "ListMultipartUploadsResult", [*lines, *prefix_elements(listing.prefixes, params)]

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 from gateway.condition_keys import upload_condition_headers
 from gateway.context import Context
+from gateway.domain.imports import ImportRequest
 from gateway.domain.multipart import PART_SIZE_BYTES_MAX
 from gateway.domain.object_lock import ObjectLock
 from gateway.domain.tags import Tags
@@ -11,7 +12,14 @@ from gateway.metadata.errors import TooMuchContention
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.records import UploadRecord
 from gateway.minio_replication import parse_source_version_uuid
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
+from gateway.operation import (
+    AnyOperation,
+    Operation,
+    ResourceKind,
+    RouteMatch,
+    decode_import_request,
+    get_principal,
+)
 from gateway.operations.acl_grants import RequestedAcl, new_object_ownership, parse_acl_headers
 from gateway.operations.multipart import complete, listing, part_copy
 from gateway.operations.multipart.parts import (
@@ -44,6 +52,7 @@ from gateway.operations.objects.headers import (
 from gateway.operations.objects.lock_headers import (
     parse_lock_headers,
     require_checksum_if_locked,
+    resolve_imported_lock,
     resolve_upload_lock,
     resolve_version_lock,
 )
@@ -84,6 +93,7 @@ class CreateUploadInput:
     storage_class: str
     condition_headers: tuple[tuple[str, str], ...]
     source_version: bytes
+    imported: ImportRequest | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +125,7 @@ def _decode_create(request: S3Request) -> CreateUploadInput:
         parse_storage_class(request.headers),
         upload_condition_headers(request),
         parse_source_version_uuid(request),
+        decode_import_request(request),
     )
 
 
@@ -130,9 +141,12 @@ async def _create_upload(context: Context, params: CreateUploadInput) -> CreateU
         encryption_key = await new_encryption_key(context, params.encryption, bucket)
     encryption = b"" if encryption_key is None else encryption_key.encoded
     now_ms = context.clock.now_ms()
-    resolve_version_lock(
-        bucket.record, params.lock, context.clock
-    )  # validate before any parts are sent
+    imported = params.imported
+    # Validate the lock before any parts are sent.
+    if imported is not None:
+        resolve_imported_lock(bucket, params.lock, params.principal, params.key, context.clock)
+    else:
+        resolve_version_lock(bucket.record, params.lock, context.clock)
     ownership = await new_object_ownership(context, bucket, params.principal, params.acl)
     upload_id = uploads.new_upload_id(now_ms, context.randomness)
     algorithm, kind = params.checksum if params.checksum is not None else (None, None)
@@ -157,6 +171,7 @@ async def _create_upload(context: Context, params: CreateUploadInput) -> CreateU
         begun_with=params.condition_headers,
         source_version=params.source_version,
         initiator_id=params.principal.identity_id,
+        imported=b"" if imported is None else imported.source + imported.upload,
     )
     await upload_commits.create(context.metadata, bucket, params.key, record)
     lifecycle_headers = (
@@ -239,9 +254,11 @@ def _check_part_algorithm(upload: UploadRecord, sent: ChecksumAlgorithm | None) 
 async def _upload_part(context: Context, params: UploadPartInput) -> StoredPart:
     bucket_and_upload = await find_open_upload(context, params.target)
     upload, payload = bucket_and_upload[1].record, params.payload
-    _check_part_algorithm(upload, payload.algorithm)
+    # An import verifies the whole object's ETag and checksum, and may not know those of its parts.
+    if not upload.imported or payload.algorithm is not None:
+        _check_part_algorithm(upload, payload.algorithm)
     # A replicating MinIO server sends part checksums only if the original upload had them.
-    if bucket_and_upload[0].record.object_lock and not upload.source_version:
+    if bucket_and_upload[0].record.object_lock and not (upload.source_version or upload.imported):
         lock = resolve_upload_lock(bucket_and_upload[0].record, upload, context.clock.now_ms())
         require_checksum_if_locked(lock, "Put Part", has_checksum=payload.has_md5_or_checksum)
     data_key = await part_data_key(context, upload, params.encryption)

@@ -387,6 +387,7 @@ async def _build_record(
         hold_lifted=lock.is_legal_hold_lifted,
         replication="",
         replicas=(),
+        imported=None,
     )
 
 

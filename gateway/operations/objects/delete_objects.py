@@ -9,6 +9,7 @@ from typing import NamedTuple
 from gateway.authorization import get_authorizer, is_action_allowed
 from gateway.context import Context
 from gateway.domain.conditions import DeleteConditions
+from gateway.domain.imports import IMPORT_HEADER
 from gateway.domain.notifications import EventCause
 from gateway.domain.versions import VersionIdKind, classify_version_id, format_version_id
 from gateway.metadata.entries import BucketEntry, CommittedDelete, ObjectEntry
@@ -34,7 +35,7 @@ from gateway.s3.documents.requests import (
     ObjectIdentifier,
     parse_delete_objects_body,
 )
-from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
+from gateway.s3.errors import ErrorCode, S3Error, invalid_argument, not_implemented_header
 from gateway.s3.headers import parse_digits, parse_etags, parse_http_date, parse_iso8601
 from gateway.s3.message import ObjectAccessLogRecord, Principal, S3Request, S3Response
 from gateway.s3.payload import Payload
@@ -163,7 +164,7 @@ async def _handle_delete_object(context: Context, delete: DeleteObjectInput) -> 
 def _result_of_delete(deleted: CommittedDelete) -> DeleteItemResult:
     if deleted.marker is None:
         return DeleteItemResult()
-    return DeleteItemResult(format_version_id(deleted.marker.version_id), marker=True)
+    return DeleteItemResult(format_version_id(deleted.marker.public_version_id), marker=True)
 
 
 def _result_of_version_delete(version_id: bytes, deleted: ObjectEntry | None) -> DeleteItemResult:
@@ -217,6 +218,8 @@ def _decode_delete_objects(request: S3Request) -> DeleteObjectsInput:
             ErrorCode.INVALID_REQUEST,
             "Missing required header for this request: Content-MD5 OR x-amz-checksum-*",
         )
+    if IMPORT_HEADER in request.headers:
+        raise not_implemented_header(IMPORT_HEADER)
     parsed = parse_delete_objects_body(request.document)
     return DeleteObjectsInput(
         request.bucket,

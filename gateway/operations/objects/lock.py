@@ -117,7 +117,7 @@ async def _set_retention(context: Context, params: PutRetentionInput) -> None:
         target.principal, entry, "s3:BypassGovernanceRetention", target.key
     )
     now_ms = context.clock.now_ms()
-    if params.retention is not None:
+    if params.retention is not None and target.imported is None:
         require_future_date(params.retention[1], now_ms)
 
     def change(record: ObjectRecord) -> ObjectRecord:

@@ -2,11 +2,14 @@
 
 from collections.abc import Mapping
 
+from gateway.authorization import access_denied, is_action_allowed
 from gateway.domain.object_lock import MODES, UNLOCKED, ObjectLock, default_retention
+from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord, UploadRecord
 from gateway.operations.objects.headers import Headers
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import format_iso8601, parse_iso8601
+from gateway.s3.message import Principal
 from placement.runtime.clock import Clock
 
 MODE = "x-amz-object-lock-mode"
@@ -53,6 +56,22 @@ def resolve_version_lock(bucket: BucketRecord, requested: ObjectLock, clock: Clo
     if requested.retention is None:
         return ObjectLock(default_retention(bucket.lock_default, now_ms), requested.legal_hold)
     require_future_date(requested.retention[1], now_ms)
+    return requested
+
+
+def resolve_imported_lock(
+    entry: BucketEntry, requested: ObjectLock, principal: Principal, key: str, clock: Clock
+) -> ObjectLock:
+    """Return the lock for an imported version, which may have expired and gets no default.
+
+    Avoiding the bucket's default retention requires the permission to set a retention.
+    """
+    if not entry.record.object_lock:
+        return resolve_version_lock(entry.record, requested, clock)
+    if entry.record.lock_default and not is_action_allowed(
+        principal, entry, "s3:PutObjectRetention", key
+    ):
+        raise access_denied()
     return requested
 
 

@@ -7,6 +7,7 @@ import msgspec
 from gateway.context import Context
 from gateway.domain.notifications import EventCause
 from gateway.metadata.entries import BucketEntry
+from gateway.metadata.objects.imported_versions import require_imported, with_imported_state
 from gateway.metadata.records import ObjectRecord
 from gateway.operations.objects.versions import ObjectTarget, find_version
 from gateway.s3.errors import ErrorCode, S3Error
@@ -27,8 +28,8 @@ async def update_version_record(
     The commit is conditional on the record that was read, so it never undoes a concurrent
     overwrite; the new object is changed instead. The blob group is unchanged, so no data is freed.
 
-    Raises NoSuchBucket, NotBucketOwner, OperationAborted, OutcomeUnknown, or an error from
-    `find_version`.
+    Raises NoSuchBucket, NotBucketOwner, OperationAborted, OutcomeUnknown, an error from
+    `find_version`, or PreconditionFailed if an import would change a client's version.
     """
     for _ in range(_ATTEMPTS_MAX):
         entry, current = await find_version(
@@ -37,6 +38,9 @@ async def update_version_record(
         record = msgspec.structs.replace(
             change(current.record), commit_id=context.randomness.token(8)
         )
+        if target.imported is not None:
+            require_imported(target.imported.source, current.record)
+            record = with_imported_state(record)
         amended = await context.metadata.versions.update(entry, current, record, cause)
         if amended is not None:
             return entry, amended.record

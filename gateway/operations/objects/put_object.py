@@ -63,6 +63,7 @@ from gateway.operations.objects.headers import (
 from gateway.operations.objects.lock_headers import (
     parse_lock_headers,
     require_checksum_if_locked,
+    resolve_imported_lock,
     resolve_version_lock,
 )
 from gateway.operations.objects.tag_headers import parse_tagging_header
@@ -287,9 +288,12 @@ async def _write_object(
         context.metadata.quotas.require_room(
             entry, estimate_put_usage(entry, previous, put.payload)
         )
-    lock = resolve_version_lock(entry.record, put.lock, context.clock)
-    # A replicating MinIO server sends a checksum only if the original upload had one.
-    if entry.record.object_lock and put.cause.replica is None:
+    if put.cause.imported is None:
+        lock = resolve_version_lock(entry.record, put.lock, context.clock)
+    else:
+        lock = resolve_imported_lock(entry, put.lock, put.principal, put.key, context.clock)
+    # An import or a replicating MinIO server sends a checksum only if the original upload had one.
+    if entry.record.object_lock and put.cause.replica is None and put.cause.imported is None:
         require_checksum_if_locked(lock, "Put Object", has_checksum=put.payload.has_md5_or_checksum)
     access = default_ownership(entry, put.principal)
     if put.acl is not None:

@@ -8,12 +8,13 @@ or modifying one, returns 405. Both responses include x-amz-delete-marker. Sourc
 from dataclasses import dataclass
 
 from gateway.context import Context
+from gateway.domain.imports import ImportRequest
 from gateway.domain.versions import NULL_VERSION, format_version_id
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import NoSuchKey
 from gateway.metadata.records import ObjectRecord
 from gateway.metadata.unreadable import require_readable
-from gateway.operation import get_principal
+from gateway.operation import decode_import_request, get_principal
 from gateway.operations.objects.headers import Headers, http_date, parse_version_parameter
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import Principal, S3Request
@@ -30,6 +31,7 @@ class ObjectTarget:
     key: str
     principal: Principal
     version: bytes | None
+    imported: ImportRequest | None = None
 
 
 def decode_object_target(request: S3Request) -> ObjectTarget:
@@ -37,7 +39,11 @@ def decode_object_target(request: S3Request) -> ObjectTarget:
     assert request.bucket is not None
     assert request.key is not None
     return ObjectTarget(
-        request.bucket, request.key, get_principal(request), parse_version_parameter(request)
+        request.bucket,
+        request.key,
+        get_principal(request),
+        parse_version_parameter(request),
+        decode_import_request(request),
     )
 
 
@@ -108,12 +114,12 @@ def no_such_version(key: str, version: bytes) -> S3Error:
 
 
 def delete_marker_headers(marker: ObjectRecord) -> Headers:
-    return [(DELETE_MARKER, "true"), (VERSION_ID, format_version_id(marker.version_id))]
+    return [(DELETE_MARKER, "true"), (VERSION_ID, format_version_id(marker.public_version_id))]
 
 
 def response_version_id(entry: BucketEntry, record: ObjectRecord) -> str:
     """Return the version ID for a response, or "" if the bucket has never had versioning."""
-    return format_version_id(record.version_id) if entry.record.versioning else ""
+    return format_version_id(record.public_version_id) if entry.record.versioning else ""
 
 
 def requested_version_id(entry: BucketEntry, record: ObjectRecord, requested: bytes | None) -> str:
@@ -126,7 +132,7 @@ def requested_version_id(entry: BucketEntry, record: ObjectRecord, requested: by
 
 def written_version_id(record: ObjectRecord) -> str:
     """Return the version ID for the response to a write. As in S3, the null version yields ""."""
-    return format_version_id(record.version_id) if record.version_id else ""
+    return format_version_id(record.public_version_id) if record.version_id else ""
 
 
 def version_headers(version_id: str) -> Headers:

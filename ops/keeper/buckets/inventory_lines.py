@@ -93,7 +93,7 @@ def _format_boolean(value: object) -> str:
 
 _COMMON_COLUMNS: Final[Mapping[str, Callable[[InventoryItem], str]]] = {
     "Key": lambda item: quote(item.key, safe=_KEY_SAFE),
-    "VersionId": lambda item: format_version_id(item.record.version_id),
+    "VersionId": lambda item: format_version_id(item.record.public_version_id),
     "IsLatest": lambda item: _format_boolean(item.is_latest),
     "IsDeleteMarker": lambda item: _format_boolean(item.record.delete_marker),
     "LastModifiedDate": lambda item: format_modified_time(item.record.modified_ms),

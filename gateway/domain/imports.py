@@ -1,0 +1,131 @@
+"""The rules for versions that `ostraka import` copies from another store.
+
+A request with IMPORT_HEADER can replace, change or delete only what an import from the same source
+created. Together with REPLICA_HEADER, which requires the permissions for replication, it creates a
+version with the id, time and position that the version has in the source.
+"""
+
+import re
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from enum import StrEnum
+from hashlib import sha256
+from typing import Final, NamedTuple
+
+import msgspec
+
+from gateway.domain.object_lock import Retention
+from gateway.domain.replication import ReplicaVersionStamp
+from gateway.domain.tags import Tags
+from gateway.domain.versions import RANDOM_SIZE_BYTES, order_from_version_id
+
+IMPORT_HEADER: Final = "x-ostraka-import"
+DIGEST_SIZE_BYTES: Final = 8
+LIFECYCLE_MARKER_HEADERS: Final = (("made-by", "lifecycle"),)
+"""The `headers` in the record of a delete marker that a lifecycle rule created."""
+_HEADER: Final = re.compile(
+    r"source=(?P<source>[0-9a-f]{16})"
+    r"(?:;upload=(?P<upload>[0-9a-f]{32}))?"
+    r"(?:;order=(?P<order>[0-9]{1,19})(?P<uuid>;uuid)?;etag=(?P<etag>[\w=-]{0,256}))?",
+    re.ASCII,
+)
+_ORDER_MAX: Final = 1 << 63
+
+
+class ImportMark(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The proof that an import created a version. This is a stored format: only append fields.
+
+    `source` identifies the source bucket. `state` is the `state_digest` that the import last gave
+    the version. `has_uuid` means that clients see the UUID at the end of the version id.
+    `source_etag` is the ETag in the source if the version could not keep it.
+    """
+
+    source: bytes
+    state: bytes
+    has_uuid: bool = False
+    source_etag: str = ""
+
+
+class ImportedVersion(NamedTuple):
+    """The identity that a new version has in the source. The id b"" is the null version."""
+
+    version_id: bytes
+    modified_ms: int
+    order: int
+    has_uuid: bool
+    etag: str
+
+
+class ImportRequest(NamedTuple):
+    """The content of IMPORT_HEADER.
+
+    `version` is set if the request creates a version. `upload` identifies the content of a new
+    multipart upload, so that a later run can continue it.
+    """
+
+    source: bytes
+    version: ImportedVersion | None = None
+    upload: bytes = b""
+
+
+class VersionOrigin(StrEnum):
+    """Who created a version, from the point of view of an import."""
+
+    IMPORT = "import"
+    LIFECYCLE = "lifecycle"
+    CLIENT = "client"
+    """Anyone else, including an import from another source."""
+
+
+def format_import_header(request: ImportRequest) -> str:
+    """Format an IMPORT_HEADER value. The version's id and time go into REPLICA_HEADER."""
+    text = f"source={request.source.hex()}"
+    if request.upload:
+        text += f";upload={request.upload.hex()}"
+    if (version := request.version) is not None:
+        etag = urlsafe_b64encode(version.etag.encode()).decode()
+        text += f";order={version.order}{';uuid' if version.has_uuid else ''};etag={etag}"
+    return text
+
+
+def parse_import_header(text: str, replica: ReplicaVersionStamp | None) -> ImportRequest | None:
+    """Parse an IMPORT_HEADER value. Return None if it is malformed or contradicts `replica`."""
+    match = _HEADER.fullmatch(text)
+    if match is None or (match["order"] is None) != (replica is None):
+        return None
+    request = ImportRequest(
+        bytes.fromhex(match["source"]), upload=bytes.fromhex(match["upload"] or "")
+    )
+    if replica is None:
+        return request
+    order, has_uuid = int(match["order"]), match["uuid"] is not None
+    if replica.version_id:
+        is_consistent = order == order_from_version_id(replica.version_id)
+    else:
+        is_consistent = order <= _ORDER_MAX and not has_uuid
+    try:
+        etag = urlsafe_b64decode(match["etag"]).decode()
+    except ValueError:
+        return None
+    if not is_consistent or not etag.isprintable():
+        return None
+    return request._replace(version=ImportedVersion(*replica, order, has_uuid, etag))
+
+
+def state_digest(tags: Tags, retention: Retention | None, is_held: bool) -> bytes:
+    """Return a digest of the attributes that can change after a version was created."""
+    state = msgspec.msgpack.encode((sorted(tags), retention, is_held))
+    return sha256(state).digest()[:DIGEST_SIZE_BYTES]
+
+
+def version_origin(
+    source: bytes, mark: ImportMark | None, headers: tuple[tuple[str, str], ...]
+) -> VersionOrigin:
+    """Return who created the version whose record has this mark and these headers."""
+    if mark is not None and mark.source == source:
+        return VersionOrigin.IMPORT
+    return VersionOrigin.LIFECYCLE if headers == LIFECYCLE_MARKER_HEADERS else VersionOrigin.CLIENT
+
+
+def public_version_id(version_id: bytes, mark: ImportMark | None) -> bytes:
+    """Return the id that clients see, which is the UUID for a version imported from MinIO."""
+    return version_id[-RANDOM_SIZE_BYTES:] if mark is not None and mark.has_uuid else version_id
