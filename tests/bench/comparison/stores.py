@@ -1,17 +1,20 @@
 """Starts Ostraka, MinIO and Garage on six drive directories, as one machine or as three.
 
 The machines of a cluster are groups of processes, each with its own address in a private network.
-Every store flushes before it acknowledges a write. Clients talk to the first machine.
+Each has its own mount namespace, in which the other machines' directories are empty. Every store
+flushes before it acknowledges a write. Clients talk to the first machine.
 """
 
 import os
 import re
 import secrets
+import shlex
 import shutil
 import signal
 import subprocess
 import sys
 import time
+import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -124,11 +127,34 @@ class Store:
             drive.mkdir(exist_ok=True)
         return drives
 
+    def _state_directory(self, machine: int) -> Path:
+        directory = self.directory / f"m{machine}"
+        directory.mkdir(mode=0o700, exist_ok=True)
+        return directory
+
+    def _isolation_command(self, machine: int) -> list[str]:
+        """Return a command prefix that hides the other machines' files and sets a new boot id.
+
+        Without it, Ostraka would find all drives on its own host and bypass the network.
+        """
+        boot_id = self.directory / f"boot_id{machine}"
+        boot_id.write_text(f"{uuid.uuid4()}\n")
+        mounts = [["--bind", str(boot_id), "/proc/sys/kernel/random/boot_id"]]
+        mounts += [
+            ["-t", "tmpfs", "-o", "ro", "hidden", str(directory)]
+            for other in range(self.machines)
+            if other != machine
+            for directory in (self._state_directory(other), *self._drives(other))
+        ]
+        script = "".join(f"mount {shlex.join(words)} && " for words in mounts) + 'exec "$@"'
+        return ["unshare", "--mount", "sh", "-c", script, "sh"]
+
     def _spawn(self, words: Sequence[object], environment: Mapping[str, str]) -> None:
-        with self._log(len(self._processes)).open("w") as log:
+        machine = len(self._processes)
+        with self._log(machine).open("w") as log:
             self._processes.append(
                 subprocess.Popen(
-                    [self.program, *map(str, words)],
+                    [*self._isolation_command(machine), self.program, *map(str, words)],
                     env={**CLEAN_ENVIRONMENT, **environment},
                     cwd=self.directory,
                     stdin=subprocess.DEVNULL,
@@ -167,8 +193,8 @@ class Ostraka(Store):
         eventually(self._are_all_ready, START_SECONDS)
 
     def _up_command(self, machine: int) -> list[object]:
-        first, address = self.directory / "m0", ADDRESSES[machine]
-        words: list[object] = ["up", "--foreground", "--dir", self.directory / f"m{machine}"]
+        first, address = self._state_directory(0), ADDRESSES[machine]
+        words: list[object] = ["up", "--foreground", "--dir", self._state_directory(machine)]
         words += ["--name", f"m{machine}", "--address", address, "--bind", address]
         words += ["--etcd-program", etcd_binary(), "--accept-faulty-etcd"]
         words += [word for drive in self._drives(machine) for word in ("--drive", drive)]
@@ -233,7 +259,7 @@ class Garage(Store):
     def _settings(self, machine: int, rpc_secret: str) -> str:
         drives = [f'{{ path = "{drive}", capacity = "50G" }}' for drive in self._drives(machine)]
         return f"""
-            metadata_dir = "{self.directory}/metadata{machine}"
+            metadata_dir = "{self._state_directory(machine)}"
             data_dir = [{", ".join(drives)}]
             replication_factor = {self.machines}
             metadata_fsync = true
