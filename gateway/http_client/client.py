@@ -142,6 +142,7 @@ class Connection(asyncio.Protocol):
         self.is_open = False
         self.is_writable = True
         self.idle_since = 0.0
+        self._is_reading = True
         self._transport: asyncio.Transport
         self._response: Response | None = None
         self._failure: Exception | None = None
@@ -185,7 +186,17 @@ class Connection(asyncio.Protocol):
                         f"no data was transferred for {stall_seconds:.0f} s"
                     ) from None
 
+    def set_reading(self, is_reading: bool) -> None:
+        """Pause or resume reading, so that a slow consumer slows down the server."""
+        if self.is_open and is_reading != self._is_reading:
+            self._is_reading = is_reading
+            if is_reading:
+                self._transport.resume_reading()
+            else:
+                self._transport.pause_reading()
+
     def mark_idle(self) -> None:
+        self.set_reading(True)
         self._response = None
         self.idle_since = asyncio.get_running_loop().time()
 

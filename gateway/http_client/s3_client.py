@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import hashlib
+import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -18,6 +19,7 @@ from gateway.http_client.client import (
     Response,
     connect,
 )
+from gateway.http_client.download import StreamedResponse
 from gateway.s3.headers import is_header_name, is_header_value
 from gateway.s3.signature import UNSIGNED_PAYLOAD
 from gateway.s3.signing import SigningCredentials, authorization_header, presign_target
@@ -82,18 +84,20 @@ class S3Client:
         clock: Clock,
         *,
         pinned_certificate: str = "",
+        tls: ssl.SSLContext | None = None,
         connect_seconds: float = CONNECT_SECONDS,
         stall_seconds: float = STALL_SECONDS,
         response_size_bytes_max: int = RESPONSE_SIZE_BYTES_MAX,
     ) -> None:
         """Create a client that accepts successful responses up to `response_size_bytes_max`.
 
-        `pinned_certificate` is the file of a pinned server certificate.
+        `pinned_certificate` is the file of a pinned server certificate. `tls` overrides it.
         """
         self._origin = Origin.from_url(url)
         self._credentials = credentials
         self._clock = clock
         self._pinned_certificate = pinned_certificate
+        self._tls = tls
         self._connect_seconds = connect_seconds
         self._stall_seconds = stall_seconds
         self._response_size_bytes_max = response_size_bytes_max
@@ -129,6 +133,40 @@ class S3Client:
         finally:
             if isinstance(body, AsyncGenerator):
                 await body.aclose()
+
+    @contextlib.asynccontextmanager
+    async def download(
+        self, bucket: str, key: str, query: Sequence[tuple[str, str]], headers: Mapping[str, str]
+    ) -> AsyncIterator[tuple[RemoteResponse, AsyncIterator[bytes]]]:
+        """Send a GET, and provide its response and the pieces of its body.
+
+        Only an error response has a `body`. The request and the iterator raise RemoteRequestError,
+        also if the store had closed the idle connection.
+        """
+        with _translate_errors():
+            request = self._build_request("GET", _target(bucket, key, query), headers, b"", 0)
+        connection = self._pool.take_idle(self._origin) or await self._connect()
+        response = StreamedResponse(connection)
+
+        async def pieces() -> AsyncGenerator[bytes, None]:
+            with _translate_errors():
+                while piece := await response.next_piece(self._stall_seconds):
+                    yield piece
+
+        try:
+            connection.begin(response)
+            with _translate_errors():
+                await connection.send(request.head, self._stall_seconds)
+                await connection.wait_until(
+                    lambda: (
+                        0 < response.status < 300 or response.is_complete or response.is_truncated
+                    ),
+                    self._stall_seconds,
+                )
+            async with contextlib.aclosing(pieces()) as body:
+                yield RemoteResponse(response.status, response.headers, bytes(response.body)), body
+        finally:
+            self._pool.release(self._origin, connection, response)
 
     def close(self) -> None:
         """Close the idle connections."""
@@ -202,7 +240,7 @@ class S3Client:
         try:
             async with asyncio.timeout(self._connect_seconds):
                 with _translate_errors():
-                    return await connect(self._origin, self._pinned_certificate)
+                    return await connect(self._origin, self._pinned_certificate, tls=self._tls)
         except TimeoutError:
             raise RemoteRequestError(
                 f"could not connect within {self._connect_seconds:.0f} s"

@@ -9,9 +9,11 @@ from gateway.s3.signing import SigningCredentials
 class Endpoint:
     """An S3 store. `url` has no path.
 
-    `ca_file` names the CA certificates that verify an HTTPS server, or is "" for the system's.
+    `ca_file` names the CA certificates that verify an HTTPS server, or is "" for the system's. With
+    `is_pinned`, it is the server's own certificate, which is trusted for any host name.
     """
 
     url: str
     credentials: SigningCredentials
     ca_file: str = ""
+    is_pinned: bool = False

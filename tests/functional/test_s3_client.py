@@ -114,3 +114,19 @@ def test_wrong_secret_is_rejected_before_the_body(store: StoreProcess) -> None:
         client.close()
 
     asyncio.run(run())
+
+
+def test_download_streams_a_body_and_can_be_abandoned(store: StoreProcess, bucket: str) -> None:
+    async def scenario(client: S3Client) -> None:
+        await client.request("PUT", bucket, "k", body=mebibytes(4), size_bytes=4 * MEBIBYTE)
+        async with client.download(bucket, "k", (), {}) as (response, pieces):
+            assert response.status == 200
+            await anext(pieces)
+        async with client.download(bucket, "k", (), {}) as (_, pieces):
+            await asyncio.sleep(0.05)  # lets the queue fill up
+            body = b"".join([piece async for piece in pieces])
+        assert body == b"".join([piece async for piece in mebibytes(4)])
+        async with client.download(bucket, "missing", (), {}) as (response, _):
+            assert (response.status, b"NoSuchKey" in response.body) == (404, True)
+
+    run_with_client(store, scenario)
