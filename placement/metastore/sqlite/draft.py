@@ -9,6 +9,7 @@ import contextlib
 import itertools
 import os
 import sqlite3
+import time
 from collections.abc import Iterable, Sequence
 from operator import add
 
@@ -18,6 +19,7 @@ from placement.metastore.interface import KeyValue
 from placement.metastore.sqlite.check import sum_stored_checksums
 from placement.metastore.sqlite.damage import DAMAGE_MARKER_SUFFIX
 from placement.metastore.sqlite.log_state import LogState
+from placement.metastore.sqlite.reading import FILE_CHECK_SECONDS
 from placement.metastore.sqlite.rows import checksum_seed, digest, encode_sums
 from placement.metastore.sqlite.tables import (
     DELETE_ROW,
@@ -102,7 +104,10 @@ class MetadataDraft:
             log_state.add_to_backlog(record)
 
     def finish(self, old_path: str) -> None:
-        """Replace the metadata file with the draft, moving any existing file to `old_path`."""
+        """Replace the metadata file with the draft, moving any existing file to `old_path`.
+
+        When this returns, no reader in any process starts another read of the old file.
+        """
         try:
             header = read_header(self._connection)
             assert header is not None
@@ -118,6 +123,7 @@ class MetadataDraft:
             _flush(os.path.dirname(self._path), os.O_RDONLY | os.O_DIRECTORY)
         except (sqlite3.Error, OSError) as error:
             raise MetastoreUnavailable(f"cannot write {self._path}: {error}") from error
+        time.sleep(FILE_CHECK_SECONDS)
 
     def drop(self) -> None:
         self._connection.close()

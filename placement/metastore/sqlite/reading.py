@@ -2,13 +2,17 @@
 
 Every read ends its transaction before it returns, so no snapshot outlives a call. A transaction
 becomes visible only once it is durable, so readers never see data that could be lost.
+
+A rebuild replaces the file, and a reader that still has the old file open would miss later writes.
+Readers therefore check the path at least every `FILE_CHECK_SECONDS`, and a rebuild waits that long
+before it finishes. This also holds for a process that has not yet noticed the owner's restart.
 """
 
-import contextlib
 import os
 import sqlite3
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
+from time import monotonic
 
 from placement.errors import MetastoreUnavailable, RequestTooLarge
 from placement.metastore.history import RevisionHistory
@@ -35,6 +39,10 @@ from placement.metastore.sqlite.tables import (
 )
 from placement.metastore.transactions import read_current_range, read_range
 
+FILE_CHECK_SECONDS = 0.01
+"""How long a reader trusts that its file has not been replaced."""
+_NO_FILE = (0, 0)
+
 
 class CommittedReader:
     """Reads committed metadata, read-only. SQLite errors raise MetastoreUnavailable."""
@@ -42,7 +50,10 @@ class CommittedReader:
     def __init__(self, path: str) -> None:
         """Open the file. Raises MetastoreUnavailable if it is missing, empty or too new."""
         self._path = path
+        self._check_file_at = 0.0
         self._open()
+        self._owners_file = self._file
+        """The file that the owner was last known to use."""
 
     def _open(self) -> None:
         path = self._path
@@ -68,19 +79,35 @@ class CommittedReader:
         return _file_id(self._path) == self._file
 
     def reopen_if_replaced(self) -> None:
-        """Reopen the file if a restarted owner has replaced it.
+        """Switch to the file at the path. Call this only when its owner is serving requests.
 
-        Raises MetastoreUnavailable, in which case the next call tries again.
+        Raises MetastoreUnavailable, in which case the next read tries again.
         """
-        if not self.is_current_file:
+        self._owners_file = _file_id(self._path)
+        self._require_current_file()
+
+    def _require_current_file(self) -> None:
+        """Raise MetastoreUnavailable if another file is at the path and cannot be used yet.
+
+        That file may be outdated until the owner has applied the log on the drives. While the path
+        has no file, no other file can have received a write.
+        """
+        now = monotonic()
+        file = _file_id(self._path)
+        if file not in (self._file, _NO_FILE):
+            if file != self._owners_file:
+                raise MetastoreUnavailable("the metadata file was replaced and is not open yet")
             before = self._connection
             self._open()
             before.close()
+        self._check_file_at = now + FILE_CHECK_SECONDS
 
     def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
         count = len(keys)
         if count > OPERATIONS_MAX:
             raise RequestTooLarge(f"{count} keys exceed the limit of {OPERATIONS_MAX}")
+        if monotonic() >= self._check_file_at:
+            self._require_current_file()
         try:
             rows = self._execute(SELECT_KEYS[count], keys).fetchall()
             by_key = {kv.key: kv for kv in decode_rows(rows)}
@@ -93,6 +120,8 @@ class CommittedReader:
 
     def get_with_guard_revision(self, key: bytes, guard: bytes) -> GuardedValue:
         """Read a key together with the revision of the key `guard`, from one snapshot."""
+        if monotonic() >= self._check_file_at:
+            self._require_current_file()
         try:
             # For bytes, sqlite3 first searches for an adapter, which takes a tenth of the read's
             # time.
@@ -116,6 +145,8 @@ class CommittedReader:
         self, key: bytes, end: bytes, limit: int, guard: bytes
     ) -> PageWithGuardKey:
         """Read a key range together with the revision of the key `guard`, from one snapshot."""
+        if monotonic() >= self._check_file_at:
+            self._require_current_file()
         try:
             self._execute("BEGIN")
             try:
@@ -141,6 +172,8 @@ class CommittedReader:
             raise RequestTooLarge(f"{len(requests)} ranges exceed the limit of {OPERATIONS_MAX}")
         if not all(request.key for request in requests):
             raise ValueError("a range has an empty key")
+        if monotonic() >= self._check_file_at:
+            self._require_current_file()
         try:
             self._execute("BEGIN")
             try:
@@ -174,15 +207,9 @@ class CommittedReader:
         return int((pages - free) * size)
 
     def _handle_read_error(self, error: sqlite3.Error) -> MetastoreUnavailable:
-        """Mark the file as damaged if the error indicates that, and return the exception to raise.
-
-        If the owner has already replaced the file, reopen it instead.
-        """
+        """Mark the file as damaged if the error indicates that, and return the exception to raise."""
         if self.is_current_file:
             mark_damaged_if_corrupt(self._path, error)
-        else:
-            with contextlib.suppress(MetastoreUnavailable):  # the next read retries
-                self.reopen_if_replaced()
         return MetastoreUnavailable(f"cannot read metadata: {error}")
 
     def close(self) -> None:
@@ -190,9 +217,11 @@ class CommittedReader:
 
 
 def _file_id(path: str) -> tuple[int, int]:
-    """Return the device and inode of `path`, or (0, 0) if it does not exist."""
+    """Return the device and inode of `path`, or `_NO_FILE`. Raises MetastoreUnavailable."""
     try:
         status = os.stat(path)
     except FileNotFoundError:
-        return 0, 0
+        return _NO_FILE
+    except OSError as error:
+        raise MetastoreUnavailable(f"cannot read {path}: {error}") from error
     return status.st_dev, status.st_ino

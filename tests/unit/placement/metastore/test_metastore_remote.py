@@ -12,6 +12,7 @@ from placement.metastore import rpc_handlers
 from placement.metastore.interface import Event, Put, Range, Txn, TxnResult
 from placement.metastore.remote import EmbeddedMetastore
 from placement.metastore.rpc_handlers import serve_metastore
+from placement.metastore.sqlite.draft import MetadataDraft
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.metastore.wire import MetastoreVerb
 from placement.rpc.client import RpcClient
@@ -166,6 +167,50 @@ def test_watch_with_previous_values_does_not_fall_behind(monkeypatch: pytest.Mon
         await watch.aclose()  # type: ignore[attr-defined]
 
     run_with_owner(scenario)
+
+
+@pytest.mark.parametrize("method", ["get_many", "range", "get_guarded_now", "scan_guarded_now"])
+def test_a_client_does_not_read_a_replaced_file_before_it_reconnects(
+    tmp_path_factory: pytest.TempPathFactory, method: str
+) -> None:
+    """Each gateway worker reconnects after its own delay, while others already commit writes."""
+    directory = tmp_path_factory.mktemp("m")  # a socket's path must be short
+    path, socket = str(directory / "m"), str(directory / "s")
+
+    async def read(store: EmbeddedMetastore) -> bytes | None:
+        if method == "get_guarded_now":
+            return store.get_guarded_now(b"k", b"k")[1]
+        if method == "scan_guarded_now":
+            return store.scan_guarded_now(b"k", b"l", 1, b"k").values[0]
+        found = (await store.range(Range(b"k"))).kvs if method == "range" else None
+        (kv,) = found or await store.get_many([b"k"])
+        return None if kv is None else kv.value
+
+    async def scenario() -> None:
+        owner = SqliteOwner(path, SystemClock())
+        await owner.txn(PUT)
+        client = RpcClient.dial(socket, name="gateway")
+        store = EmbeddedMetastore(path, client)
+        await owner.close()
+        draft = MetadataDraft(path, b"")
+        draft.apply([(b"k", b"v")], 2)
+        assert await read(store) == b"v"
+        draft.finish(path + ".older")
+        owner = SqliteOwner(path, SystemClock())
+        await owner.txn(Txn(success=(Put(b"k", b"new"),)))
+        with pytest.raises(MetastoreUnavailable, match="replaced"):
+            await read(store)
+        server = RpcServer(serve_metastore(owner), name="owner")
+        await server.listen_unix(socket)
+        while not client.connected:  # noqa: ASYNC110 — a test may poll
+            await asyncio.sleep(0.01)
+        assert await read(store) == b"new"
+        await store.close()
+        await client.close()
+        await server.close(drain_seconds=0)
+        await owner.close()
+
+    asyncio.run(scenario())
 
 
 def run_with_owner(scenario: Callable[[EmbeddedMetastore], Awaitable[None]]) -> None:

@@ -79,9 +79,25 @@ def test_reader_of_the_old_file_does_not_mark_the_new_file_damaged(path: Path) -
         with pytest.raises(MetastoreUnavailable):
             reads.get_many([b"a"])
         assert not Path(f"{path}{DAMAGE_MARKER_SUFFIX}").exists()
+        reads.reopen_if_replaced()
         (found,) = reads.get_many([b"a"])
         assert found is not None
         assert found.value == b"new"
+
+
+def test_reader_that_failed_to_reopen_never_returns_to_the_old_file(path: Path) -> None:
+    with closing(CommittedReader(str(path))) as reads:
+        draft = MetadataDraft(str(path), bytes(16))
+        draft.apply([(b"000", b"new")], 9)
+        draft.finish(f"{path}.older")
+        whole = path.read_bytes()
+        path.write_bytes(b"")
+        with pytest.raises(MetastoreUnavailable):
+            reads.reopen_if_replaced()
+        with pytest.raises(MetastoreUnavailable):
+            reads.get_many([b"000"])
+        path.write_bytes(whole)
+        assert reads.get_with_guard_revision(b"000", b"000")[1] == b"new"
 
 
 def reads_back_correctly(path: Path) -> bool:
