@@ -1,7 +1,7 @@
 """Detects corruption of the embedded metastore's SQLite file.
 
 Any reader can leave a marker file. The owner checks for it at its next start and rebuilds the
-database.
+database. An owner that stops because of the marker writes its last committed revision into it.
 """
 
 import contextlib
@@ -13,6 +13,7 @@ from pathlib import Path
 
 from placement.metastore.sqlite.check import check_rows
 from placement.metastore.sqlite.rows import load_schema, reject_text
+from placement.metastore.sqlite.tables import read_header
 
 DAMAGE_MARKER_SUFFIX = ".damaged"
 """The suffix of the marker file that a reader creates when it finds the database corrupt."""
@@ -49,6 +50,17 @@ def has_damage_marker(path: str) -> bool:
     return os.path.exists(path + DAMAGE_MARKER_SUFFIX)
 
 
+def record_committed_revision(path: str, revision: int) -> None:
+    """Write the revision that the database must have into its damage marker.
+
+    A damaged index of the WAL can hide the last commits and leave a state that is intact in itself.
+    """
+    try:
+        Path(path + DAMAGE_MARKER_SUFFIX).write_bytes(revision.to_bytes(8))
+    except OSError as error:
+        log.warning("cannot update the damage marker of %s: %s", path, error)
+
+
 def confirm_damage(path: str) -> bool:
     """Return whether a database that has a damage marker is really corrupt.
 
@@ -64,8 +76,10 @@ def confirm_damage(path: str) -> bool:
             if connection.execute("PRAGMA quick_check(1)").fetchone() == (b"ok",):
                 connection.text_factory = reject_text
                 check_rows(connection)
-                marker.unlink()
-                return False
+                header = read_header(connection)
+                if header is None or header.revision >= int.from_bytes(marker.read_bytes()):
+                    marker.unlink()
+                    return False
     except sqlite3.Error as error:
         return is_corruption_error(error)
     return True

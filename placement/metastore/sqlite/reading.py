@@ -26,7 +26,13 @@ from placement.metastore.interface import (
     RangeResult,
 )
 from placement.metastore.sqlite.damage import mark_damaged_if_corrupt
-from placement.metastore.sqlite.rows import decode_rows, digest, row_damaged_error, verify_rows
+from placement.metastore.sqlite.rows import (
+    RowDamaged,
+    decode_rows,
+    digest,
+    row_damaged_error,
+    verify_rows,
+)
 from placement.metastore.sqlite.tables import (
     SELECT_GUARDED,
     SELECT_KEYS,
@@ -193,6 +199,14 @@ class CommittedReader:
                 )
             finally:
                 self._execute("ROLLBACK")
+        except sqlite3.Error as error:
+            raise self._handle_read_error(error) from error
+
+    def require_revision(self, revision: int) -> None:
+        """Mark the file as damaged and raise MetastoreUnavailable if it is older than `revision`."""
+        try:
+            if read_revision(self._connection) < revision:
+                raise RowDamaged("the file is older than its last commit")
         except sqlite3.Error as error:
             raise self._handle_read_error(error) from error
 

@@ -8,6 +8,7 @@ import asyncio
 import logging
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
 
 from placement.errors import LeaseNotFound, MetastoreFull, MetastoreUnavailable, PlacementError
 from placement.metastore.commit_log import AttachedShards
@@ -25,7 +26,11 @@ from placement.metastore.interface import (
 from placement.metastore.leases import LEASES_MAX, Leases, clamp_ttl
 from placement.metastore.sqlite.check import CHECK_TIME_SHARE
 from placement.metastore.sqlite.commits import GroupCommit, poll_while
-from placement.metastore.sqlite.damage import has_damage_marker, mark_damaged_if_corrupt
+from placement.metastore.sqlite.damage import (
+    has_damage_marker,
+    mark_damaged_if_corrupt,
+    record_committed_revision,
+)
 from placement.metastore.sqlite.database import OwnedDatabase
 from placement.metastore.sqlite.file import SpaceUsage, TxnPromise, measure_space
 from placement.metastore.sqlite.tables import delete_lease, put_lease
@@ -198,13 +203,18 @@ class SqliteOwner(GroupCommit):
         self._database.close()
 
     def stop_if_damaged(self) -> None:
-        """Stop the store if its file is missing or marked as damaged. The next start rebuilds
-        it.
+        """Stop the store if its file is missing, lacks a commit or is marked as damaged. The next
+        start rebuilds it.
         """
-        if self._stop_reason is None and (
-            has_damage_marker(self._database.path) or not self._reader.is_current_file
-        ):
-            self._stop("the metadata file is damaged")
+        if self._stop_reason is not None:
+            return
+        if self._reader.is_current_file:
+            with suppress(MetastoreUnavailable):  # damage leaves the marker
+                self._reader.require_revision(self.revision)
+            if not has_damage_marker(self._database.path):
+                return
+            record_committed_revision(self._database.path, self.revision)
+        self._stop("the metadata file is damaged")
 
     def space_usage(self) -> SpaceUsage:
         """Return the disk usage of the metadata file. Raises MetastoreUnavailable."""
