@@ -48,6 +48,7 @@ def test_trace_and_top_show_current_requests(store: StoreProcess, s3: Any, bucke
 
 
 def test_doctor_runs_all_checks_and_warns_about_a_shared_disk(store: StoreProcess) -> None:
+    eventually(lambda: store.admin("status")["state"] == "ok", 30)
     result = store.run_admin("doctor")
     assert result.exit_code == 1, "the drives are directories on one disk"
     assert "several drives are on one disk" in result.stdout
