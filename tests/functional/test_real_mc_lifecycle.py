@@ -60,7 +60,7 @@ def test_transitions_to_a_storage_class_are_stored(mc: Mc) -> None:
     mc("mb", "--with-versioning", "new/moves")
     for flags in (
         "--transition-days 5 --transition-tier COLD",
-        "--noncurrent-transition-days 0 --noncurrent-transition-tier COLD",
+        "--noncurrent-transition-days 1 --noncurrent-transition-tier COLD",
         "--noncurrent-transition-days 5 --noncurrent-transition-tier COLD"
         " --noncurrent-expire-newer 3",
     ):
@@ -75,7 +75,8 @@ def test_transitions_to_a_storage_class_are_stored(mc: Mc) -> None:
         ("--expire-delete-marker --tags a=b", "cannot be specified with Tags"),
         ("--noncurrent-expire-newer 101", "at most 100"),
         ("--expire-days 1 --size-gt 2MiB --size-lt 1MiB", "has to be a value greater"),
-        ("--transition-days 0 --transition-tier COLD", "mc omits Days if it is 0"),
+        ("--transition-days 0 --transition-tier COLD", "mc omits the days"),
+        ("--noncurrent-transition-days 0 --noncurrent-transition-tier COLD", "mc omits the days"),
         ("--transition-days 5 --transition-tier WARM", "storage class WARM"),
         ("--transition-days 5 --transition-tier GLACIER", "GLACIER is not supported"),
         ("--transition-days 5 --transition-tier COLD --expire-days 2", "must be greater"),

@@ -46,6 +46,7 @@ _TRANSITIONS: Final = {
 TRANSITIONS_MAX: Final = 64
 """Maximum transitions per rule. Each needs its own storage class, and no store has more classes."""
 _ALL_VERSIONS: Final = "ExpiredObjectAllVersions"
+_ZERO_DAYS_HINT: Final = "(mc omits the days if they are 0)"
 _FILTERS: Final = frozenset({"Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"})
 
 LifecycleFields = dict[str, Any]
@@ -164,8 +165,7 @@ def _parse_transition(node: "etree._Element") -> LifecycleFields:
     parts = children_of(node, frozenset({"Days", "Date", "StorageClass"}))
     if "StorageClass" not in parts or len(parts) != 2:
         raise malformed_xml(
-            "a Transition must contain a StorageClass and either Days or a Date"
-            " (mc omits Days if it is 0)"
+            f"a Transition must contain a StorageClass and either Days or a Date {_ZERO_DAYS_HINT}"
         )
     transition: LifecycleFields = {"storage_class": _parse_storage_class(parts["StorageClass"])}
     if "Date" in parts:
@@ -179,7 +179,9 @@ def _parse_noncurrent_transition(node: "etree._Element") -> LifecycleFields:
         node, frozenset({"NoncurrentDays", "NewerNoncurrentVersions", "StorageClass"})
     )
     if not {"StorageClass", "NoncurrentDays"} <= parts.keys():
-        raise malformed_xml(f"a {action} must contain a StorageClass and NoncurrentDays")
+        raise malformed_xml(
+            f"a {action} must contain a StorageClass and NoncurrentDays {_ZERO_DAYS_HINT}"
+        )
     transition: LifecycleFields = {
         "storage_class": _parse_storage_class(parts["StorageClass"]),
         "days": _parse_days(parts["NoncurrentDays"], action, minimum=0),
