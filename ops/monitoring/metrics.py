@@ -149,7 +149,9 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
     yield from _shard_families(counts.drive_counts)
     yield _gauge("ostraka_repairs_pending", "Shards known to be missing.", counts.repairs_pending)
     yield _counter(
-        "ostraka_repairs", "Shards rebuilt since the keeper started.", counts.repairs_done
+        "ostraka_repairs",
+        "Shards rebuilt and objects re-encoded since the keeper started.",
+        counts.repairs_done,
     )
     yield _gauge(
         "ostraka_orphan_shards",

@@ -104,6 +104,7 @@ class AdminBackend:
             self._workers.request_counts(), self._workers.process_counts()
         )
         cluster = self.clients.topology.map
+        repair, reencoding = status.jobs.repair, status.jobs.reencoding
         counts = StoreCounts(
             requests=requests,
             processes=tuple(processes),
@@ -113,7 +114,7 @@ class AdminBackend:
             canary=status.inputs.canary,
             metadata=status.metadata_space,
             repairs_pending=status.health.repairs_pending,
-            repairs_done=status.jobs.repair.rebuilt if status.jobs.repair else 0,
+            repairs_done=(repair.rebuilt if repair else 0) + (reencoding.done if reencoding else 0),
             buckets=largest_buckets(self.clients.metadata.quotas),
             recovery_speed=self._recovery_speed(),
             map_epoch=cluster.epoch,

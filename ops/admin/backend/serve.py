@@ -112,7 +112,6 @@ class ServeDeployment:
     async def add_counts(self, counts: StoreCounts, watch: ProcessWatch) -> None:
         counts.node = NODE
         counts.processes += (watch.counts(),)
-        counts.repairs_done += counts.jobs.reencoding.done if counts.jobs.reencoding else 0
         with contextlib.suppress(PeerUnavailable, MetastoreUnavailable):
             storage = await self._storage_counts()
             counts.processes += (storage,)
