@@ -14,7 +14,7 @@ import typer
 
 from ops.cli.cluster import exit_with_error
 from ops.cli.option_groups import with_option_groups
-from ops.config.credentials import credentials_from_environment
+from ops.config.credentials import credentials_for_store
 from ops.config.environment import DIRECTORY
 from ops.config.errors import ConfigError
 from ops.config.log_options import LogOptions
@@ -204,7 +204,7 @@ def _set_up_machine(start: StartPlan) -> MachineSettings:
             address=settings.address or detect_own_address(),
             machines=settings.machines or MACHINES_DEFAULT,
         )
-        create_cluster(machine_directory, settings, credentials_from_environment(os.environ))
+        create_cluster(machine_directory, settings, credentials_for_store(os.environ))
         _print_machine(machine_directory, settings)
         _show_keys(machine_directory)
         _print_join_commands(machine_directory, settings)

@@ -13,7 +13,7 @@ import typer
 from ops.cli import cluster, console, machine
 from ops.cli.option_groups import with_option_groups
 from ops.cli.usage_errors import UsageError, format_usage_error
-from ops.config.credentials import credentials_from_environment
+from ops.config.credentials import credentials_for_store
 from ops.config.errors import ConfigError
 from ops.config.log_options import LogOptions
 from ops.config.port_options import AdminPort, Bind, Port, S3Options, SignInFile
@@ -105,7 +105,7 @@ def serve(
 
     configure_logging(logs, "serve")
     try:
-        credentials = credentials_from_environment(os.environ)
+        credentials = credentials_for_store(os.environ)
         config = ServeConfig(
             directory=_parse_directory(directory),
             drives=drive_settings(_parse_directory(directory), drives, tuple(drive or ())),

@@ -1,14 +1,25 @@
 """Reads and validates root's credentials and other secrets."""
 
+import logging
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from ops.config.environment import ROOT_ACCESS_KEY, ROOT_SECRET_KEY, reject_unknown_variables
+from ops.config.environment import (
+    ROOT_ACCESS_KEY,
+    ROOT_ACCESS_KEY_FILE,
+    ROOT_SECRET_KEY,
+    ROOT_SECRET_KEY_FILE,
+    reject_unknown_variables,
+)
 from ops.config.errors import ConfigError
 
 _SECRET_KEY = re.compile(r"[!-~]{8,128}")
+_KEY_FILE_LENGTH_MAX = 1024
+_MINIO_ROOT_USER = ("MINIO_ROOT_USER", "MINIO_ROOT_USER_FILE", "MINIO_ACCESS_KEY")
+
+_log = logging.getLogger("ostraka.config")
 
 
 class Secret(str):
@@ -37,12 +48,51 @@ def credentials_from_environment(environ: Mapping[str, str]) -> Credentials | No
     Raises ConfigError if they are invalid, or if there is an unknown `OSTRAKA_` variable.
     """
     reject_unknown_variables(environ)
-    access_key, secret_key = environ.get(ROOT_ACCESS_KEY), environ.get(ROOT_SECRET_KEY)
+    access_key = _read_key(environ, ROOT_ACCESS_KEY, ROOT_ACCESS_KEY_FILE)
+    secret_key = _read_key(environ, ROOT_SECRET_KEY, ROOT_SECRET_KEY_FILE)
     if access_key is None and secret_key is None:
         return None
     if access_key is None or secret_key is None:
-        raise ConfigError(f"{ROOT_ACCESS_KEY} and {ROOT_SECRET_KEY} must be set together")
+        raise ConfigError(
+            f"{ROOT_ACCESS_KEY} and {ROOT_SECRET_KEY} must be set together, each directly or"
+            " through its _FILE variable"
+        )
     return validate_credentials(access_key, secret_key)
+
+
+def _read_key(environ: Mapping[str, str], variable: str, file_variable: str) -> str | None:
+    """Return a key from its variable or from the file that `file_variable` names, or None."""
+    file = environ.get(file_variable)
+    if not file:
+        return environ.get(variable)
+    if variable in environ:
+        raise ConfigError(f"{variable} and {file_variable} are both set. Unset one of them")
+    try:
+        with open(file, encoding="utf-8-sig") as stream:
+            return stream.read(_KEY_FILE_LENGTH_MAX).strip()
+    except (OSError, UnicodeDecodeError) as error:
+        # Do not echo the value, which may be the key itself by mistake.
+        reason = getattr(error, "strerror", None) or "it is not UTF-8 text"
+        raise ConfigError(f"the file that {file_variable} names cannot be read: {reason}") from None
+
+
+def credentials_for_store(environ: Mapping[str, str]) -> Credentials | None:
+    """Like `credentials_from_environment`, but warn if only MinIO's variables are set.
+
+    They are not used: that would replace the keys of a store that already runs with them in its
+    environment, and often with MinIO's well-known default.
+    """
+    credentials = credentials_from_environment(environ)
+    found = next((name for name in _MINIO_ROOT_USER if name in environ), None)
+    if credentials is None and found is not None:
+        suffix = "_FILE" if found.endswith("_FILE") else ""
+        _log.warning(
+            "%s is ignored. To keep MinIO's root keys, set %s and %s",
+            found,
+            ROOT_ACCESS_KEY + suffix,
+            ROOT_SECRET_KEY + suffix,
+        )
+    return credentials
 
 
 def validate_credentials(access_key: object, secret_key: object) -> Credentials:

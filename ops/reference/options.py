@@ -14,7 +14,9 @@ from ops.config.environment import (
     LIFECYCLE_DAY_SECONDS,
     NODE_CA,
     ROOT_ACCESS_KEY,
+    ROOT_ACCESS_KEY_FILE,
     ROOT_SECRET_KEY,
+    ROOT_SECRET_KEY_FILE,
     SCRUB_PASS_SECONDS,
     SNAPSHOT_SECONDS,
 )
@@ -42,6 +44,8 @@ def describe_environment_variables() -> dict[str, str]:
     descriptions = {
         ROOT_ACCESS_KEY: "Root's access key: 3 to 128 letters and digits.",
         ROOT_SECRET_KEY: "Root's secret key: 8 to 128 printable characters without spaces.",
+        ROOT_ACCESS_KEY_FILE: f"File with root's access key, instead of `{ROOT_ACCESS_KEY}`.",
+        ROOT_SECRET_KEY_FILE: f"File with root's secret key, instead of `{ROOT_SECRET_KEY}`.",
         LIFECYCLE_DAY_SECONDS: "For tests: length in seconds of one day in lifecycle rules (0.1 "
         "to 86400; default: 86400).",
         SCRUB_PASS_SECONDS: "Duration in seconds of one scrub pass, which verifies every shard (1 "

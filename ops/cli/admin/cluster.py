@@ -19,7 +19,7 @@ from ops.cli.admin.output import print_json, print_table
 from ops.cli.cluster import exit_with_error
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
-from ops.config.credentials import credentials_from_environment
+from ops.config.credentials import credentials_for_store
 from ops.config.errors import ConfigError
 from ops.store.directory import write_durably
 from ops.store.root_credentials import new_credentials
@@ -75,7 +75,7 @@ def init(
     """Create the first cluster map from the registered drives, and the root account."""
     settings = settings_of(cluster)
     try:
-        given = credentials_from_environment(os.environ)
+        given = credentials_for_store(os.environ)
         wanted = Scheme.parse(scheme) if scheme else None
         if partitions not in PARTITION_COUNTS:
             raise ConfigError(

@@ -14,7 +14,7 @@ from ops.cli.admin.client import URL_DEFAULT
 from ops.cli.admin.cluster_gateway import selected_cluster
 from ops.cli.admin.direct import run
 from ops.cli.cluster import exit_with_error
-from ops.config.environment import ROOT_ACCESS_KEY
+from ops.config.environment import ROOT_ACCESS_KEY, ROOT_ACCESS_KEY_FILE
 from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings, ProcessSettings
 from ops.health.assess import assess
@@ -34,7 +34,7 @@ _RETRY_SECONDS: Final = 0.5
 
 def local_cluster(url: str, directory: Path | None) -> ClusterSettings | None:
     """Return this machine's cluster, or None if the command names a URL or a `serve` store."""
-    if url != URL_DEFAULT or ROOT_ACCESS_KEY in os.environ:
+    if url != URL_DEFAULT or ROOT_ACCESS_KEY in os.environ or os.environ.get(ROOT_ACCESS_KEY_FILE):
         return None
     try:
         gateway = selected_cluster(directory)

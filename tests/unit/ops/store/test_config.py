@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ops.config.credentials import Secret, credentials_from_environment
+from ops.config.credentials import Secret, credentials_for_store, credentials_from_environment
 from ops.config.errors import ConfigError
 from ops.config.gateway import GatewayConfig, local_client_url
 from ops.config.serve import choose_scheme, drive_settings
@@ -36,6 +36,45 @@ def test_root_credentials_in_the_environment_must_be_set_together() -> None:
     assert pair is not None
     assert pair.access_key == "ROOTKEY"
     assert "long-enough" not in repr(pair)
+
+
+def test_root_credentials_can_come_from_files(tmp_path: Path) -> None:
+    (tmp_path / "user").write_bytes(b"\xef\xbb\xbfadmin\r\n")
+    (tmp_path / "password").write_text("long-enough\n")
+    user = {"OSTRAKA_ROOT_ACCESS_KEY_FILE": str(tmp_path / "user")}
+    for secret in (
+        {"OSTRAKA_ROOT_SECRET_KEY_FILE": str(tmp_path / "password")},
+        {"OSTRAKA_ROOT_SECRET_KEY_FILE": "", "OSTRAKA_ROOT_SECRET_KEY": "long-enough"},
+    ):
+        pair = credentials_from_environment(user | secret)
+        assert pair is not None
+        assert (pair.access_key, pair.secret_key) == ("admin", "long-enough")
+
+
+@pytest.mark.parametrize(
+    ("secret", "message"),
+    [
+        ({}, "must be set together"),
+        ({"_FILE": "long-enough"}, "SECRET_KEY_FILE names cannot be read: No such file"),
+        ({"_FILE": "/dev/zero"}, "must be 8 to 128"),
+        ({"_FILE": "/dev/null", "": "long-enough"}, "are both set"),
+    ],
+)
+def test_unusable_key_files_are_errors(secret: dict[str, str], message: str) -> None:
+    variables = {f"OSTRAKA_ROOT_SECRET_KEY{suffix}": value for suffix, value in secret.items()}
+    with pytest.raises(ConfigError, match=message) as raised:
+        credentials_from_environment({"OSTRAKA_ROOT_ACCESS_KEY": "admin", **variables})
+    assert "long-enough" not in str(raised.value)
+
+
+def test_minio_root_variables_lead_to_a_hint(caplog: pytest.LogCaptureFixture) -> None:
+    minio = {"MINIO_ROOT_USER": "admin", "MINIO_ROOT_PASSWORD": "long-enough"}
+    ours = {"OSTRAKA_ROOT_ACCESS_KEY": "admin", "OSTRAKA_ROOT_SECRET_KEY": "long-enough"}
+    assert credentials_for_store(minio | ours) is not None
+    assert not caplog.messages
+    assert credentials_for_store(minio) is None
+    assert "MINIO_ROOT_USER is ignored" in caplog.text
+    assert "set OSTRAKA_ROOT_ACCESS_KEY and OSTRAKA_ROOT_SECRET_KEY" in caplog.text
 
 
 @pytest.mark.parametrize(
