@@ -43,7 +43,7 @@ from gateway.objects.commit import commit_blob
 from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
 from ops.config.environment import SNAPSHOT_SECONDS
-from ops.keeper.intervals import seconds_from_environment
+from ops.config.intervals import seconds_from_environment
 from placement.errors import OutcomeUnknown, PlacementError, RevisionCompacted
 from placement.ids import GroupId
 from placement.membership.records import CLUSTER, ClusterRecord

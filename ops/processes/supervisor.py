@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from ops.config.environment import HUNG_SECONDS
+from ops.config.intervals import seconds_from_environment
 from ops.config.process_settings import BUSY
 from ops.processes.forks import STOP, ForkedProcess, fork
 from ops.processes.heartbeats import Heartbeat
@@ -125,7 +126,9 @@ class Supervisor:
     def __init__(self, children: Sequence[ChildProcessSpec], report: Callable[[str], None]) -> None:
         self._states = {child.name: _ChildState(child) for child in children}
         self._report = report
-        self._hung_seconds = _read_hung_seconds()
+        self._hung_seconds = seconds_from_environment(
+            HUNG_SECONDS, HUNG_DEFAULT_SECONDS, HUNG_SECONDS_MIN, HUNG_SECONDS_MAX
+        )
         self.is_stopping = False
         self._got_sighup = self._outlives_terminal = False
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -340,12 +343,3 @@ class Supervisor:
         listed = {descriptor for state in states for descriptor in state.child.descriptors}
         pipes = {state.status_fd for state in states if state.status_fd >= 0}
         return (listed - set(child.descriptors)) | pipes | {self._wake_read, self._wake_write}
-
-
-def _read_hung_seconds() -> float:
-    """Return the hang timeout from the environment, or the default if it is unset or invalid."""
-    try:
-        seconds = float(os.environ.get(HUNG_SECONDS, HUNG_DEFAULT_SECONDS))
-    except ValueError:
-        return HUNG_DEFAULT_SECONDS
-    return seconds if HUNG_SECONDS_MIN <= seconds <= HUNG_SECONDS_MAX else HUNG_DEFAULT_SECONDS

@@ -56,9 +56,9 @@ from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.garbage_backlog import count_garbage_entries
 from gateway.objects.errors import ObjectsError
 from ops.config.environment import LIFECYCLE_DAY_SECONDS
+from ops.config.intervals import seconds_from_environment
 from ops.keeper.batches import BATCH_TXNS, chunks, commit_batch, plan_batches
 from ops.keeper.buckets.lifecycle_ranges import next_range
-from ops.keeper.intervals import seconds_from_environment
 from ops.keeper.repair.scheme_change import ObjectReencoder
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import (

@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
 from ops.config.environment import SCRUB_PASS_SECONDS
-from ops.keeper.intervals import seconds_from_environment
+from ops.config.intervals import seconds_from_environment
 from ops.keeper.scrub import scrub_plan
 from ops.keeper.scrub.decode_check import DecodeResult, check_blob
 from ops.keeper.scrub.scrub_plan import PASS_SECONDS, DrivePass, ScrubRecord, SharedPositionRecord
