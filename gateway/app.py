@@ -135,7 +135,7 @@ class Gateway:
         Return the parsed but unverified signature if the identity must be looked up first, and None
         if the request is anonymous.
         """
-        claim = parse_unverified_signature(request, region=self._context.region)
+        claim = parse_unverified_signature(request, region=self._context.signing_region)
         if claim is None:
             return None
         http.access_key = claim.access_key

@@ -34,6 +34,13 @@ class Context:
     region: str
     encryption: KeyServices | None = None
     """The encryption key services. If None, requests for encryption are rejected."""
+    any_region: bool = False
+    """Whether requests may be signed for, and buckets requested in, regions other than `region`."""
+
+    @property
+    def signing_region(self) -> str | None:
+        """The region that signatures must name, or None if any region is accepted."""
+        return None if self.any_region else self.region
 
     @property
     def encrypts_everything(self) -> bool:

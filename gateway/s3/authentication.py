@@ -17,7 +17,7 @@ _MULTIPLE_MECHANISMS_MESSAGE: Final = (
 )
 
 
-def parse_unverified_signature(request: S3Request, *, region: str) -> SignatureClaim | None:
+def parse_unverified_signature(request: S3Request, *, region: str | None) -> SignatureClaim | None:
     """Parse the request's signature without verifying it. Return None if the request is anonymous.
 
     The caller looks up the secret for `claim.access_key` (InvalidAccessKeyId if there is none) and
@@ -55,7 +55,7 @@ def parse_unverified_signature(request: S3Request, *, region: str) -> SignatureC
     return claim
 
 
-def _parse_presigned_signature(request: S3Request, region: str) -> SignatureClaim:
+def _parse_presigned_signature(request: S3Request, region: str | None) -> SignatureClaim:
     query = request.query
     if "X-Amz-Algorithm" in query:
         if "AWSAccessKeyId" in query or "Signature" in query:

@@ -61,7 +61,9 @@ def form_session_token(fields: Mapping[str, str], access_key: str) -> str | None
     return token
 
 
-def parse_form_signature(fields: Mapping[str, str], region: str) -> UnverifiedFormSignature | None:
+def parse_form_signature(
+    fields: Mapping[str, str], region: str | None
+) -> UnverifiedFormSignature | None:
     """Parse a form's signature fields, keyed by lowercase name. Return None if it is anonymous.
 
     Raises InvalidArgument if the signature fields are incomplete, and AccessDenied if the policy is

@@ -56,6 +56,7 @@ _COMPONENTS: Final = (
     f"{_MALFORMED}the authorization header requires three components: Credential, SignedHeaders, "
     "and Signature."
 )
+_REGION_LENGTH_MAX: Final = 64
 _CACHED_PREFIX_LENGTH_MAX: Final = 512
 """Maximum length of an Authorization header, up to the signature, whose parse result is cached."""
 _HEX_64: Final = re.compile(r"[0-9a-fA-F]{64}", re.ASCII)
@@ -189,9 +190,9 @@ class UnverifiedSigV4Signature(msgspec.Struct, frozen=True):
 
 
 def parse_header(
-    request: S3Request, region: str, *, service: str = SERVICE
+    request: S3Request, region: str | None, *, service: str = SERVICE
 ) -> UnverifiedSigV4Signature:
-    """Parse an `Authorization: AWS4-HMAC-SHA256 …` header. `region` is the gateway's region.
+    """Parse an `Authorization: AWS4-HMAC-SHA256 …` header. A `region` of None accepts any.
 
     For a service other than S3, any region is accepted and x-amz-content-sha256 is optional. The
     caller must then hash the body and put the digest into the returned signature.
@@ -241,7 +242,7 @@ def parse_header(
     )
 
 
-def parse_query(request: S3Request, region: str) -> UnverifiedSigV4Signature:
+def parse_query(request: S3Request, region: str | None) -> UnverifiedSigV4Signature:
     """Parse the SigV4 parameters of a presigned URL.
 
     As in S3, x-amz-content-sha256 need not be signed, because HTTP clients add it themselves.
@@ -434,7 +435,7 @@ def _split_signature(authorization: str) -> tuple[str, str]:
 
 @lru_cache(maxsize=1024)
 def _parse_header_prefix(
-    start: str, region: str, service: str, is_location_request: bool
+    start: str, region: str | None, service: str, is_location_request: bool
 ) -> tuple[str, str, str, tuple[str, ...]]:
     """Parse the part of an Authorization header that precedes the signature.
 
@@ -487,13 +488,13 @@ def _parse_fields(authorization: str) -> dict[str, str]:
 def parse_credential(
     credential: str,
     query: Mapping[str, str],
-    region: str,
+    region: str | None,
     code: ErrorCode,
     expected_service: str = SERVICE,
 ) -> tuple[str, str, str]:
     """Parse `key/date/region/s3/aws4_request` into (access key, scope, region).
 
-    The access key may contain slashes.
+    The access key may contain slashes. A `region` of None accepts any region.
     """
     message_prefix = (
         _MALFORMED
@@ -516,8 +517,14 @@ def parse_credential(
             "credential must be in the "
             'format "yyyyMMdd".',
         )
+    if region is None:
+        if len(scope_region) > _REGION_LENGTH_MAX or not scope_region.isascii():
+            raise S3Error(
+                code,
+                f"{message_prefix}the region must have at most {_REGION_LENGTH_MAX} ASCII characters.",
+            )
     # Clients that do not know a bucket's region sign GetBucketLocation for us-east-1.
-    if (
+    elif (
         scope_region != region
         and expected_service == SERVICE
         and not (scope_region == "us-east-1" and "location" in query)

@@ -35,6 +35,9 @@ scheme:
 
 # Region that clients use in their signatures.
 region: us-east-1
+# Accept signatures and new buckets for any region, including `auto` and none, as MinIO does by
+# default. Buckets still belong to `region`.
+anyRegion: false
 # Domains under which buckets are addressed as virtual hosts (BUCKET.DOMAIN).
 domains: []
 # Addresses or networks of the proxies in front of the gateways (ingress controller pods or a load

@@ -35,6 +35,7 @@ class GatewayConfig:
     admin_port: int = 9001
     website_port: int | None = None
     region: str = "us-east-1"
+    any_region: bool = False
     workers: int = field(default_factory=default_workers)
     tls_cert: Path | None = None
     tls_key: Path | None = None

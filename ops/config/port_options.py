@@ -86,6 +86,12 @@ class S3Options:
 
     website_port: WebsitePort = None
     region: Region = "us-east-1"
+    any_region: Annotated[
+        bool,
+        typer.Option(
+            help="Accept signatures and new buckets for any region, including `auto` and none."
+        ),
+    ] = False
     workers: Workers = None
     tls_cert: TlsCert = None
     tls_key: TlsKey = None
@@ -115,6 +121,7 @@ class S3Options:
             admin_port=admin_port,
             website_port=self.website_port,
             region=self.region,
+            any_region=self.any_region,
             workers=default_workers() if self.workers is None else self.workers,
             tls_cert=self.tls_cert,
             tls_key=self.tls_key,

@@ -75,6 +75,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     less_redundancy: bool = False
     region: str = ""
+    any_region: bool = False
     domains: list[str] = []
     trusted_proxies: list[str] = []
     bind: str = ""
@@ -129,6 +130,7 @@ def process_settings(config: GatewayConfig, role: str, cluster_key: bytes) -> Pr
         role=role,
         cluster_key=cluster_key,
         region=config.region,
+        any_region=config.any_region,
         domains=list(config.domains),
         trusted_proxies=list(config.trusted_proxies),
         bind=config.bind,

@@ -14,6 +14,7 @@ ACCEPTED: dict[str, dict[str, Any]] = {
         "tls": {"enabled": True, "existingSecret": "s3-tls"},
         "rootCredentials": {"existingSecret": "root-keys"},
         "domains": ["s3.example.org"],
+        "anyRegion": True,
         "trustedProxies": ["10.42.0.0/16", "2001:db8::7"],
         "scheme": {"data": 8, "parity": 3},
         "store": {

@@ -173,7 +173,8 @@ def _decode_create_bucket(request: S3Request) -> CreateBucketInput:
 
 async def _create_bucket(context: Context, params: CreateBucketInput) -> str:
     require_service_action(params.principal, _CREATE)
-    _check_location(params.location, context.region)
+    if not context.any_region:
+        _check_location(params.location, context.region)
     for action in _additional_required_actions(params):
         require_service_action(params.principal, action)
     owner = params.principal.account_id

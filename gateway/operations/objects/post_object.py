@@ -230,7 +230,7 @@ async def _authenticate(
     context: Context, fields: Mapping[str, str]
 ) -> tuple[Principal, str | None]:
     """Verify the form's signature and return (principal, policy), or (ANONYMOUS, None)."""
-    claim = parse_form_signature(fields, context.region)
+    claim = parse_form_signature(fields, context.signing_region)
     if claim is None:
         return ANONYMOUS, None
     token = form_session_token(fields, claim.access_key)

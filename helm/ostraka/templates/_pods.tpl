@@ -245,6 +245,9 @@ readinessProbe:
 {{- end }}
 - --region
 - {{ .Values.region | quote }}
+{{- if .Values.anyRegion }}
+- --any-region
+{{- end }}
 - --access-log
 - "-"
 {{- include "ostraka.adminArgs" . }}
