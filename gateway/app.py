@@ -28,7 +28,8 @@ from gateway.metadata.errors import NotBucketOwner
 from gateway.metadata.identities.accounts import Identity
 from gateway.metrics import RequestCounts
 from gateway.minio_admin.service import MINIO_BUCKET, MinioAdmin, is_admin_request
-from gateway.minio_replication import MINIO_REPLICATION_HEADER, is_health_probe, translate_request
+from gateway.minio_health import MinioHealth, is_health_probe
+from gateway.minio_replication import MINIO_REPLICATION_HEADER, translate_request
 from gateway.operation import AnyOperation, ResourceKind
 from gateway.operations.buckets.cors import PREFLIGHT, cors_response_headers, handle_preflight
 from gateway.operations.keepalive_responses import KeepaliveStream
@@ -74,6 +75,7 @@ class Gateway:
         self._counts = counts
         self._iam_service = IamService(context)
         self._minio_admin = MinioAdmin(context, self._iam_service.provider_keys)
+        self._minio_health = MinioHealth(context)
 
     def __call__(self, http: HttpRequest) -> S3Response | Awaitable[S3Response]:
         """Handle one request, synchronously if no I/O is needed. Errors become error responses."""
@@ -122,7 +124,7 @@ class Gateway:
         verified = self._authenticate(request, http)
         if verified is None and is_health_probe(request):
             http.operation = HEALTH
-            return S3Response(200)
+            return self._minio_health(request)
         if verified is None or isinstance(verified, VerifiedSignature):
             return self._route(request, http, verified)
         return self._look_up_caller_and_route(request, http, verified)

@@ -5,8 +5,7 @@ by a UUID and sends its creation time in nanoseconds. The local version ID is de
 versions keep their order and dates, and a version that is sent twice is stored once. Large objects
 arrive as multipart uploads: the first request carries the UUID and the last carries the time.
 
-Sources: MinIO's Go client, `AdvancedPutOptions` and `AdvancedRemoveOptions`; MinIO's documentation,
-"Healthcheck API".
+Source: MinIO's Go client, `AdvancedPutOptions` and `AdvancedRemoveOptions`.
 """
 
 import re
@@ -29,7 +28,6 @@ from gateway.s3.errors import invalid_argument
 from gateway.s3.message import S3Request
 
 MINIO_REPLICATION_HEADER: Final = "x-minio-source-replication-request"
-_HEALTH_PATHS: Final = frozenset({"health/live", "health/ready"})
 _MODIFIED: Final = "x-minio-source-mtime"
 _ETAG: Final = "x-minio-source-etag"
 _MARKER: Final = "x-minio-source-deletemarker"
@@ -40,19 +38,6 @@ _TIME: Final = re.compile(
     r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(?:Z|([+-])([01]\d|2[0-3]):([0-5]\d))",
     re.ASCII,
 )
-
-
-def is_health_probe(request: S3Request) -> bool:
-    """Return whether an anonymous request is a MinIO health probe.
-
-    MinIO replicates only to servers that respond to the probe, and many container health checks use
-    it too.
-    """
-    return (
-        request.bucket == "minio"
-        and request.key in _HEALTH_PATHS
-        and request.method in ("GET", "HEAD")
-    )
 
 
 def translate_request(request: S3Request) -> None:

@@ -18,7 +18,7 @@ from gateway.iam.action import CallHttpContext
 from gateway.iam.provider_keys import ProviderKeys
 from gateway.iam.service import read_signed_body
 from gateway.metadata.errors import TooMuchContention
-from gateway.minio_admin import policies, users
+from gateway.minio_admin import policies, store, users
 from gateway.minio_admin.caller import MinioCaller
 from gateway.minio_admin.encryption import (
     NONCE_SIZE_BYTES,
@@ -73,17 +73,23 @@ _ROUTES: Final = {
         policies.list_policy_attachments, encrypted_response=True
     ),
 }
-_SUBJECT_PARAMETERS: Final = ("accessKey", "group", "name", "policyName", "userOrGroup")
-"""Query parameters that identify a user, group or policy."""
+_STORE_ROUTES: Final[
+    dict[tuple[str, str], Callable[[Context, MinioAdminRequest], Awaitable[Any]]]
+] = {
+    ("GET", "info"): store.server_info,
+    ("PUT", "set-bucket-quota"): store.set_bucket_quota,
+    ("GET", "get-bucket-quota"): store.get_bucket_quota,
+}
+"""Requests that only the store's root may make, so that no account can lift its own quotas."""
+_SUBJECT_PARAMETERS: Final = ("accessKey", "bucket", "group", "name", "policyName", "userOrGroup")
+"""Query parameters that identify a user, group, policy or bucket."""
 _ALTERNATIVES: Final = {
-    "info": "On one of the store's machines, run: ostraka admin status",
     "storageinfo": "On one of the store's machines, run: ostraka admin status",
     "datausageinfo": "On one of the store's machines, run: ostraka admin bucket list",
     "service": "To restart the store, run: systemctl restart ostraka, or kubectl rollout restart",
     "set-group-status": "Groups cannot be disabled. Detach their policies: mc admin policy detach",
     "add-service-account": "To add an access key to a user, run: ostraka admin access-key create",
     "list-service-accounts": "To list a user's access keys, run: ostraka admin user show",
-    "set-bucket-quota": "On one of the store's machines, run: ostraka admin bucket quota",
     "kms/key/create": "On one of the store's machines, run: ostraka admin kms-key create",
 }
 """Maps the path prefix of an unsupported request to advice on what to do instead."""
@@ -155,13 +161,18 @@ class MinioAdmin:
         principal, secret, body = await self._authenticate(request, http)
         match = _KEY.fullmatch(request.key or "")
         assert match is not None
+        now = format_iso8601(self._context.clock.now_ms())
+        if handle := _STORE_ROUTES.get((request.method, match[1])):
+            if not principal.is_root:
+                raise S3Error(ErrorCode.ACCESS_DENIED, "Only root may administer the store.")
+            result = await handle(self._context, MinioAdminRequest(request.query, body, now))
+            return S3Response(200) if result is None else _json_response(result)
         route = _ROUTES.get((request.method, match[1]))
         if route is None:
             raise S3Error(ErrorCode.NOT_IMPLEMENTED, _unsupported_message(match[1]))
         if route.encrypted_request:
             async with self._derivation_lock:
                 body = await asyncio.to_thread(decrypt_message, secret, body)
-        now = format_iso8601(self._context.clock.now_ms())
         caller = MinioCaller(
             CallHttpContext(self._context, request, self._provider_keys), principal
         )

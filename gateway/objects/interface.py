@@ -15,6 +15,7 @@ from typing import Protocol
 from gateway.metadata.records import BlobRef
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.hashing import Hashing
+from gateway.objects.topology import Topology
 from gateway.s3.message import DecodedBody, ResponseStream
 from placement.ids import GroupId
 from placement.schemes import Scheme, StorageClassSchemes
@@ -39,6 +40,11 @@ class Objects(Protocol):
     while drives that may hold the blob are offline, and `BlobDamaged` if fewer than k shards are
     readable with all drives online. Clients get 503 for all three.
     """
+
+    @property
+    def topology(self) -> Topology:
+        """This process's view of the cluster map and of the drives' health."""
+        ...
 
     @property
     def schemes(self) -> StorageClassSchemes:

@@ -113,6 +113,10 @@ class ObjectStore:
         self._disk_threads.shutdown(wait=False)
 
     @property
+    def topology(self) -> Topology:
+        return self._topology
+
+    @property
     def schemes(self) -> StorageClassSchemes:
         """The schemes of the newest cluster map."""
         return self._topology.map.schemes

@@ -5,9 +5,9 @@ from collections.abc import Collection, Sequence
 from ops.health.drives import Drive
 from ops.health.inputs import HealthInputs, LocalMetadata, ObservedEtcdState
 from ops.health.keeper_findings import KeeperFindings
-from ops.health.partitions import FailureMargins, margins_of, weakest_margins
 from ops.health.result import Tolerance
 from placement.cluster_map import ClusterMap, DriveState
+from placement.failure_margins import FailureMargins, margins_of, weakest_margins
 from placement.ids import DriveId
 
 

@@ -90,13 +90,34 @@ def test_users_get_keys_policies_and_groups(admin: Admin, store: StoreProcess) -
 
 def test_unsupported_calls_name_the_equivalent_command(admin: Admin) -> None:
     for method, path, command in (
-        ("GET", "info", "ostraka admin status"),
+        ("GET", "storageinfo", "ostraka admin status"),
         ("POST", "service", "systemctl restart ostraka"),
         ("GET", "top/locks", "ostraka admin --help"),
     ):
         refused = admin.request(method, path)
         assert refused["Code"] == "NotImplemented"
         assert command in refused["Message"]
+
+
+def test_root_sets_a_quota_on_the_size(store: StoreProcess, admin: Admin, bucket: str) -> None:
+    root = Admin(store, *store.credentials)
+    store.admin("bucket", "quota", "set", bucket, "--max-objects", "7")
+    for document, size_bytes in (({"quota": 5, "quotatype": "hard"}, 5), ({"size": 6}, 6), ({}, 0)):
+        assert root.request("PUT", "set-bucket-quota", document, bucket=bucket) is None
+        assert root.request("GET", "get-bucket-quota", bucket=bucket)["size"] == size_bytes
+        shown = store.admin("bucket", "quota", "show", bucket)["quota"]
+        assert shown == {"max_bytes": size_bytes or None, "max_objects": 7}
+    for invalid in ({"size": -1}, {"size": "5"}, {"size": 5, "quotatype": "fifo"}, {"rate": 1}):
+        assert "Invalid" in root.request("PUT", "set-bucket-quota", invalid, bucket=bucket)["Code"]
+    assert root.request("GET", "get-bucket-quota", bucket="missing")["Code"] == "NoSuchBucket"
+    assert admin.request("PUT", "set-bucket-quota", {}, bucket=bucket)["Code"] == "AccessDenied"
+
+
+def test_root_sees_the_drives_of_the_store(store: StoreProcess, admin: Admin) -> None:
+    info = Admin(store, *store.credentials).request("GET", "info")
+    assert [drive["state"] for drive in info["servers"][0]["drives"]] == ["ok"] * 6
+    assert (info["backend"]["onlineDisks"], info["backend"]["offlineDisks"]) == (6, 0)
+    assert admin.request("GET", "info")["Code"] == "AccessDenied"
 
 
 def test_a_status_that_is_not_a_string_is_rejected(admin: Admin) -> None:

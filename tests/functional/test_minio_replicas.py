@@ -202,7 +202,7 @@ def test_locked_versions_need_no_checksum(store: StoreProcess, target: str) -> N
     s3.delete_object(**names, VersionId=OLDER, BypassGovernanceRetention=True)
 
 
-@pytest.mark.parametrize("path", ["live", "ready"])
+@pytest.mark.parametrize("path", ["live", "ready", "cluster", "cluster/read"])
 def test_minio_health_endpoints_respond(store: StoreProcess, path: str) -> None:
     assert httpx.get(f"{store.endpoint}/minio/health/{path}").status_code == 200
     assert httpx.get(f"{store.endpoint}/minio/health/other").status_code == 404

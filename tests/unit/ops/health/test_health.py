@@ -24,7 +24,6 @@ from ops.health.inputs import (
     ObservedEtcdState,
 )
 from ops.health.keeper_findings import KeeperFindings, keeper_findings_of
-from ops.health.partitions import margins_of, worst_case_margins
 from ops.health.problems import KINDS, Code
 from ops.health.readiness import why_clock_is_unready
 from ops.health.result import Tolerance
@@ -32,6 +31,7 @@ from ops.health.text import headline_of
 from ops.keeper.job_status import JobStatuses
 from ops.keeper.repair.drive_last_seen import LastSeenDrive
 from ops.text.language import languages, set_language
+from placement.failure_margins import margins_of, worst_case_margins
 from placement.hashing import Placement
 from placement.ids import Partition
 from placement.metastore.etcd.maintenance import Alarm, AlarmKind, MemberStatus
