@@ -40,8 +40,9 @@ async def run_worker(
     clients = await connect(settings, buffers=BUFFERS)
     counts = RequestCounts(instance=clients.randomness.token(8))
     watch = ProcessWatch(f"worker-{settings.number}").start()
-    context = build_context(clients, settings.encryption, settings.region)
-    context.any_region = settings.any_region
+    context = build_context(
+        clients, settings.encryption, settings.region, any_region=settings.any_region
+    )
     gateway = Gateway(context, OPERATIONS, domains=settings.domains, counts=counts)
     access_log = _open_access_log(settings, clients.clock)
     audit_log = open_audit_log(settings, clients)

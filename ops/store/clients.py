@@ -315,7 +315,9 @@ def _build_clients(
     return Clients(metadata=metadata, objects=objects, keys=keys, **parts)
 
 
-def build_context(clients: Clients, encryption: EncryptionSettings, region: str = "") -> Context:
+def build_context(
+    clients: Clients, encryption: EncryptionSettings, region: str = "", *, any_region: bool = False
+) -> Context:
     """Build the context that this process passes to S3 operations."""
     kms: KeyService = clients.keys
     if encryption.vault is not None:
@@ -329,6 +331,7 @@ def build_context(clients: Clients, encryption: EncryptionSettings, region: str 
         clock=clients.clock,
         randomness=clients.randomness,
         region=region,
+        any_region=any_region,
         encryption=KeyServices(
             store_keys=clients.keys,
             kms=kms,

@@ -105,8 +105,8 @@ def test_root_sets_a_quota_on_the_size(store: StoreProcess, admin: Admin, bucket
     for document, size_bytes in (({"quota": 5, "quotatype": "hard"}, 5), ({"size": 6}, 6), ({}, 0)):
         assert root.request("PUT", "set-bucket-quota", document, bucket=bucket) is None
         assert root.request("GET", "get-bucket-quota", bucket=bucket)["size"] == size_bytes
-        shown = store.admin("bucket", "quota", "show", bucket)["quota"]
-        assert shown == {"max_bytes": size_bytes or None, "max_objects": 7}
+        quota = store.admin("bucket", "quota", "show", bucket)["quota"]
+        assert quota == {"max_bytes": size_bytes or None, "max_objects": 7}
     for invalid in ({"size": -1}, {"size": "5"}, {"size": 5, "quotatype": "fifo"}, {"rate": 1}):
         assert "Invalid" in root.request("PUT", "set-bucket-quota", invalid, bucket=bucket)["Code"]
     assert root.request("GET", "get-bucket-quota", bucket="missing")["Code"] == "NoSuchBucket"
