@@ -423,8 +423,8 @@ class SnapshotWriter:
         if has_all_keys and not state.whole:
             return pending.last >= state.paged_revision
         waited = self._clock.monotonic() - pending.since
-        # Flush if waiting for the next poll would miss the deadline.
-        return bool(pending.changes) and waited > self._log_seconds - self._poll_seconds
+        # Flush if the next poll, which may be up to half an interval late, could miss the deadline.
+        return bool(pending.changes) and waited > self._log_seconds - 1.5 * self._poll_seconds
 
     async def _write_changes(
         self, state: SnapshotState, revision: int, pending: _PendingChanges, has_all_keys: bool

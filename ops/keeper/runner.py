@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from ops.keeper.job_status import JobStatus
 from placement.errors import MetastoreUnavailable, PeerUnavailable
-from placement.runtime.clock import Clock
+from placement.runtime.clock import Clock, aligned_pause
 from placement.runtime.supervised_tasks import is_being_cancelled
 
 REST_FACTOR = 0.5
@@ -69,8 +69,10 @@ class Keeper:
                 log.exception("%s failed", job.name)
                 await self._clock.sleep(FAILURE_PAUSE_SECONDS)
                 continue
-            took = self._clock.monotonic() - begun
-            await self._clock.sleep(max(took * job.rest_factor, 0.0 if more else job.every_seconds))
+            pause = (self._clock.monotonic() - begun) * job.rest_factor
+            if not more:
+                pause = aligned_pause(self._clock, max(pause, job.every_seconds))
+            await self._clock.sleep(pause)
 
     def _record_failure(self, job: str, error: BaseException) -> None:
         count = self._failures.get(job, JobStatus()).failures + 1

@@ -36,7 +36,8 @@ from ops.processes.startup import run_cluster_process
 from ops.processes.supervisor import ChildProcessSpec, Supervisor, SupervisorLink
 from ops.processes.systemd import STOPPING, notify
 
-POLL_SECONDS: Final = 0.1
+STARTING_POLL_SECONDS: Final = 0.1
+POLL_SECONDS: Final = 0.5
 _STOP_GROUPS: Final = {"gateway": 0, "keeper": 1, "agent": 1, "node": 2, "etcd": 3}
 _STOP_SECONDS: Final = {"gateway": 75.0, "node": 60.0}
 _STOP_SECONDS_DEFAULT: Final = 20.0
@@ -80,7 +81,8 @@ class Machine:
                     [self._build_child_process(*entry) for entry in self._wanted_programs().items()]
                 )
                 supervisor.check_children()
-                supervisor.wait(POLL_SECONDS)
+                is_complete = supervisor.has_child("keeper")
+                supervisor.wait(POLL_SECONDS if is_complete else STARTING_POLL_SECONDS)
         finally:
             notify(STOPPING)
             supervisor.stop()

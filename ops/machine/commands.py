@@ -28,6 +28,8 @@ def etcd_command(
         "initial-cluster-state": state.etcd.state,
         "quota-backend-bytes": settings.etcd_quota,
         "log-level": "error",
+        # The default of etcd 3.6. Earlier versions keep ten times as many Raft entries in memory.
+        "snapshot-count": 10_000,
     }
     for prefix in ("", "peer-"):
         options |= {

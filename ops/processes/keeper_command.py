@@ -41,6 +41,7 @@ from placement.errors import MetastoreUnavailable
 from placement.membership.leadership import NO_TERM, Leadership, leader_key
 from placement.metastore.interface import Compare, key_unchanged_condition
 from placement.runtime.cpu_pressure import CpuPressure, CpuPressureMeter, no_cpu_pressure
+from placement.runtime.supervised_tasks import gather_all
 
 CHECK_SECONDS = 1.0
 PUBLISH_SECONDS = 2.0
@@ -219,9 +220,12 @@ class ClusterJobs:
         await self.departures.work(decides=leads)
 
     async def _publish_job_statuses(self) -> None:
-        for name, status in self.duties.statuses().items():
-            if PUBLISHED_WITH.get(name, name) in self._leadership.held:
-                await self._leadership.publish(name, msgspec.json.encode(status))
+        # Concurrent writes share one transaction, so each process's watch of the map wakes once.
+        await gather_all(
+            self._leadership.publish(name, msgspec.json.encode(status))
+            for name, status in self.duties.statuses().items()
+            if PUBLISHED_WITH.get(name, name) in self._leadership.held
+        )
 
 
 async def run_cluster_keeper(

@@ -1,6 +1,7 @@
 """Reads the cluster map from the metadata store and changes it by compare-and-swap."""
 
 import asyncio
+import functools
 from collections.abc import Callable, Sequence
 
 from gateway.metadata import keys
@@ -20,23 +21,30 @@ class MapStore:
 
     def __init__(self, metastore: Metastore) -> None:
         self._metastore = metastore
+        self._last_epoch = Epoch(0)
+        self._decode = functools.lru_cache(maxsize=1)(ClusterMap.decode)
 
     async def current(self) -> tuple[ClusterMap | None, int]:
         """Return the current map and the revision of `m/current`, or (None, 0) if none exists.
 
         Raises OperationFailed if the map is missing or has a newer format.
         """
-        (current,) = await self._metastore.get_many([keys.MAP_CURRENT])
+        # The map seldom changes, so one request usually returns both records.
+        expected = self._last_epoch
+        current, found = await self._metastore.get_many(
+            [keys.MAP_CURRENT, keys.map_epoch_key(expected)]
+        )
         if current is None:
             return None, 0
-        epoch = Epoch(decode(CurrentMapEpochRecord, current.value).epoch)
-        (found,) = await self._metastore.get_many([keys.map_epoch_key(epoch)])
+        self._last_epoch = epoch = Epoch(decode(CurrentMapEpochRecord, current.value).epoch)
+        if epoch != expected:
+            (found,) = await self._metastore.get_many([keys.map_epoch_key(epoch)])
         if found is None:
             raise OperationFailed(
                 "the current cluster map is missing from the metadata", "map_missing"
             )
         try:
-            return ClusterMap.decode(found.value), current.mod_revision
+            return self._decode(found.value), current.mod_revision
         except MetadataFormatTooNew as error:
             raise OperationFailed(str(error)) from error
 

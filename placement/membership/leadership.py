@@ -11,7 +11,7 @@ import logging
 
 from placement.errors import LeaseNotFound, MetastoreUnavailable
 from placement.membership.records import LEADERS, PROGRESS
-from placement.metastore.interface import Metastore, Put, Txn, absent, key_unchanged_condition
+from placement.metastore.interface import Metastore, Put, Txn, key_unchanged_condition
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 
@@ -78,17 +78,12 @@ class Leadership:
             return True
         key, lease = leader_key(job), self._lease
         try:
-            claim = Put(key, self.name.encode(), lease)
-            await self._metastore.txn(Txn((absent(key),), (claim,)))
-            # Read the key whatever the result: an earlier attempt whose response was lost may have
-            # succeeded.
+            # Read first, because every etcd member flushes even a transaction that fails.
             (stored,) = await self._metastore.get_many([key])
-            if stored is not None and not stored.lease:
-                # Release 0.1.0 could leave a key without a lease, which would block the job
-                # forever.
-                await self._metastore.txn(
-                    Txn((key_unchanged_condition(key, stored.mod_revision),), (claim,))
-                )
+            # Release 0.1.0 could leave a key without a lease, which would block the job forever.
+            if stored is None or not stored.lease:
+                is_free = key_unchanged_condition(key, stored.mod_revision if stored else 0)
+                await self._metastore.txn(Txn((is_free,), (Put(key, self.name.encode(), lease),)))
                 (stored,) = await self._metastore.get_many([key])
         except LeaseNotFound:
             self._trusted_until = 0.0

@@ -53,3 +53,15 @@ class SystemRandomness:
 
     def uniform(self) -> float:
         return secrets.randbits(53) / (1 << 53)
+
+
+def aligned_pause(clock: Clock, seconds: float) -> float:
+    """Return a pause of about `seconds` that ends at the same moment as other aligned pauses.
+
+    Periodic work then shares one wake-up and one batch of requests. The pause ends on a whole
+    second of the monotonic clock or, if it is shorter than a second, on a multiple of its length.
+    """
+    if not (tick := min(seconds, 1.0)):
+        return 0.0
+    now = clock.monotonic()
+    return round((now + seconds) / tick) * tick - now

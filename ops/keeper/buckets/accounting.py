@@ -141,7 +141,8 @@ class BucketAccounting:
         if not self._is_watch_live:
             return False
         more = await self._read_page()
-        if self._clock.monotonic() - self._published_at >= PUBLISH_SECONDS:
+        # The job runs every `PUBLISH_SECONDS`, and may be slightly early.
+        if self._clock.monotonic() - self._published_at >= 0.9 * PUBLISH_SECONDS:
             self._published_at = self._clock.monotonic()
             await self._publish()
             if self._is_checkpoint_due():

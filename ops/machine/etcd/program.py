@@ -1,6 +1,7 @@
 """Finds the etcd program, checks its version, explains how to install another, and executes it."""
 
 import asyncio
+import math
 import os
 import platform
 import re
@@ -14,6 +15,7 @@ from typing import Final
 from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
 from ops.processes.forks import fork
+from ops.runtime.cpu_limit import usable_cpus
 from placement.errors import PlacementError
 from placement.metastore.etcd import MemberStatus
 from placement.metastore.etcd.versions import (
@@ -118,7 +120,9 @@ def run_etcd(command: list[str]) -> int:
     """Replace this process, which must be a forked child, with etcd. Raises OSError."""
     for number in (signal.SIGTERM, signal.SIGINT):  # SIGHUP stays ignored, also after the exec
         signal.signal(number, signal.SIG_DFL)
-    os.execvpe(command[0], command, etcd_environment(os.environ))  # noqa: S606 - no shell is involved
+    # etcd shares the machine. With a thread for every CPU, Go spends much time waking them.
+    defaults = {"GOMAXPROCS": str(math.ceil(usable_cpus() / 2))}
+    os.execvpe(command[0], command, defaults | etcd_environment(os.environ))  # noqa: S606 - no shell is involved
 
 
 def run_with_temporary_etcd(command: list[str], work: Callable[[], None]) -> None:

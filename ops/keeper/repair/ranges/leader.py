@@ -23,13 +23,14 @@ from ops.keeper.repair.ranges.terms import MayDelete, RangeTerm
 from placement.errors import PeerUnavailable
 from placement.ids import Partition
 from placement.metastore.interface import Metastore
-from placement.runtime.clock import Clock
+from placement.runtime.clock import Clock, aligned_pause
 from placement.runtime.supervised_tasks import cancel_and_wait
 from storage_node.interface import NodeInterface, NodeTooOld
 
 WORKERS = 24
 """The most passes that run at once. In a large store, each keeps one set of drives busy."""
 POLL_SECONDS = 0.5
+IDLE_POLL_SECONDS = 1.0
 PUBLISH_SECONDS = 1.0
 SAVE_SECONDS = 20.0
 """Progress is saved after this much work. A store that takes less is simply listed again."""
@@ -127,8 +128,9 @@ class RangeLeader:
         self._woken.clear()
         await self.update()
         began, was_busy = self._clock.monotonic(), bool(self._passes)
+        pause = aligned_pause(self._clock, POLL_SECONDS if self.is_busy else IDLE_POLL_SECONDS)
         with suppress(TimeoutError):
-            async with asyncio.timeout(POLL_SECONDS):
+            async with asyncio.timeout(pause):
                 await self._woken.wait()
         if was_busy:
             self._unsaved_seconds += self._clock.monotonic() - began

@@ -468,3 +468,15 @@ def test_drive_record_from_an_older_node_has_no_shard_count() -> None:
     )
     record = decode(DriveRecord, stored)
     assert (record.free_bytes, record.holds_shards) == (50, False)
+
+
+def test_waiting_for_leadership_writes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        clock = SystemClock()
+        metastore = MemoryMetastore(clock)
+        one, two = Leadership(metastore, "one", clock), Leadership(metastore, "two", clock)
+        assert await one.leads("repair")
+        monkeypatch.setattr(metastore, "txn", lambda _: pytest.fail("a transaction was sent"))
+        assert not await two.leads("repair")
+
+    run(scenario())
