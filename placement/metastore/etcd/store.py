@@ -146,16 +146,12 @@ class EtcdMetastore:
             raise RequestTooLarge(f"{len(keys)} keys exceed the limit of {OPERATIONS_MAX}")
         if not keys:
             return ()
-        responses, _ = await self._reads.submit(QueuedRead([encode_key(key) for key in keys]))
         try:
-            return tuple(
-                [decode_key_value(one.kvs[0], True) if one.kvs else None for one in responses]
-            )
+            results = await self._reads.submit(QueuedRead([encode_key(key) for key in keys]))
         except ChecksumMismatch as mismatch:
-            results = await reread_from_intact_member(
-                self._members, [Range(key) for key in keys], mismatch
-            )
-            return tuple(result.kvs[0] if result.kvs else None for result in results)
+            requests = [Range(key) for key in keys]
+            results = await reread_from_intact_member(self._members, requests, mismatch)
+        return tuple([result.kvs[0] if result.kvs else None for result in results])
 
     async def get_by_majority(self, keys: Sequence[bytes]) -> tuple[bytes | None, ...]:
         return await read_by_majority(self._members, keys)
@@ -192,10 +188,9 @@ class EtcdMetastore:
         """Read ranges in one request. Raise ChecksumMismatch if a record is damaged."""
         messages = list(map(encode_range, requests))
         if all(map(_can_batch_read, requests)):
-            responses, revision = await self._reads.submit(QueuedRead(messages))
-        else:
-            pinned = [request.revision > 0 for request in requests]
-            responses, revision = await self._read_snapshot(messages, pinned)
+            return tuple(await self._reads.submit(QueuedRead(messages)))
+        pinned = [request.revision > 0 for request in requests]
+        responses, revision = await self._read_snapshot(messages, pinned)
         return tuple([decode_range(one, revision, strict=True) for one in responses])
 
     async def _read_stored(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
@@ -321,20 +316,30 @@ class EtcdMetastore:
         return [first, *await asyncio.gather(*remainder)], revision
 
     async def _send_reads(self, batch: list[QueuedRead]) -> Sequence[Any]:
-        """Send a batch of reads, and return each read's responses with their revision."""
-        messages = [request for item in batch for request in item.requests]
+        """Send a batch of reads, and return each read's results or its ChecksumMismatch.
+
+        A range is read and decoded only once, because most reads include the same bucket's key.
+        """
+        messages = list({request: None for item in batch for request in item.requests})
         responses, revision = await self._read_snapshot(messages, [False] * len(messages))
         if not self.writes_checksums and any(
             has_checksum(one.kvs[0].value) for one in responses if one.kvs
         ):
             self.writes_checksums = True
-        results = []
-        position = 0
+        results: dict[bytes, RangeResult] = {}
+        mismatches: dict[bytes, ChecksumMismatch] = {}
+        for message, response in zip(messages, responses, strict=True):
+            try:
+                results[message] = decode_range(response, revision, strict=True)
+            except ChecksumMismatch as mismatch:
+                mismatches[message] = mismatch
+        outcomes: list[list[RangeResult] | ChecksumMismatch] = []
         for item in batch:
-            end = position + len(item.requests)
-            results.append((responses[position:end], revision))
-            position = end
-        return results
+            try:
+                outcomes.append([results[request] for request in item.requests])
+            except KeyError as missing:
+                outcomes.append(mismatches[missing.args[0]])
+        return outcomes
 
     async def _send_writes(self, batch: list[QueuedWrite]) -> Sequence[Any]:
         if len(batch) == 1:
