@@ -20,6 +20,7 @@ from gateway.objects.errors import (
     WriteQuorumMissed,
 )
 from gateway.objects.hashing import Hashing, NoHashing, hash_in_memory_body
+from gateway.objects.hot_blobs import HotBlobCache
 from gateway.objects.interface import StagedWrite
 from gateway.objects.large_blobs import WriterThreads
 from gateway.objects.local_small_reads import LocalSmallReader
@@ -105,6 +106,7 @@ class ObjectStore:
         self._ids = b""
         self._local_reads = LocalSmallReader(nodes, topology)
         self._remote_reads = RemoteSmallReader(nodes, topology, latency)
+        self._cache = HotBlobCache(clock)
 
     async def close(self) -> None:
         """Wait for threads and damage reports. The caller closes the nodes and the topology."""
@@ -287,7 +289,7 @@ class ObjectStore:
         """Read and verify an entire small blob. Raises `BlobDamaged`."""
         found = self.read_now(ref)
         if found is None:
-            found = await self.read_small(ref)
+            found = await self._remote_reads.read(ref)
         if found is not None:
             return found
         parts: list[Buffer] = []
@@ -300,8 +302,11 @@ class ObjectStore:
         return self._local_reads.read(ref)
 
     async def read_small(self, ref: BlobRef) -> bytes | None:
-        """Read a replicated blob from one copy, or return None if that copy is not good."""
-        return await self._remote_reads.read(ref)
+        """Read a small blob from the cache or in one round of requests. On None, use `read`."""
+        found = self._cache.get(ref.blob)
+        if found is None and (found := await self._remote_reads.read(ref)) is not None:
+            self._cache.record_read(ref.blob, found)
+        return found
 
     async def require_shards(self, refs: Sequence[BlobRef]) -> None:
         """Raise `BlobDamaged` if any of the blobs has too few shards left."""

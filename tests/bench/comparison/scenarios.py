@@ -13,6 +13,8 @@ from pathlib import Path
 
 import uvloop
 
+from gateway.objects import hot_blobs
+from ops.runtime.cpu_limit import usable_cpus
 from tests.bench._watch import own_cpu_seconds, proportional_bytes, tree
 from tests.bench.comparison.client import Connection
 from tests.bench.comparison.stores import BUCKET, Ostraka, Store
@@ -24,8 +26,9 @@ WRITTEN_BYTES_MAX = 2 << 30
 STAMP_EVERY_BYTES = 256 * KIB
 """Garage stores equal blocks only once, so every body is made unique at this interval."""
 CACHED_BYTES = 4 * MIB
-UNCACHED_BYTES_PER_CORE = 16 * MIB
-"""More than the cache of one gateway worker holds."""
+UNCACHED_BYTES_PER_CORE = 2 * hot_blobs.SIZE_BYTES_MAX
+UNCACHED_OBJECTS_PER_CORE = hot_blobs.CANDIDATES_MAX * 5 // 4
+"""A working set that exceeds either of these gains nothing from a gateway worker's cache."""
 TRANSFERS = 3
 
 
@@ -125,8 +128,8 @@ class Workload:
         if scenario.is_cached:
             return paths[: CACHED_BYTES // size]
         if isinstance(self._store, Ostraka):
-            wanted = UNCACHED_BYTES_PER_CORE * len(os.sched_getaffinity(0)) // size
-            self._put(scenario, 600, wanted - len(paths))
+            per_core = min(UNCACHED_BYTES_PER_CORE // size, UNCACHED_OBJECTS_PER_CORE)
+            self._put(scenario, 600, per_core * usable_cpus() - len(paths))
         return paths
 
     def _put(self, scenario: Scenario, seconds: float, count: int) -> int:
