@@ -39,6 +39,8 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     cluster_key: bytes
     etcd_file: str = ""
     """A file that lists etcd's members. It is reread when members are replaced."""
+    etcd_local: str = ""
+    """The URL that a member on this machine has, if there is one."""
     etcd_ca: str = ""
     etcd_cert: str = ""
     etcd_key: str = ""

@@ -16,6 +16,8 @@ from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
+import msgspec
+
 from ops.config.environment import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from ops.config.errors import ConfigError
 from ops.machine.agent import run_agent
@@ -156,7 +158,8 @@ class Machine:
         if "-" not in (s3.access_log, s3.audit_log):
             _discard_stdout()
         config = s3.to_config(settings.bind, settings.port, settings.admin_port)
-        return run_gateway(self._directory.cluster_settings(), config)
+        cluster = self._directory.cluster_settings()
+        return run_gateway(msgspec.structs.replace(cluster, etcd_local=settings.etcd_url()), config)
 
     def _run_keeper(self, link: SupervisorLink) -> int:
         # Imported in the child, so that the other processes do not load the background jobs.

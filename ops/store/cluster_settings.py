@@ -34,6 +34,7 @@ def etcd_options(settings: ClusterSettings) -> EtcdOptions:
     return EtcdOptions(
         endpoints=tuple(settings.etcd),
         endpoints_file=settings.etcd_file,
+        local_endpoint=settings.etcd_local,
         files=TlsFiles(settings.etcd_ca, settings.etcd_cert, settings.etcd_key),
         data_prefixes=(keys.OBJECTS, keys.VERSIONS, keys.UPLOADS, keys.PARTS),
     )

@@ -219,8 +219,8 @@ class RequestCoalescer(Generic[Item]):
     A batch holds the requests of one event loop iteration, or those that arrived while other
     batches were in flight. `take` selects the next batch from the queue. `send` executes it and
     returns one result per request. An exception that `send` returns fails that request; one that it
-    raises fails the whole batch. With `batch_delay`, a batch briefly waits for more requests (see
-    `BatchSendTimer`).
+    raises fails the whole batch. `batch_delay` says how long a batch may wait for more requests at a
+    given CPU pressure (see `BatchSendTimer`).
     """
 
     def __init__(
@@ -229,13 +229,15 @@ class RequestCoalescer(Generic[Item]):
         send: Callable[[list[Item]], Awaitable[Sequence[Any]]],
         *,
         in_flight_max: int,
-        batch_delay: bool = False,
+        batch_delay: Callable[[float], float] | None = None,
         cpu_pressure: CpuPressure = no_cpu_pressure,
     ) -> None:
         self._take = take
         self._send = send
         self._in_flight_max = in_flight_max
-        self._delay = BatchSendTimer(self._schedule_batch, cpu_pressure) if batch_delay else None
+        self._delay = (
+            BatchSendTimer(self._schedule_batch, cpu_pressure, batch_delay) if batch_delay else None
+        )
         self._waiting: deque[Item] = deque()
         self._tasks: set[asyncio.Task[None]] = set()
         self._scheduled = False

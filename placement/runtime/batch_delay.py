@@ -1,4 +1,4 @@
-"""Decides how long a batch of writes waits for more writers before it is sent.
+"""Decides how long a batch waits for more callers before it is sent.
 
 A batch pays for its flushes, wake-ups and transaction once, however many writes it holds. Clients
 that wrote together tend to do so again, because each sends its next request when it gets a
@@ -6,13 +6,13 @@ response. A batch therefore waits until it is as large as recent batches. Postgr
 `commit_delay` and `commit_siblings` do the same with configured numbers.
 
 Waiting trades latency for CPU time. When the CPU is the bottleneck it also reduces latency, so the
-delay grows with CPU pressure.
+delay grows with CPU pressure. Batches of reads wait only when the CPU is the bottleneck.
 """
 
 import asyncio
 from collections.abc import Callable
 
-from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
+from placement.runtime.cpu_pressure import BUSY_CPU_PRESSURE, CpuPressure, no_cpu_pressure
 
 BATCH_DELAY_SECONDS = 0.003
 """The longest delay on a machine with idle processors."""
@@ -32,14 +32,24 @@ def batch_delay_seconds(cpu_pressure: float) -> float:
     return max(BATCH_DELAY_SECONDS, CPU_PRESSURE_DELAY_SECONDS * cpu_pressure)
 
 
+def read_delay_seconds(cpu_pressure: float) -> float:
+    """Return the longest time that a batch waits for more readers at this CPU pressure."""
+    return BATCH_DELAY_SECONDS if cpu_pressure > BUSY_CPU_PRESSURE else 0.0
+
+
 class BatchSendTimer:
     """Calls `start` when a batch should be sent. Use it only on the event loop that created it."""
 
-    __slots__ = ("_cpu_pressure", "_expected", "_loop", "_start", "_timer")
+    __slots__ = ("_cpu_pressure", "_delay_seconds", "_expected", "_loop", "_start", "_timer")
 
     def __init__(
-        self, start: Callable[[], None], cpu_pressure: CpuPressure = no_cpu_pressure
+        self,
+        start: Callable[[], None],
+        cpu_pressure: CpuPressure = no_cpu_pressure,
+        delay_seconds: Callable[[float], float] = batch_delay_seconds,
     ) -> None:
+        """`delay_seconds` gives the longest delay for a CPU pressure."""
+        self._delay_seconds = delay_seconds
         self._start = start
         self._cpu_pressure = cpu_pressure
         self._loop = asyncio.get_running_loop()
@@ -47,15 +57,17 @@ class BatchSendTimer:
         self._expected = 1
 
     def schedule(self, size: int) -> None:
-        """Report that a batch of `size` writes is ready, and start it now or after a delay."""
+        """Report that a batch of `size` requests is ready, and start it now or after a delay."""
         if size >= self._expected or self._expected < CALLERS_MIN:
             self._start()
         elif self._timer is None:
-            delay = batch_delay_seconds(self._cpu_pressure())
-            self._timer = self._loop.call_later(delay, self._on_timer)
+            if delay := self._delay_seconds(self._cpu_pressure()):
+                self._timer = self._loop.call_later(delay, self._on_timer)
+            else:
+                self._start()
 
     def record_sent(self, size: int) -> None:
-        """Record that a batch of `size` writes was sent, and cancel the timer."""
+        """Record that a batch of `size` requests was sent, and cancel the timer."""
         self._expected = next_expected_size(self._expected, size)
         if self._timer is not None:
             self._timer.cancel()

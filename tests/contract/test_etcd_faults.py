@@ -243,6 +243,16 @@ def test_client_fails_over_from_an_unresponsive_member(three: EtcdCluster) -> No
     run(scenario())
 
 
+def test_client_uses_the_member_on_its_own_machine(three: EtcdCluster) -> None:
+    async def scenario() -> None:
+        for local in three.endpoints * 2:
+            async with opened(three, local_endpoint=local) as store:
+                await store.get_many((b"none",))
+                assert local.endswith(store._members.preferred.address)
+
+    run(scenario())
+
+
 def test_canceled_reads_and_disconnects_do_not_crash_etcd(one: EtcdCluster) -> None:
     """etcd versions before 3.5.5 panic when a read-only transaction is canceled."""
     keys = [b"k%02d" % number for number in range(60)]

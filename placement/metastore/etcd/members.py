@@ -166,6 +166,9 @@ class EtcdConnections:
         self._members = [self._member(address) for address in options.addresses]
         self._leaving: set[asyncio.Future[None]] = set()
         self._preferred = int(randomness.uniform() * len(self._members))
+        if options.local_endpoint in options.endpoints:
+            # This saves a network hop, and the machine's processes share etcd's quorum checks.
+            self._preferred = options.endpoints.index(options.local_endpoint)
         self._token: str | None = None
         self._token_lock = asyncio.Lock()
         self._closed = False

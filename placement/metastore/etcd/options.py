@@ -17,6 +17,8 @@ class EtcdOptions:
     """One `http://host:port` or `https://host:port` URL per member, all with the same scheme."""
     endpoints_file: str = ""
     """A file with one endpoint per line, which is read again whenever a member fails."""
+    local_endpoint: str = ""
+    """The endpoint on this machine. If it is among `endpoints`, it is used until it fails."""
     files: TlsFiles = NO_FILES
     """The CA and client certificate files. etcd may use the certificate's CN as the user name."""
     user: str | None = None

@@ -59,6 +59,7 @@ from placement.metastore.interface import (
 )
 from placement.metastore.leases import clamp_ttl
 from placement.metastore.transactions import check_txn
+from placement.runtime.batch_delay import batch_delay_seconds, read_delay_seconds
 from placement.runtime.clock import Clock, Randomness, SystemClock, SystemRandomness
 from placement.runtime.cpu_pressure import CpuPressureMeter
 
@@ -113,15 +114,20 @@ class EtcdMetastore:
         on when this client reads a value that has one.
         """
         self._histogram = KeyHistogram()
+        cpu_pressure = CpuPressureMeter()
         self._reads: RequestCoalescer[QueuedRead] = RequestCoalescer(
-            pop_read_batch, self._send_reads, in_flight_max=options.reads_in_flight
+            pop_read_batch,
+            self._send_reads,
+            in_flight_max=options.reads_in_flight,
+            batch_delay=read_delay_seconds,
+            cpu_pressure=cpu_pressure,
         )
         self._writes: RequestCoalescer[QueuedWrite] = RequestCoalescer(
             pop_write_batch,
             self._send_writes,
             in_flight_max=options.writes_in_flight,
-            batch_delay=True,
-            cpu_pressure=CpuPressureMeter(),
+            batch_delay=batch_delay_seconds,
+            cpu_pressure=cpu_pressure,
         )
 
     @property

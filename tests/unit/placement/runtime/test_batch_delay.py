@@ -16,7 +16,12 @@ from placement.metastore.interface import Put, Txn
 from placement.metastore.remote import EmbeddedMetastore
 from placement.metastore.sqlite.batches import BACKGROUND_TXNS_MIN
 from placement.runtime import batch_delay, cpu_pressure
-from placement.runtime.batch_delay import BatchSendTimer, batch_delay_seconds, next_expected_size
+from placement.runtime.batch_delay import (
+    BatchSendTimer,
+    batch_delay_seconds,
+    next_expected_size,
+    read_delay_seconds,
+)
 from placement.runtime.cpu_pressure import CpuPressureMeter
 from storage_node.metadata_log.log import MetadataLog
 from storage_node.node import Node
@@ -215,7 +220,7 @@ def test_transactions_wait_for_more_writers_when_configured() -> None:
             return ["done"] * len(batch)
 
         shared = RequestCoalescer[QueuedWrite](
-            pop_write_batch, send, in_flight_max=1, batch_delay=True
+            pop_write_batch, send, in_flight_max=1, batch_delay=batch_delay_seconds
         )
 
         def submit(number: int) -> asyncio.Future[Any]:
@@ -237,7 +242,7 @@ def test_canceled_writer_does_not_block_later_writers() -> None:
             return ["done"] * len(batch)
 
         shared = RequestCoalescer[QueuedWrite](
-            pop_write_batch, send, in_flight_max=1, batch_delay=True
+            pop_write_batch, send, in_flight_max=1, batch_delay=batch_delay_seconds
         )
 
         def submit(number: int) -> asyncio.Future[Any]:
@@ -247,5 +252,18 @@ def test_canceled_writer_does_not_block_later_writers() -> None:
         submit(0).cancel()
         await asyncio.sleep(2 * batch_delay.BATCH_DELAY_SECONDS)
         await submit(1)
+
+    run(scenario())
+
+
+@pytest.mark.usefixtures("unlimited_batch_delay")
+@pytest.mark.parametrize(("pressure", "waits"), [(0.0, False), (0.1, False), (0.5, True)])
+def test_reads_wait_for_more_readers_only_when_the_cpu_is_short(pressure, waits) -> None:
+    async def scenario() -> None:
+        started = asyncio.Event()
+        timer = BatchSendTimer(started.set, lambda: pressure, read_delay_seconds)
+        timer.record_sent(8)
+        timer.schedule(1)
+        assert started.is_set() != waits
 
     run(scenario())
