@@ -428,13 +428,14 @@ def test_tls_serves_both_addressing_styles(tmp_path: Path) -> None:
             "--workers",
             "1",
         ),
+        constants={"ops.admin.backend.serve.FIRST_SCAN_SECONDS": 25.0},  # for a busy machine
     )
     try:
         store.start()
         assert store.endpoint.startswith("https://")
         # A command on the same machine trusts the certificate, whatever host name it is for.
         status = call_admin(URL_DEFAULT, store.directory, "GET", "/api/v1/status")
-        assert len(status["drives"]) == 6
+        assert status["state"] == "ok", "the first status waits for the first scan"
         s3 = store.client()
         s3.create_bucket(Bucket="tls")
         s3.put_object(Bucket="tls", Key="k", Body=b"x" * 70_000)

@@ -30,6 +30,9 @@ from placement.metastore.sqlite.damage import REPLACED_SUFFIX
 from storage_node.interface import LOST, DriveReport
 
 STORAGE_TIMEOUT_SECONDS = 5.0
+FIRST_SCAN_SECONDS = 3.0
+"""For this long after the keeper starts, a status request waits for the first shard scan."""
+FIRST_SCAN_POLL_SECONDS = 0.02
 
 
 class ServeDeployment:
@@ -39,6 +42,7 @@ class ServeDeployment:
         self._settings = settings
         self._clients = clients
         self._jobs = jobs
+        self._first_scan_deadline = clients.clock.monotonic() + FIRST_SCAN_SECONDS
         self._grown = MonotonicCounters()
         self._empty_directories = EmptyDirectoryFinder()
         self.drives = ServeDriveService(clients, settings.directory, self._job_statuses)
@@ -53,7 +57,14 @@ class ServeDeployment:
         reached = sum(report.condition not in LOST for report in reports)
         return why_drives_are_unready(reached, len(reports), self._clients.topology.map.scheme.m)
 
+    async def _wait_for_first_scan(self) -> None:
+        """Wait briefly, so that a small store is not reported as unverified just after its start."""
+        clock, progress = self._clients.clock, self._jobs.repair.scan.progress
+        while not progress.epoch and clock.monotonic() < self._first_scan_deadline:
+            await clock.sleep(FIRST_SCAN_POLL_SECONDS)
+
     async def observe(self) -> DeploymentObservation:
+        await self._wait_for_first_scan()
         directory = self._settings.directory
         try:
             reports = await self.reports()
