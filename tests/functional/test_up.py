@@ -34,13 +34,13 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
     tokens = [first.invite(), first.invite()]
     third.up("--join", tokens[0], "--region", "eu-1")
     audit = second.folder / "audit"
-    second.up("--join", tokens[1], "--audit-log", str(audit))
+    second.up("--join", tokens[1], "--audit-log", str(audit), "--any-region")
     for machine in (first, second, third):
         machine.await_output("ready http://")
     assert "6 drives, scheme 4+2\nreads and writes continue" in first.output
     credentials = first.state / "credentials.json"
     second.client(credentials).create_bucket(Bucket="first-bucket")
-    second.client(credentials).put_object(Bucket="first-bucket", Key="key", Body=b"object")
+    second.client(credentials, "auto").put_object(Bucket="first-bucket", Key="key", Body=b"object")
     read = third.client(credentials, "eu-1").get_object(Bucket="first-bucket", Key="key")
     assert read["Body"].read() == b"object"
     eventually(
