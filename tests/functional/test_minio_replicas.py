@@ -202,6 +202,23 @@ def test_locked_versions_need_no_checksum(store: StoreProcess, target: str) -> N
     s3.delete_object(**names, VersionId=OLDER, BypassGovernanceRetention=True)
 
 
+def test_version_whose_retention_has_ended_arrives_without_it(s3: Any, target: str) -> None:
+    configuration = {"ObjectLockEnabled": "Enabled"}
+    s3.put_object_lock_configuration(Bucket=target, ObjectLockConfiguration=configuration)
+    names = {"Bucket": target, "Key": "k"}
+    ended = {
+        "ObjectLockMode": "COMPLIANCE",
+        "ObjectLockRetainUntilDate": datetime(2025, 1, 1, tzinfo=UTC),
+    }
+    for call in (s3.put_object, s3.create_multipart_upload):
+        assert error_of(call, **names, **ended) == ("InvalidArgument", 400)
+    with replicating(s3, version=OLD, Mtime=at(20)):
+        s3.put_object(**names, **ended)
+    with replicating(s3, version=OLDER):
+        s3.create_multipart_upload(**names, **ended)
+    assert "ObjectLockMode" not in s3.head_object(**names, VersionId=OLD)
+
+
 @pytest.mark.parametrize("path", ["live", "ready", "cluster", "cluster/read"])
 def test_minio_health_endpoints_respond(store: StoreProcess, path: str) -> None:
     assert httpx.get(f"{store.endpoint}/minio/health/{path}").status_code == 200

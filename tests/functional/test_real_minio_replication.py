@@ -1,6 +1,7 @@
 """The real MinIO replicates objects with any checksum or none, also multipart and locked ones."""
 
 import os
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +25,14 @@ UPLOADS: dict[str, dict[str, str]] = {
 
 def describe(s3: Any, key: str) -> dict[str, Any]:
     head = s3.head_object(Bucket="moved", Key=key, ChecksumMode="ENABLED")
-    compared = ("ETag", "ContentLength", "LastModified", "ObjectLock", "ChecksumCRC", "ChecksumSHA")
+    compared = (
+        "ETag",
+        "ContentLength",
+        "LastModified",
+        "ObjectLockLegal",
+        "ChecksumCRC",
+        "ChecksumSHA",
+    )
     return {name: value for name, value in head.items() if name.startswith(compared)}
 
 
@@ -52,6 +60,9 @@ def test_objects_arrive_with_their_etags_and_checksums(
             s3.create_bucket(Bucket="moved", ObjectLockEnabledForBucket=True)
         mc = Mc(tmp_path, old=url_with_keys(minio.endpoint, minio.credentials))
         target = url_with_keys(own_store.endpoint, own_store.credentials)
+        until = datetime.now(UTC) + timedelta(seconds=3)
+        lock = {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": until}
+        old.put_object(Bucket="moved", Key="small-ended", Body=b"x", **lock)
         for key, arguments in UPLOADS.items():
             old.upload_file(str(file), "moved", key, ExtraArgs=arguments)
         for kind in ("COMPOSITE", "FULL_OBJECT"):
@@ -61,6 +72,7 @@ def test_objects_arrive_with_their_etags_and_checksums(
         plain.upload_file(str(file), "moved", "plain-held", ExtraArgs=UPLOADS["held"])
         plain.put_object(Bucket="moved", Key="small-held", Body=b"x")
         old.put_object_legal_hold(Bucket="moved", Key="small-held", LegalHold={"Status": "ON"})
+        eventually(lambda: datetime.now(UTC) > until, 10)
         mc("replicate", "add", "old/moved", "--remote-bucket", f"{target}/moved")
         rule = old.get_bucket_replication(Bucket="moved")["ReplicationConfiguration"]["Rules"][0]
         mc(
@@ -82,4 +94,4 @@ def test_objects_arrive_with_their_etags_and_checksums(
         for key in list_keys(old):
             assert describe(old, key).items() <= describe(new, key).items(), key
             received = new.get_object(Bucket="moved", Key=key)["Body"].read()
-            assert received == (b"x" if key == "small-held" else body)
+            assert received == (b"x" if key.startswith("small-") else body)

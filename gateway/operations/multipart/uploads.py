@@ -55,6 +55,7 @@ from gateway.operations.objects.lock_headers import (
     resolve_imported_lock,
     resolve_upload_lock,
     resolve_version_lock,
+    without_expired_retention,
 )
 from gateway.operations.objects.put_object import get_payload
 from gateway.operations.objects.tag_headers import parse_tagging_header
@@ -142,11 +143,12 @@ async def _create_upload(context: Context, params: CreateUploadInput) -> CreateU
     encryption = b"" if encryption_key is None else encryption_key.encoded
     now_ms = context.clock.now_ms()
     imported = params.imported
+    lock = without_expired_retention(params.lock, now_ms) if params.source_version else params.lock
     # Validate the lock before any parts are sent.
     if imported is not None:
-        resolve_imported_lock(bucket, params.lock, params.principal, params.key, context.clock)
+        resolve_imported_lock(bucket, lock, params.principal, params.key, context.clock)
     else:
-        resolve_version_lock(bucket.record, params.lock, context.clock)
+        resolve_version_lock(bucket.record, lock, context.clock)
     ownership = await new_object_ownership(context, bucket, params.principal, params.acl)
     upload_id = uploads.new_upload_id(now_ms, context.randomness)
     algorithm, kind = params.checksum if params.checksum is not None else (None, None)
@@ -164,9 +166,9 @@ async def _create_upload(context: Context, params: CreateUploadInput) -> CreateU
         storage_class=storage.storage_class,
         scheme=storage.recorded_scheme,
         tags=params.tags,
-        retention=params.lock.retention,
-        legal_hold=params.lock.is_held,
-        hold_lifted=params.lock.is_legal_hold_lifted,
+        retention=lock.retention,
+        legal_hold=lock.is_held,
+        hold_lifted=lock.is_legal_hold_lifted,
         encryption=encryption,
         begun_with=params.condition_headers,
         source_version=params.source_version,

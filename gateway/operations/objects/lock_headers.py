@@ -59,6 +59,13 @@ def resolve_version_lock(bucket: BucketRecord, requested: ObjectLock, clock: Clo
     return requested
 
 
+def without_expired_retention(lock: ObjectLock, now_ms: int) -> ObjectLock:
+    """Return a replica's lock without a retention that has ended, which MinIO still sends."""
+    if lock.retention is None or lock.retention[1] > now_ms:
+        return lock
+    return ObjectLock(None, lock.legal_hold)
+
+
 def resolve_imported_lock(
     entry: BucketEntry, requested: ObjectLock, principal: Principal, key: str, clock: Clock
 ) -> ObjectLock:

@@ -65,6 +65,7 @@ from gateway.operations.objects.lock_headers import (
     require_checksum_if_locked,
     resolve_imported_lock,
     resolve_version_lock,
+    without_expired_retention,
 )
 from gateway.operations.objects.tag_headers import parse_tagging_header
 from gateway.operations.objects.versions import VERSION_ID, written_version_id
@@ -289,7 +290,10 @@ async def _write_object(
             entry, estimate_put_usage(entry, previous, put.payload)
         )
     if put.cause.imported is None:
-        lock = resolve_version_lock(entry.record, put.lock, context.clock)
+        lock = put.lock
+        if put.cause.replica is not None:
+            lock = without_expired_retention(lock, context.clock.now_ms())
+        lock = resolve_version_lock(entry.record, lock, context.clock)
     else:
         lock = resolve_imported_lock(entry, put.lock, put.principal, put.key, context.clock)
     # An import or a replicating MinIO server sends a checksum only if the original upload had one.
