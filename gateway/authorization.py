@@ -8,6 +8,7 @@ uses, so no decision is based on older data.
 
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Final
 
 import msgspec
@@ -19,10 +20,12 @@ from gateway.domain.access import (
     BucketAccessRules,
     ObjectAccessRules,
     PublicAccessBlock,
+    is_allowed_by_identity,
     is_denied,
     is_permitted,
 )
 from gateway.domain.policy.access_request import ANONYMOUS_CALLER, AccessRequest, PolicyCaller
+from gateway.domain.policy.evaluation import evaluate
 from gateway.domain.replication import REPLICA_HEADER
 from gateway.domain.tags import Tags
 from gateway.domain.versions import VersionIdKind, classify_version_id, version_bytes
@@ -74,6 +77,8 @@ INITIATOR_ACTIONS: Final = frozenset({"s3:AbortMultipartUpload", "s3:ListMultipa
 
 Source: S3 User Guide, "Multipart upload API and permissions".
 """
+_LIST_BUCKETS: Final = "s3:ListAllMyBuckets"
+_PRIVATE_ACLS: Final = frozenset({"private", "bucket-owner-read", "bucket-owner-full-control"})
 _DELETE_OBJECT: Final = "s3:DeleteObject"
 _DELETE_OBJECTS: Final = "DeleteObjects"
 _ANONYMOUS_MESSAGE: Final = "Anonymous users cannot {}.  Please authenticate."
@@ -167,7 +172,11 @@ class RequestAuthorizer:
         if self.action == PUT_OBJECT:
             self._upload_headers = {} if upload is None else dict(upload.record.begun_with)
         elif upload is not None and self.principal.account_id == upload.record.initiator:
-            self._is_initiator = self.principal.identity_id in ("", upload.record.initiator_id)
+            policies = self.principal.policies
+            self._is_initiator = self.principal.identity_id in (
+                "",
+                upload.record.initiator_id,
+            ) and not (policies and all(each.is_from_minio for each in policies))
 
     # Checks called by the metadata repository
 
@@ -178,14 +187,41 @@ class RequestAuthorizer:
         """
         account_id = self.principal.account_id
         if self.principal is ANONYMOUS:
-            if self.action == "s3:ListAllMyBuckets":
+            if self.action == _LIST_BUCKETS:
                 return  # anonymous callers get an empty list, which reveals nothing
             raise access_denied()
         resource = f"arn:aws:s3:::{self._bucket or '*'}"
-        if not self._is_action_permitted(
-            BucketAccessRules(account_id), action or self.action, resource, None
+        if (
+            not self._is_action_permitted(
+                BucketAccessRules(account_id), action or self.action, resource, None
+            )
+            and not self.lists_only_usable_buckets()
         ):
             raise access_denied()
+
+    def lists_only_usable_buckets(self) -> bool:
+        """Return whether this is a ListBuckets request that needs filtering with `can_use_bucket`.
+
+        MinIO shows users without s3:ListAllMyBuckets the buckets that they may use.
+        """
+        rules, arn = BucketAccessRules(self.principal.account_id), "arn:aws:s3:::*"
+        if self.action != _LIST_BUCKETS or not self._follows_minio_rules(rules):
+            return False
+        access_request = self._build_access_request(rules, _LIST_BUCKETS, arn, ())
+        policies = (*self.principal.policies, self.principal.session_policy)
+        others = [each for each in policies if each is not None and not each.is_from_minio]
+        return not evaluate(others, access_request).denied and not self._is_action_permitted(
+            rules, _LIST_BUCKETS, arn, None
+        )
+
+    def can_use_bucket(self, name: str) -> bool:
+        """Return whether the caller's own policies allow listing or locating a bucket."""
+        principal, rules = self.principal, BucketAccessRules(self.principal.account_id)
+        listing = self._build_access_request(rules, "s3:ListBucket", f"arn:aws:s3:::{name}", (), "")
+        return any(
+            is_allowed_by_identity(each, principal.policies, principal.session_policy)
+            for each in (listing, replace(listing, action="s3:GetBucketLocation"))
+        )
 
     def check_bucket(self, entry: BucketEntry) -> None:
         """Raise AccessDenied unless the request is allowed on this bucket."""
@@ -197,17 +233,18 @@ class RequestAuthorizer:
     def check_object(self, entry: BucketEntry, current: ObjectEntry | None) -> None:
         """Raise AccessDenied unless the request is allowed on this object.
 
-        Only callers with s3:ListBucket may learn that the object does not exist.
+        Only callers with s3:ListBucket may learn that the object does not exist. Under MinIO's
+        rules, the permission for the request itself is enough.
         """
         self._check_expected_owner(entry)
         if current is None and self.action in EXISTING_OBJECT_ACTIONS:
             key = self._key or ""
             arn = f"arn:aws:s3:::{entry.name}"
-            if not self._is_action_permitted(
-                bucket_rules(entry), "s3:ListBucket", arn, None, prefix=key
-            ):
+            rules = bucket_rules(entry)
+            if self._is_action_permitted(rules, "s3:ListBucket", arn, None, prefix=key):
+                return
+            if not self._follows_minio_rules(rules):
                 raise access_denied()
-            return
         self._check_action(entry, current)
 
     def is_allowed(self, entry: BucketEntry, action: str, key: str) -> bool:
@@ -230,7 +267,10 @@ class RequestAuthorizer:
         """
         action, name = "s3:GetObjectTagging", f"arn:aws:s3:::{source.name}/{source_object.key}"
         action = _VERSION_ACTIONS[action] if by_version else action
-        if not self._is_action_permitted(bucket_rules(source), action, name, source_object):
+        rules = bucket_rules(source)
+        if not self._is_action_permitted(
+            rules, action, name, source_object
+        ) and not self._is_included_by_minio(rules, action, name, source_object.record.tags):
             return False
         copy = f"arn:aws:s3:::{target.name}/{self._key}"
         return self._is_allowed_with_put(bucket_rules(target), "s3:PutObjectTagging", copy)
@@ -277,14 +317,59 @@ class RequestAuthorizer:
 
     def _is_allowed_with_put(self, rules: BucketAccessRules, action: str, arn: str) -> bool:
         principal = self.principal
-        if principal.account_id == rules.owner or action not in _OBJECT_WRITER_ACTIONS:
+        if action not in _OBJECT_WRITER_ACTIONS:
+            return self._is_action_permitted(rules, action, arn, None)
+        if self._follows_minio_rules(rules):
+            return self._is_allowed_with_minio_put(rules, action, arn)
+        if principal.account_id == rules.owner:
             return self._is_action_permitted(rules, action, arn, None)
         return not self._is_denied(rules, action, arn)
+
+    def _is_allowed_with_minio_put(self, rules: BucketAccessRules, action: str, arn: str) -> bool:
+        """Apply MinIO's rule that s3:PutObject includes tags and an ACL that shares nothing."""
+        if action == "s3:PutObjectAcl" and self._has_private_acl():
+            return True
+        if self._is_action_permitted(rules, action, arn, None):
+            return True
+        return action == "s3:PutObjectTagging" and self._is_included_by_minio(rules, action, arn)
+
+    def _has_private_acl(self) -> bool:
+        request = self._request
+        return request.get_header("x-amz-acl") in _PRIVATE_ACLS and not any(
+            name.startswith("x-amz-grant-") for name in (*request.headers, *request.query)
+        )
+
+    def _follows_minio_rules(self, rules: BucketAccessRules) -> bool:
+        """Return whether a policy from MinIO applies to the caller in a bucket of its own account.
+
+        For an anonymous caller, that is the bucket's policy.
+        """
+        principal = self.principal
+        if not principal.access_key:
+            return rules.policy is not None and rules.policy.is_from_minio
+        return principal.account_id == rules.owner and has_minio_policy(principal)
 
     def _is_denied(self, rules: BucketAccessRules, action: str, arn: str) -> bool:
         principal = self.principal
         access_request = self._build_access_request(rules, action, arn, ())
         return is_denied(access_request, rules, principal.policies, principal.session_policy)
+
+    def _is_included_by_minio(
+        self, rules: BucketAccessRules, action: str, arn: str, tags: Tags = ()
+    ) -> bool:
+        """Return whether an action that MinIO does not check with this request may go ahead.
+
+        An explicit Deny still prevents it, as does a session policy with AWS's meaning.
+        """
+        if not self._follows_minio_rules(rules):
+            return False
+        policies, session = self.principal.policies, self.principal.session_policy
+        access_request = self._build_access_request(rules, action, arn, tags)
+        if session is not None and session.is_from_minio:
+            if evaluate((session,), access_request).denied:
+                return False
+            session = None
+        return not is_denied(access_request, rules, policies, session)
 
     def _is_action_permitted(
         self,
@@ -323,6 +408,12 @@ class RequestAuthorizer:
             self._upload_headers,
         )
         return AccessRequest(to_policy_caller(self.principal), action, arn, condition_keys)
+
+
+def has_minio_policy(principal: Principal) -> bool:
+    """Return whether one of the principal's policies was translated from MinIO's dialect."""
+    policies = (*principal.policies, principal.session_policy)
+    return any(each is not None and each.is_from_minio for each in policies)
 
 
 def to_policy_caller(principal: Principal) -> PolicyCaller:

@@ -248,7 +248,11 @@ class RequestConditionKeys:
         """Return the value of aws:PrincipalType: Account, User, AssumedRole or Anonymous."""
         if not self.principal.access_key:
             return "Anonymous"
-        if self.principal.role_arn:
+        session = self.principal.session
+        # MinIO, from which service accounts come, gives them the type of a role.
+        if self.principal.role_arn or (
+            self.principal.user and session and session.is_service_account
+        ):
             return "AssumedRole"
         return "User" if self.principal.user else "Account"
 

@@ -7,6 +7,7 @@ from gateway.iam.action import ActionCall
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import IamForm
 from gateway.iam.responses import ActionResult
+from gateway.iam.users import OPERATOR_ACTIONS
 from gateway.metadata.identities.callers import root_principal
 from gateway.metadata.store import Metadata
 
@@ -18,7 +19,7 @@ async def run_operator_action(
 
     Raises the action's IAM error, TooMuchContention or NoSuchAccount.
     """
-    action = ACTIONS.get(name)
+    action = ACTIONS.get(name) or OPERATOR_ACTIONS.get(name)
     if action is None or action.service != "iam":
         raise IamError(IamErrorCode.INVALID_ACTION, f"{name[:128]} is not a supported IAM action.")
     record = await metadata.accounts.get_by_name_or_id(account)

@@ -81,7 +81,8 @@ class IamForm:
 
     def name(self, kind: EntityKind) -> str:
         """Return the required UserName, GroupName, RoleName or PolicyName parameter."""
-        return self.required(f"{kind.title}Name", length_max=_NAME_LENGTH_MAX, pattern=iam.NAME)
+        pattern = iam.MINIO_NAME if kind is iam.GROUP else iam.NAME
+        return self.required(f"{kind.title}Name", length_max=_NAME_LENGTH_MAX, pattern=pattern)
 
     def validated_new_name(self, kind: EntityKind, argument: str = "") -> str:
         """Return the name for a new or renamed entity, checked against its type's length limit."""

@@ -7,7 +7,7 @@ from gateway.domain.identity.iam import ROLE, USER, IamError, IamErrorCode
 from gateway.iam.action import ActionCall, ActionHandler, IamAction
 from gateway.iam.responses import ActionResult
 from gateway.iam.users import target_user_name
-from gateway.metadata.identities import grants
+from gateway.metadata.identities.key_holders import find_key_holder
 
 _ASSIGNMENTS = ("Assigned", "Unassigned", "Any")
 
@@ -20,7 +20,7 @@ def _empty_list(member: str, call: ActionCall) -> ActionResult:
 
 def _make_empty_user_list_handler(member: str) -> ActionHandler:
     async def handle(call: ActionCall) -> ActionResult:
-        await grants.find_key_holder(call.identities, call.account_id, target_user_name(call))
+        await find_key_holder(call.identities, call.account_id, target_user_name(call))
         return _empty_list(member, call)
 
     return handle
@@ -45,7 +45,7 @@ async def _list_instance_profiles(call: ActionCall) -> ActionResult:
 
 async def _list_service_credentials(call: ActionCall) -> ActionResult:
     if not call.form.flag("AllUsers"):
-        await grants.find_key_holder(call.identities, call.account_id, target_user_name(call))
+        await find_key_holder(call.identities, call.account_id, target_user_name(call))
     return _empty_list("ServiceSpecificCredentials", call)
 
 
@@ -55,7 +55,7 @@ async def _list_virtual_mfa_devices(call: ActionCall) -> ActionResult:
 
 
 async def _raise_no_login_profile(call: ActionCall) -> None:
-    holder = await grants.find_key_holder(call.identities, call.account_id, target_user_name(call))
+    holder = await find_key_holder(call.identities, call.account_id, target_user_name(call))
     raise IamError(
         IamErrorCode.NO_SUCH_ENTITY, f"Login Profile for User {holder.name} cannot be found."
     )

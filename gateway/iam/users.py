@@ -1,18 +1,22 @@
 """IAM users, their access keys, and account summaries."""
 
 from gateway.domain.identity import iam
+from gateway.domain.identity.access_keys import ACCESS_KEY, ACCESS_KEY_RULE, SECRET
 from gateway.domain.identity.iam import USER, IamError, IamErrorCode
 from gateway.domain.identity.policy_versions import VERSIONS_MAX
 from gateway.domain.policy.access_request import root_arn
 from gateway.iam.action import ActionCall, IamAction
 from gateway.iam.entity_actions import make_delete_handler, make_list_handler, make_rename_handler
+from gateway.iam.policies import parse_managed_document
 from gateway.iam.request_form import missing_parameter_error
 from gateway.iam.response_elements import entity_element, paginate
 from gateway.iam.responses import ActionResult, EntryMap
 from gateway.metadata.identities import grants
-from gateway.metadata.identities.credentials import ACCESS_KEY, SECRET
+from gateway.metadata.identities.key_holders import find_key_holder
+from gateway.metadata.identities.policies import pack_policy
 from gateway.metadata.identities.records import IamRecord
-from gateway.metadata.records import AccessKeyRecord
+from gateway.metadata.identities.service_accounts import ServiceAccount, create_service_account
+from gateway.metadata.records import AccessKeyRecord, ServiceAccountRecord
 from gateway.s3.headers import format_iso8601, parse_iso8601
 
 _ACCESS_KEY_LENGTH_MAX = 128
@@ -123,7 +127,7 @@ def _imported_key(call: ActionCall) -> grants.ImportedKey | None:
     if not ACCESS_KEY.fullmatch(access_key):
         raise IamError(
             IamErrorCode.VALIDATION,
-            "The access key must be 3 to 128 letters, digits or underscores.",
+            f"The access key must have {ACCESS_KEY_RULE}",
         )
     if not SECRET.fullmatch(secret):
         raise IamError(
@@ -165,19 +169,36 @@ async def _create_key(call: ActionCall) -> ActionResult:
     }
 
 
+async def _create_service_account(call: ActionCall) -> ActionResult:
+    credentials, user = call.identities.credentials, call.form.name(USER)
+    access_key, secret = _imported_key(call) or (
+        credentials.new_access_key(),
+        credentials.new_secret(),
+    )
+    policy = b""
+    if call.form.get("PolicyDocument") is not None:
+        policy = pack_policy(parse_managed_document(call).encode())
+    new = ServiceAccount(
+        access_key, secret, ServiceAccountRecord(policy=policy), _parse_expiration_ms(call)
+    )
+    record = await create_service_account(call.identities, call.account_id, user, new)
+    return {"AccessKey": {**_key_element(user, record), "SecretAccessKey": secret}}
+
+
 def _key_element(user: str, key: AccessKeyRecord) -> dict[str, str]:
     expiration = {"ExpirationDate": format_iso8601(key.expires_ms)} if key.expires_ms else {}
     return {
         "UserName": user,
         "AccessKeyId": key.access_key,
-        "Status": "Active" if key.active else "Inactive",
+        "Status": "Active" if key.is_active else "Inactive",
         "CreateDate": format_iso8601(key.created_ms),
         **expiration,
+        **({"ServiceAccount": "true"} if key.service_account else {}),
     }
 
 
 async def _list_keys(call: ActionCall) -> ActionResult:
-    holder = await grants.find_key_holder(call.identities, call.account_id, target_user_name(call))
+    holder = await find_key_holder(call.identities, call.account_id, target_user_name(call))
     records = await grants.list_access_keys(call.identities, holder)
     items = [
         (each.access_key, _key_element(holder.name, each))
@@ -219,3 +240,7 @@ ACTIONS = (
     IamAction("UpdateAccessKey", _update_key, USER, defaults_to_caller=True),
     IamAction("DeleteAccessKey", _delete_key, USER, defaults_to_caller=True),
 )
+OPERATOR_ACTIONS = {
+    "CreateServiceAccount": IamAction("CreateServiceAccount", _create_service_account)
+}
+"""Actions that AWS lacks, which only the admin API offers."""

@@ -211,6 +211,12 @@ def policy_attachments_prefix(account_id: str, policy_id: str) -> bytes:
     return account_iam_prefix(account_id) + b"t/" + policy_id.encode() + b"/"
 
 
+def service_accounts_prefix(account_id: str, user_id: str | None) -> bytes:
+    """Return the key prefix of the service accounts of a user, the root ("") or anybody (None)."""
+    prefix = account_iam_prefix(account_id) + b"k/"
+    return prefix if user_id is None else prefix + user_id.encode() + b"/"
+
+
 def owned_buckets_prefix(account_id: str) -> bytes:
     return OWNED_BUCKETS + account_id.encode() + b"/"
 

@@ -289,10 +289,26 @@ class AccountRecord(Record, frozen=True, kw_only=True):
     is_root: bool = False
 
 
+class ServiceAccountRecord(Record, frozen=True, kw_only=True):
+    """The settings of an access key that is a service account.
+
+    `policy` restricts the parent's permissions unless it is empty. `minio_policy` is the original
+    from which it was translated, if any. Both are compressed. `origin` is as in `IamRecord`.
+    """
+
+    active: bool = True
+    policy: bytes = b""
+    minio_policy: bytes = b""
+    name: str = ""
+    description: str = ""
+    origin: str = ""
+
+
 class AccessKeyRecord(Record, frozen=True, kw_only=True):
     """An access key, with its secret encrypted under the sealing key named `sealing_key`.
 
     `user_id` is empty for an account's root. `expires_ms` is 0 if the key never expires.
+    `active` is always false for a service account, so that earlier releases reject the key.
     """
 
     access_key: str
@@ -303,6 +319,11 @@ class AccessKeyRecord(Record, frozen=True, kw_only=True):
     user_id: str = ""
     active: bool = True
     expires_ms: int = 0
+    service_account: ServiceAccountRecord | None = None
+
+    @property
+    def is_active(self) -> bool:
+        return self.active if self.service_account is None else self.service_account.active
 
 
 class UploadRecord(Record, frozen=True, kw_only=True):

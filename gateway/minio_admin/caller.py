@@ -1,16 +1,32 @@
 """Runs IAM actions for MinIO admin API requests, with the same permission checks as IAM."""
 
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
 
+import msgspec
+
+from gateway.authorization import has_minio_policy, to_policy_caller
+from gateway.domain.access import is_allowed_by_identity
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import EntityKind, IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import PREFIX, managed_policy
+from gateway.domain.policy.access_request import AccessRequest
+from gateway.domain.policy.document import read_policy
+from gateway.domain.policy.evaluation import evaluate
 from gateway.iam.action import ActionCall, CallHttpContext
+from gateway.iam.condition_keys import call_condition_keys
 from gateway.iam.permissions import authorize
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import IamForm
 from gateway.metadata.identities.identities import IamEntity, Identities
+from gateway.metadata.identities.records import IamRecord
+from gateway.minio_admin.request import invalid_input
 from gateway.s3.message import Principal
+
+_ALLOW_ALL: Final = read_policy(
+    b'{"Statement":{"Effect":"Allow","Action":"*","Resource":"*"}}', with_principals=False
+)
+_NAME_LENGTH_MAX: Final = 128
 
 
 class MinioCaller:
@@ -18,7 +34,52 @@ class MinioCaller:
 
     def __init__(self, http_context: CallHttpContext, principal: Principal) -> None:
         self._http_context = http_context
-        self._principal = principal
+        self.principal = principal
+        self._iam_principal = principal
+        """The principal whose policies decide on IAM actions."""
+
+    def for_admin_action(
+        self,
+        *actions: str,
+        is_own: bool = False,
+        condition_keys: Mapping[str, Sequence[str]] | None = None,
+    ) -> "MinioCaller":
+        """Return the caller for a request that any one of these MinIO admin actions permits.
+
+        If the caller's MinIO policies allow one, every IAM action is allowed unless another policy
+        denies it. Otherwise IAM permissions decide. A request that concerns the caller itself
+        (`is_own`) needs no Allow. Raises AccessDenied if one of the actions is denied.
+        """
+        principal, caller = self.principal, MinioCaller(self._http_context, self.principal)
+        if not has_minio_policy(principal):
+            return caller
+        session, policies = principal.session_policy, principal.policies
+        keys = call_condition_keys(self._call(principal, {}), self.account_id, condition_keys)
+        requests = [AccessRequest(to_policy_caller(principal), each, "*", keys) for each in actions]
+        for request in requests:
+            if evaluate(policies if session is None else (*policies, session), request).denied:
+                raise iam.access_denied_error(principal.arn, request.action, "*")
+        from_minio = [each for each in policies if each.is_from_minio]
+        minio_session = session if session is not None and session.is_from_minio else None
+        if is_own or any(
+            is_allowed_by_identity(each, from_minio, minio_session) for each in requests
+        ):
+            caller._iam_principal = _without_minio_policies(principal)
+        return caller
+
+    async def is_permanent_user(self, name: str) -> bool:
+        """Return whether the caller is this user, with a key that is not restricted and never expires."""
+        principal, accounts = self.principal, self._http_context.context.metadata.accounts
+        return (
+            principal.user == name
+            and principal.session is None
+            and not await accounts.key_expiry_ms(principal.access_key)
+        )
+
+    @property
+    def is_account_root(self) -> bool:
+        """Whether the caller has the unrestricted permissions of its account's root."""
+        return self.principal.fast_path_account == self.account_id
 
     @property
     def identities(self) -> Identities:
@@ -27,20 +88,22 @@ class MinioCaller:
     @property
     def account_id(self) -> str:
         """The caller's account, in which all actions run."""
-        return self._principal.account_id
+        return self.principal.account_id
 
     async def require_permission(self, name: str, **parameters: str) -> None:
         """Raise AccessDenied unless the caller may run the IAM action with these parameters."""
-        form = IamForm(parameters)
-        call = ActionCall(
-            self._http_context.context.metadata, self._principal, form, self._http_context
+        await authorize(ACTIONS[name], self._call(self._iam_principal, parameters))
+
+    def _call(self, principal: Principal, parameters: Mapping[str, str]) -> ActionCall:
+        http_context = self._http_context
+        return ActionCall(
+            http_context.context.metadata, principal, IamForm(parameters), http_context
         )
-        await authorize(ACTIONS[name], call)
 
     async def run_action(self, name: str, **parameters: str) -> Any:
-        """Authorize and run an IAM action. Like an operator, the caller may import access keys."""
+        """Authorize and run an IAM action."""
         await self.require_permission(name, **parameters)
-        call = ActionCall(self._http_context.context.metadata, self._principal, IamForm(parameters))
+        call = ActionCall(self._http_context.context.metadata, self.principal, IamForm(parameters))
         return await ACTIONS[name].handle(call)
 
     async def find(self, kind: EntityKind, name: str) -> IamEntity:
@@ -55,6 +118,25 @@ class MinioCaller:
             if error.code is not IamErrorCode.NO_SUCH_ENTITY:
                 raise
             return None
+
+    async def find_for_writing(self, kind: EntityKind, name: str) -> IamEntity | None:
+        """Validate the name of an entity that may have to be created, and return it if it exists."""
+        if len(name) > _NAME_LENGTH_MAX or not iam.MINIO_NAME.fullmatch(name):
+            raise invalid_input(
+                f"A {kind.word} name must have 1 to {_NAME_LENGTH_MAX} letters, digits, single spaces or characters from _ + = , . @ : -"
+            )
+        entity = await self.try_find(kind, name)
+        if entity is not None and entity.record.name != name:
+            raise IamError(
+                IamErrorCode.ENTITY_ALREADY_EXISTS,
+                f"{kind.title} {entity.record.name} already exists. {kind.title} names must differ in more than case.",
+            )
+        return entity
+
+    async def create(self, kind: EntityKind, name: str, **fields: Any) -> IamEntity:
+        """Create an entity with these record fields, without checking the caller's permissions."""
+        record = IamRecord(kind="", unique_id="", name="", path="/", created_ms=0, **fields)
+        return await self.identities.create(self.account_id, kind, name, record)
 
     async def list_all(self, kind: EntityKind) -> tuple[IamEntity, ...]:
         """Return the account's entities of one type, sorted by name. Quotas bound the list."""
@@ -72,3 +154,12 @@ class MinioCaller:
         if managed_policy(PREFIX + name) is not None:
             return PREFIX + name
         raise iam.no_such_entity_error(iam.POLICY, name)
+
+
+def _without_minio_policies(principal: Principal) -> Principal:
+    """Return the principal with an Allow for everything in place of its MinIO policies."""
+    session = principal.session
+    if session is not None and session.policy is not None and session.policy.is_from_minio:
+        session = msgspec.structs.replace(session, policy=None)
+    others = (each for each in principal.policies if not each.is_from_minio)
+    return msgspec.structs.replace(principal, policies=(_ALLOW_ALL, *others), session=session)

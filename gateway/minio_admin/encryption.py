@@ -48,11 +48,17 @@ def decrypt_message(secret: str, message: bytes) -> bytes:
     return plaintext
 
 
-def encrypt_message(secret: str, plaintext: bytes, *, salt: bytes, nonce: bytes) -> bytes:
-    """Encrypt a response body. The salt and nonce must be random and used only once."""
-    cipher = _derive_cipher(secret, salt, _ARGON2_AES)
+def encrypt_message(
+    secret: str, plaintext: bytes, *, salt: bytes, nonce: bytes, use_pbkdf2: bool = False
+) -> bytes:
+    """Encrypt a body. The salt and nonce must be random and used only once.
+
+    PBKDF2 derives the key in milliseconds, which matters to a client that sends many requests.
+    """
+    kind = _PBKDF2_AES if use_pbkdf2 else _ARGON2_AES
+    cipher = _derive_cipher(secret, salt, kind)
     header_tag = cipher.encrypt(_fragment_nonce(nonce, 0), b"", b"")
-    ciphertext = salt + bytes([_ARGON2_AES]) + nonce
+    ciphertext = salt + bytes([kind]) + nonce
     for number, start in enumerate(range(0, len(plaintext) or 1, _FRAGMENT_SIZE_BYTES), 1):
         end = start + _FRAGMENT_SIZE_BYTES
         mark = b"\x80" if end >= len(plaintext) else b"\x00"

@@ -2,75 +2,87 @@
 
 import json
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from gateway.domain.identity import iam
 from gateway.domain.identity.iam import GROUP, POLICY, USER, EntityKind, IamError, IamErrorCode
-from gateway.domain.identity.managed_policies import ALL
+from gateway.domain.identity.managed_policies import ALL, PREFIX, managed_policy
 from gateway.domain.identity.policy_versions import VERSIONS_MAX
+from gateway.domain.policy.document import VERSIONS
+from gateway.domain.policy.errors import MalformedPolicy
+from gateway.domain.policy.minio.canned import CANNED_POLICIES
+from gateway.domain.policy.minio.translation import translate_identity_policy
+from gateway.domain.policy.spelling import describe_misspelled_action
 from gateway.metadata.identities import grants
 from gateway.metadata.identities.identities import IamEntity
-from gateway.metadata.identities.policies import unpack_policy
-from gateway.metadata.identities.policy_versions import versions_of
+from gateway.metadata.identities.policies import pack_policy, unpack_policy
+from gateway.metadata.identities.policy_versions import replace_with_minio_policy, versions_of
 from gateway.minio_admin.caller import MinioCaller
-from gateway.minio_admin.request import MinioAdminRequest
+from gateway.minio_admin.request import MinioAdminRequest, invalid_input, optional_text
 from gateway.s3.headers import format_iso8601
 
-
-def _build_allow_policy(*actions: str) -> str:
-    statement = {"Effect": "Allow", "Action": list(actions), "Resource": ["arn:aws:s3:::*"]}
-    return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+ATTACH_ACTIONS: Final = ("admin:AttachUserOrGroupPolicy", "admin:UpdatePolicyAssociation")
 
 
-MINIO_POLICIES: Final = {
-    "readonly": _build_allow_policy("s3:GetBucketLocation", "s3:GetObject"),
-    "readwrite": _build_allow_policy("s3:*"),
-    "writeonly": _build_allow_policy("s3:PutObject"),
-}
-"""The policies that every MinIO server has, according to MinIO's documentation.
+class TranslatedPolicy(NamedTuple):
+    """The document that Ostraka evaluates and MinIO's original, both packed for storage."""
 
-Each is created in an account when it is first attached there.
-"""
+    document: bytes
+    original: bytes
+
+
+def translate_policy(text: str, *, check_spelling: bool = True) -> TranslatedPolicy:
+    """Translate a policy in MinIO's dialect. Raises IamError (MalformedPolicyDocument)."""
+    if check_spelling and (problem := describe_misspelled_action(text)):
+        raise IamError(IamErrorCode.MALFORMED_POLICY, problem)
+    try:
+        document = translate_identity_policy(text)
+    except MalformedPolicy as error:
+        raise IamError(IamErrorCode.MALFORMED_POLICY, str(error)) from error
+    return TranslatedPolicy(pack_policy(document.encode()), pack_policy(text.encode()))
 
 
 async def add_policy(caller: MinioCaller, request: MinioAdminRequest) -> None:
     """Create a policy, or replace the document of an existing one."""
-    await _create_or_replace_policy(
-        caller, request.required_parameter("name"), request.body.decode("utf-8", "replace")
-    )
-
-
-async def _create_or_replace_policy(caller: MinioCaller, name: str, document: str) -> None:
-    policy = await caller.try_find(POLICY, name)
+    name = request.required_parameter("name")
+    policy = await caller.find_for_writing(POLICY, name)
     if policy is None:
-        await caller.run_action("CreatePolicy", PolicyName=name, PolicyDocument=document)
-        return
-    versions = versions_of(policy.record)
-    if len(versions.newest_first) >= VERSIONS_MAX:
-        oldest = next(v for v in reversed(versions.newest_first) if v != versions.default)
-        await caller.run_action(
-            "DeletePolicyVersion", PolicyArn=policy.arn, VersionId=oldest.version_id
+        await caller.require_permission("CreatePolicy", PolicyName=name)
+    else:
+        await caller.require_permission("CreatePolicyVersion", PolicyArn=policy.arn)
+        if len(versions_of(policy.record).newest_first) >= VERSIONS_MAX:
+            await caller.require_permission("DeletePolicyVersion", PolicyArn=policy.arn)
+    await store_policy(caller, name, translate_policy(request.body.decode("utf-8-sig", "replace")))
+
+
+async def store_policy(
+    caller: MinioCaller, name: str, policy: TranslatedPolicy, *, origin: str = ""
+) -> None:
+    """Create or replace a policy, without checking the caller's permissions."""
+    if await caller.try_find(POLICY, name) is None:
+        await caller.create(
+            POLICY, name, document=policy.document, minio_document=policy.original, origin=origin
         )
-    await caller.run_action(
-        "CreatePolicyVersion", PolicyArn=policy.arn, PolicyDocument=document, SetAsDefault="true"
-    )
+    else:
+        await replace_with_minio_policy(caller.identities, caller.account_id, name, *policy)
 
 
 async def remove_policy(caller: MinioCaller, request: MinioAdminRequest) -> None:
-    """Delete a policy and all its versions. The policy must not be attached."""
-    arn = await caller.policy_arn(request.required_parameter("name"))
+    """Delete a policy that is not attached, with all its versions. A missing policy is no error."""
+    name = request.required_parameter("name")
+    policy = await caller.try_find(POLICY, name)
+    if policy is None and managed_policy(PREFIX + name) is None:
+        await caller.require_permission("DeletePolicy", PolicyName=name)
+        return
+    arn = await caller.policy_arn(name)
     await caller.require_permission("DeletePolicy", PolicyArn=arn)
-    policy = await caller.try_find(POLICY, request.required_parameter("name"))
     if policy is not None:
         if await caller.identities.count_attachments(policy):
             raise IamError(
                 IamErrorCode.DELETE_CONFLICT, "The policy is still attached. Detach it first."
             )
-        versions = versions_of(policy.record)
-        for each in versions.newest_first:
-            if each != versions.default:
-                await caller.run_action(
-                    "DeletePolicyVersion", PolicyArn=arn, VersionId=each.version_id
-                )
+        for each in versions_of(policy.record).others:
+            await caller.run_action("DeletePolicyVersion", PolicyArn=arn, VersionId=each.version_id)
     await caller.run_action("DeletePolicy", PolicyArn=arn)
 
 
@@ -81,8 +93,8 @@ async def policy_info(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     if policy is not None:
         await caller.require_permission("GetPolicy", PolicyArn=policy.arn)
         document, created_ms = _decode_policy_document(policy), policy.record.created_ms
-    elif name in MINIO_POLICIES:
-        document = json.loads(MINIO_POLICIES[name])
+    elif name in CANNED_POLICIES:
+        document = json.loads(CANNED_POLICIES[name])
     else:
         arn = await caller.policy_arn(name)
         document = json.loads(next(each.document for each in ALL if each.arn == arn))
@@ -96,77 +108,120 @@ async def list_policies(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     """Return the documents of all attachable policies, by name."""
     await caller.require_permission("ListPolicies")
     documents = {each.name: json.loads(each.document) for each in ALL}
-    documents |= {name: json.loads(document) for name, document in MINIO_POLICIES.items()}
+    documents |= {name: json.loads(document) for name, document in CANNED_POLICIES.items()}
     return documents | {
         each.record.name: _decode_policy_document(each) for each in await caller.list_all(POLICY)
     }
 
 
 def _decode_policy_document(policy: IamEntity) -> Any:
-    return json.loads(unpack_policy(policy.record.document))
+    return json.loads(unpack_policy(policy.record.minio_document or policy.record.document))
+
+
+async def effective_policy_document(caller: MinioCaller, user: IamEntity | None) -> str:
+    """Return one document with the managed policies of a user and its groups. Root has none."""
+    statements: list[Any] = []
+    if user is not None:
+        groups = await caller.identities.get_entities_by_ids(caller.account_id, user.record.groups)
+        attached = sorted(
+            {each for holder in (user, *groups) if holder for each in holder.record.attached}
+        )
+        own = await caller.identities.get_entities_by_ids(caller.account_id, attached)
+        documents = [json.loads(each.document) for each in ALL if each.arn in attached]
+        for document in (*documents, *(_decode_policy_document(each) for each in own if each)):
+            listed = next(
+                (value for name, value in document.items() if name.lower() == "statement"), None
+            )
+            statements += listed if isinstance(listed, list) else [listed] if listed else []
+    return json.dumps({"Version": VERSIONS[0], "Statement": statements})
 
 
 async def attach(caller: MinioCaller, request: MinioAdminRequest) -> Any:
-    body = request.document()
-    kind, name = _parse_user_or_group(body.get("user"), body.get("group"))
-    names = await attach_or_detach_policies(
-        caller, kind, name, _parse_policy_names(body.get("policies")), attaches=True
-    )
-    return {"policiesAttached": names, "updatedAt": request.now}
+    kind, name, policies = _parse_attachment_request(request)
+    await change_attachments(caller, kind, name, attach=policies)
+    return {"policiesAttached": policies, "updatedAt": request.now}
 
 
 async def detach(caller: MinioCaller, request: MinioAdminRequest) -> Any:
-    body = request.document()
-    kind, name = _parse_user_or_group(body.get("user"), body.get("group"))
-    names = await attach_or_detach_policies(
-        caller, kind, name, _parse_policy_names(body.get("policies")), attaches=False
-    )
-    return {"policiesDetached": names, "updatedAt": request.now}
+    kind, name, policies = _parse_attachment_request(request)
+    await change_attachments(caller, kind, name, detach=policies)
+    return {"policiesDetached": policies, "updatedAt": request.now}
 
 
 async def set_policies(caller: MinioCaller, request: MinioAdminRequest) -> None:
     """Replace the policies of a user or group with a comma-separated list, as older clients do."""
     is_group = request.query.get("isGroup") == "true"
     kind, name = GROUP if is_group else USER, request.required_parameter("userOrGroup")
-    requested = split_policy_names(request.query.get("policyName"))
+    requested = split_policy_names(request.query.get("policyName", ""))
     attached = await grants.attached_policies(caller.identities, await caller.find(kind, name))
-    await attach_or_detach_policies(caller, kind, name, requested, attaches=True)
     removed = [each for each, _ in attached if each not in requested]
-    await attach_or_detach_policies(caller, kind, name, removed, attaches=False)
+    await change_attachments(caller, kind, name, attach=requested, detach=removed)
 
 
-def split_policy_names(text: str | None) -> list[str]:
-    return [each for each in (text or "").split(",") if each]
+def split_policy_names(text: str) -> list[str]:
+    return [each for each in text.split(",") if each]
 
 
-async def attach_or_detach_policies(
-    caller: MinioCaller, kind: EntityKind, name: str, policies: Sequence[str], *, attaches: bool
-) -> list[str]:
-    """Attach or detach policies for a user or group, and return the policies' names."""
+async def change_attachments(
+    caller: MinioCaller,
+    kind: EntityKind,
+    name: str,
+    *,
+    attach: Sequence[str] = (),
+    detach: Sequence[str] = (),
+) -> None:
+    """Attach and detach policies by name, all or none. Repeating a change is no error."""
+    missing = [
+        each
+        for each in dict.fromkeys((*attach, *detach))
+        if await caller.try_find(POLICY, each) is None and managed_policy(PREFIX + each) is None
+    ]
+    arns = {
+        each: iam.arn(caller.account_id, POLICY, "/", each)
+        if each in missing
+        else await caller.policy_arn(each)
+        for each in (*attach, *detach)
+    }
+    for verb, policies in (("Attach", attach), ("Detach", detach)):
+        for each in policies:
+            parameters = {f"{kind.title}Name": name, "PolicyArn": arns[each]}
+            await caller.require_permission(f"{verb}{kind.title}Policy", **parameters)
     await caller.find(kind, name)
-    for policy in policies:
-        if attaches and policy in MINIO_POLICIES and await caller.try_find(POLICY, policy) is None:
-            await _create_or_replace_policy(caller, policy, MINIO_POLICIES[policy])
-        arn = await caller.policy_arn(policy)
-        action = f"{'Attach' if attaches else 'Detach'}{kind.title}Policy"
-        await caller.run_action(action, **{f"{kind.title}Name": name, "PolicyArn": arn})
-    return list(policies)
+    to_create = [each for each in missing if each in attach]
+    for each in to_create:
+        if each not in CANNED_POLICIES:
+            raise iam.no_such_entity_error(POLICY, each)
+        await caller.require_permission("CreatePolicy", PolicyName=each)
+    for each in to_create:
+        await store_policy(caller, each, translate_policy(CANNED_POLICIES[each]))
+    await grants.change_links(
+        caller.identities,
+        caller.account_id,
+        kind,
+        name,
+        attach=[arns[each] for each in attach],
+        detach=[arns[each] for each in detach if each not in missing],
+    )
 
 
-def _parse_user_or_group(user: object, group: object) -> tuple[EntityKind, str]:
-    if isinstance(user, str) and user and not group:
-        return USER, user
-    if isinstance(group, str) and group and not user:
-        return GROUP, group
-    raise IamError(IamErrorCode.INVALID_INPUT, "The request must specify either a user or a group.")
-
-
-def _parse_policy_names(policies: object) -> list[str]:
-    if not isinstance(policies, list) or not all(isinstance(each, str) for each in policies):
-        raise IamError(
-            IamErrorCode.INVALID_INPUT, "The request must include a list of policy names."
-        )
-    return policies
+def _parse_attachment_request(request: MinioAdminRequest) -> tuple[EntityKind, str, list[str]]:
+    """Return the type and name of the user or group, and the names of the policies."""
+    body = request.document()
+    user, group, policies = (
+        optional_text(body, "user"),
+        optional_text(body, "group"),
+        body.get("policies"),
+    )
+    if bool(user) == bool(group):
+        raise invalid_input("The request must specify either a user or a group.")
+    if not isinstance(policies, list) or not all(
+        isinstance(each, str) and each.isprintable() for each in policies
+    ):
+        raise invalid_input("The request must include a list of policy names.")
+    names = split_policy_names(",".join(policies))
+    if len(names) > iam.MINIO_LINKS_MAX:
+        raise iam.limit_exceeded_error("PoliciesPerRequest", iam.MINIO_LINKS_MAX)
+    return USER if user else GROUP, user or group, names
 
 
 async def list_policy_attachments(caller: MinioCaller, request: MinioAdminRequest) -> Any:
@@ -180,16 +235,16 @@ async def list_policy_attachments(caller: MinioCaller, request: MinioAdminReques
             if each.record.attached
         ]
         mappings[kind] = [(name, [policy for policy, _ in policies]) for name, policies in attached]
-    user, group, policy = (request.query.get(each) for each in ("user", "group", "policy"))
-    if policy:
+    users, groups, policies = (set(request.values(each)) for each in ("user", "group", "policy"))
+    if users or groups:
         mappings = {
-            kind: [mapping for mapping in attached if policy in mapping[1]]
-            for kind, attached in mappings.items()
+            USER: [mapping for mapping in mappings[USER] if mapping[0] in users],
+            GROUP: [mapping for mapping in mappings[GROUP] if mapping[0] in groups],
         }
-    if user or group:
+    if policies:
         mappings = {
-            USER: [mapping for mapping in mappings[USER] if mapping[0] == user],
-            GROUP: [mapping for mapping in mappings[GROUP] if mapping[0] == group],
+            kind: [mapping for mapping in attached if not policies.isdisjoint(mapping[1])]
+            for kind, attached in mappings.items()
         }
     policy_names = sorted(
         {each for attached in mappings.values() for _, names in attached for each in names}
@@ -207,6 +262,6 @@ async def list_policy_attachments(caller: MinioCaller, request: MinioAdminReques
                 "groups": [name for name, attached in mappings[GROUP] if each in attached],
             }
             for each in policy_names
-            if policy in (None, "", each)
+            if not policies or each in policies
         ],
     }

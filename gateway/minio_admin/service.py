@@ -1,6 +1,6 @@
 """The MinIO admin API pipeline: authenticate, decrypt the body, execute and respond with JSON.
 
-Users, groups and policies map to IAM. Every other request gets an error, which mc displays, that
+Users, service accounts, groups and policies map to IAM. Every other request gets an error, which mc displays, that
 names the equivalent Ostraka command.
 """
 
@@ -18,7 +18,7 @@ from gateway.iam.action import CallHttpContext
 from gateway.iam.provider_keys import ProviderKeys
 from gateway.iam.service import read_signed_body
 from gateway.metadata.errors import TooMuchContention
-from gateway.minio_admin import policies, store, users
+from gateway.minio_admin import groups, imports, policies, service_accounts, store, users
 from gateway.minio_admin.caller import MinioCaller
 from gateway.minio_admin.encryption import (
     NONCE_SIZE_BYTES,
@@ -27,6 +27,7 @@ from gateway.minio_admin.encryption import (
     decrypt_message,
     encrypt_message,
 )
+from gateway.minio_admin.import_items import IMPORT_PATH
 from gateway.minio_admin.request import MinioAdminRequest
 from gateway.s3 import sigv4
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
@@ -42,36 +43,73 @@ _REGION: Final = re.compile(r"Credential=[^,\s]*/\d{8}/([^/,]*)/s3/aws4_request"
 
 
 class MinioRoute(NamedTuple):
-    """A MinIO admin API handler, and whether its request and response bodies are encrypted."""
+    """A MinIO admin API handler, and whether its request and response bodies are encrypted.
+
+    Any one of `admin_actions` permits the request. Without them, the handler names its own.
+    """
 
     handle: Callable[[MinioCaller, MinioAdminRequest], Awaitable[Any]]
+    admin_actions: tuple[str, ...] = ()
     encrypted_request: bool = False
     encrypted_response: bool = False
+    empty_status: int = 200
 
 
 _ROUTES: Final = {
-    ("PUT", "add-user"): MinioRoute(users.add_user, encrypted_request=True),
-    ("DELETE", "remove-user"): MinioRoute(users.remove_user),
-    ("PUT", "set-user-status"): MinioRoute(users.set_user_status),
+    ("PUT", "add-user"): MinioRoute(users.add_user, ("admin:CreateUser",), encrypted_request=True),
+    ("DELETE", "remove-user"): MinioRoute(users.remove_user, ("admin:DeleteUser",)),
+    ("PUT", "set-user-status"): MinioRoute(users.set_user_status, ("admin:EnableUser",)),
     ("GET", "user-info"): MinioRoute(users.user_info),
-    ("GET", "list-users"): MinioRoute(users.list_users, encrypted_response=True),
-    ("PUT", "update-group-members"): MinioRoute(users.update_group),
-    ("GET", "group"): MinioRoute(users.group_info),
-    ("GET", "groups"): MinioRoute(users.list_groups),
-    ("PUT", "add-canned-policy"): MinioRoute(policies.add_policy),
-    ("DELETE", "remove-canned-policy"): MinioRoute(policies.remove_policy),
-    ("GET", "info-canned-policy"): MinioRoute(policies.policy_info),
-    ("GET", "list-canned-policies"): MinioRoute(policies.list_policies),
-    ("PUT", "set-user-or-group-policy"): MinioRoute(policies.set_policies),
+    ("GET", "list-users"): MinioRoute(
+        users.list_users, ("admin:ListUsers",), encrypted_response=True
+    ),
+    ("PUT", "add-service-account"): MinioRoute(
+        service_accounts.add_service_account, encrypted_request=True, encrypted_response=True
+    ),
+    ("POST", "update-service-account"): MinioRoute(
+        service_accounts.update_service_account, encrypted_request=True, empty_status=204
+    ),
+    ("DELETE", "delete-service-account"): MinioRoute(
+        service_accounts.delete_service_account, empty_status=204
+    ),
+    ("GET", "info-service-account"): MinioRoute(
+        service_accounts.service_account_info, encrypted_response=True
+    ),
+    ("GET", "list-service-accounts"): MinioRoute(
+        service_accounts.list_service_accounts, encrypted_response=True
+    ),
+    ("GET", "list-access-keys-bulk"): MinioRoute(
+        service_accounts.list_access_keys, encrypted_response=True
+    ),
+    ("GET", "info-access-key"): MinioRoute(
+        service_accounts.service_account_info, encrypted_response=True
+    ),
+    ("PUT", "update-group-members"): MinioRoute(groups.update_group, ("admin:AddUserToGroup",)),
+    ("PUT", "set-group-status"): MinioRoute(groups.set_group_status, ("admin:EnableGroup",)),
+    ("GET", "group"): MinioRoute(groups.group_info, ("admin:GetGroup",)),
+    ("GET", "groups"): MinioRoute(groups.list_groups, ("admin:ListGroups",)),
+    ("PUT", "add-canned-policy"): MinioRoute(policies.add_policy, ("admin:CreatePolicy",)),
+    ("DELETE", "remove-canned-policy"): MinioRoute(policies.remove_policy, ("admin:DeletePolicy",)),
+    ("GET", "info-canned-policy"): MinioRoute(policies.policy_info, ("admin:GetPolicy",)),
+    ("GET", "list-canned-policies"): MinioRoute(
+        policies.list_policies, ("admin:ListUserPolicies",)
+    ),
+    ("PUT", "set-user-or-group-policy"): MinioRoute(
+        policies.set_policies, ("admin:AttachUserOrGroupPolicy",)
+    ),
     ("POST", "idp/builtin/policy/attach"): MinioRoute(
-        policies.attach, encrypted_request=True, encrypted_response=True
+        policies.attach, policies.ATTACH_ACTIONS, encrypted_request=True, encrypted_response=True
     ),
     ("POST", "idp/builtin/policy/detach"): MinioRoute(
-        policies.detach, encrypted_request=True, encrypted_response=True
+        policies.detach, policies.ATTACH_ACTIONS, encrypted_request=True, encrypted_response=True
     ),
     ("GET", "idp/builtin/policy-entities"): MinioRoute(
-        policies.list_policy_attachments, encrypted_response=True
+        policies.list_policy_attachments,
+        ("admin:ListGroups", "admin:ListUsers", "admin:ListUserPolicies"),
+        encrypted_response=True,
     ),
+    ("PUT", IMPORT_PATH): MinioRoute(imports.put_imported, encrypted_request=True),
+    ("GET", IMPORT_PATH): MinioRoute(imports.list_imported),
 }
 _STORE_ROUTES: Final[
     dict[tuple[str, str], Callable[[Context, MinioAdminRequest], Awaitable[Any]]]
@@ -87,9 +125,8 @@ _ALTERNATIVES: Final = {
     "storageinfo": "On one of the store's machines, run: ostraka admin status",
     "datausageinfo": "On one of the store's machines, run: ostraka admin bucket list",
     "service": "To restart the store, run: systemctl restart ostraka, or kubectl rollout restart",
-    "set-group-status": "Groups cannot be disabled. Detach their policies: mc admin policy detach",
-    "add-service-account": "To add an access key to a user, run: ostraka admin access-key create",
-    "list-service-accounts": "To list a user's access keys, run: ostraka admin user show",
+    "import-iam": "To copy users and policies from MinIO, run: ostraka import",
+    "import-bucket-metadata": "To copy bucket settings from MinIO, run: ostraka import",
     "kms/key/create": "On one of the store's machines, run: ostraka admin kms-key create",
 }
 """Maps the path prefix of an unsupported request to advice on what to do instead."""
@@ -176,9 +213,12 @@ class MinioAdmin:
         caller = MinioCaller(
             CallHttpContext(self._context, request, self._provider_keys), principal
         )
-        result = await route.handle(caller, MinioAdminRequest(request.query, body, now))
+        caller = caller.for_admin_action(*route.admin_actions)
+        result = await route.handle(
+            caller, MinioAdminRequest(request.query, body, now, request.raw_query)
+        )
         if result is None:
-            return S3Response(200)
+            return S3Response(route.empty_status)
         if not route.encrypted_response:
             return _json_response(result)
         token = self._context.randomness.token

@@ -78,7 +78,7 @@ NO_FAST_PATH: Final = "-"
 
 
 class PrincipalSession(msgspec.Struct, frozen=True):
-    """The session of a principal that uses temporary credentials.
+    """The session of a principal that uses temporary credentials or is a service account.
 
     `role_arn` is empty if no role was assumed. `policy` is the parsed session policy, or None.
     Times are in milliseconds since the epoch. A nonzero `ends_ms` is the latest expiry of any
@@ -91,6 +91,7 @@ class PrincipalSession(msgspec.Struct, frozen=True):
     policy: Any = None
     issued_ms: int = 0
     ends_ms: int = 0
+    is_service_account: bool = False
 
 
 class Principal(msgspec.Struct, frozen=True):

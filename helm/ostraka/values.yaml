@@ -50,7 +50,7 @@ trustedProxies: []
 auditLog: ""
 
 rootCredentials:
-  # Secret with root's `access-key` (3 to 128 letters and digits) and `secret-key` (8 to 128
+  # Secret with root's `access-key` (3 to 128 letters, digits, _+.@-) and `secret-key` (8 to 128
   # printable characters). If empty, random credentials are generated at the first install and kept
   # across upgrades. In mode `cluster`, editing the secret later does not change root's credentials
   # (see `ops/docs/kubernetes.md`).

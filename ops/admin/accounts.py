@@ -14,9 +14,11 @@ from gateway.metadata.errors import (
     NoSuchAccount,
     TooMuchContention,
 )
-from gateway.metadata.records import AccountRecord
+from gateway.metadata.identities.misspelled_policies import find_misspelled_policies
+from gateway.metadata.records import AccountRecord, RecordError
 from ops.admin.errors import AdminError
 from ops.store.clients import Clients
+from placement.errors import MetastoreUnavailable
 
 
 class Account(msgspec.Struct, frozen=True):
@@ -71,6 +73,16 @@ class AccountService:
             raise AdminError(
                 409, "DeleteConflict", str(error), "account_in_use", name=name
             ) from error
+
+    async def find_misspelled_policies(self) -> list[str]:
+        """Describe the policies of all accounts that restrict an action which does not exist."""
+        metadata, found = self._clients.metadata, []
+        try:
+            for account in await metadata.accounts.list():
+                found += await find_misspelled_policies(metadata.identities, account.account_id)
+        except (MetastoreUnavailable, RecordError, ValueError) as error:
+            found.append(f"the policies cannot be checked: {error}")
+        return found
 
     async def run_iam_action(
         self, account: str, action: str, parameters: dict[str, str]

@@ -75,6 +75,8 @@ class DoctorInputs(msgspec.Struct, frozen=True, kw_only=True):
     disks: tuple[FilesystemInfo, ...] = ()
     descriptors_max: int = 1 << 20
     is_open_without_tls: bool = False
+    misspelled_policies: tuple[str, ...] = ()
+    """A description of each stored policy that restricts an action which does not exist."""
 
 
 CHECKS: Final = (
@@ -204,6 +206,8 @@ def _check_settings(inputs: DoctorInputs) -> _Findings:
             f"the machines serve different regions; give all of them the same --region: {regions}",
             "three-machines.md",
         )
+    for description in inputs.misspelled_policies:
+        yield description, "users.md"
     if inputs.is_open_without_tls:
         yield (
             "other machines are served without TLS: use --tls-cert, or a proxy",

@@ -37,6 +37,7 @@ async def gather_doctor_inputs(
     drives: Iterable[DriveCounts],
     commits: Iterable[CommitCounts],
     regions: Mapping[str, str],
+    misspelled_policies: Iterable[str],
 ) -> DoctorInputs:
     """Measure the nodes and this machine. Each node gets `NODE_TIMEOUT_SECONDS` to respond."""
     results = await asyncio.gather(*(_measure_node(node) for node in nodes.values()))
@@ -61,6 +62,7 @@ async def gather_doctor_inputs(
         round_trips={name: one.round_trip if one else None for name, one in timings.items()},
         certificates=days_until_certificates_expire(settings, _now_seconds()),
         regions=regions,
+        misspelled_policies=tuple(misspelled_policies),
         disks=tuple(_measure_filesystems(settings)),
         descriptors_max=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
         is_open_without_tls=bool(

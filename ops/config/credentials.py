@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from gateway.domain.identity.access_keys import ACCESS_KEY, ACCESS_KEY_RULE
 from ops.config.environment import (
     ROOT_ACCESS_KEY,
     ROOT_ACCESS_KEY_FILE,
@@ -99,8 +100,8 @@ def validate_credentials(access_key: object, secret_key: object) -> Credentials:
     """Validate root's key pair. Raises ConfigError if requests could not be signed with it."""
     if not isinstance(access_key, str) or not isinstance(secret_key, str):
         raise ConfigError("the access key and the secret key must be strings")
-    if not (3 <= len(access_key) <= 128 and access_key.isalnum() and access_key.isascii()):
-        raise ConfigError(f"{ROOT_ACCESS_KEY} must be 3 to 128 letters and digits")
+    if not ACCESS_KEY.fullmatch(access_key):
+        raise ConfigError(f"{ROOT_ACCESS_KEY} must have {ACCESS_KEY_RULE}")
     if not _SECRET_KEY.fullmatch(secret_key):
         raise ConfigError(
             f"{ROOT_SECRET_KEY} must be 8 to 128 printable ASCII characters without spaces"

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode, urlsplit
 
+from gateway.domain.policy.spelling import describe_misspelled_action
 from gateway.http_client.s3_client import (
     RemoteRequestError,
     RemoteResponse,
@@ -186,6 +187,8 @@ class StoreClient:
 
     async def set_setting(self, bucket: str, name: str, text: str) -> None:
         """Save a bucket configuration, or delete it if `text` is empty."""
+        if name == "policy":
+            _reject_misspelled_actions(text)
         text = text.strip() or responses.EMPTY_SETTINGS.get(name, "")
         method = "PUT" if text else "DELETE"
         await self.request(method, bucket, query=((name, ""),), body=text.encode())
@@ -326,6 +329,7 @@ class StoreClient:
 
     async def iam(self, action: str, **parameters: str) -> dict[str, Any]:
         """Return the result of an IAM action or GetCallerIdentity. Empty lists appear as ""."""
+        _reject_misspelled_actions(parameters.get("PolicyDocument", ""))
         service, version = ("iam", "2010-05-08")
         if action == "GetCallerIdentity":
             service, version = ("sts", "2011-06-15")
@@ -409,6 +413,12 @@ class StoreClient:
 def _error_for(status: int, code: str, message: str) -> ConsoleError | CredentialsInvalid:
     error = ConsoleError(status, code, describe_error(code, message), message)
     return CredentialsInvalid(error) if code in _INVALID_CREDENTIAL_CODES else error
+
+
+def _reject_misspelled_actions(policy: str) -> None:
+    """Raise ConsoleError if a policy restricts an action that does not exist, which IAM accepts."""
+    if policy and (problem := describe_misspelled_action(policy)):
+        raise _error_for(400, "MalformedPolicyDocument", problem)
 
 
 def version_query(version: str) -> Query:

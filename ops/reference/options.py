@@ -42,7 +42,7 @@ def _walk_commands(name: str, command: Any) -> Iterator[tuple[str, Any]]:
 def describe_environment_variables() -> dict[str, str]:
     """Return the description of every environment variable by name."""
     descriptions = {
-        ROOT_ACCESS_KEY: "Root's access key: 3 to 128 letters and digits.",
+        ROOT_ACCESS_KEY: "Root's access key: 3 to 128 letters, digits or `_ + . @ -`.",
         ROOT_SECRET_KEY: "Root's secret key: 8 to 128 printable characters without spaces.",
         ROOT_ACCESS_KEY_FILE: f"File with root's access key, instead of `{ROOT_ACCESS_KEY}`.",
         ROOT_SECRET_KEY_FILE: f"File with root's secret key, instead of `{ROOT_SECRET_KEY}`.",

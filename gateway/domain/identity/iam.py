@@ -17,6 +17,9 @@ ACCESS_KEYS_MAX: Final = 2
 """Maximum number of access keys per user or account root. Two allow rotation."""
 GROUPS_OF_USER_MAX: Final = 10
 ATTACHED_MAX: Final = 10
+MINIO_LINKS_MAX: Final = 100
+"""The limit of attached policies, and of a user's groups, in MinIO's admin API and in imports."""
+SERVICE_ACCOUNTS_MAX: Final = 5000
 MANAGED_POLICY_SIZE_MAX: Final = 6144
 """Maximum size of a managed policy, in characters other than whitespace."""
 TRUST_POLICY_SIZE_MAX: Final = 2048
@@ -26,6 +29,8 @@ ROLE_SESSION_SECONDS_MIN: Final = 3600
 ROLE_SESSION_SECONDS_MAX: Final = 43_200
 
 NAME: Final = re.compile(r"[A-Za-z0-9_+=,.@-]+")
+MINIO_NAME: Final = re.compile(r"[\w+=,.@:-]+(?: [\w+=,.@:-]+)*")
+"""The names of groups and policies that are created through MinIO's admin API or imported."""
 PATH: Final = re.compile(r"/|/[\x21-\x7e]+/")
 PATH_PREFIX: Final = re.compile(r"/[\x21-\x7e]*")
 PATH_LENGTH_MAX: Final = 512
@@ -148,6 +153,20 @@ def already_exists_error(kind: EntityKind, name: str) -> IamError:
     )
 
 
+def no_such_access_key_error(access_key: str) -> IamError:
+    return IamError(
+        IamErrorCode.NO_SUCH_ENTITY, f"The Access Key with id {access_key} cannot be found."
+    )
+
+
+def access_key_exists_error(access_key: str) -> IamError:
+    return IamError(
+        IamErrorCode.ENTITY_ALREADY_EXISTS,
+        f"The Access Key with id {access_key} already exists for another user or with "
+        "another secret.",
+    )
+
+
 def access_denied_error(caller_arn: str, permission: str, resource: str) -> IamError:
     return IamError(
         IamErrorCode.ACCESS_DENIED,
@@ -188,6 +207,7 @@ def require_deletable(
 
 
 _HAS_MEMBERS_MESSAGES: Final = {
+    USER.letter: "must delete access keys first",
     GROUP.letter: "must remove users from group first",
     POLICY.letter: "must detach from all entities first",
 }

@@ -1,4 +1,4 @@
-"""The names of S3 actions. Bucket policies that name others are rejected.
+"""The names of policy actions. Bucket policies that name unknown actions are rejected.
 
 Otherwise a misspelled action would be accepted, and a Deny with it would have no effect. Source:
 Service Authorization Reference, "Actions, resources, and condition keys for Amazon S3".
@@ -8,6 +8,7 @@ from typing import Final
 
 from gateway.domain.policy.document import Policy
 from gateway.domain.policy.errors import MalformedPolicy
+from gateway.domain.policy.wildcards import resolve_no_variables
 
 # Grouped by verb: BucketAcl under Get is s3:GetBucketAcl.
 _NAMES: Final = {
@@ -70,6 +71,105 @@ S3_ACTIONS: Final = frozenset(
 )
 
 
+def _with_service(service: str, names: str) -> frozenset[str]:
+    return frozenset(f"{service}:{name}" for name in names.split())
+
+
+MINIO_ONLY_ACTIONS: Final = _with_service(
+    "s3",
+    """DeleteBucketCors ForceDeleteBucket GetBucketQOS GetObjectVersionAnnotationForReplication
+    HeadBucket PutBucketQOS PutObjectFanOut ReplicateObjectAnnotation
+    ResetBucketReplicationState""",
+)
+ADMIN_ACTIONS: Final = _with_service(
+    "admin",
+    """AddUserToGroup AttachUserOrGroupPolicy BandwidthMonitor CancelBatchJob
+    ChangeMyPassword ClusterInfo ConfigUpdate ConsoleLog CreatePolicy CreateServiceAccount
+    CreateUser DataUsageInfo Decommission DeletePolicy DeleteUser DeltaSharing
+    DeltaSharingCreateShare DeltaSharingCreateToken DeltaSharingDeleteShare
+    DeltaSharingDeleteToken DeltaSharingGetShare DeltaSharingListShares
+    DeltaSharingListTokens DeltaSharingUpdateShare DescribeBatchJob DisableGroup DisableUser
+    DistJobStatus DriveInfo DriveList EnableGroup EnableUser ExportBucketMetadata ExportIAM
+    ForceUnlock GenerateBatchJob GetBucketCompression GetBucketQuota GetBucketTarget
+    GetGroup GetPolicy GetUser Heal ImportBucketMetadata ImportIAM InspectData
+    InventoryControl KMSBackup KMSCreateKey KMSEnable KMSKeyRotate KMSKeyStatus KMSRestore
+    LicenseInfo ListBatchJobs ListGroups ListServiceAccounts ListTemporaryAccounts ListTier
+    ListUserPolicies ListUsers NodeInfo NodeList OBDInfo PoolInfo PoolList Profiling
+    Prometheus ReadAPILogs ReadAlerts ReadAuditLogs ReadErrorLogs Rebalance
+    RemoveServiceAccount RemoveUserFromGroup ReplicationDiff ServerInfo ServerTrace
+    ServerUpdate ServiceCordon ServiceFreeze ServiceRestart ServiceStop SetBucketCompression
+    SetBucketQuota SetBucketTarget SetInfo SetTier SiteReplicationAdd SiteReplicationDisable
+    SiteReplicationInfo SiteReplicationOperation SiteReplicationRemove SiteReplicationResync
+    StartBatchJob StorageInfo TablesReplicationAdd TablesReplicationCatalogAdmin
+    TablesReplicationInfo TablesReplicationRemove TablesReplicationStartFailover
+    TopLocksInfo UpdatePolicyAssociation UpdateServiceAccount""",
+)
+"""The actions of MinIO's admin API."""
+IAM_ACTIONS: Final = _with_service(
+    "iam",
+    """AcceptDelegationRequest AcquireRole AddClientIDToOpenIDConnectProvider
+    AddRoleToInstanceProfile AddUserToGroup AssociateDelegationRequest AttachGroupPolicy
+    AttachRolePolicy AttachUserPolicy ChangePassword CreateAccessKey CreateAccountAlias
+    CreateDelegationRequest CreateGroup CreateInstanceProfile CreateLoginProfile
+    CreateOpenIDConnectProvider CreatePolicy CreatePolicyVersion CreateRole
+    CreateSAMLProvider CreateServiceLinkedRole CreateServiceSpecificCredential CreateUser
+    CreateVirtualMFADevice DeactivateMFADevice DeleteAccessKey DeleteAccountAlias
+    DeleteAccountPasswordPolicy DeleteGroup DeleteGroupPolicy DeleteInstanceProfile
+    DeleteLoginProfile DeleteOpenIDConnectProvider DeletePolicy DeletePolicyVersion
+    DeleteRole DeleteRolePermissionsBoundary DeleteRolePolicy DeleteSAMLProvider
+    DeleteSSHPublicKey DeleteServerCertificate DeleteServiceLinkedRole
+    DeleteServiceSpecificCredential DeleteSigningCertificate DeleteUser
+    DeleteUserPermissionsBoundary DeleteUserPolicy DeleteVirtualMFADevice DetachGroupPolicy
+    DetachRolePolicy DetachUserPolicy DisableOrganizationsRootCredentialsManagement
+    DisableOrganizationsRootSessions DisableOutboundWebIdentityFederation EnableMFADevice
+    EnableOrganizationsRootCredentialsManagement EnableOrganizationsRootSessions
+    EnableOutboundWebIdentityFederation GenerateCredentialReport
+    GenerateOrganizationsAccessReport GenerateServiceLastAccessedDetails
+    GetAccessKeyLastUsed GetAccountAuthorizationDetails GetAccountPasswordPolicy
+    GetAccountProperties GetAccountSummary GetContextKeysForCustomPolicy
+    GetContextKeysForPrincipalPolicy GetCredentialReport GetDelegationRequest GetGroup
+    GetGroupPolicy GetHumanReadableSummary GetInstanceProfile GetLoginProfile GetMFADevice
+    GetOpenIDConnectProvider GetOrganizationsAccessReport
+    GetOutboundWebIdentityFederationInfo GetPolicy GetPolicyVersion GetRole GetRolePolicy
+    GetRoleTemplateVersion GetSAMLProvider GetSSHPublicKey GetServerCertificate
+    GetServiceLastAccessedDetails GetServiceLastAccessedDetailsWithEntities
+    GetServiceLinkedRoleDeletionStatus GetUser GetUserPolicy ListAccessKeys
+    ListAccountAliases ListAttachedGroupPolicies ListAttachedRolePolicies
+    ListAttachedUserPolicies ListDelegationRequests ListEntitiesForPolicy ListGroupPolicies
+    ListGroups ListGroupsForUser ListInstanceProfileTags ListInstanceProfiles
+    ListInstanceProfilesForRole ListMFADeviceTags ListMFADevices
+    ListOpenIDConnectProviderTags ListOpenIDConnectProviders ListOrganizationsFeatures
+    ListPolicies ListPoliciesGrantingServiceAccess ListPolicyTags ListPolicyVersions
+    ListRolePolicies ListRoleTags ListRoles ListSAMLProviderTags ListSAMLProviders
+    ListSSHPublicKeys ListServerCertificateTags ListServerCertificates
+    ListServiceSpecificCredentials ListSigningCertificates ListUserPolicies ListUserTags
+    ListUsers ListVirtualMFADevices PassRole PutAccountProperties PutGroupPolicy
+    PutRolePermissionsBoundary PutRolePolicy PutUserPermissionsBoundary PutUserPolicy
+    RejectDelegationRequest RemoveClientIDFromOpenIDConnectProvider
+    RemoveRoleFromInstanceProfile RemoveUserFromGroup ResetServiceSpecificCredential
+    ResyncMFADevice SendDelegationToken SetDefaultPolicyVersion
+    SetSecurityTokenServicePreferences SimulateCustomPolicy SimulatePrincipalPolicy
+    TagInstanceProfile TagMFADevice TagOpenIDConnectProvider TagPolicy TagRole
+    TagSAMLProvider TagServerCertificate TagUser UntagInstanceProfile UntagMFADevice
+    UntagOpenIDConnectProvider UntagPolicy UntagRole UntagSAMLProvider
+    UntagServerCertificate UntagUser UpdateAccessKey UpdateAccountPasswordPolicy
+    UpdateAssumeRolePolicy UpdateDelegationRequest UpdateGroup UpdateLoginProfile
+    UpdateOpenIDConnectProvider UpdateOpenIDConnectProviderThumbprint UpdateRole
+    UpdateRoleDescription UpdateSAMLProvider UpdateSSHPublicKey UpdateServerCertificate
+    UpdateServiceSpecificCredential UpdateSigningCertificate UpdateUser UploadSSHPublicKey
+    UploadServerCertificate UploadSigningCertificate""",
+)
+STS_ACTIONS: Final = _with_service(
+    "sts",
+    """AssumeRole AssumeRoleLDAPIdentity AssumeRoleWithClientCertificate
+    AssumeRoleWithClientGrants AssumeRoleWithCustomToken AssumeRoleWithSAML
+    AssumeRoleWithWebIdentity AssumeRoot DecodeAuthorizationMessage GetAccessKeyInfo
+    GetCallerIdentity GetDelegatedAccessToken GetFederationToken GetScopedCredentials
+    GetServiceBearerToken GetSessionToken GetWebIdentityToken SetContext SetSourceIdentity
+    TagSession""",
+)
+
+
 def reject_unknown_actions(policy: Policy) -> None:
     """Raise MalformedPolicy if an action pattern matches no S3 action.
 
@@ -79,9 +179,5 @@ def reject_unknown_actions(policy: Policy) -> None:
         for pattern in statement.actions:
             if pattern.text in S3_ACTIONS:
                 continue
-            if not any(pattern.matches(action, _resolve_no_variables) for action in S3_ACTIONS):
+            if not any(pattern.matches(action, resolve_no_variables) for action in S3_ACTIONS):
                 raise MalformedPolicy("Policy has invalid action")
-
-
-def _resolve_no_variables(name: str) -> None:
-    """Resolve no policy variables, since actions cannot contain any."""

@@ -13,7 +13,7 @@ from gateway.domain.policy.actions import S3_ACTIONS
 from gateway.domain.policy.document import Policy, Statement
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.policy.principals import reject_malformed_principals
-from gateway.domain.policy.wildcards import Pattern
+from gateway.domain.policy.wildcards import Pattern, resolve_no_variables
 
 ACTION_WITHOUT_RESOURCE: Final = "Action does not apply to any resource(s) in statement"
 CONDITION_WITHOUT_ACTION: Final = (
@@ -120,7 +120,7 @@ def reject_inapplicable_statements(policy: Policy) -> None:
 def _check_resources(statement: Statement) -> None:
     if statement.negates_resources:
         return
-    reached = tuple(map(_matchable_resource_types, statement.resources))
+    reached = [matchable_resource_types(each.text) for each in statement.resources]
     bucket = any(of_bucket for of_bucket, _ in reached)
     objects = any(of_objects for _, of_objects in reached)
     for pattern in statement.actions:
@@ -131,21 +131,27 @@ def _check_resources(statement: Statement) -> None:
             raise MalformedPolicy(ACTION_WITHOUT_RESOURCE)
 
 
-def _matchable_resource_types(resource: Pattern) -> tuple[bool, bool]:
+def matchable_resource_types(resource: str) -> tuple[bool, bool]:
     """Return whether a resource pattern can match the bucket, and whether it can match an object.
 
     A wildcard or variable in the bucket name can match either.
     """
-    name = resource.text.split(":", _COLONS_OF_ARN)[-1]
+    name = resource.split(":", _COLONS_OF_ARN)[-1]
     if "/" in name:
         return False, True
     return True, any(mark in name for mark in "*$")
 
 
 def _action_applies_to_resources(action: str, bucket: bool, objects: bool) -> bool:
-    if _OBJECT_ACTION.fullmatch(action):
-        return objects
-    return bucket and not _NON_BUCKET_ACTION.fullmatch(action)
+    return objects if is_object_action(action) else bucket and is_bucket_action(action)
+
+
+def is_object_action(action: str) -> bool:
+    return _OBJECT_ACTION.fullmatch(action) is not None
+
+
+def is_bucket_action(action: str) -> bool:
+    return not is_object_action(action) and _NON_BUCKET_ACTION.fullmatch(action) is None
 
 
 def _check_conditions(statement: Statement) -> None:
@@ -167,5 +173,5 @@ def _matching_actions(pattern: Pattern) -> Iterator[str]:
         yield pattern.text
         return
     for action in S3_ACTIONS:
-        if pattern.matches(action, lambda _: None):
+        if pattern.matches(action, resolve_no_variables):
             yield action

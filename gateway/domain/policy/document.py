@@ -12,12 +12,14 @@ from typing import Final
 from gateway.domain.policy.conditions import WITHOUT_VENDOR, Condition, read_conditions
 from gateway.domain.policy.errors import LEGACY, SYNTAX, MalformedPolicy
 from gateway.domain.policy.principals import Principals, read_principals
-from gateway.domain.policy.wildcards import Pattern
+from gateway.domain.policy.wildcards import Pattern, PatternSet
 
 BUCKET_POLICY_SIZE_BYTES_MAX = 20 * 1024
 """Maximum size of a bucket policy. Source: S3 User Guide, "Bucket policies"."""
 DEPTH_MAX = 10
 VERSIONS: Final = ("2012-10-17", "2008-10-17")
+MINIO_RULES_ID: Final = "EvaluatedAsInMinIO"
+"""The Id of a policy that was translated from MinIO's dialect."""
 _FIELDS: Final = frozenset({"Version", "Id", "Statement"})
 _STATEMENT_FIELDS: Final = frozenset(
     {
@@ -41,7 +43,7 @@ class Statement:
     sid: str
     allows: bool
     principals: Principals | None
-    actions: tuple[Pattern, ...]
+    actions: PatternSet
     negates_actions: bool
     """Whether `actions` came from NotAction, so that the statement covers all other actions."""
     resources: tuple[Pattern, ...]
@@ -55,6 +57,8 @@ class Policy:
     """A parsed and validated policy document."""
 
     statements: tuple[Statement, ...]
+    is_from_minio: bool = False
+    """Whether the Id is `MINIO_RULES_ID`, which selects the MinIO rules that no statement can express."""
 
 
 def read_bucket_policy(text: bytes, bucket: str) -> Policy:
@@ -86,7 +90,7 @@ def read_policy(text: bytes, *, with_principals: bool, with_resources: bool = Tr
     With `with_principals` (resource policies), every statement must name principals; otherwise none
     may. Without `with_resources` (trust policies), no statement may name a resource.
     """
-    document = _parse(text)
+    document = parse_document(text)
     unknown = document.keys() - _FIELDS
     if unknown:
         raise MalformedPolicy(f"Unknown field {min(unknown)}")
@@ -114,24 +118,26 @@ def read_policy(text: bytes, *, with_principals: bool, with_resources: bool = Tr
     sids = [each.sid for each in statements if each.sid]
     if len(sids) != len(set(sids)):
         raise MalformedPolicy(_SAME_SID, _SAME_SID)
-    return Policy(statements)
+    return Policy(statements, document.get("Id") == MINIO_RULES_ID)
 
 
 def bind_principal_ids(policy: Policy, ids: Mapping[str, str]) -> Policy:
     """Return the policy with the ARNs of users and roles replaced by their unique `ids`."""
     if not ids:
         return policy
-    return Policy(
-        tuple(
+    return replace(
+        policy,
+        statements=tuple(
             each
             if each.principals is None
             else replace(each, principals=each.principals.with_unique_ids(ids))
             for each in policy.statements
-        )
+        ),
     )
 
 
-def _parse(text: bytes) -> dict[str, object]:
+def parse_document(text: bytes) -> dict[str, object]:
+    """Parse the JSON of a policy without checking its grammar. Raises MalformedPolicy."""
     try:
         decoded = text.decode("utf-8")
     except UnicodeDecodeError:
@@ -253,13 +259,13 @@ def _parse_string_list(value: object, message: str, missing: str) -> list[str]:
     return found
 
 
-def _parse_actions(value: object) -> tuple[Pattern, ...]:
+def _parse_actions(value: object) -> PatternSet:
     patterns: list[Pattern] = []
     for action in _parse_string_list(value, "Policy has invalid action", _NO_ACTIONS):
         if _ACTION.fullmatch(action) is None:
             raise MalformedPolicy("Policy has invalid action", _action_error_message(action))
         patterns.append(Pattern(action, variables=False, ignore_case=True))
-    return tuple(patterns)
+    return PatternSet(patterns)
 
 
 def _action_error_message(action: str) -> str:

@@ -46,8 +46,7 @@ def evaluate(policies: Iterable[Policy], request: AccessRequest) -> PolicyEvalua
 
 
 def _match_statement(statement: Statement, request: AccessRequest) -> PrincipalMatch:
-    lookup = request.variable
-    if _matches_any(statement.actions, request.action, lookup) is statement.negates_actions:
+    if statement.actions.matches(request.action) is statement.negates_actions:
         return PrincipalMatch.NONE
     match = (
         PrincipalMatch.DIRECT
@@ -56,6 +55,7 @@ def _match_statement(statement: Statement, request: AccessRequest) -> PrincipalM
     )
     if match is PrincipalMatch.NONE:
         return match
+    lookup = request.variable
     if _matches_any(statement.resources, request.resource, lookup) is statement.negates_resources:
         return PrincipalMatch.NONE
     for condition in statement.conditions:

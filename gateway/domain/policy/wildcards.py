@@ -4,7 +4,7 @@ Source: IAM User Guide, "Policy elements: variables and tags" and "Wildcards".
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,6 +19,10 @@ def normalize_condition_key(name: str) -> str:
     """Normalize a condition key to lower case, except for a tag key or provider path after "/"."""
     service, slash, rest = name.partition("/")
     return service.lower() + slash + rest
+
+
+def resolve_no_variables(name: str) -> None:
+    """Resolve no policy variables. This is the lookup for text that has no request."""
 
 
 class Glob:
@@ -124,6 +128,32 @@ class Pattern:
     def is_literal(self) -> bool:
         """Whether the pattern has no wildcards and no variables."""
         return all(isinstance(token, str) for token in self._tokens)
+
+
+class PatternSet:
+    """Patterns that ignore case and have no variables, such as the actions of a statement.
+
+    Literal patterns are looked up in a set, so a long list matches as fast as a short one.
+    """
+
+    __slots__ = ("_literals", "_patterns", "_wildcards")
+
+    def __init__(self, patterns: Iterable[Pattern]) -> None:
+        self._patterns = tuple(patterns)
+        self._literals = frozenset(each.text.lower() for each in self._patterns if each.is_literal)
+        self._wildcards = tuple(each for each in self._patterns if not each.is_literal)
+
+    def __iter__(self) -> Iterator[Pattern]:
+        return iter(self._patterns)
+
+    def matches(self, text: str) -> bool:
+        """Return whether any of the patterns matches the text."""
+        if text.lower() in self._literals:
+            return True
+        for pattern in self._wildcards:  # noqa: SIM110 - faster than any() with a generator
+            if pattern.matches(text, resolve_no_variables):
+                return True
+        return False
 
 
 def _tokenize(text: str, *, variables: bool, wildcards: bool, fold: bool) -> tuple[Token, ...]:

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from gateway.domain.identity.access_keys import ACCESS_KEY, ACCESS_KEY_RULE, SECRET
 from gateway.metadata import keys
 from gateway.metadata.errors import (
     AccountExists,
@@ -18,10 +19,11 @@ from gateway.metadata.errors import (
 )
 from gateway.metadata.identities.callers import (
     load_entity_principal,
+    load_service_account_principal,
     load_session_principal,
     root_principal,
 )
-from gateway.metadata.identities.credentials import ACCESS_KEY, SECRET, CredentialFactory
+from gateway.metadata.identities.credentials import CredentialFactory
 from gateway.metadata.identities.sessions import SessionTokens
 from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode, encode
 from gateway.metadata.transactions import blob_groups
@@ -139,24 +141,25 @@ class Accounts:
             return identity
         generation = self._generation
         read_at = self._clock.monotonic()
-        key = keys.access_key(access_key)
-        (found,) = await self._metastore.get_many([key])
+        (found,) = await self._metastore.get_many([keys.access_key(access_key)])
         if found is None:
             return None
         record = decode(AccessKeyRecord, found.value)
         account = await self.account(record.account_id)
-        if account is None or not record.active:  # deleted between the two reads
+        if account is None or not record.is_active:  # deleted between the two reads
             return None
         if self._is_expired(record.expires_ms):
             return None
         principal: Principal | None = root_principal(account, access_key)
-        if record.user_id:
+        if record.service_account is not None:
+            principal = await load_service_account_principal(self._metastore, account, record)
+        elif record.user_id:
             principal = await load_entity_principal(
                 self._metastore, account, access_key, record.user_id
             )
         if principal is None:
             return None
-        identity = Identity(principal, self._credentials.open(record.sealed_secret, key).decode())
+        identity = Identity(principal, self._credentials.open_secret(record))
         self._cache_identity(
             access_key, generation, _CachedIdentity(identity, read_at, record.expires_ms)
         )
@@ -332,7 +335,7 @@ class Accounts:
     async def ensure_root(self, access_key: str, secret_key: str) -> AccountRecord:
         """Create or update the root account so that this is its only access key.
 
-        Raises AccountInvalid, or AccountExists if another account has the access key.
+        Raises AccountInvalid, or AccountExists if somebody else has the access key.
         """
         _validate_account("root", "", access_key, secret_key)
         for _ in range(_TRIES):
@@ -343,6 +346,10 @@ class Accounts:
                 holder = decode(AccessKeyRecord, held.value)
                 if holder.account_id != keys.ROOT_ACCOUNT_ID:
                     raise AccountExists(f"the access key {access_key} belongs to another account")
+                if holder.user_id or holder.service_account is not None:
+                    raise AccountExists(
+                        f"the access key {access_key} belongs to a user or service account: choose another one for root"
+                    )
             if account is None:
                 record = self._new_record(keys.ROOT_ACCOUNT_ID, "root", "", access_key)
                 txn = self._create_txn(record, secret_key)
@@ -428,7 +435,7 @@ def _validate_account(name: str, email: str, access_key: str, secret_key: str) -
     if email and not _EMAIL.fullmatch(email):
         raise AccountInvalid("the e-mail address is not valid")
     if not ACCESS_KEY.fullmatch(access_key):
-        raise AccountInvalid("an access key must have 3 to 128 characters from A-Z a-z 0-9 _")
+        raise AccountInvalid(f"an access key must have {ACCESS_KEY_RULE}")
     if not SECRET.fullmatch(secret_key):
         raise AccountInvalid(
             "a secret key must have 8 to 128 printable ASCII characters and no spaces"

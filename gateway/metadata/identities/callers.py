@@ -10,9 +10,9 @@ from gateway.domain.identity.managed_policies import managed_policy
 from gateway.domain.policy.document import DENY_ALL_IDENTITY_POLICY, Policy
 from gateway.metadata import keys
 from gateway.metadata.identities.policies import load_identity_policy
-from gateway.metadata.identities.records import IamRecord, SessionRecord
-from gateway.metadata.records import AccountRecord, decode
-from gateway.s3.message import Principal, PrincipalSession
+from gateway.metadata.identities.records import IamRecord, SessionRecord, read_records
+from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode
+from gateway.s3.message import NO_FAST_PATH, Principal, PrincipalSession
 from placement.metastore.interface import Metastore
 
 _DENY_ALL_POLICIES: Final = (DENY_ALL_IDENTITY_POLICY,)
@@ -87,16 +87,42 @@ async def load_session_principal(
     )
 
 
+async def load_service_account_principal(
+    metastore: Metastore, account: AccountRecord, key: AccessKeyRecord
+) -> Principal | None:
+    """Load the principal for a service account, or None if its user is deleted or disabled.
+
+    A user counts as disabled if none of its own access keys is active.
+    """
+    assert key.service_account is not None
+    parent: Principal | None = root_principal(account, key.access_key)
+    if key.user_id:
+        (user,) = await _load_records(metastore, account.account_id, [key.user_id])
+        wanted = [] if user is None else [keys.access_key(each) for each in user.access_keys]
+        own_keys = await read_records(metastore, AccessKeyRecord, wanted)
+        if not any(each is not None and each.active for each in own_keys):
+            return None
+        parent = await load_entity_principal(metastore, account, key.access_key, key.user_id)
+    if parent is None:
+        return None
+    packed, expires_ms = key.service_account.policy, key.expires_ms
+    policy = load_identity_policy(packed) if packed else None
+    session = PrincipalSession(
+        parent.arn, expires_ms, "", policy, key.created_ms, expires_ms, is_service_account=True
+    )
+    return _with_session(parent, session)
+
+
 def _with_session(
     principal: Principal, session: PrincipalSession, *, user_id: str = ""
 ) -> Principal:
-    """Return the principal of temporary credentials. Sessions never have root's privileges."""
+    """Return the principal of a session or service account, which never has root's privileges."""
     return msgspec.structs.replace(
         principal,
         session=session,
         user_id=user_id or principal.user_id,
         is_root=False,
-        fast_path_account="",
+        fast_path_account="" if session.policy is None else NO_FAST_PATH,
     )
 
 
@@ -124,7 +150,6 @@ async def _load_policies(
 async def _load_records(
     metastore: Metastore, account_id: str, ids: Sequence[str]
 ) -> list[IamRecord | None]:
-    if not ids:
-        return []
-    found = await metastore.get_many([keys.identity(account_id, each) for each in ids])
-    return [None if kv is None else decode(IamRecord, kv.value) for kv in found]
+    return await read_records(
+        metastore, IamRecord, [keys.identity(account_id, each) for each in ids]
+    )

@@ -1,7 +1,6 @@
 """Access keys and secrets: generated at random, encrypted at rest."""
 
-import re
-from typing import Final
+import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.records import AccessKeyRecord, encode
@@ -12,9 +11,6 @@ from placement.runtime.clock import Clock, Randomness
 ACCESS_KEY_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 SECRET_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 LONG_TERM_KEY_PREFIX = "AKIA"
-ACCESS_KEY: Final = re.compile(r"[A-Za-z0-9_]{3,128}")
-SECRET: Final = re.compile(r"[\x21-\x7e]{8,128}")
-"""Valid forms of access keys and secrets that an operator supplies."""
 
 
 class CredentialFactory:
@@ -57,19 +53,31 @@ class CredentialFactory:
         secret: str,
         user_id: str = "",
         expires_ms: int = 0,
+        *,
+        active: bool = True,
     ) -> Put:
         """Return the write that stores an access key for an account's root or one of its users."""
-        key = keys.access_key(access_key)
-        record = AccessKeyRecord(
+        record = self.new_key_record(access_key, account_id, secret, user_id, expires_ms)
+        return Put(
+            keys.access_key(access_key), encode(msgspec.structs.replace(record, active=active))
+        )
+
+    def new_key_record(
+        self, access_key: str, account_id: str, secret: str, user_id: str, expires_ms: int
+    ) -> AccessKeyRecord:
+        return AccessKeyRecord(
             access_key=access_key,
             account_id=account_id,
-            sealed_secret=self.seal(secret.encode(), key),
+            sealed_secret=self.seal(secret.encode(), keys.access_key(access_key)),
             sealing_key=self._sealing_key.name,
             created_ms=self.now_ms(),
             user_id=user_id,
             expires_ms=expires_ms,
         )
-        return Put(key, encode(record))
+
+    def open_secret(self, record: AccessKeyRecord) -> str:
+        """Decrypt the secret of an access key. Raises SecretDecryptionFailed."""
+        return self.open(record.sealed_secret, keys.access_key(record.access_key)).decode()
 
     def seal(self, plain: bytes, belongs_to: bytes) -> bytes:
         """Encrypt with the cluster key. Decryption requires the same `belongs_to`."""

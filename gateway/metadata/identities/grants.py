@@ -1,5 +1,6 @@
 """Policies, group memberships and access keys of users, groups and roles."""
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -10,10 +11,18 @@ from gateway.domain.identity.managed_policies import managed_policy
 from gateway.metadata import keys
 from gateway.metadata.errors import TooMuchContention
 from gateway.metadata.identities.identities import EntityChange, IamEntity, Identities
+from gateway.metadata.identities.key_holders import KeyHolder, find_key_holder
 from gateway.metadata.identities.policies import pack_policy, unpack_policy
-from gateway.metadata.identities.records import IamRecord
+from gateway.metadata.identities.records import IamRecord, read_records
+from gateway.metadata.identities.service_accounts import (
+    change_service_account,
+    delete_service_account,
+    list_service_accounts,
+    with_settings,
+)
 from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode, encode
 from placement.metastore.interface import (
+    OPERATIONS_MAX,
     DeleteRange,
     Operation,
     Put,
@@ -204,19 +213,68 @@ def _membership_key(group: IamEntity, user: IamEntity) -> bytes:
     return prefix + user.record.unique_id.encode()
 
 
+async def change_links(
+    identities: Identities,
+    account_id: str,
+    kind: EntityKind,
+    name: str,
+    *,
+    attach: Sequence[str] = (),
+    detach: Sequence[str] = (),
+    join: Sequence[str] = (),
+    leave: Sequence[str] = (),
+) -> None:
+    """Attach and detach policies by ARN, and join and leave groups by name, in one transaction.
+
+    Links that already have the requested state are skipped. This serves MinIO's admin API, whose
+    limits are higher than IAM's. Raises IamError.
+    """
+    if len(attach) + len(detach) + len(join) + len(leave) >= OPERATIONS_MAX:
+        raise iam.limit_exceeded_error("ChangesPerRequest", OPERATIONS_MAX - 1)
+
+    async def decide(entity: IamEntity) -> EntityChange | None:
+        attached, groups = (
+            dict.fromkeys(entity.record.attached),
+            dict.fromkeys(entity.record.groups),
+        )
+        targets: dict[bytes, IamEntity | None] = {}  # by index key; None removes the link
+        for arn in (*detach, *attach):
+            own, reference = await _resolve_policy(identities, account_id, arn)
+            _set_member(attached, reference, is_member=arn in attach)
+            if own is not None:
+                targets[_attachment_key(own, entity)] = own if arn in attach else None
+        for each in (*leave, *join):
+            group = await identities.find(account_id, iam.GROUP, each)
+            _set_member(groups, group.record.unique_id, is_member=each in join)
+            targets[_membership_key(group, entity)] = group if each in join else None
+        if len(attached) > iam.MINIO_LINKS_MAX:
+            raise iam.limit_exceeded_error(f"PoliciesPer{kind.title}", iam.MINIO_LINKS_MAX)
+        if len(groups) > iam.MINIO_LINKS_MAX:
+            raise iam.limit_exceeded_error("GroupsPerUser", iam.MINIO_LINKS_MAX)
+        record = msgspec.structs.replace(
+            entity.record, attached=tuple(attached), groups=tuple(groups)
+        )
+        if record == entity.record:
+            return None
+        return EntityChange(
+            record,
+            tuple(exists(each.key) for each in targets.values() if each is not None),
+            tuple(
+                DeleteRange(key) if each is None else Put(key, b"") for key, each in targets.items()
+            ),
+        )
+
+    await identities.change(account_id, kind, name, decide)
+
+
+def _set_member(ordered_set: dict[str, None], member: str, *, is_member: bool) -> None:
+    if is_member:
+        ordered_set[member] = None
+    else:
+        ordered_set.pop(member, None)
+
+
 # Access keys
-
-
-class KeyHolder(NamedTuple):
-    """An owner of access keys: an IAM user or an account's root user."""
-
-    key: bytes
-    record: IamRecord | AccountRecord
-    mod_revision: int
-    account_id: str
-    user_id: str
-    name: str
-    """The user's name, or the account's name for a root user."""
 
 
 class ImportedKey(NamedTuple):
@@ -240,29 +298,14 @@ class NewAccessKey(NamedTuple):
         return f"NewAccessKey({self.record.access_key!r})"
 
 
-async def find_key_holder(identities: Identities, account_id: str, user: str | None) -> KeyHolder:
-    """Return the named user, or the root user if `user` is None. Raises IamError (NoSuchEntity)."""
-    if user is not None:
-        entity = await identities.find(account_id, iam.USER, user)
-        record = entity.record
-        return KeyHolder(
-            entity.key, record, entity.mod_revision, account_id, record.unique_id, record.name
-        )
-    key = keys.account(account_id)
-    (found,) = await identities.metastore.get_many([key])
-    if found is None:
-        raise IamError(IamErrorCode.NO_SUCH_ENTITY, f"The account {account_id} cannot be found.")
-    account = decode(AccountRecord, found.value)
-    return KeyHolder(key, account, found.mod_revision, account_id, "", account.name)
-
-
 async def list_access_keys(identities: Identities, owner: KeyHolder) -> list[AccessKeyRecord]:
-    """Return the holder's access keys in order of creation."""
+    """Return the holder's access keys in order of creation, followed by its service accounts."""
     wanted = [keys.access_key(each) for each in owner.record.access_keys]
-    if not wanted:
-        return []
-    found = await identities.metastore.get_many(wanted)
-    return [decode(AccessKeyRecord, kv.value) for kv in found if kv is not None]
+    found = await read_records(identities.metastore, AccessKeyRecord, wanted)
+    return [
+        *(each for each in found if each is not None),
+        *await list_service_accounts(identities, owner.account_id, owner.user_id),
+    ]
 
 
 async def create_access_key(
@@ -271,6 +314,8 @@ async def create_access_key(
     user: str | None,
     given: ImportedKey | None = None,
     expires_ms: int = 0,
+    *,
+    active: bool = True,
 ) -> NewAccessKey:
     """Add an access key, which is random unless `given`. Raises IamError.
 
@@ -285,7 +330,7 @@ async def create_access_key(
         if known is not None:
             return known
         write = credentials.put_access_key(
-            access_key, account_id, secret, owner.user_id, expires_ms
+            access_key, account_id, secret, owner.user_id, expires_ms, active=active
         )
         new_key = NewAccessKey(decode(AccessKeyRecord, write.value), secret, owner.name)
         if given is None and access_key in owner.record.access_keys:
@@ -316,27 +361,28 @@ async def _find_existing_key(
         return None
     record = decode(AccessKeyRecord, found.value)
     theirs = (record.account_id, record.user_id) != (owner.account_id, owner.user_id)
-    if theirs or identities.credentials.open(record.sealed_secret, key) != given.secret.encode():
-        raise IamError(
-            IamErrorCode.ENTITY_ALREADY_EXISTS,
-            f"The Access Key with id {given.access_key} already exists for another user or with "
-            "another secret.",
-        )
+    if (
+        theirs
+        or record.service_account
+        or identities.credentials.open_secret(record) != given.secret
+    ):
+        raise iam.access_key_exists_error(given.access_key)
     return NewAccessKey(record, given.secret, owner.name)
 
 
 async def replace_access_key(
-    identities: Identities, account_id: str, user: str, given: ImportedKey
+    identities: Identities, account_id: str, user: str, given: ImportedKey, *, active: bool
 ) -> None:
     """Atomically replace a user's access key with one that has the same ID and a new secret.
 
-    The new key is active and never expires. Raises IamError.
+    The new key never expires. Raises IamError.
     """
     for _ in range(_TRIES):
         owner = await find_key_holder(identities, account_id, user)
-        _require_held_key(owner, given.access_key)
+        if given.access_key not in owner.record.access_keys:
+            raise iam.no_such_access_key_error(given.access_key)
         write = identities.credentials.put_access_key(
-            given.access_key, account_id, given.secret, owner.user_id
+            given.access_key, account_id, given.secret, owner.user_id, active=active
         )
         txn = Txn((key_unchanged_condition(owner.key, owner.mod_revision),), (write,))
         if (await identities.transactions.run(txn)).succeeded:
@@ -347,10 +393,19 @@ async def replace_access_key(
 async def set_access_key_active(
     identities: Identities, account_id: str, user: str | None, access_key: str, active: bool
 ) -> None:
-    """Activate or deactivate an access key. Raises IamError."""
+    """Activate or deactivate an access key or service account. Raises IamError."""
     for _ in range(_TRIES):
         owner = await find_key_holder(identities, account_id, user)
-        key = _require_held_key(owner, access_key)
+        if access_key not in owner.record.access_keys:
+            await change_service_account(
+                identities,
+                account_id,
+                access_key,
+                owner.user_id,
+                lambda account: with_settings(account, active=active),
+            )
+            return
+        key = keys.access_key(access_key)
         (found,) = await identities.metastore.get_many([key])
         if found is None:
             continue  # the key is being deleted
@@ -373,13 +428,15 @@ async def set_access_key_active(
 async def delete_access_key(
     identities: Identities, account_id: str, user: str | None, access_key: str
 ) -> None:
-    """Delete an access key of a user or of the account's root. Raises IamError."""
+    """Delete an access key or service account of a user or root. Raises IamError."""
     outcome_unknown = False
     for _ in range(_TRIES):
         owner = await find_key_holder(identities, account_id, user)
-        if outcome_unknown and access_key not in owner.record.access_keys:
+        if access_key not in owner.record.access_keys:
+            if not outcome_unknown:
+                await delete_service_account(identities, account_id, access_key, owner.user_id)
             return
-        key = _require_held_key(owner, access_key)
+        key = keys.access_key(access_key)
         _require_not_store_root(owner)
         left = tuple(each for each in owner.record.access_keys if each != access_key)
         txn = Txn(
@@ -391,14 +448,6 @@ async def delete_access_key(
             return
         outcome_unknown = outcome_unknown or not applied.certain
     raise TooMuchContention("the access keys are being changed by other requests; try again")
-
-
-def _require_held_key(owner: KeyHolder, access_key: str) -> bytes:
-    if access_key not in owner.record.access_keys:
-        raise IamError(
-            IamErrorCode.NO_SUCH_ENTITY, f"The Access Key with id {access_key} cannot be found."
-        )
-    return keys.access_key(access_key)
 
 
 def _require_not_store_root(owner: KeyHolder) -> None:

@@ -16,6 +16,7 @@ from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.retry import Transactions
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import (
+    OPERATIONS_MAX,
     Compare,
     DeleteRange,
     Metastore,
@@ -121,9 +122,12 @@ class Identities:
         self, account_id: str, ids: Sequence[str]
     ) -> list[IamEntity | None]:
         """Return the entities with these ids, with None for each id that does not exist."""
-        if not ids:
-            return []
-        found = await self.metastore.get_many([keys.identity(account_id, each) for each in ids])
+        wanted = [keys.identity(account_id, each) for each in ids]
+        found = [
+            kv
+            for start in range(0, len(wanted), OPERATIONS_MAX)
+            for kv in await self.metastore.get_many(wanted[start : start + OPERATIONS_MAX])
+        ]
         entities: list[IamEntity | None] = []
         for kv in found:
             if kv is None:
@@ -179,12 +183,12 @@ class Identities:
     async def count_attachments(self, policy: IamEntity) -> int:
         """Return the number of users, groups and roles that a managed policy is attached to."""
         prefix = keys.policy_attachments_prefix(policy.account_id, policy.record.unique_id)
-        return await self._count_keys_with_prefix(prefix)
+        return await self.count_keys_with_prefix(prefix)
 
     async def counts(self, account_id: str) -> dict[str, int]:
         """Return the number of an account's entities of each kind, by the kind's letter."""
         return {
-            letter: await self._count_keys_with_prefix(
+            letter: await self.count_keys_with_prefix(
                 keys.identity_names_prefix(account_id, letter)
             )
             for letter in iam.KINDS
@@ -198,7 +202,7 @@ class Identities:
         Raises IamError or TooMuchContention.
         """
         if (
-            await self._count_keys_with_prefix(keys.identity_names_prefix(account_id, kind.letter))
+            await self.count_keys_with_prefix(keys.identity_names_prefix(account_id, kind.letter))
             >= kind.quota
         ):
             raise iam.limit_exceeded_error(f"{kind.title}sPerAccount", kind.quota)
@@ -271,7 +275,7 @@ class Identities:
 
         async def decide(entity: IamEntity) -> EntityChange:
             record, below = entity.record, self._dependents_prefix(entity)
-            members = 0 if below is None else await self._count_keys_with_prefix(below)
+            members = 0 if below is None else await self.count_keys_with_prefix(below)
             iam.require_deletable(
                 kind,
                 access_keys=len(record.access_keys),
@@ -338,12 +342,14 @@ class Identities:
         found = iter_keys_with_prefix(self.metastore, prefix, page_keys=_PAGE, keys_only=True)
         return [kv.key[len(prefix) :].decode() async for kv in found]
 
-    async def _count_keys_with_prefix(self, prefix: bytes) -> int:
+    async def count_keys_with_prefix(self, prefix: bytes) -> int:
         found = await self.metastore.range(Range(prefix, prefix_end(prefix), count_only=True))
         return found.count
 
     def _dependents_prefix(self, entity: IamEntity) -> bytes | None:
-        """Return the key prefix of a group's members or a policy's attachments, else None."""
+        """Return the key prefix of an entity's members, attachments or service accounts."""
+        if entity.kind is iam.USER:
+            return keys.service_accounts_prefix(entity.account_id, entity.record.unique_id)
         if entity.kind is iam.GROUP:
             return keys.group_members_prefix(entity.account_id, entity.record.unique_id)
         if entity.kind is iam.POLICY:

@@ -13,6 +13,7 @@ from gateway.domain.policy.document import (
     read_policy,
 )
 from gateway.domain.policy.errors import MalformedPolicy
+from gateway.domain.policy.minio.bucket_rules import apply_minio_bucket_rules
 from gateway.metadata.records import PolicyPrincipal
 
 _SIZE_BYTES_MAX = 1 << 20
@@ -40,9 +41,10 @@ def load_bucket_policy(
 ) -> Policy:
     """Decode a bucket policy and bind its principals. An unreadable policy denies all access."""
     try:
-        return _bind_principals(
-            read_policy(unpack_policy(stored), with_principals=True), principals
-        )
+        policy = read_policy(unpack_policy(stored), with_principals=True)
+        if policy.is_from_minio:
+            policy = apply_minio_bucket_rules(policy)
+        return _bind_principals(policy, principals)
     except (MalformedPolicy, ValueError):
         _log.exception("cannot decode the policy of bucket %s; all access to it is denied", bucket)
         return DENY_ALL

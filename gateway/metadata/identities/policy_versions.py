@@ -7,6 +7,7 @@ import msgspec
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import IamError, IamErrorCode
 from gateway.domain.identity.policy_versions import (
+    VERSIONS_MAX,
     PolicyVersion,
     PolicyVersions,
     parse_version_number,
@@ -34,6 +35,7 @@ def with_versions(record: IamRecord, versions: PolicyVersions) -> IamRecord:
     return msgspec.structs.replace(
         record,
         document=default.document,
+        minio_document=record.minio_document if default.document == record.document else b"",
         version=default.number,
         version_created_ms=default.created_ms,
         versions=tuple(
@@ -79,6 +81,26 @@ async def create_version(
     await _change_policy_versions(identities, account_id, arn, decide)
     assert made is not None
     return made
+
+
+async def replace_with_minio_policy(
+    identities: Identities, account_id: str, name: str, document: bytes, minio_document: bytes
+) -> None:
+    """Make a translated policy the default version, dropping the oldest version if necessary."""
+
+    async def decide(policy: IamEntity) -> EntityChange | None:
+        versions = versions_of(policy.record)
+        if versions.default.document != document:
+            if len(versions.newest_first) >= VERSIONS_MAX:
+                versions = versions.without(min(versions.others))
+            now_ms = identities.credentials.now_ms()
+            versions = versions.with_new_version(document, now_ms, as_default=True)
+        record = msgspec.structs.replace(
+            with_versions(policy.record, versions), minio_document=minio_document
+        )
+        return None if record == policy.record else EntityChange(record)
+
+    await identities.change(account_id, iam.POLICY, name, decide)
 
 
 async def set_default_version(

@@ -1,6 +1,12 @@
 """Stored records of IAM entities, and the contents of session tokens."""
 
-from gateway.metadata.records import PolicyPrincipal, Record
+from collections.abc import Sequence
+from typing import TypeVar
+
+from gateway.metadata.records import PolicyPrincipal, Record, decode
+from placement.metastore.interface import OPERATIONS_MAX, Metastore
+
+R = TypeVar("R", bound=Record)
 
 
 class PolicyVersionRecord(Record, frozen=True, kw_only=True):
@@ -23,6 +29,9 @@ class IamRecord(Record, frozen=True, kw_only=True):
 
     `written_arn` is the ARN under which old policies, saved without unique ids, refer to this user
     or role. None means its current ARN, and "" means that it is newer than all such policies.
+
+    `minio_document` is the MinIO policy from which `document` was translated, if any. `origin` is
+    the URL of the store from which `ostraka import` copied the entity, if it did.
     """
 
     kind: str
@@ -46,6 +55,8 @@ class IamRecord(Record, frozen=True, kw_only=True):
     versions_made: int = 1
     principals: tuple[PolicyPrincipal, ...] = ()  # the principals in a role's trust policy
     written_arn: str | None = None
+    minio_document: bytes = b""
+    origin: str = ""
 
 
 class SessionRecord(Record, frozen=True, kw_only=True):
@@ -65,3 +76,14 @@ class SessionRecord(Record, frozen=True, kw_only=True):
     policy: bytes = b""
     issued_ms: int = 0
     ends_ms: int = 0
+
+
+async def read_records(
+    metastore: Metastore, kind: type[R], keys: Sequence[bytes]
+) -> list[R | None]:
+    """Read and decode any number of records, with None for each key that does not exist."""
+    return [
+        None if kv is None else decode(kind, kv.value)
+        for start in range(0, len(keys), OPERATIONS_MAX)
+        for kv in await metastore.get_many(keys[start : start + OPERATIONS_MAX])
+    ]

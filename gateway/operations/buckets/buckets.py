@@ -2,13 +2,14 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 
-from gateway.authorization import require_service_action
+from gateway.authorization import access_denied, get_authorizer, require_service_action
 from gateway.context import Context
 from gateway.domain.access import ENFORCED, OWNERSHIPS
 from gateway.domain.replication import REPLICA_HEADER
 from gateway.domain.tags import BUCKET_TAGS_MAX, Tags, check_tags
-from gateway.metadata.buckets.buckets import OwnedBuckets
+from gateway.metadata.buckets.buckets import OwnedBucket, OwnedBuckets
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketAlreadyOwned
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
@@ -34,6 +35,7 @@ PRIVATE = "private"
 LEGACY_REGION = "us-east-1"
 """The region that has no LocationConstraint, and where re-creating your own bucket succeeds."""
 BUCKETS_PER_PAGE_MAX = 10_000
+_BUCKETS_FILTERED_AT_ONCE = 200
 _OBJECT_LOCK = "x-amz-bucket-object-lock-enabled"
 _NAMESPACE = "x-amz-bucket-namespace"
 _BUCKET_ARN = "x-amz-bucket-arn"
@@ -85,14 +87,21 @@ def _decode_list_buckets(request: S3Request) -> ListBucketsInput:
 
 
 async def _list_buckets(context: Context, params: ListBucketsInput) -> ListBucketsResult:
-    page = await context.metadata.owned_buckets(
-        params.principal,
-        prefix=params.prefix,
-        after=params.after,
-        region=params.region,
-        limit=params.limit or BUCKETS_PER_PAGE_MAX,
+    limit, authorizer = params.limit or BUCKETS_PER_PAGE_MAX, get_authorizer(params.principal)
+    read_page = partial(
+        context.metadata.owned_buckets, params.principal, prefix=params.prefix, region=params.region
     )
-    return ListBucketsResult(params, page)
+    if authorizer is None or not authorizer.lists_only_usable_buckets():
+        return ListBucketsResult(params, await read_page(after=params.after, limit=limit))
+    usable: list[OwnedBucket] = []
+    after: str | None = params.after
+    while after is not None and len(usable) <= limit:
+        page = await read_page(after=after, limit=_BUCKETS_FILTERED_AT_ONCE)
+        usable += [each for each in page.buckets if authorizer.can_use_bucket(each.name)]
+        after = page.buckets[-1].name if page.more else None
+    if not usable and not params.prefix and not params.after:
+        raise access_denied()
+    return ListBucketsResult(params, OwnedBuckets(tuple(usable[:limit]), len(usable) > limit))
 
 
 def _encode_list_buckets(output: ListBucketsResult) -> S3Response:

@@ -4,9 +4,10 @@ import json
 import re
 from typing import Any, Final
 
+from gateway.domain.identity.access_keys import ACCESS_KEY
 from gateway.http.audit_log import format_action_identities
 
-_SIGNER: Final = re.compile(r"Credential=([A-Za-z0-9]{3,128})/")
+_SIGNER: Final = re.compile(f"Credential=({ACCESS_KEY.pattern})/")
 _NAMING: Final = ("account", "action", "name", "key_id", "bucket", "recovery_speed")
 
 

@@ -138,6 +138,7 @@ class AdminBackend:
             drives=await self._drive_counts() if responds else (),
             commits=(await self._collect_store_counts(status)).commits,
             regions=await self.deployment.regions() if responds else {},
+            misspelled_policies=await self.accounts.find_misspelled_policies() if responds else (),
         )
 
     async def _drive_counts(self) -> tuple[DriveCounts, ...]:

@@ -11,6 +11,7 @@ from urllib.parse import unquote
 
 import typer
 
+from gateway.domain.policy.spelling import describe_misspelled_action
 from ops.cli.admin.options import AdminOptions, command, read_text_file
 from ops.cli.admin.output import escape_unprintable, print_items, print_json
 from ops.cli.cluster import exit_with_error
@@ -24,7 +25,7 @@ _GROUP: Final = ("GroupName", "Path", "GroupId", "Arn")
 _ROLE: Final = ("RoleName", "Path", "RoleId", "Arn")
 _POLICY: Final = ("PolicyName", "Arn", "AttachmentCount")
 _KEY: Final = ("UserName", "AccessKeyId", "Status")
-_KEY_OPTIONAL: Final = ("SecretAccessKey", "ExpirationDate")
+_KEY_OPTIONAL: Final = ("SecretAccessKey", "ExpirationDate", "ServiceAccount")
 
 user_app = typer.Typer(help="Manage an account's users.", no_args_is_help=True)
 access_key_app = typer.Typer(help="Manage users' access keys.", no_args_is_help=True)
@@ -84,6 +85,14 @@ class IamOptions(AdminOptions):
         typer.echo(json.dumps({"done": message}) if self.as_json else message)
 
 
+def _read_policy(file: Path) -> str:
+    """Read a policy file, or exit if it restricts an action that does not exist."""
+    document = read_text_file(file).removeprefix("\ufeff")
+    if problem := describe_misspelled_action(document):
+        raise exit_with_error(f"{file}: {problem}", status=1)
+    return document
+
+
 @command(user_app, "create")
 def create_user(iam: IamOptions, name: str, path: str = "/") -> None:
     """Create a user. A new user has no permissions until a policy grants some."""
@@ -121,14 +130,53 @@ def create_access_key(
     iam: IamOptions,
     user: User,
     until: Annotated[str, typer.Option(help="Expiry time, like 2027-01-31T18:00:00Z.")] = "",
+    access_key: Annotated[str, typer.Option(help="Access key ID. Default: random.")] = "",
+    secret_key_file: Annotated[
+        Path | None, typer.Option(help="File with the secret key for --access-key.")
+    ] = None,
+    service_account: Annotated[
+        bool,
+        typer.Option(
+            "--service-account",
+            help="Create a service account, which does not count toward the limit of two keys.",
+        ),
+    ] = False,
+    policy: Annotated[
+        Path | None,
+        typer.Option(
+            help="JSON file with a policy that restricts the key. Implies --service-account."
+        ),
+    ] = None,
 ) -> None:
-    """Create an access key for a user. The secret is shown once."""
-    iam.print_keys([iam.call("CreateAccessKey", UserName=user, ExpirationDate=until)["AccessKey"]])
+    """Create an access key for a user. A random secret is shown once."""
+    secret = (
+        ""
+        if secret_key_file is None
+        else read_text_file(secret_key_file).removeprefix("\ufeff").strip()
+    )
+    if bool(access_key) != bool(secret) or (secret_key_file and not secret):
+        raise exit_with_error(
+            "give --access-key together with a --secret-key-file that is not empty"
+        )
+    document = "" if policy is None else _read_policy(policy)
+    if policy is not None and not document:
+        raise exit_with_error(f"{policy} is empty")
+    key = iam.call(
+        "CreateServiceAccount" if service_account or policy else "CreateAccessKey",
+        UserName=user,
+        ExpirationDate=until,
+        AccessKeyId=access_key,
+        SecretAccessKey=secret,
+        PolicyDocument=document,
+    )["AccessKey"]
+    if secret:
+        del key["SecretAccessKey"]
+    iam.print_keys([key])
 
 
 @command(access_key_app, "list")
 def list_access_keys(iam: IamOptions, user: User) -> None:
-    """List a user's access keys."""
+    """List a user's access keys and service accounts."""
     iam.print_keys(iam.list_all("ListAccessKeys", "AccessKeyMetadata", UserName=user))
 
 
@@ -203,7 +251,7 @@ def create_role(
     trust: Annotated[Path, typer.Argument(help="JSON file with the role's trust policy.")],
 ) -> None:
     """Create a role. A new role has no permissions until a policy grants some."""
-    result = iam.call("CreateRole", RoleName=name, AssumeRolePolicyDocument=read_text_file(trust))
+    result = iam.call("CreateRole", RoleName=name, AssumeRolePolicyDocument=_read_policy(trust))
     iam.print_list([result["Role"]], _ROLE)
 
 
@@ -244,7 +292,7 @@ def create_policy(
     file: Annotated[Path, typer.Argument(help="JSON file with the policy document.")],
 ) -> None:
     """Create a managed policy."""
-    result = iam.call("CreatePolicy", PolicyName=name, PolicyDocument=read_text_file(file))
+    result = iam.call("CreatePolicy", PolicyName=name, PolicyDocument=_read_policy(file))
     iam.print_list([result["Policy"]], _POLICY)
 
 

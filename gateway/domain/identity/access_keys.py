@@ -1,0 +1,8 @@
+"""The valid forms of access keys and secrets that an operator supplies."""
+
+import re
+from typing import Final
+
+ACCESS_KEY: Final = re.compile(r"[A-Za-z0-9_+.@-]{3,128}")
+ACCESS_KEY_RULE: Final = "3 to 128 characters from A-Z a-z 0-9 _ + . @ -"
+SECRET: Final = re.compile(r"[\x21-\x7e]{8,128}")

@@ -1,0 +1,26 @@
+"""The policies that every MinIO server has, in MinIO's dialect."""
+
+import json
+from typing import Final
+
+
+def _allow(*statements: str) -> str:
+    """Return a policy with one statement for each string of space-separated actions."""
+    listed = [
+        {"Effect": "Allow", "Action": actions.split(), "Resource": ["arn:aws:s3:::*"]}
+        for actions in statements
+    ]
+    return json.dumps({"Version": "2012-10-17", "Statement": listed})
+
+
+CANNED_POLICIES: Final = {
+    "consoleAdmin": _allow("admin:*", "s3:*"),
+    "diagnostics": _allow(
+        """admin:BandwidthMonitor admin:ConsoleLog admin:OBDInfo admin:Profiling admin:Prometheus
+        admin:ServerInfo admin:ServerTrace admin:TopLocksInfo"""
+    ),
+    "readonly": _allow("s3:GetBucketLocation s3:GetObject"),
+    "readwrite": _allow("s3:*"),
+    "writeonly": _allow("s3:PutObject"),
+}
+"""Documents by name. Each is created in an account when it is first attached there."""

@@ -1,0 +1,48 @@
+"""The messages with which `ostraka import` copies identities into an account."""
+
+from enum import StrEnum
+from typing import Final
+
+import msgspec
+
+IMPORT_PATH: Final = "ostraka/imported-identities"
+"""The route of these messages within MinIO's admin API."""
+
+
+class ItemKind(StrEnum):
+    """The type of an imported identity. An identity can refer only to the types before its own."""
+
+    POLICY = "policy"
+    GROUP = "group"
+    USER = "user"
+    SERVICE_ACCOUNT = "service account"
+
+
+class ImportItem(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The state that one identity should have. Each kind uses only some of the fields.
+
+    `document` is a policy in MinIO's dialect, as decoded JSON. `parent` is the user of a service
+    account, or None for the root. `label` is what MinIO calls a service account's name.
+    """
+
+    kind: ItemKind
+    name: str
+    document: object = None
+    secret: str = ""
+    is_enabled: bool = True
+    policies: tuple[str, ...] = ()
+    groups: tuple[str, ...] = ()
+    parent: str | None = None
+    expires_ms: int = 0
+    label: str = ""
+    description: str = ""
+
+    def __repr__(self) -> str:
+        return f"ImportItem({self.kind}, {self.name!r})"
+
+
+class ImportResult(msgspec.Struct, frozen=True):
+    """Whether the identity was missing, and otherwise which of its properties were different."""
+
+    is_new: bool = False
+    differences: tuple[str, ...] = ()

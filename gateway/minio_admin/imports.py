@@ -1,0 +1,266 @@
+"""The handlers behind `ostraka import`, which bring one identity at a time to a given state.
+
+An imported identity records its `origin`, the URL of the source. An import changes or deletes only
+identities of its own origin. Only an account's root may use these routes.
+"""
+
+import json
+from typing import Any
+
+import msgspec
+
+from gateway.domain.identity.iam import GROUP, POLICY, USER, EntityKind, IamError, IamErrorCode
+from gateway.domain.policy.minio.canned import CANNED_POLICIES
+from gateway.metadata import keys
+from gateway.metadata.identities import grants, service_accounts
+from gateway.metadata.identities.identities import IamEntity
+from gateway.metadata.identities.key_holders import find_key_holder
+from gateway.metadata.identities.policies import unpack_policy
+from gateway.metadata.identities.records import read_records
+from gateway.metadata.identities.service_accounts import ServiceAccount
+from gateway.metadata.records import AccessKeyRecord, ServiceAccountRecord
+from gateway.minio_admin import groups, policies, users
+from gateway.minio_admin.caller import MinioCaller
+from gateway.minio_admin.import_items import ImportItem, ImportResult, ItemKind
+from gateway.minio_admin.request import MinioAdminRequest, invalid_input
+from gateway.minio_admin.service_accounts import with_policy
+
+_ENTITY_KINDS = {ItemKind.POLICY: POLICY, ItemKind.GROUP: GROUP, ItemKind.USER: USER}
+
+
+async def put_imported(caller: MinioCaller, request: MinioAdminRequest) -> Any:
+    """Create or update one identity. With `dry-run=true`, only report the differences."""
+    origin = _parse_origin(caller, request)
+    try:
+        item = msgspec.convert(request.document(), ImportItem)
+    except msgspec.ValidationError as error:
+        raise invalid_input(f"The request body is invalid: {error}.") from None
+    importer = _Importer(caller, item, origin, dry_run=request.query.get("dry-run") == "true")
+    return msgspec.to_builtins(await importer.run())
+
+
+async def list_imported(caller: MinioCaller, request: MinioAdminRequest) -> Any:
+    """Return the names of the identities that were imported from an origin, by kind."""
+    origin = _parse_origin(caller, request)
+    names = {
+        kind: [
+            each.record.name
+            for each in await caller.list_all(entities)
+            if each.record.origin == origin
+        ]
+        for kind, entities in _ENTITY_KINDS.items()
+    }
+    names[ItemKind.SERVICE_ACCOUNT] = [
+        each.access_key
+        for each in await service_accounts.list_service_accounts(
+            caller.identities, caller.account_id
+        )
+        if each.service_account is not None and each.service_account.origin == origin
+    ]
+    return names
+
+
+def _parse_origin(caller: MinioCaller, request: MinioAdminRequest) -> str:
+    if not caller.is_account_root:
+        raise IamError(IamErrorCode.ACCESS_DENIED, "Only an account's root may import identities.")
+    return request.required_parameter("origin")
+
+
+class _Importer:
+    """Compares one item with the stored identity, and applies the differences."""
+
+    def __init__(
+        self, caller: MinioCaller, item: ImportItem, origin: str, *, dry_run: bool
+    ) -> None:
+        self._caller = caller
+        self._identities = caller.identities
+        self._account_id = caller.account_id
+        self._item = item
+        self._origin = origin
+        self._dry_run = dry_run
+
+    async def run(self) -> ImportResult:
+        """Import the item. Raises IamError."""
+        match self._item.kind:
+            case ItemKind.POLICY:
+                return await self._import_policy()
+            case ItemKind.GROUP:
+                return await self._import_group()
+            case ItemKind.USER:
+                return await self._import_user()
+            case ItemKind.SERVICE_ACCOUNT:
+                return await self._import_service_account()
+
+    async def _import_policy(self) -> ImportResult:
+        name = self._item.name
+        wanted = policies.translate_policy(json.dumps(self._item.document), check_spelling=False)
+        policy = await self._find(POLICY)
+        result, origin = ImportResult(is_new=True), self._origin
+        if policy is not None:
+            is_same = unpack_policy(policy.record.document) == unpack_policy(wanted.document)
+            result = _compare(document=is_same)
+            if not _is_untranslated_canned_policy(policy, wanted):
+                origin = policy.record.origin
+        if self._should_write(result, origin):
+            await policies.store_policy(self._caller, name, wanted, origin=self._origin)
+        return result
+
+    async def _import_group(self) -> ImportResult:
+        item, group = self._item, await self._find(GROUP)
+        result, attached = ImportResult(is_new=True), set()
+        if group is not None:
+            attached = await self._attached_policies(group)
+            result = _compare(
+                policies=attached == set(item.policies) and self._has_no_own_policies(group),
+                status=groups.is_enabled(group) is item.is_enabled,
+            )
+        if self._should_write(result, self._origin if group is None else group.record.origin):
+            if group is None:
+                await self._caller.create(GROUP, item.name, origin=self._origin)
+            if not item.is_enabled:
+                await groups.store_status(self._caller, item.name, is_enabled=False)
+            await self._replace_links(GROUP, attached, set())
+            if item.is_enabled:
+                await groups.store_status(self._caller, item.name, is_enabled=True)
+        return result
+
+    async def _import_user(self) -> ImportResult:
+        item = self._item
+        users.validate_key(item.name, item.secret)
+        user, key = await self._find(USER), await self._read_access_key()
+        if key is not None and (user is None or item.name not in user.record.access_keys):
+            raise self._key_taken_error()
+        result, attached, joined = ImportResult(is_new=True), set(), set()
+        if user is not None:
+            attached = await self._attached_policies(user)
+            found = await self._identities.get_entities_by_ids(self._account_id, user.record.groups)
+            joined = {each.record.name for each in found if each is not None}
+            result = _compare(
+                secret=key is not None
+                and self._identities.credentials.open_secret(key) == item.secret,
+                status=key is not None and key.active is item.is_enabled and not key.expires_ms,
+                policies=attached == set(item.policies) and self._has_no_own_policies(user),
+                groups=joined == set(item.groups),
+            )
+        if self._should_write(result, self._origin if user is None else user.record.origin):
+            if user is None:
+                await self._caller.create(USER, item.name, origin=self._origin)
+            elif not item.is_enabled:
+                await users.store_status(self._caller, user, is_enabled=False)
+            await self._replace_links(USER, attached, joined)
+            # The key comes last, so that it never works without the policies that restrict it.
+            await users.store_key(self._caller, item.name, item.secret, active=item.is_enabled)
+        return result
+
+    async def _import_service_account(self) -> ImportResult:
+        item, identities, account_id = self._item, self._identities, self._account_id
+        users.validate_key(item.name, item.secret)
+        settings = ServiceAccountRecord(
+            active=item.is_enabled,
+            name=item.label,
+            description=item.description,
+            origin=self._origin,
+        )
+        wanted = ServiceAccount(item.name, item.secret, settings, item.expires_ms)
+        wanted = with_policy(wanted, item.document, check_spelling=False)
+        stored = await service_accounts.find_service_account(identities, account_id, item.name)
+        if stored is None:
+            if await self._read_access_key() is not None:
+                raise self._key_taken_error()
+            if not self._dry_run:
+                await service_accounts.create_service_account(
+                    identities, account_id, item.parent, wanted
+                )
+            return ImportResult(is_new=True)
+        is_same_parent = await self._is_parent(stored.user_id)
+        result = _compare(
+            parent=is_same_parent,
+            secret=stored.secret == item.secret,
+            status=stored.settings.active is item.is_enabled,
+            expiry=stored.expires_ms == item.expires_ms,
+            policy=_unpack(stored.settings.policy) == _unpack(wanted.settings.policy),
+            name=stored.settings.name == item.label,
+            description=stored.settings.description == item.description,
+        )
+        if self._should_write(result, stored.settings.origin):
+            changed = wanted._replace(user_id=stored.user_id) if is_same_parent else None
+            await service_accounts.change_service_account(
+                identities, account_id, item.name, stored.user_id, lambda _: changed
+            )
+            if changed is None:
+                await service_accounts.create_service_account(
+                    identities, account_id, item.parent, wanted
+                )
+        return result
+
+    async def _is_parent(self, user_id: str) -> bool:
+        parent = self._item.parent
+        if parent is not None and await self._caller.try_find(USER, parent) is None:
+            return False
+        return (
+            await find_key_holder(self._identities, self._account_id, parent)
+        ).user_id == user_id
+
+    def _should_write(self, result: ImportResult, origin: str) -> bool:
+        """Return whether to change an identity. Raises IamError if it has another origin."""
+        if result.differences and origin != self._origin:
+            raise IamError(
+                IamErrorCode.ENTITY_ALREADY_EXISTS,
+                f"A {self._item.kind} of this name was {f'imported from {origin}' if origin else 'created in Ostraka'} "
+                f"and differs in its {', '.join(result.differences)}. It was not overwritten. "
+                "Delete it and import again.",
+            )
+        return not self._dry_run and (result.is_new or bool(result.differences))
+
+    def _has_no_own_policies(self, entity: IamEntity) -> bool:
+        """Return whether an entity has no inline policies, except those added after its import."""
+        inline = {name for name, _ in entity.record.inline} - {groups.DISABLING_POLICY}
+        return not inline or entity.record.origin == self._origin
+
+    async def _find(self, kind: EntityKind) -> IamEntity | None:
+        return await self._caller.find_for_writing(kind, self._item.name)
+
+    async def _read_access_key(self) -> AccessKeyRecord | None:
+        wanted = [keys.access_key(self._item.name)]
+        (record,) = await read_records(self._identities.metastore, AccessKeyRecord, wanted)
+        return record
+
+    def _key_taken_error(self) -> IamError:
+        return IamError(
+            IamErrorCode.ENTITY_ALREADY_EXISTS,
+            f"The access key {self._item.name} belongs to somebody else in Ostraka.",
+        )
+
+    async def _attached_policies(self, entity: IamEntity) -> set[str]:
+        return {name for name, _ in await grants.attached_policies(self._identities, entity)}
+
+    async def _replace_links(self, kind: EntityKind, attached: set[str], joined: set[str]) -> None:
+        item, arn = self._item, self._caller.policy_arn
+        await grants.change_links(
+            self._identities,
+            self._account_id,
+            kind,
+            item.name,
+            attach=[await arn(each) for each in sorted(set(item.policies) - attached)],
+            detach=[await arn(each) for each in sorted(attached - set(item.policies))],
+            join=sorted(set(item.groups) - joined) if kind is USER else (),
+            leave=sorted(joined - set(item.groups)),
+        )
+
+
+def _compare(**is_same: bool) -> ImportResult:
+    return ImportResult(differences=tuple(name for name, same in is_same.items() if not same))
+
+
+def _unpack(policy: bytes) -> bytes:
+    return policy and unpack_policy(policy)
+
+
+def _is_untranslated_canned_policy(policy: IamEntity, wanted: policies.TranslatedPolicy) -> bool:
+    """Return whether an earlier release created this canned policy, which may then be replaced."""
+    canned = CANNED_POLICIES.get(policy.record.name)
+    return (
+        canned is not None
+        and unpack_policy(policy.record.document) == canned.encode()
+        and policies.translate_policy(canned).document == wanted.document
+    )

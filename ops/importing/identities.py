@@ -1,0 +1,247 @@
+"""Copies MinIO's policies, groups, users and service accounts into Ostraka.
+
+The source is only asked for its IAM export. The destination compares each identity with what it has
+stored and applies the difference, so an import can be repeated and resumed.
+"""
+
+import json
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from gateway.domain.policy.minio import translation
+from gateway.domain.policy.spelling import describe_misspelled_action
+from gateway.minio_admin.import_items import IMPORT_PATH, ImportItem, ImportResult, ItemKind
+from ops.importing.endpoints import Endpoint
+from ops.importing.entries import Entry, Outcome
+from ops.importing.identities_client import AdminUnreachable, MinioAdminClient
+from ops.importing.identities_export import InvalidExport, MinioIdentities, parse_export
+from placement.runtime.clock import SystemClock
+
+_ALL: Final = ("identities", "all")
+"""The kind and name of an entry that concerns the whole import of identities."""
+_VERIFICATION_FAILURES: Final = {
+    Outcome.COPIED: "It is missing in Ostraka.",
+    Outcome.UPDATED: "It is different in Ostraka.",
+    Outcome.DELETED: "It was deleted in MinIO, but still exists in Ostraka.",
+}
+
+
+class _Rejected(Exception):
+    """A store rejected a request. The message is a sentence for the report."""
+
+
+def import_identities(
+    source: Endpoint, destination: Endpoint, *, export_file: Path | None, dry_run: bool
+) -> Iterator[Entry]:
+    """Copy the source's identities, and delete those that it has lost since an earlier import.
+
+    `export_file` replaces the request to the source's admin API. Failures are reported as entries.
+    """
+    try:
+        archive = _download_export(source) if export_file is None else _read_export(export_file)
+        if archive is None:
+            reason = "The source is not MinIO, so its users and policies are not copied."
+            yield Entry(*_ALL, Outcome.NOTE, reason)
+            return
+        caller_key = source.credentials.access_key
+        exported = parse_export(archive, caller_key=caller_key, now_ms=SystemClock().now_ms())
+        yield from _Copier(MinioAdminClient(destination), source.url, dry_run=dry_run).run(exported)
+        yield from _general_notes(exported, caller_key, destination)
+    except (AdminUnreachable, InvalidExport, _Rejected) as error:
+        yield Entry(*_ALL, Outcome.LEFT_BEHIND, str(error))
+
+
+def verify_identities(
+    source: Endpoint, destination: Endpoint, *, export_file: Path | None
+) -> Iterator[Entry]:
+    """Compare every identity, including its secret, and yield UNCHANGED or LEFT_BEHIND for it."""
+    for entry in import_identities(source, destination, export_file=export_file, dry_run=True):
+        if entry.outcome in _VERIFICATION_FAILURES:
+            reason = f"{_VERIFICATION_FAILURES[entry.outcome]} {entry.reason}".rstrip()
+            yield entry._replace(outcome=Outcome.LEFT_BEHIND, reason=reason)
+        elif entry.outcome is not Outcome.NOTE:
+            yield entry
+
+
+def translate_bucket_policy(document: str) -> str:
+    """Return the policy to put in place of a MinIO bucket policy, or "" if it has no effect.
+
+    Raises ValueError if it cannot be translated.
+    """
+    try:
+        return translation.translate_bucket_policy(document)
+    except ValueError as error:
+        raise ValueError(f"The policy cannot be translated: {str(error).rstrip('.')}.") from error
+
+
+def _download_export(source: Endpoint) -> bytes | None:
+    """Return the source's IAM export, or None if the source is not MinIO."""
+    response = MinioAdminClient(source).request("GET", "export-iam")
+    if response.status == 200 and response.body.startswith(b"PK"):
+        return response.body
+    code, message = response.error
+    is_minio = response.server.startswith("MinIO") or code not in ("", "NotImplemented")
+    if is_minio or response.status in (429, 500, 502, 503, 504):
+        raise _Rejected(
+            f"The source did not export its identities, which needs admin:ExportIAM: {message}"
+        )
+    return None
+
+
+def _read_export(file: Path) -> bytes:
+    try:
+        return file.read_bytes()
+    except OSError as error:
+        raise InvalidExport(f"{file} cannot be read: {error.strerror}.") from None
+
+
+def _general_notes(
+    exported: MinioIdentities, caller_key: str, destination: Endpoint
+) -> Iterator[Entry]:
+    reason = "MinIO does not export them. Their holders must request new ones."
+    yield Entry("temporary credential", "all", Outcome.NOTE, reason)
+    keys = {
+        name for kind, name in exported.names() if kind in (ItemKind.USER, ItemKind.SERVICE_ACCOUNT)
+    }
+    if caller_key in keys or caller_key != destination.credentials.access_key:
+        reason = (
+            "The key of MinIO's root is not copied. If clients use it, start Ostraka with it in "
+            "OSTRAKA_ROOT_ACCESS_KEY and OSTRAKA_ROOT_SECRET_KEY."
+        )
+        yield Entry(ItemKind.USER, "root", Outcome.NOTE, reason)
+
+
+class _Copier:
+    """Sends the identities of one export to the destination."""
+
+    def __init__(self, client: MinioAdminClient, origin: str, *, dry_run: bool) -> None:
+        self._client = client
+        self._origin = origin
+        self._dry_run = dry_run
+        self._failed: dict[tuple[ItemKind, str], ImportItem] = {}
+        self._names: dict[tuple[ItemKind, str], str] = {}
+        """The spelling of each lower-case name that was seen."""
+
+    def run(self, exported: MinioIdentities) -> Iterator[Entry]:
+        """Copy and delete identities. Raises AdminUnreachable and _Rejected."""
+        listing = self._send("GET", IMPORT_PATH, {"origin": self._origin})
+        try:
+            imported = msgspec.json.decode(listing, type=dict[ItemKind, list[str]])
+        except msgspec.DecodeError:
+            raise _Rejected("The destination is not Ostraka's S3 port.") from None
+        current = exported.names()
+        obsolete = {
+            kind: [name for name in imported.get(kind, ()) if (kind, name) not in current]
+            for kind in ItemKind
+        }
+        # Keys are deleted first, to free their names. Groups and policies are in use until the end.
+        for kind in (ItemKind.SERVICE_ACCOUNT, ItemKind.USER):
+            yield from (self._delete(kind, name) for name in obsolete[kind])
+        for item in exported.items:
+            yield self._copy(item)
+            if item.document and (problem := describe_misspelled_action(json.dumps(item.document))):
+                yield Entry(item.kind, item.name, Outcome.NOTE, problem)
+        for kind in (ItemKind.GROUP, ItemKind.POLICY):
+            yield from (self._delete(kind, name) for name in obsolete[kind])
+        yield from exported.remarks
+
+    def _copy(self, item: ImportItem) -> Entry:
+        try:
+            self._check_name_and_parent(item)
+            reduced, problem = self._without_failed_links(item)
+            query = {"origin": self._origin, "dry-run": "true" if self._dry_run else "false"}
+            body = self._client.encrypt(msgspec.json.encode(reduced))
+            result = msgspec.json.decode(
+                self._send("PUT", IMPORT_PATH, query, body), type=ImportResult
+            )
+        except _Rejected as error:
+            self._failed[item.kind, item.name] = item
+            return Entry(item.kind, item.name, Outcome.LEFT_BEHIND, str(error))
+        if problem:
+            return Entry(item.kind, item.name, Outcome.LEFT_BEHIND, problem)
+        if result.differences:
+            reason = f"The differences are in its {', '.join(result.differences)}."
+            return Entry(item.kind, item.name, Outcome.UPDATED, reason)
+        return Entry(item.kind, item.name, Outcome.COPIED if result.is_new else Outcome.UNCHANGED)
+
+    def _check_name_and_parent(self, item: ImportItem) -> None:
+        if item.kind is ItemKind.SERVICE_ACCOUNT:
+            if (ItemKind.USER, item.parent) in self._failed:
+                raise _Rejected(f"Its user {item.parent} could not be copied.")
+        elif (
+            other := self._names.setdefault((item.kind, item.name.lower()), item.name)
+        ) != item.name:
+            raise _Rejected(f"Its name differs from {other} only in case, which Ostraka ignores.")
+
+    def _without_failed_links(self, item: ImportItem) -> tuple[ImportItem, str]:
+        """Remove the policies and groups that could not be copied, and describe the loss.
+
+        The identity is disabled if one of them may have denied something.
+        """
+        links = [(ItemKind.POLICY, each) for each in item.policies]
+        links += [(ItemKind.GROUP, each) for each in item.groups]
+        lost = [self._failed[each] for each in links if each in self._failed]
+        if not lost:
+            return item, ""
+        may_deny = any(
+            each.kind is ItemKind.GROUP or '"Deny"' in json.dumps(each.document) for each in lost
+        )
+        reduced = msgspec.structs.replace(
+            item,
+            policies=tuple(
+                each for each in item.policies if (ItemKind.POLICY, each) not in self._failed
+            ),
+            groups=tuple(
+                each for each in item.groups if (ItemKind.GROUP, each) not in self._failed
+            ),
+            is_enabled=item.is_enabled and not may_deny,
+        )
+        names = ", ".join(f"{each.kind} {each.name}" for each in lost)
+        consequence = " It is disabled, because it could otherwise do more than in MinIO."
+        return (
+            reduced,
+            f"It lacks {names}, which could not be copied.{consequence if may_deny else ''}",
+        )
+
+    def _delete(self, kind: ItemKind, name: str) -> Entry:
+        try:
+            if not self._dry_run:
+                self._send(*_deletion_request(kind, name))
+        except _Rejected as error:
+            reason = f"It was deleted in MinIO, but cannot be deleted in Ostraka: {error}"
+            return Entry(kind, name, Outcome.LEFT_BEHIND, reason)
+        return Entry(kind, name, Outcome.DELETED)
+
+    def _send(self, method: str, path: str, query: Mapping[str, str], body: bytes = b"") -> bytes:
+        """Return the body of a successful response.
+
+        A server error ends the import, so that a passing fault does not disable anybody.
+        """
+        response = self._client.request(method, path, query, body)
+        if response.status in (200, 204):
+            return response.body
+        code, message = response.error
+        if code == "NotImplemented":
+            raise AdminUnreachable(
+                "Upgrade all of the destination's gateways to import identities."
+            )
+        if response.status >= 500 or not code:
+            raise AdminUnreachable(f"The destination failed: {message}")
+        raise _Rejected(message)
+
+
+def _deletion_request(kind: ItemKind, name: str) -> tuple[str, str, dict[str, str], bytes]:
+    """Return the method, path, query and body of the request that deletes an identity."""
+    match kind:
+        case ItemKind.SERVICE_ACCOUNT:
+            return "DELETE", "delete-service-account", {"accessKey": name}, b""
+        case ItemKind.USER:
+            return "DELETE", "remove-user", {"accessKey": name}, b""
+        case ItemKind.POLICY:
+            return "DELETE", "remove-canned-policy", {"name": name}, b""
+        case ItemKind.GROUP:
+            body = json.dumps({"group": name, "isRemove": True}).encode()
+            return "PUT", "update-group-members", {}, body

@@ -1,0 +1,179 @@
+"""Parses the archive of `mc admin cluster iam export` into the identities to import. No I/O."""
+
+import io
+import zipfile
+import zlib
+from dataclasses import dataclass, field
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from gateway.minio_admin.import_items import ImportItem, ItemKind
+from gateway.s3.headers import parse_iso8601
+from ops.importing.entries import Entry, Outcome
+
+_FILE_SIZE_BYTES_MAX: Final = 256 << 20
+_EXTERNAL: Final = (
+    "It belongs to an LDAP or OpenID identity, which has no user in MinIO. Create a user for it, "
+    "or a role for its OpenID provider."
+)
+_EXTERNAL_CLAIMS: Final = frozenset({"ldapUser", "roleArn", "sub", "iss"})
+_NEVER: Final = "0001-01-01"
+"""The date of Go's zero time, which means no expiry, as the Unix epoch does."""
+
+T = TypeVar("T")
+
+
+class InvalidExport(Exception):
+    """The archive is damaged or is not an IAM export."""
+
+
+class _User(msgspec.Struct, rename="camel"):
+    secret_key: str
+    status: str
+
+
+class _Group(msgspec.Struct):
+    status: str
+    members: list[str] | None = None
+
+
+class _Mapping(msgspec.Struct):
+    policy: str = ""
+
+
+class _ServiceAccount(msgspec.Struct, rename="camel"):
+    parent: str
+    secret_key: str
+    status: str
+    session_policy: Any = None
+    claims: dict[str, Any] | None = None
+    name: str = ""
+    description: str = ""
+    expiration: str | None = None
+
+
+@dataclass
+class MinioIdentities:
+    """The contents of an export. `items` are ordered so that each refers only to earlier ones.
+
+    `remarks` explain what is not among the items.
+    """
+
+    items: list[ImportItem] = field(default_factory=list)
+    remarks: list[Entry] = field(default_factory=list)
+
+    def names(self) -> set[tuple[str, str]]:
+        """Return the kind and name of every identity that is valid in MinIO."""
+        unusable = (each for each in self.remarks if each.outcome is Outcome.LEFT_BEHIND)
+        names = {(each.kind, each.name) for each in unusable}
+        return names | {(each.kind, each.name) for each in self.items}
+
+
+def parse_export(archive: bytes, *, caller_key: str, now_ms: int) -> MinioIdentities:
+    """Parse an export. Raises InvalidExport.
+
+    The export does not name MinIO's root. `caller_key` is the access key with which the import
+    reads the source. It is root's key if it is neither a user nor a service account.
+    """
+    try:
+        with zipfile.ZipFile(io.BytesIO(archive)) as files:
+            policies = _read(files, "policies", dict[str, Any])
+            users = _read(files, "users", dict[str, _User])
+            groups = _read(files, "groups", dict[str, _Group])
+            accounts = _read(files, "svcaccts", dict[str, _ServiceAccount])
+            of_users = _read(files, "user_mappings", dict[str, _Mapping])
+            of_groups = _read(files, "group_mappings", dict[str, _Mapping])
+            of_sessions = _read(files, "stsuser_mappings", dict[str, _Mapping])
+    except (zipfile.BadZipFile, zlib.error, EOFError, RuntimeError, ValueError) as error:
+        raise InvalidExport(f"The IAM export is not a valid ZIP archive: {error}.") from None
+
+    def attached(mapping: _Mapping | None) -> tuple[str, ...]:
+        names = {each.strip() for each in (mapping.policy if mapping else "").split(",")}
+        return tuple(sorted(names & policies.keys()))  # MinIO ignores policies that do not exist
+
+    memberships: dict[str, list[str]] = {}
+    for name, group in sorted(groups.items()):
+        for member in group.members or ():
+            memberships.setdefault(member, []).append(name)
+    result = MinioIdentities()
+    result.items += [ImportItem(ItemKind.POLICY, name, policies[name]) for name in sorted(policies)]
+    result.items += [
+        ImportItem(
+            ItemKind.GROUP,
+            name,
+            is_enabled=group.status != "disabled",
+            policies=attached(of_groups.get(name)),
+        )
+        for name, group in sorted(groups.items())
+    ]
+    result.items += [
+        ImportItem(
+            ItemKind.USER,
+            name,
+            secret=user.secret_key,
+            is_enabled=user.status == "enabled",
+            policies=attached(of_users.get(name)),
+            groups=tuple(memberships.get(name, ())),
+        )
+        for name, user in sorted(users.items())
+    ]
+    root = None if caller_key in users or caller_key in accounts else caller_key
+    for name, account in sorted(accounts.items()):
+        converted = _convert_service_account(name, account, account.parent in users, root, now_ms)
+        if isinstance(converted, ImportItem):
+            result.items.append(converted)
+        else:
+            result.remarks.append(converted)
+    external = (
+        (of_users.keys() - users.keys()) | (of_groups.keys() - groups.keys()) | of_sessions.keys()
+    )
+    result.remarks += [
+        Entry("policy mapping", name, Outcome.LEFT_BEHIND, _EXTERNAL) for name in sorted(external)
+    ]
+    return result
+
+
+def _read(files: zipfile.ZipFile, name: str, model: type[T]) -> T:
+    path = f"iam-assets/{name}.json"
+    if path not in files.namelist():
+        raise InvalidExport(
+            f"The IAM export has no {path}. Create it with: mc admin cluster iam export"
+        )
+    if files.getinfo(path).file_size > _FILE_SIZE_BYTES_MAX:
+        raise InvalidExport(f"{path} in the IAM export is too large.")
+    try:
+        return msgspec.json.decode(files.read(path), type=model)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise InvalidExport(f"{path} in the IAM export is invalid: {error}.") from None
+
+
+def _convert_service_account(
+    name: str, account: _ServiceAccount, has_user: bool, root: str | None, now_ms: int
+) -> ImportItem | Entry:
+    """Return the item for a service account, or an entry that says why there is none."""
+    kind, expiration = ItemKind.SERVICE_ACCOUNT, account.expiration or _NEVER
+    expires_ms = 0 if expiration.startswith(_NEVER) else parse_iso8601(expiration)
+    if expires_ms is None:
+        return Entry(kind, name, Outcome.LEFT_BEHIND, "Its expiry time is invalid.")
+    if 0 < expires_ms <= now_ms:
+        return Entry(kind, name, Outcome.NOTE, "It has expired, so it is not copied.")
+    if not _EXTERNAL_CLAIMS.isdisjoint(account.claims or ()):
+        return Entry(kind, name, Outcome.LEFT_BEHIND, _EXTERNAL)
+    if not has_user and account.parent != root:
+        reason = (
+            f"Its parent {account.parent} is not a user. If that is MinIO's root, run the import "
+            "with root's access key."
+        )
+        return Entry(kind, name, Outcome.LEFT_BEHIND, reason)
+    return ImportItem(
+        kind,
+        name,
+        account.session_policy,
+        secret=account.secret_key,
+        is_enabled=account.status not in ("off", "disabled"),
+        parent=account.parent if has_user else None,
+        expires_ms=expires_ms,
+        label=account.name,
+        description=account.description,
+    )
