@@ -431,7 +431,7 @@ class Node:
     async def get(self, reads: Sequence[GetShardRequest]) -> tuple[Buffer | ShardOutcome, ...]:
         if len(reads) == 1:
             return (await self.read_shard(reads[0]),)
-        results: list[Buffer | ShardOutcome | None] = [self._try_get_cached(read) for read in reads]
+        results: list[Buffer | ShardOutcome | None] = [self.try_get_cached(read) for read in reads]
         waiting = [position for position, result in enumerate(results) if result is None]
         # Read concurrently, so that a slow drive does not delay the others.
         fetched = await asyncio.gather(*[self.read_shard(reads[position]) for position in waiting])
@@ -439,7 +439,7 @@ class Node:
             results[position] = result
         return tuple([result for result in results if result is not None])
 
-    def _try_get_cached(self, read: GetShardRequest) -> Buffer | None:
+    def try_get_cached(self, read: GetShardRequest) -> Buffer | None:
         """Return the bytes from the page cache, or None if the read would block or fails."""
         drive = self._drives.get(read.drive)
         if drive is None:
@@ -447,10 +447,13 @@ class Node:
         entry = drive.find(shard_key(read.shard.blob, read.shard.index))
         if entry is None:
             return None
+        began = self._clock.monotonic()
         try:
             return drive.reader.try_read(read.shard, entry, read.offset, read.length)
         except (OSError, ShardMismatch):
             return None
+        finally:
+            drive.counters.get_seconds += self._clock.monotonic() - began
 
     async def read_shard(
         self, read: GetShardRequest, *, is_background: bool = False, is_partial: bool = False

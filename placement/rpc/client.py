@@ -24,6 +24,7 @@ from placement.rpc.frames import (
 from placement.rpc.handshake import Handshake, Role, TcpEndpoint
 from placement.rpc.sockets import configure_tcp
 from placement.runtime.clock import Randomness, SystemRandomness
+from placement.runtime.tls_transport import connect_tls
 
 _log = logging.getLogger("ostraka.rpc")
 
@@ -256,10 +257,7 @@ class RpcClient:
 
         try:
             if isinstance(target, TcpEndpoint):
-                transport, _ = await self._loop.create_connection(
-                    build, target.host, target.port, ssl=target.tls
-                )
-                configure_tcp(transport)
+                configure_tcp(await self._connect_tcp(target, build()))
             else:
                 await self._loop.create_unix_connection(build, target)
             await opening
@@ -271,6 +269,16 @@ class RpcClient:
             for protocol in protocols:
                 protocol.abort()
             raise
+
+    async def _connect_tcp(
+        self, target: TcpEndpoint, protocol: FramedProtocol
+    ) -> asyncio.Transport:
+        if target.tls is not None:
+            return await connect_tls(protocol, target.host, target.port, target.tls)
+        transport, _ = await self._loop.create_connection(
+            lambda: protocol, target.host, target.port
+        )
+        return transport
 
     async def _dial_until_open(self) -> None:
         delay = _BACKOFF_SECONDS_MIN

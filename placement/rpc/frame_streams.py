@@ -180,7 +180,9 @@ class FramedProtocol(asyncio.BufferedProtocol):
         if payload:
             outgoing.extend(payload)
         self._outgoing_size_bytes += FRAME_HEADER_SIZE_BYTES + size
-        if not self._flush_scheduled:
+        if size > _JOIN_SIZE_BYTES_MAX and not flags & BACKGROUND:
+            self.flush()  # while the payload is still in the CPU cache
+        elif not self._flush_scheduled:
             self._flush_scheduled = True
             self._loop.call_soon(self._scheduled_flush)
         return True
@@ -188,7 +190,7 @@ class FramedProtocol(asyncio.BufferedProtocol):
     def flush(self) -> None:
         """Write the queued frames, background frames last, unless writing is paused."""
         transport = self._transport
-        if not self._writable or transport is None:
+        if not self._writable or transport is None or transport.is_closing():
             return
         parts, size = self._outgoing, self._outgoing_size_bytes
         if self._outgoing_later:

@@ -13,7 +13,7 @@ from typing import Any
 
 from placement.buffer import Buffer
 from placement.errors import ProtocolError
-from placement.rpc.frame_streams import HANDSHAKE_SECONDS, FramedProtocol
+from placement.rpc.frame_streams import FramedProtocol
 from placement.rpc.frames import (
     BACKGROUND,
     JOB,
@@ -25,6 +25,7 @@ from placement.rpc.frames import (
     encode_error,
 )
 from placement.rpc.handshake import ClusterKey, Handshake, Role
+from placement.runtime.tls_transport import TlsTransport
 
 _log = logging.getLogger("ostraka.rpc")
 
@@ -190,6 +191,11 @@ class Connection:
     @property
     def pending_request_count(self) -> int:
         return len(self._requests)
+
+    @property
+    def is_writable(self) -> bool:
+        """Whether the peer has read most earlier responses."""
+        return self._writable.is_set()
 
     async def wait_until_writable(self) -> None:
         """Wait until the peer has read most earlier responses.
@@ -358,14 +364,12 @@ class RpcServer:
         self, host: str, port: int, key: ClusterKey, tls: ssl.SSLContext | None = None
     ) -> int:
         """Listen on TCP for peers that have the cluster key, and return the bound port."""
-        listener = await asyncio.get_running_loop().create_server(
-            lambda: Connection(self, key).protocol,
-            host,
-            port,
-            ssl=tls,
-            ssl_handshake_timeout=HANDSHAKE_SECONDS if tls is not None else None,
-            backlog=128,
-        )
+
+        def accept() -> asyncio.BufferedProtocol:
+            protocol = Connection(self, key).protocol
+            return protocol if tls is None else TlsTransport(protocol, tls)
+
+        listener = await asyncio.get_running_loop().create_server(accept, host, port, backlog=128)
         self._listeners.append(listener)
         chosen: int = listener.sockets[0].getsockname()[1]
         return chosen

@@ -19,7 +19,7 @@ from storage_node.io.files import FileLayer
 T = TypeVar("T")
 
 OPEN_FILES_MAX = 64
-INLINE_READ_SIZE_BYTES_MAX = 256 << 10
+INLINE_READ_SIZE_BYTES_MAX = 1 << 20
 """The largest cached read that runs on the event loop, which is faster than using a thread."""
 
 

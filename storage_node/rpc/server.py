@@ -1,8 +1,9 @@
 """The RPC handlers of a storage node."""
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import wraps
 
+from placement.buffer import Buffer
 from placement.errors import ProtocolError
 from placement.ids import BlobId, DriveId
 from placement.rpc.server import Connection, Handler, Request
@@ -58,7 +59,7 @@ def build_node_rpc_handlers(node: Node) -> Mapping[int, Handler]:
         NodeVerb.APPEND: _with_error_frames(handlers.append),
         NodeVerb.COMMIT: _with_error_frames(handlers.commit),
         NodeVerb.ABORT: _with_error_frames(handlers.abort),
-        NodeVerb.GET: _with_error_frames(handlers.get),
+        NodeVerb.GET: handlers.get,
         NodeVerb.CLIENT_READS: _with_error_frames(handlers.client_reads),
         NodeVerb.LOCATE: _with_error_frames(handlers.locate),
         NodeVerb.HOLDERS: _with_error_frames(handlers.holders),
@@ -171,26 +172,31 @@ class _NodeHandlers:
         self._node.abort(tokens)
         request.reply(wire.encode_outcomes([]))
 
-    async def get(self, request: Request) -> None:
-        reads = [
-            GetShardRequest(DriveId(drive), ShardId(BlobId(blob), index), offset, length)
-            for drive, blob, index, offset, length in wire.require_batch_size(
-                _read_get(request.header)
-            )
-        ]
-        if sum(read.length for read in reads) > wire.READ_SIZE_BYTES_MAX:
-            raise ValueError("the requested reads exceed the maximum response size")
-        sizes: list[int] = []
-        payload = []
-        for part in await self._serve(request, [read.drive for read in reads]).get(reads):
-            if isinstance(part, ShardOutcome):
-                sizes.append(-1 - part.value)
+    def get(self, request: Request) -> Awaitable[None] | None:
+        """Handle GET. A client's reads from the page cache are answered without a task."""
+        try:
+            reads = _parse_reads(request.header)
+        except (ProtocolError, ValueError) as error:
+            request.fail(NodeErrorCode.BAD_REQUEST, str(error))
+            return None
+        server = self._serve(request, [read.drive for read in reads])
+        results: list[Buffer | ShardOutcome] = []
+        if server is self._node and request.connection.is_writable:
+            for read in reads:
+                if (data := self._node.try_get_cached(read)) is None:
+                    break
+                results.append(data)
             else:
-                sizes.append(len(part))
-                payload.append(part)
-        if request.priority is not None:
-            await request.connection.wait_until_writable()
-        request.reply(wire.encode(sizes), payload)
+                _reply_with_shards(request, results)
+                return None
+
+        async def read_rest(request: Request) -> None:
+            results.extend(await server.get(reads[len(results) :]))
+            if request.priority is not None or not request.connection.is_writable:
+                await request.connection.wait_until_writable()
+            _reply_with_shards(request, results)
+
+        return _with_error_frames(read_rest)(request)
 
     async def client_reads(self, request: Request) -> None:
         self._node.record_client_access(wire.require_batch_size(_read_drives(request.header)))
@@ -285,6 +291,30 @@ class _NodeHandlers:
             )
         assert isinstance(tokens, set)
         return tokens
+
+
+def _parse_reads(header: Buffer) -> list[GetShardRequest]:
+    reads = [
+        GetShardRequest(DriveId(drive), ShardId(BlobId(blob), index), offset, length)
+        for drive, blob, index, offset, length in wire.require_batch_size(_read_get(header))
+    ]
+    if any(not 0 <= read.shard.index < 256 or read.offset < 0 or read.length < 0 for read in reads):
+        raise ValueError("invalid shard index or byte range")
+    if sum(read.length for read in reads) > wire.READ_SIZE_BYTES_MAX:
+        raise ValueError("the requested reads exceed the maximum response size")
+    return reads
+
+
+def _reply_with_shards(request: Request, results: Sequence[Buffer | ShardOutcome]) -> None:
+    sizes: list[int] = []
+    payload = []
+    for part in results:
+        if isinstance(part, ShardOutcome):
+            sizes.append(-1 - part.value)
+        else:
+            sizes.append(len(part))
+            payload.append(part)
+    request.reply(wire.encode(sizes), payload)
 
 
 def _parse_shards(message: list[wire.ShardTuple]) -> list[tuple[DriveId, ShardId]]:

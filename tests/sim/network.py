@@ -89,6 +89,8 @@ class Server:
 class Connection:
     """The per-connection state of a server's handlers."""
 
+    is_writable = True
+
     def __init__(self) -> None:
         self.state: dict[str, Any] = {}
         self.on_close: list[Callable[[], None]] = []
