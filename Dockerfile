@@ -10,6 +10,10 @@ ARG BASE=python:3.13-slim-bookworm
 FROM ${BASE} AS build
 WORKDIR /src
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
+# The compiler builds the optional hashing module, and is not part of the image.
+# hadolint ignore=DL3008,DL3009,SC2015
+RUN apt-get update -qq && apt-get install -qq -y --no-install-recommends gcc libc6-dev \
+    || echo "No C compiler could be installed, so large uploads will need more CPU."
 # The installed files contain no build timestamps, so the same sources produce the same files.
 RUN python -m venv /opt/ostraka
 COPY requirements/all.txt requirements/all.txt

@@ -12,7 +12,8 @@
 #   make deb   [DIR=./dist]                        a Debian package for this Python and architecture
 #   make lock                                      update the pinned versions in requirements/
 #
-# Stamp files in .venv record the set-up, which is repeated only when the pinned versions change.
+# Stamp files in .venv record the set-up, which is repeated only when the pinned versions or the
+# C sources change.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -85,7 +86,7 @@ lock: $(BIN)/python
 	$(BIN)/uv pip compile pyproject.toml --extra build "$${options[@]}" -c requirements/test.txt -o requirements/run.txt
 
 clean:
-	@rm -rf $(VENV) build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+	@rm -rf $(VENV) build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache gateway/s3/*.so
 
 # The system's Python comes first: version managers build theirs without profile-guided optimization,
 # which makes it a quarter to a third slower. PYTHON overrides the choice.
@@ -101,7 +102,7 @@ $(BIN)/python:
 
 # Versions and hashes are pinned; the project itself is linked in place, without a second resolver
 # or an unpinned build environment.
-$(RUN_READY): requirements/run.txt pyproject.toml | $(BIN)/python
+$(RUN_READY): requirements/run.txt pyproject.toml $(wildcard gateway/s3/*.[ch]) | $(BIN)/python
 	@$(PIP_INSTALL) --require-hashes -r requirements/run.txt
 	$(PIP_INSTALL) --no-deps --no-build-isolation --editable .
 	touch $@

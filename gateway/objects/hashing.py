@@ -1,7 +1,10 @@
 """Computes digests of bodies: small ones on the event loop, large ones in threads."""
 
 import asyncio
-from concurrent.futures import Executor
+import threading
+from collections import deque
+from collections.abc import Sequence
+from concurrent.futures import Executor, Future
 from typing import Protocol
 
 INLINE_SIZE_BYTES_MAX = 256 << 10
@@ -14,11 +17,11 @@ class Hashing(Protocol):
     """A body's digests, with MD5 separate from the rest so that two threads can update them."""
 
     def update_md5(self, buffer: memoryview) -> None:
-        """Add the bytes to the MD5 digest."""
+        """Add the bytes to the MD5 digest, and to any digest that is computed in the same loop."""
         ...
 
     def update_rest(self, buffer: memoryview) -> None:
-        """Add the bytes to every digest other than MD5."""
+        """Add the bytes to all other digests."""
         ...
 
 
@@ -28,6 +31,48 @@ class NoHashing:
     def update_md5(self, buffer: memoryview) -> None: ...
 
     def update_rest(self, buffer: memoryview) -> None: ...
+
+
+class Md5Queue:
+    """Runs `update_md5` on the buffers of one body in order, in a thread.
+
+    MD5 limits the rate of an upload, so the thread goes from one buffer to the next without waiting
+    for the event loop.
+    """
+
+    def __init__(self, digests: Hashing, threads: Executor) -> None:
+        self._digests = digests
+        self._threads = threads
+        self._lock = threading.Lock()
+        self._queue: deque[tuple[Sequence[memoryview], Future[None]]] = deque()
+        """The work that is not finished. A thread is active unless the queue is empty."""
+
+    def submit(self, buffers: Sequence[memoryview]) -> Future[None]:
+        """Queue buffers, and return a future that is done when the thread no longer reads them."""
+        future: Future[None] = Future()
+        future.set_running_or_notify_cancel()  # a digest must not skip any bytes
+        with self._lock:
+            is_idle = not self._queue
+            self._queue.append((buffers, future))
+        if is_idle:
+            self._threads.submit(self._run)
+        return future
+
+    def _run(self) -> None:
+        has_work = True
+        while has_work:
+            with self._lock:
+                buffers, future = self._queue[0]
+            try:
+                for buffer in buffers:
+                    self._digests.update_md5(buffer)
+            except Exception as error:  # delivered through the future
+                future.set_exception(error)
+            else:
+                future.set_result(None)
+            with self._lock:
+                self._queue.popleft()
+                has_work = bool(self._queue)
 
 
 async def hash_in_memory_body(

@@ -18,7 +18,7 @@ import msgspec
 from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES
 from gateway.objects.buffers import BatchLayout, WriteBuffers
 from gateway.objects.errors import NotEnoughDrives, StoreFull
-from gateway.objects.hashing import Hashing
+from gateway.objects.hashing import Hashing, Md5Queue
 from gateway.objects.staging import StagedFiles, geometry_of
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import DecodedBody
@@ -107,6 +107,8 @@ class LargeWriter:
         self._staged = staged
         self._may_end_early = may_end_early
         self._digests = digests
+        self._md5 = Md5Queue(digests, threads.coding)
+        self._last_md5: list[Future[None]] = []
         self._memory = memory
         self._threads = threads
         self._geometry = geometry_of(staged.ref)
@@ -161,6 +163,7 @@ class LargeWriter:
                 stripe += len(batch.sizes)
                 encoding = buffer
                 received_bytes += sum(batch.sizes)
+                self._last_md5 = [self._md5.submit(self._received_views(batch))]
                 await self._finish_encoding(append)
                 if batch.ended:
                     self._set_final_blob_size(received_bytes)
@@ -264,7 +267,7 @@ class LargeWriter:
                 pool.end_slow_buffer_exemption()
 
     async def _start_batch(self, batch: _Batch) -> None:
-        """Start hashing and encoding a batch in threads."""
+        """Start encoding a batch in a thread. Its MD5 is already queued."""
         while len(self._lanes) >= LANES_MAX:
             await self._finish_oldest_write()
         regions = self._memory.regions
@@ -276,7 +279,7 @@ class LargeWriter:
         lane = _BatchWrite(region)
         self._lanes.append(lane)
         self._coding += (
-            self._threads.coding.submit(self._hash, batch),
+            *self._last_md5,
             self._threads.coding.submit(self._encode_and_submit_batch, batch, lane),
         )
 
@@ -285,7 +288,7 @@ class LargeWriter:
 
         Threads can still be running if the request was canceled.
         """
-        if self._defer_release([*self._coding], buffers):
+        if self._defer_release([*self._coding, *self._last_md5], buffers):
             return
         while buffers:
             self._memory.buffers.release(buffers.pop())
@@ -346,6 +349,13 @@ class LargeWriter:
                 break
             batch.sizes.append(size)
         return batch
+
+    def _received_views(self, batch: _Batch) -> list[memoryview]:
+        """Return a batch's bytes without the padding between stripes, in one view if possible."""
+        slot = self._layout.slot_size_bytes
+        if all(size == slot for size in batch.sizes[:-1]):
+            return [batch.buffer[: sum(batch.sizes)]]
+        return [batch.buffer[i * slot : i * slot + size] for i, size in enumerate(batch.sizes)]
 
     def _set_final_blob_size(self, size_bytes: int) -> None:
         """Set the blob's final size after the body ended early. No batch may be in progress.
@@ -449,12 +459,6 @@ class LargeWriter:
                 continue
             if self._files.setdefault(index, file) is not file:
                 file.close()  # this thread was slow, and another has opened the file
-
-    def _hash(self, batch: _Batch) -> None:
-        slot = self._layout.slot_size_bytes
-        for position, size in enumerate(batch.sizes):
-            start = position * slot
-            self._digests.update_md5(batch.buffer[start : start + size])
 
     def _encode_and_submit_batch(self, batch: _Batch, lane: _BatchWrite) -> None:
         """Update the digests other than MD5, encode the batch and submit its disk writes."""

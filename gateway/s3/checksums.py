@@ -11,7 +11,15 @@ import xxhash
 from awscrt import checksums as crt
 from isal import isal_zlib
 
+from gateway.s3.chunked import PendingChunks
 from gateway.s3.errors import ErrorCode, S3Error
+
+try:
+    from gateway.s3.native_md5 import HAS_SHA256, Hasher
+except ImportError:  # the module is built only if a C compiler is available
+    HAS_NATIVE_MD5 = HAS_NATIVE_SHA256 = False
+else:
+    HAS_NATIVE_MD5, HAS_NATIVE_SHA256 = True, HAS_SHA256
 
 Update = Callable[[memoryview, int], int]
 Combine = Callable[[int, int, int], int]
@@ -20,7 +28,7 @@ Combine = Callable[[int, int, int], int]
 class Hash(Protocol):
     """The interface shared by hashlib and xxhash objects."""
 
-    def update(self, data: memoryview | bytes, /) -> None:
+    def update(self, data: memoryview | bytes, /) -> object:
         """Add bytes to the hash."""
 
     def digest(self) -> bytes:
@@ -121,11 +129,20 @@ def encode_base64(value: bytes) -> str:
 class Digests:
     """The running digests of one body, in two groups that two threads may update concurrently.
 
-    `update_md5` updates MD5. `update_rest` updates the additional checksum and, for a signed
-    payload, SHA-256. Each method must see all bytes in order.
+    `update_md5` updates MD5, and also SHA-256 if the native module computes both in one loop.
+    `update_rest` updates all other digests. Each method must see all bytes in order.
     """
 
-    __slots__ = ("_crc", "_crc_update", "_hash", "_md5", "_sha256", "algorithm")
+    __slots__ = (
+        "_chunks",
+        "_crc",
+        "_crc_update",
+        "_hash",
+        "_md5",
+        "_native",
+        "_sha256",
+        "algorithm",
+    )
 
     def __init__(
         self,
@@ -133,14 +150,27 @@ class Digests:
         *,
         md5: bool = True,
         payload_sha256: bool = False,
+        chunks: PendingChunks | None = None,
     ) -> None:
+        """Start the digests. With `chunks`, `update_md5` also verifies their signatures.
+
+        `chunks` requires `md5` and `HAS_NATIVE_SHA256`.
+        """
+        assert chunks is None or (md5 and HAS_NATIVE_SHA256)
         self.algorithm = algorithm
-        self._md5 = hashlib.md5(usedforsecurity=False) if md5 else None
+        self._chunks = chunks
+        needs_sha256 = payload_sha256 or algorithm is ChecksumAlgorithm.SHA256
+        self._md5: Hash | None = None
+        self._native: Hasher | None = None
+        """The same object as `_md5` if it also computes the SHA-256 of the body or of its chunks."""
+        if md5 and HAS_NATIVE_SHA256 and (needs_sha256 or chunks is not None):
+            self._md5 = self._native = Hasher(True)
+        elif md5:
+            self._md5 = Hasher(False) if HAS_NATIVE_MD5 else hashlib.md5(usedforsecurity=False)
+        has_native_sha256 = self._native is not None and chunks is None
+        self._sha256 = hashlib.sha256() if needs_sha256 and not has_native_sha256 else None
         self._crc = 0
         self._crc_update = _CRC_UPDATE.get(algorithm) if algorithm is not None else None
-        self._sha256 = (
-            hashlib.sha256() if payload_sha256 or algorithm is ChecksumAlgorithm.SHA256 else None
-        )
         hash_maker = _HASHES.get(algorithm) if algorithm is not None else None
         if algorithm is ChecksumAlgorithm.MD5 and md5:
             hash_maker = None  # The ETag's MD5 doubles as the checksum.
@@ -152,11 +182,15 @@ class Digests:
         self.update_rest(buffer)
 
     def update_md5(self, buffer: memoryview | bytes) -> None:
-        if self._md5 is not None:
+        """Update MD5. Raises SignatureDoesNotMatch if a pending chunk has a wrong signature."""
+        if self._chunks is not None:
+            assert self._native is not None
+            self._chunks.verify(self._native.update(buffer, self._chunks.advance(len(buffer))))
+        elif self._md5 is not None:
             self._md5.update(buffer)
 
     def update_rest(self, buffer: memoryview | bytes) -> None:
-        """Update the additional checksum and the payload's SHA-256."""
+        """Update the digests that `update_md5` does not."""
         if self._sha256 is not None:
             self._sha256.update(buffer)
         if self._crc_update is not None:
@@ -173,6 +207,8 @@ class Digests:
     @property
     def payload_sha256(self) -> bytes | None:
         """The SHA-256 of the bytes so far, or None if it was not requested."""
+        if self._native is not None and self._chunks is None:
+            return self._native.sha256_digest()
         return None if self._sha256 is None else self._sha256.digest()
 
     @property
@@ -186,8 +222,16 @@ class Digests:
             return self._hash.digest()
         if self.algorithm is ChecksumAlgorithm.MD5:
             return self.md5
-        assert self._sha256 is not None
-        return self._sha256.digest()
+        return self.payload_sha256
+
+
+def describe_md5_implementation() -> str:
+    """Return a description of the code that hashes uploads, for the log."""
+    if HAS_NATIVE_SHA256:
+        return "the native module (MD5 and SHA-256)"
+    if HAS_NATIVE_MD5:
+        return "the native module (MD5) and hashlib (SHA-256)"
+    return "hashlib; large uploads need less CPU if Ostraka is installed with a C compiler"
 
 
 def compute_checksum(algorithm: ChecksumAlgorithm, data: bytes) -> bytes:

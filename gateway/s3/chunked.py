@@ -10,6 +10,7 @@ in Multiple Chunks" and "… including trailing headers".
 
 import hashlib
 import re
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
@@ -35,6 +36,79 @@ _SIGNED_LINE: Final = re.compile(rb"([0-9a-fA-F]{1,12});chunk-signature=([0-9a-f
 _SIGNED_END: Final = re.compile(rb"\r\n0;chunk-signature=([0-9a-f]{64})\r\n\r\n")
 _SIZE: Final = re.compile(rb"[ \t]*([0-9a-fA-F]{1,12})[ \t]*")
 _SIGNATURE_PARAMETER: Final = "chunk-signature"
+_SHA256_BYTES: Final = 32
+
+
+class _ChunkVerifier:
+    """Verifies the signatures in the body of one request."""
+
+    __slots__ = ("_signer", "_string_head", "_verified")
+
+    def __init__(self, verified: VerifiedSignature) -> None:
+        self._verified = verified
+        self._signer = cached_signer(verified.signing_key)
+        self._string_head = f"AWS4-HMAC-SHA256-PAYLOAD\n{verified.timestamp}\n{verified.scope}\n"
+
+    def chunk_string_to_sign(self, previous: str, digest: str) -> str:
+        return f"{self._string_head}{previous}\n{_EMPTY_SHA256}\n{digest}"
+
+    def verify_chunk(self, previous: str, digest: str, given: str) -> None:
+        self._verify(self.chunk_string_to_sign(previous, digest), given)
+
+    def verify_trailers(self, previous: str, digest: str, given: str) -> None:
+        head = f"AWS4-HMAC-SHA256-TRAILER\n{self._verified.timestamp}\n{self._verified.scope}\n"
+        self._verify(f"{head}{previous}\n{digest}", given)
+
+    def _verify(self, string_to_sign: str, given: str) -> None:
+        if not signatures_equal(self._signer.sign(string_to_sign.encode("latin-1")), given):
+            raise self.mismatch_error(string_to_sign, given)
+
+    def mismatch_error(self, string_to_sign: str, given: str) -> S3Error:
+        verified = self._verified
+        return signature_mismatch_error(
+            verified.access_key, string_to_sign, given, verified.canonical_request
+        )
+
+
+class PendingChunks:
+    """Signed chunks that the decoder has passed on, and that whoever hashes the data verifies.
+
+    The decoder adds a chunk before it returns any of the chunk's data. One other thread may call
+    `advance` and `verify` in turn.
+    """
+
+    def __init__(self, verifier: _ChunkVerifier) -> None:
+        self._verifier = verifier
+        self._ends: deque[int] = deque()
+        """The offset in the decoded body at which each chunk ends."""
+        self._signatures: deque[tuple[str, str]] = deque()
+        """The previous signature and the given signature of each unverified chunk."""
+        self._hashed_bytes = 0
+
+    @property
+    def are_verified(self) -> bool:
+        return not self._signatures
+
+    def add(self, end: int, previous: str, given: str) -> None:
+        self._signatures.append((previous, given))
+        self._ends.append(end)
+
+    def advance(self, size_bytes: int) -> tuple[int, ...]:
+        """Return the offsets at which chunks end within the next `size_bytes` of the body."""
+        start, ends = self._hashed_bytes, []
+        self._hashed_bytes += size_bytes
+        while self._ends and self._ends[0] <= self._hashed_bytes:
+            ends.append(self._ends.popleft() - start)
+        return tuple(ends)
+
+    def verify(self, digests: bytes) -> None:
+        """Verify the next chunks, given their concatenated SHA-256. Raises SignatureDoesNotMatch."""
+        for start in range(0, len(digests), _SHA256_BYTES):
+            previous, given = self._signatures[0]
+            self._verifier.verify_chunk(
+                previous, digests[start : start + _SHA256_BYTES].hex(), given
+            )
+            self._signatures.popleft()
 
 
 class AwsChunkedDecoder:
@@ -42,7 +116,8 @@ class AwsChunkedDecoder:
 
     Pass raw bytes to `decode_into`, or receive the current chunk's data in place and report it with
     `record_data_read_in_place`. Chunks can be of any size and are not buffered, so data is returned before its
-    signature is checked. A body is valid only once `done` is true.
+    signature is checked. A body is valid only once `done` is true and, after
+    `defer_verification`, no chunk is pending.
 
     Raises S3Error: SignatureDoesNotMatch, IncompleteBody, InvalidChunkSizeError or
     MalformedTrailerError.
@@ -61,9 +136,9 @@ class AwsChunkedDecoder:
         self._signed = form != STREAMING_UNSIGNED_TRAILER
         self._trailer_signed = form == STREAMING_SIGNED_TRAILER
         self._trailer = trailer
-        self._signer = cached_signer(verified.signing_key)
-        self._string_head = f"AWS4-HMAC-SHA256-PAYLOAD\n{verified.timestamp}\n{verified.scope}\n"
-        self._verified = verified
+        self._verifier = _ChunkVerifier(verified)
+        self._hashes_chunks = self._signed
+        self._pending: PendingChunks | None = None
         self._previous = verified.seed_signature
         self._decoded_size_bytes = self._undeclared_bytes = decoded_size_bytes
         self._handle_line: Callable[[AwsChunkedDecoder, bytes], None] = (
@@ -77,6 +152,17 @@ class AwsChunkedDecoder:
         self._last_size_bytes = MIN_CHUNK_BYTES
         self._trailer_signature: str | None = None
         self._trailer_lines = 0
+
+    def defer_verification(self) -> PendingChunks | None:
+        """Leave it to the caller to hash and verify the data chunks.
+
+        Return None, and change nothing, if the chunks are unsigned or decoding has begun.
+        """
+        if not self._hashes_chunks or self._chunks or self.done:
+            return None
+        self._hashes_chunks = False
+        self._pending = PendingChunks(self._verifier)
+        return self._pending
 
     def decode_whole(self, raw: bytes) -> bytes:
         """Decode a complete raw body in one call. The decoder must not have been used yet."""
@@ -94,7 +180,7 @@ class AwsChunkedDecoder:
 
         Return None if the body has any other form.
         """
-        if not self._signed or self._trailer_signed:
+        if not self._hashes_chunks or self._trailer_signed:
             return None
         head = _SIGNED_LINE.match(raw)
         if head is None or int(head[1], 16) != self._undeclared_bytes or not self._undeclared_bytes:
@@ -141,11 +227,11 @@ class AwsChunkedDecoder:
     def record_data_read_in_place(self, piece: memoryview) -> None:
         """Record data of the current chunk (at most `chunk_left_bytes`) that was read in place."""
         assert len(piece) <= self.chunk_left_bytes
-        if self._signed:
+        if self._hashes_chunks:
             self._chunk_hash.update(piece)
         self.chunk_left_bytes -= len(piece)
         if self.chunk_left_bytes == 0:
-            if self._signed:
+            if self._hashes_chunks:
                 self._verify_chunk_signature(self._chunk_hash.hexdigest())
             self._handle_line = AwsChunkedDecoder._end_chunk
 
@@ -199,7 +285,11 @@ class AwsChunkedDecoder:
         self._last_size_bytes = size_bytes
         self._undeclared_bytes -= size_bytes
         self.chunk_left_bytes = size_bytes
-        if self._signed:
+        if self._pending is not None:
+            end = self._decoded_size_bytes - self._undeclared_bytes
+            self._pending.add(end, self._previous, self._chunk_signature)
+            self._previous = self._chunk_signature
+        elif self._signed:
             self._chunk_hash = hashlib.sha256()
 
     def _parse_signature(self, parameter: str) -> str:
@@ -207,7 +297,8 @@ class AwsChunkedDecoder:
         name, _, signature = parameter.partition("=")
         signature = signature.strip(" \t")
         if signature and name.strip(" \t") != _SIGNATURE_PARAMETER:
-            raise self._mismatch_error(self._chunk_string_to_sign(_EMPTY_SHA256), signature)
+            string_to_sign = self._verifier.chunk_string_to_sign(self._previous, _EMPTY_SHA256)
+            raise self._verifier.mismatch_error(string_to_sign, signature)
         if not signature or ";" in signature:
             raise S3Error(ErrorCode.BODY_TERMINATED)
         return signature
@@ -222,23 +313,9 @@ class AwsChunkedDecoder:
         provided = self._decoded_size_bytes - self._undeclared_bytes + size_bytes
         return incomplete_body_error(provided, self._decoded_size_bytes)
 
-    def _chunk_string_to_sign(self, digest: str) -> str:
-        return f"{self._string_head}{self._previous}\n{_EMPTY_SHA256}\n{digest}"
-
     def _verify_chunk_signature(self, digest: str) -> None:
-        self._verify_signature(self._chunk_string_to_sign(digest), self._chunk_signature)
-
-    def _verify_signature(self, string_to_sign: str, given: str) -> None:
-        expected = self._signer.sign(string_to_sign.encode("latin-1"))
-        if not signatures_equal(expected, given):
-            raise self._mismatch_error(string_to_sign, given)
-        self._previous = expected
-
-    def _mismatch_error(self, string_to_sign: str, given: str) -> S3Error:
-        verified = self._verified
-        return signature_mismatch_error(
-            verified.access_key, string_to_sign, given, verified.canonical_request
-        )
+        self._verifier.verify_chunk(self._previous, digest, self._chunk_signature)
+        self._previous = self._chunk_signature
 
     def _handle_trailer_line(self, line: bytes) -> None:
         if not line:
@@ -267,8 +344,7 @@ class AwsChunkedDecoder:
         if self._trailer_signature is not None:
             canonical = "".join(f"{name}:{value}\n" for name, value in self.trailers.items())
             digest = hashlib.sha256(canonical.encode("latin-1")).hexdigest()
-            head = f"AWS4-HMAC-SHA256-TRAILER\n{self._verified.timestamp}\n{self._verified.scope}\n"
-            self._verify_signature(f"{head}{self._previous}\n{digest}", self._trailer_signature)
+            self._verifier.verify_trailers(self._previous, digest, self._trailer_signature)
         self.done = True
 
 

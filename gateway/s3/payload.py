@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Final, Protocol
 
 from gateway.s3.checksums import (
+    HAS_NATIVE_SHA256,
     ChecksumAlgorithm,
     Digests,
     decode_base64,
@@ -15,7 +16,7 @@ from gateway.s3.checksums import (
     parse_checksum_header,
     trailer_algorithm,
 )
-from gateway.s3.chunked import AwsChunkedDecoder, incomplete_body_error
+from gateway.s3.chunked import AwsChunkedDecoder, PendingChunks, incomplete_body_error
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.headers import parse_digits
 from gateway.s3.signature import (
@@ -34,6 +35,8 @@ _READ_AHEAD_BYTES: Final = 256 * 1024
 Many clients send 64 KiB chunks, and reading each chunk header and chunk separately takes several
 times as many event loop iterations. Larger chunks are read directly into the consumer's buffer.
 """
+_DEFERRED_VERIFICATION_BYTES_MIN: Final = 1 << 20
+"""From this body size on, signed chunks are hashed together with MD5 instead of by the decoder."""
 _MAX_SIZE_DIGITS: Final = 15
 _BODY_HEADERS: Final = frozenset({"content-md5", "x-amz-sdk-checksum-algorithm", "x-amz-trailer"})
 _WITH_TRAILERS: Final = (STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER)
@@ -109,6 +112,7 @@ class Payload:
         self._raw = raw
         self._left_bytes = size_bytes
         self._decoder = decoder
+        self._chunks: PendingChunks | None = None
         self._content_sha256 = content_sha256
         self._content_md5 = content_md5
         self._checksum = checksum
@@ -140,12 +144,23 @@ class Payload:
         """Return the digests that the consumer must update with the body's bytes.
 
         `default` is the checksum to compute if the client sends none. MD5 is always computed if the
-        request has a Content-MD5.
+        request has a Content-MD5. The digests of a large body may take over the verification of its
+        signed chunks, so updating them can raise SignatureDoesNotMatch.
         """
+        assert self._chunks is None, "other digests are verifying the chunks"
+        md5 = md5 or self._content_md5 is not None
+        if (
+            self._decoder is not None
+            and self.size_bytes >= _DEFERRED_VERIFICATION_BYTES_MIN
+            and md5
+            and HAS_NATIVE_SHA256
+        ):
+            self._chunks = self._decoder.defer_verification()
         return Digests(
             self.algorithm or default,
-            md5=md5 or self._content_md5 is not None,
+            md5=md5,
             payload_sha256=self._content_sha256 is not None,
+            chunks=self._chunks,
         )
 
     def verify(self, digests: Digests, *, document: bool = False) -> None:
@@ -156,6 +171,7 @@ class Payload:
         """
         assert self._left_bytes == 0, "the body has not been read to its end"
         assert self._decoder is None or self._decoder.done
+        assert self._chunks is None or self._chunks.are_verified
         if self._content_sha256 is not None:
             computed = digests.payload_sha256
             assert computed is not None
@@ -179,7 +195,7 @@ class Payload:
         """Fill the buffer and return the byte count, which is short only at the end of the body.
 
         By the time the last byte is returned, the trailers have been read and all signatures
-        checked.
+        checked, except for those that `digests()` has taken over.
         """
         size_bytes = min(len(buffer), self._left_bytes)
         if self._decoder is not None:

@@ -129,6 +129,8 @@ def build(folder: Path) -> None:
                 _copy(ROOT / source, work / target, into=target == "./")
         elif step.name == "RUN":
             command = step.words
+            if command.startswith("apt-get "):
+                continue  # the test must not change this machine, and uses its compiler
             for place in PLACES:
                 command = command.replace(place, str(folder) + place)
             if os.getuid() != 0:
@@ -167,7 +169,9 @@ def open_to_all(path: str) -> bool:
 def _copy(source: Path, target: Path, *, into: bool) -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
     if source.is_dir():
-        shutil.copytree(source, target, ignore=shutil.ignore_patterns("__pycache__", "*.pyc"))
+        shutil.copytree(
+            source, target, ignore=shutil.ignore_patterns("__pycache__", "*.pyc", "*.so")
+        )
     else:
         shutil.copy(source, target / source.name if into else target)
 

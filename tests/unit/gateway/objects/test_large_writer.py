@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import hashlib
 import os
 import random
 import threading
@@ -108,8 +109,9 @@ def write(
     *,
     body: Body | None = None,
     early: bool = False,
+    digests: Digests | None = None,
 ) -> LargeWriter:
-    digests = Digests(None)
+    digests = digests or Digests(None)
     memory = memory or WriteBuffers(Scheme(staged.ref.k, staged.ref.m, STRIPE), 4)
 
     async def receive(writer: LargeWriter) -> None:
@@ -150,8 +152,11 @@ def test_the_files_hold_checksums_and_fragments_of_every_stripe(
 ) -> None:
     data = random.Random(size_bytes).randbytes(size_bytes)
     staged = staged_in(tmp_path, size_bytes, scheme)
-    write(staged, data)
+    digests = Digests(payload_sha256=True)
+    write(staged, data, digests=digests)
     assert not staged.failed
+    assert digests.md5 == hashlib.md5(data).digest()
+    assert digests.payload_sha256 == hashlib.sha256(data).digest()
     assert contents(tmp_path, scheme.width) == expected_shards(data, scheme)
 
 
@@ -258,6 +263,18 @@ def test_a_client_that_leaves_frees_memory_and_files(tmp_path: Path) -> None:
         write(
             staged_in(tmp_path, len(data)), data, memory, body=Body(data, breaks_after=3 * STRIPE)
         )
+    assert free_memory(memory) == (4, 3)
+    assert open_files(tmp_path) == []
+
+
+def test_error_from_the_digests_ends_the_write_and_frees_its_memory(tmp_path: Path) -> None:
+    class WrongSignature(Digests):
+        def update_md5(self, buffer: memoryview | bytes) -> None:
+            raise S3Error(ErrorCode.SIGNATURE_DOES_NOT_MATCH)
+
+    memory, data = WriteBuffers(SCHEME, 4), bytes(10 * STRIPE)
+    with pytest.raises(S3Error):
+        write(staged_in(tmp_path, len(data)), data, memory, digests=WrongSignature())
     assert free_memory(memory) == (4, 3)
     assert open_files(tmp_path) == []
 
