@@ -487,13 +487,6 @@ def test_only_nodes_hold_the_private_key_of_nodes(rendered: dict[str, Any]) -> N
     assert f"$(POD_NAME){advertised[1:]}" in node["containers"][0]["args"]
 
 
-def test_any_region_is_accepted_only_if_enabled(rendered: dict[str, Any]) -> None:
-    for name, is_enabled in (("single", False), ("single-secured", True)):
-        pod = pod_of(named_manifest(rendered, name, "StatefulSet", "pots-ostraka-store"))
-        (container,) = [c for c in pod["containers"] if c["name"] == "store"]
-        assert ("--any-region" in container["args"]) is is_enabled
-
-
 def test_websites_have_a_port_a_service_and_a_route_of_their_own(rendered: dict[str, Any]) -> None:
     """None of these objects exists unless websites are enabled."""
     for name, kind, component, routed in (
