@@ -129,7 +129,7 @@ def run_with_temporary_etcd(command: list[str], work: Callable[[], None]) -> Non
     """Start etcd, run `work` in a child process, then stop etcd. Raises OperationFailed if `work`
     fails.
 
-    The work needs its own process because the etcd client starts threads, after which forking is
+    The work needs its own process because its event loop may start threads, after which forking is
     unsafe.
     """
     read, write = os.pipe()

@@ -1,10 +1,9 @@
-"""A minimal client for unary gRPC calls over one HTTP/2 connection.
+"""Minimal gRPC clients for unary calls and for streams of responses, each on one HTTP/2 connection.
 
-It exists because it uses less CPU than grpcio; decision 0015 has the measurements. Streams still
-use grpcio. A small request takes one write. The client implements flow control, settings, pings,
-GOAWAY and stream resets.
+They use less CPU and memory than grpcio; decision 0015 has the measurements. A small request takes
+one write. The clients implement flow control, settings, pings, GOAWAY and stream resets.
 
-A request that has reached etcd is never cancelled, whether by a reset, a gRPC deadline or a
+A unary request that has reached etcd is never cancelled, whether by a reset, a gRPC deadline or a
 disconnect. Before version 3.5.5, etcd panics when a read-only transaction is cancelled (etcd issue
 14110). A caller that times out just stops waiting, and its response is discarded on arrival.
 """
@@ -12,18 +11,21 @@ disconnect. Before version 3.5.5, etcd panics when a read-only transaction is ca
 import asyncio
 import contextlib
 import ssl
+import weakref
 from collections import deque
 from collections.abc import Callable
 from typing import cast
 
-import grpc
-
 from placement.metastore.etcd import frames
-from placement.metastore.etcd.errors import NOT_SENT, CallFailed, status_code
+from placement.metastore.etcd.errors import NOT_SENT, CallFailed, StatusCode, status_code
 from placement.metastore.etcd.frames import Frame, FrameError
 
 Metadata = tuple[tuple[str, str], ...]
 
+STREAM_WINDOW = 1 << 20
+PING_SECONDS = 10.0
+"""The interval between pings on a connection with open streams. etcd allows one every 5 s."""
+PING_TIMEOUT_SECONDS = 3.0
 _WINDOW = 1 << 30
 _BLOCKS_MAX = 64
 _STREAM_MAX = (1 << 31) - 1
@@ -36,8 +38,11 @@ _PONG_SECONDS = 0.1
 """Delay before a ping is acknowledged. See `_on_ping`."""
 
 
-class UnaryGrpcClient:
-    """Sends unary gRPC calls to one etcd member, connecting on demand."""
+class _GrpcClient:
+    """Connects to one etcd member on demand."""
+
+    _receive_window = _WINDOW
+    """The number of bytes that the peer may send on a stream before they are read."""
 
     def __init__(self, address: str, tls: ssl.SSLContext | None) -> None:
         self.address = address
@@ -46,13 +51,7 @@ class UnaryGrpcClient:
         self._connecting = asyncio.Lock()
         self._blocks: dict[tuple[str, Metadata], bytes] = {}
 
-    async def call(
-        self, path: str, message: bytes, *, timeout_seconds: float, metadata: Metadata
-    ) -> bytes:
-        """Send an encoded request and return the encoded response, or raise CallFailed."""
-        connection = self._connection
-        if connection is None or not connection.usable:
-            connection = await self._connect(timeout_seconds)
+    def _header_block(self, path: str, metadata: Metadata) -> bytes:
         key = (path, metadata)
         block = self._blocks.get(key)
         if block is None:
@@ -62,7 +61,7 @@ class UnaryGrpcClient:
             if len(self._blocks) >= _BLOCKS_MAX:
                 self._blocks.clear()
             self._blocks[key] = block
-        return await connection.call(block, message, timeout_seconds)
+        return block
 
     async def close(self) -> None:
         if self._connection is not None:
@@ -76,13 +75,13 @@ class UnaryGrpcClient:
                     self._connection = await self._open()
                 return self._connection
         except (OSError, TimeoutError, CallFailed) as error:
-            raise CallFailed(grpc.StatusCode.UNAVAILABLE, f"{NOT_SENT}; {error!r}") from error
+            raise CallFailed(StatusCode.UNAVAILABLE, f"{NOT_SENT}; {error!r}") from error
 
     async def _open(self) -> "_Connection":
         host, _, port = self.address.rpartition(":")
         host = host.strip("[]")
         transport, connection = await asyncio.get_running_loop().create_connection(
-            _Connection,
+            lambda: _Connection(self._receive_window),
             host,
             int(port),
             ssl=self._tls,
@@ -96,10 +95,53 @@ class UnaryGrpcClient:
         return connection
 
 
+class UnaryGrpcClient(_GrpcClient):
+    """Sends unary gRPC calls to one etcd member."""
+
+    async def call(
+        self, path: str, message: bytes, *, timeout_seconds: float, metadata: Metadata
+    ) -> bytes:
+        """Send an encoded request and return the encoded response, or raise CallFailed."""
+        connection = self._connection
+        if connection is None or not connection.usable:
+            connection = await self._connect(timeout_seconds)
+        return await connection.call(self._header_block(path, metadata), message, timeout_seconds)
+
+
+class StreamingGrpcClient(_GrpcClient):
+    """Opens streams of responses from one etcd member, and detects by pings when it hangs."""
+
+    _receive_window = STREAM_WINDOW
+
+    def __init__(self, address: str, tls: ssl.SSLContext | None) -> None:
+        super().__init__(address, tls)
+        self._streams: weakref.WeakSet[ResponseStream] = weakref.WeakSet()
+        self._is_closed = False
+
+    async def open(self, path: str, message: bytes, *, metadata: Metadata) -> "ResponseStream":
+        """Send an encoded request, or raise CallFailed. The caller must cancel the stream."""
+        connection = await self._connect(_CONNECT_SECONDS)
+        if self._is_closed:
+            await connection.close()
+            raise CallFailed(StatusCode.UNAVAILABLE, "closed")
+        stream = connection.open_stream(self._header_block(path, metadata), message)
+        self._streams.add(stream)
+        return stream
+
+    async def close(self) -> None:
+        """Cancel all streams, including those on a connection that the peer is closing."""
+        self._is_closed = True
+        for stream in tuple(self._streams):
+            stream.cancel()
+        await super().close()
+
+
 class _Call:
     """The state of one call's HTTP/2 stream."""
 
     __slots__ = ("body", "future", "headers", "reads_at_start", "stream_id", "unsent", "window")
+    last_flags = frames.END_STREAM
+    """The flags of the request's last DATA frame."""
 
     def __init__(self, stream_id: int, future: asyncio.Future[bytes], window: int) -> None:
         self.stream_id = stream_id
@@ -110,12 +152,75 @@ class _Call:
         self.headers: dict[str, str] = {}
         self.reads_at_start = 0
 
+    def receive(self, frame: Frame) -> None:
+        self.body.append(frames.unpadded_payload(frame))
+
+    def succeed(self) -> None:
+        """Handle the trailers of a response whose status is OK."""
+        try:
+            body = self.body[0] if len(self.body) == 1 else b"".join(self.body)
+            self.future.set_result(frames.decode_message(body))
+        except FrameError as error:
+            self.future.set_exception(CallFailed(StatusCode.INTERNAL, str(error)))
+
+
+class ResponseStream(_Call):
+    """A call with one request and an endless series of responses. Its future can only fail."""
+
+    last_flags = 0
+
+    def __init__(self, connection: "_Connection", stream_id: int, window: int) -> None:
+        super().__init__(stream_id, asyncio.get_running_loop().create_future(), window)
+        self._connection = connection
+        self._buffer = bytearray()
+        self._unconfirmed_bytes = 0
+        """The received bytes that the peer still counts against the stream's window."""
+        self._has_news = asyncio.Event()
+        self.future.add_done_callback(self._on_end)
+
+    async def read(self) -> bytes:
+        """Return the next encoded response. Raise CallFailed after the last one."""
+        while True:
+            try:
+                message = frames.take_message(self._buffer)
+            except FrameError as error:
+                raise CallFailed(StatusCode.INTERNAL, str(error)) from error
+            if message is not None:
+                return message
+            if self.future.done():
+                return self.future.result()
+            # The window reopens only when the reader needs more, which bounds the buffer.
+            if self._unconfirmed_bytes >= STREAM_WINDOW // 2:
+                self._connection.reopen_window(self, self._unconfirmed_bytes)
+                self._unconfirmed_bytes = 0
+            self._has_news.clear()
+            await self._has_news.wait()
+
+    def cancel(self) -> None:
+        if not self.future.done():
+            self.future.set_exception(CallFailed(StatusCode.UNAVAILABLE, "closed"))
+        self._connection.reset_stream(self)
+
+    def receive(self, frame: Frame) -> None:
+        self._buffer += frames.unpadded_payload(frame)
+        self._unconfirmed_bytes += len(frame.payload)
+        self._has_news.set()
+
+    def succeed(self) -> None:
+        self.future.set_exception(CallFailed(StatusCode.UNAVAILABLE, "the stream ended"))
+
+    def _on_end(self, future: asyncio.Future[bytes]) -> None:
+        future.exception()  # Mark it as retrieved, because the reader may have left.
+        self._has_news.set()
+
 
 class _Connection(asyncio.Protocol):
     """An HTTP/2 connection and its pending calls."""
 
-    def __init__(self) -> None:
+    def __init__(self, receive_window: int) -> None:
         self._loop = asyncio.get_running_loop()
+        self._receive_window = receive_window
+        self._ping_timer: asyncio.TimerHandle | None = None
         self.ready: asyncio.Future[None] = self._loop.create_future()
         self.usable = False
         self._transport: asyncio.Transport | None = None
@@ -149,6 +254,38 @@ class _Connection(asyncio.Protocol):
     async def call(self, block: bytes, message: bytes, timeout_seconds: float) -> bytes:
         """Send a request on a new stream and return the response, or raise CallFailed."""
         call = _Call(self._next_stream, self._loop.create_future(), self._stream_window)
+        self._send_request(call, block, message)
+        timer = self._loop.call_later(timeout_seconds, self._expire, call)
+        try:
+            return await call.future
+        except asyncio.CancelledError:
+            self._reset_stream_if_unsent(call)
+            raise
+        finally:
+            timer.cancel()
+
+    def open_stream(self, block: bytes, message: bytes) -> ResponseStream:
+        stream = ResponseStream(self, self._next_stream, self._stream_window)
+        self._send_request(stream, block, message)
+        if self._ping_timer is None:
+            self._ping_timer = self._loop.call_later(PING_SECONDS, self._ping)
+        return stream
+
+    def reopen_window(self, call: _Call, size_bytes: int) -> None:
+        self._write(frames.encode_window_update(call.stream_id, size_bytes))
+
+    def reset_stream(self, call: _Call) -> None:
+        """Tell the peer that a call is cancelled, unless it has already ended."""
+        if self._calls.pop(call.stream_id, None) is None:
+            return
+        with contextlib.suppress(ValueError):
+            self._unsent.remove(call)
+        self._write(
+            frames.encode_frame(frames.RST_STREAM, 0, call.stream_id, frames.CANCEL.to_bytes(4))
+        )
+        self._close_if_done()
+
+    def _send_request(self, call: _Call, block: bytes, message: bytes) -> None:
         call.reads_at_start = self._read_count
         self._next_stream += 2
         if self._next_stream >= _STREAM_MAX:
@@ -161,25 +298,30 @@ class _Connection(asyncio.Protocol):
             self._window -= size
             call.window -= size
             self._write(
-                head + frames.encode_frame(frames.DATA, frames.END_STREAM, call.stream_id, body)
+                head + frames.encode_frame(frames.DATA, call.last_flags, call.stream_id, body)
             )
         else:
             call.unsent = memoryview(body)
             self._unsent.append(call)
             self._write(head)
             self._send_more()
-        timer = self._loop.call_later(timeout_seconds, self._expire, call)
-        try:
-            return await call.future
-        except asyncio.CancelledError:
-            self._reset_stream_if_unsent(call)
-            raise
-        finally:
-            timer.cancel()
+
+    def _ping(self) -> None:
+        """Check that the peer is alive. etcd rejects pings on a connection without streams."""
+        if not self._calls:
+            self._ping_timer = None
+            return
+        self._write(frames.encode_frame(frames.PING, 0, 0, bytes(8)))
+        self._loop.call_later(PING_TIMEOUT_SECONDS, self._abort_if_silent, self._read_count)
+        self._ping_timer = self._loop.call_later(PING_SECONDS, self._ping)
+
+    def _abort_if_silent(self, read_count: int) -> None:
+        if self._read_count == read_count:
+            self.abort("a ping was not acknowledged")
 
     def abort(self, reason: str) -> None:
         """Close the connection immediately, failing all pending calls with the given reason."""
-        self._fail_all(CallFailed(grpc.StatusCode.UNAVAILABLE, reason))
+        self._fail_all(CallFailed(StatusCode.UNAVAILABLE, reason))
         if self._transport is not None:
             self._transport.abort()
 
@@ -196,7 +338,7 @@ class _Connection(asyncio.Protocol):
         self._retired = True
         for call in self._calls.values():
             if not call.future.done():
-                call.future.set_exception(CallFailed(grpc.StatusCode.UNAVAILABLE, reason))
+                call.future.set_exception(CallFailed(StatusCode.UNAVAILABLE, reason))
         for call in tuple(self._unsent):
             self._reset_stream_if_unsent(call)
         self._loop.call_later(seconds, self.abort, reason)
@@ -209,9 +351,7 @@ class _Connection(asyncio.Protocol):
     def _expire(self, call: _Call) -> None:
         if call.future.done():
             return
-        call.future.set_exception(
-            CallFailed(grpc.StatusCode.DEADLINE_EXCEEDED, "the request timed out")
-        )
+        call.future.set_exception(CallFailed(StatusCode.DEADLINE_EXCEEDED, "the request timed out"))
         self._reset_stream_if_unsent(call)
         # Nothing has arrived since the call started, so the peer may be dead.
         if self._read_count == call.reads_at_start:
@@ -220,11 +360,7 @@ class _Connection(asyncio.Protocol):
     def _reset_stream_if_unsent(self, call: _Call) -> None:
         """Reset a call's stream, unless its request has already been sent completely."""
         if call in self._unsent:
-            self._unsent.remove(call)
-            self._calls.pop(call.stream_id, None)
-            self._write(
-                frames.encode_frame(frames.RST_STREAM, 0, call.stream_id, frames.CANCEL.to_bytes(4))
-            )
+            self.reset_stream(call)
 
     def _send_more(self) -> None:
         while self._unsent and self._window > 0:
@@ -240,7 +376,7 @@ class _Connection(asyncio.Protocol):
             last = size == len(remaining)
             self._window -= size
             call.window -= size
-            flags = frames.END_STREAM if last else 0
+            flags = call.last_flags if last else 0
             self._write(
                 frames.encode_frame(frames.DATA, flags, call.stream_id, bytes(remaining[:size]))
             )
@@ -258,12 +394,14 @@ class _Connection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self._write(
             frames.PREFACE
-            + frames.encode_settings({frames.ENABLE_PUSH: 0, frames.INITIAL_WINDOW_SIZE: _WINDOW})
+            + frames.encode_settings(
+                {frames.ENABLE_PUSH: 0, frames.INITIAL_WINDOW_SIZE: self._receive_window}
+            )
             + frames.encode_window_update(0, _WINDOW)
         )
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._fail_all(CallFailed(grpc.StatusCode.UNAVAILABLE, f"the connection was lost: {exc}"))
+        self._fail_all(CallFailed(StatusCode.UNAVAILABLE, f"the connection was lost: {exc}"))
         if not self._closed.done():
             self._closed.set_result(None)
 
@@ -291,7 +429,7 @@ class _Connection(asyncio.Protocol):
         if call is None:
             return
         if not call.future.done():  # Otherwise the caller has stopped waiting.
-            call.body.append(frames.unpadded_payload(frame))
+            call.receive(frame)
         if frame.flags & frames.END_STREAM:
             raise FrameError("a response has no trailers")
 
@@ -333,12 +471,8 @@ class _Connection(asyncio.Protocol):
         )
         if code:
             call.future.set_exception(CallFailed(status_code(code), details))
-            return
-        try:
-            body = call.body[0] if len(call.body) == 1 else b"".join(call.body)
-            call.future.set_result(frames.decode_message(body))
-        except FrameError as error:
-            call.future.set_exception(CallFailed(grpc.StatusCode.INTERNAL, str(error)))
+        else:
+            call.succeed()
 
     def _on_reset(self, frame: Frame) -> None:
         call = self._calls.pop(frame.stream, None)
@@ -349,7 +483,7 @@ class _Connection(asyncio.Protocol):
         reason = frames.read_uint31(frame.payload)
         details = f"{NOT_SENT}; refused" if reason == frames.REFUSED_STREAM else f"reset, {reason}"
         if not call.future.done():
-            call.future.set_exception(CallFailed(grpc.StatusCode.UNAVAILABLE, details))
+            call.future.set_exception(CallFailed(StatusCode.UNAVAILABLE, details))
 
     def _on_settings(self, frame: Frame) -> None:
         if frame.flags & frames.ACK:
@@ -389,20 +523,19 @@ class _Connection(asyncio.Protocol):
 
     def _on_goaway(self, frame: Frame) -> None:
         """Accept no new calls, and fail those that the peer has not started as safe to retry."""
-        self.usable = False
+        self.usable, self._retired = False, True
         last = frames.read_uint31(frame.payload)
         for stream_id in [stream_id for stream_id in self._calls if stream_id > last]:
             call = self._calls.pop(stream_id)
             if not call.future.done():
                 call.future.set_exception(
                     CallFailed(
-                        grpc.StatusCode.UNAVAILABLE,
+                        StatusCode.UNAVAILABLE,
                         f"{NOT_SENT}; the member is closing the connection",
                     )
                 )
         self._unsent = deque(call for call in self._unsent if call.stream_id <= last)
-        if not self._calls and self._transport is not None:
-            self._transport.close()
+        self._close_if_done()
 
     def _on_window_update(self, frame: Frame) -> None:
         increment = frames.read_uint31(frame.payload)

@@ -6,9 +6,6 @@ that the request may have been applied.
 
 from enum import Enum
 
-import grpc
-import grpc.aio
-
 from placement.errors import (
     DuplicateKey,
     LeaseNotFound,
@@ -37,27 +34,45 @@ class FailureKind(Enum):
     """The request was rejected for another reason. See `rejection_error`."""
 
 
-NOT_SENT = "failed to connect to all addresses"
-"""The start of the error details when a call failed before it was sent. The wording is grpcio's."""
+class StatusCode(Enum):
+    """The status of a gRPC call. Source: https://grpc.io/docs/guides/status-codes/."""
 
-_STATUSES = {status.value[0]: status for status in grpc.StatusCode}
+    OK = 0
+    CANCELLED = 1
+    UNKNOWN = 2
+    INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
+    NOT_FOUND = 5
+    ALREADY_EXISTS = 6
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    ABORTED = 10
+    OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
+    DATA_LOSS = 15
+    UNAUTHENTICATED = 16
+
+
+NOT_SENT = "failed to connect to all addresses"
+"""The start of the error details when a call failed before it was sent."""
+
+_STATUSES = {status.value: status for status in StatusCode}
 
 
 class CallFailed(Exception):
     """A gRPC call to etcd failed with the given status and details."""
 
-    def __init__(self, status: grpc.StatusCode, details: str) -> None:
+    def __init__(self, status: StatusCode, details: str) -> None:
         super().__init__(f"{status.name.lower()}: {details}")
         self.status = status
         self.details = details
 
 
-def status_code(number: int) -> grpc.StatusCode:
-    return _STATUSES.get(number, grpc.StatusCode.UNKNOWN)
-
-
-def from_grpc_error(error: grpc.aio.AioRpcError) -> CallFailed:
-    return CallFailed(error.code(), error.details() or "")
+def status_code(number: int) -> StatusCode:
+    return _STATUSES.get(number, StatusCode.UNKNOWN)
 
 
 _BY_MESSAGE = {
@@ -89,11 +104,11 @@ def classify_failure(failure: CallFailed) -> FailureKind:
     known = _BY_MESSAGE.get(details)
     if known is not None:
         return known
-    if details in _REJECTIONS or code is grpc.StatusCode.INVALID_ARGUMENT:
+    if details in _REJECTIONS or code is StatusCode.INVALID_ARGUMENT:
         return FailureKind.REJECTED
-    if code is grpc.StatusCode.RESOURCE_EXHAUSTED and "trying to send message larger" in details:
+    if code is StatusCode.RESOURCE_EXHAUSTED and "trying to send message larger" in details:
         return FailureKind.REJECTED
-    if code is grpc.StatusCode.UNAVAILABLE and details.startswith(NOT_SENT):
+    if code is StatusCode.UNAVAILABLE and details.startswith(NOT_SENT):
         return FailureKind.NOT_APPLIED
     return FailureKind.LOST
 

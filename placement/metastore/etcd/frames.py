@@ -189,6 +189,20 @@ def decode_message(body: bytes) -> bytes:
     return body[5:]
 
 
+def take_message(buffer: bytearray) -> bytes | None:
+    """Take the first message out of a stream's buffer, if it is complete, or raise FrameError."""
+    if len(buffer) < 5:
+        return None
+    if buffer[0]:
+        raise FrameError("a message is compressed")
+    end = 5 + int.from_bytes(buffer[1:5])
+    if len(buffer) < end:
+        return None
+    message = bytes(buffer[5:end])
+    del buffer[:end]
+    return message
+
+
 def parse_grpc_status(headers: dict[str, str]) -> tuple[int, str]:
     """Return the gRPC status code and message in a response's headers. The default is UNKNOWN."""
     status = headers.get("grpc-status")

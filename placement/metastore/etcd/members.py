@@ -8,31 +8,23 @@ partitioned member fails it immediately.
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from enum import Enum
-from pathlib import Path
 from typing import Any, NamedTuple
 
-import grpc
-import grpc.aio
-
 from placement.errors import MetastoreDenied, MetastoreFull, MetastoreUnavailable, OutcomeUnknown
-from placement.metastore.etcd.calls import Metadata, UnaryGrpcClient
+from placement.metastore.etcd.calls import Metadata, StreamingGrpcClient, UnaryGrpcClient
 from placement.metastore.etcd.errors import (
     CallFailed,
     FailureKind,
+    StatusCode,
     classify_failure,
-    from_grpc_error,
     rejection_error,
 )
 from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.runtime.clock import Clock, Randomness
-from placement.runtime.supervised_tasks import is_being_cancelled
 from placement.runtime.tls import (
     FileBackedValueCache,
-    TlsFiles,
     client_context,
-    system_ca_bundle,
-    watched_paths,
 )
 
 Attempt = Callable[["MemberConnection", Metadata, float], Awaitable[Any]]
@@ -42,22 +34,6 @@ _LEADER: Metadata = (("hasleader", "true"),)
 _PAUSE_SECONDS = 0.05
 _PAUSE_SECONDS_MAX = 0.5
 _TOKENS_PER_CALL = 2
-_CHANNEL_OPTIONS = (
-    ("grpc.enable_retries", 0),  # Only this module may decide to retry a write.
-    ("grpc.service_config_disable_resolution", 1),
-    ("grpc.enable_http_proxy", 0),
-    ("grpc.use_local_subchannel_pool", 1),
-    ("grpc.max_receive_message_length", -1),  # Callers limit the size of ranges.
-    ("grpc.max_send_message_length", 4 << 20),
-    ("grpc.min_reconnect_backoff_ms", 2000),
-    ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.max_reconnect_backoff_ms", 1000),
-    ("grpc.keepalive_time_ms", 10_000),  # etcd allows a ping every 5 s
-    ("grpc.keepalive_timeout_ms", 3_000),
-    ("grpc.http2.ping_timeout_ms", 3_000),
-    # Watches send no data, which would delay the third ping.
-    ("grpc.http2.max_pings_without_data", 0),
-)
 
 
 class RevisionUnavailable(Exception):
@@ -80,6 +56,8 @@ class UnaryMethod(Enum):
     COMPACT = ("/etcdserverpb.KV/Compact", pb.CompactionResponse)
     GRANT = ("/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantResponse)
     REVOKE = ("/etcdserverpb.Lease/LeaseRevoke", pb.LeaseRevokeResponse)
+    KEEP_ALIVE = ("/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse)
+    """etcd defines this method as a stream, which it ends when the client's requests end."""
     STATUS = ("/etcdserverpb.Maintenance/Status", pb.StatusResponse)
     ALARM = ("/etcdserverpb.Maintenance/Alarm", pb.AlarmResponse)
     AUTHENTICATE = ("/etcdserverpb.Auth/Authenticate", pb.AuthenticateResponse)
@@ -90,61 +68,11 @@ class UnaryMethod(Enum):
     MEMBER_REMOVE = ("/etcdserverpb.Cluster/MemberRemove", pb.MemberRemoveResponse)
 
 
-class StreamMethod(Enum):
-    """etcd's bidirectional streaming methods, as pairs of path and response class."""
-
-    WATCH = ("/etcdserverpb.Watch/Watch", pb.WatchResponse)
-    KEEP_ALIVE = ("/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse)
-
-
-class StreamChannel:
-    """The gRPC channel for streams to one etcd member, replaced when certificates change."""
-
-    def __init__(
-        self, address: str, credentials: FileBackedValueCache[grpc.ChannelCredentials] | None
-    ) -> None:
-        self._address = address
-        self._credentials = credentials
-        self._used = credentials.get() if credentials is not None else None
-        self._channel = self._open()
-        self._former: Any = None
-
-    def stream(self, call: StreamMethod) -> Callable[..., Any]:
-        if self._credentials is not None:
-            newest = self._credentials.get()
-            if newest is not self._used:
-                self._used = newest
-                self._switch_to_new_channel()
-        path, parser = call.value
-        begin: Callable[..., Any] = self._channel.stream_stream(
-            path, response_deserializer=parser.FromString
-        )
-        return begin
-
-    async def close(self) -> None:
-        for channel in (self._channel, self._former):
-            if channel is not None:
-                await channel.close(None)
-
-    def _switch_to_new_channel(self) -> None:
-        """Switch to a new channel. The old one keeps its streams until the next certificate
-        change.
-        """
-        former, self._former, self._channel = self._former, self._channel, self._open()
-        if former is not None:
-            self._closing = asyncio.ensure_future(former.close(None))
-
-    def _open(self) -> Any:
-        if self._used is None:
-            return grpc.aio.insecure_channel(self._address, options=_CHANNEL_OPTIONS)
-        return grpc.aio.secure_channel(self._address, self._used, options=_CHANNEL_OPTIONS)
-
-
 class MemberConnection(NamedTuple):
     """The connections to one etcd member."""
 
     address: str
-    channel: StreamChannel
+    streams: StreamingGrpcClient
     calls: UnaryGrpcClient
 
 
@@ -152,12 +80,11 @@ class EtcdConnections:
     """Sends requests to an etcd cluster, choosing a member and failing over to the others."""
 
     def __init__(self, options: EtcdOptions, *, clock: Clock, randomness: Randomness) -> None:
-        """Create the channels without connecting yet."""
+        """Create the clients without connecting yet."""
         self._options = options
         self._clock = clock
         self._randomness = randomness
         self._tls = client_context(options.files, alpn=["h2"]) if options.tls else None
-        self._credentials = _credentials(options.files) if options.tls else None
         self._endpoints_file = (
             FileBackedValueCache([options.endpoints_file], options.read_current_addresses)
             if options.endpoints_file
@@ -266,8 +193,8 @@ class EtcdConnections:
                 await member.calls.call(path, b"", timeout_seconds=timeout_seconds, metadata=())
             except CallFailed as error:
                 return error.status in (
-                    grpc.StatusCode.UNAVAILABLE,
-                    grpc.StatusCode.DEADLINE_EXCEEDED,
+                    StatusCode.UNAVAILABLE,
+                    StatusCode.DEADLINE_EXCEEDED,
                 )
             return False
 
@@ -284,7 +211,7 @@ class EtcdConnections:
 
     def _member(self, address: str) -> MemberConnection:
         return MemberConnection(
-            address, StreamChannel(address, self._credentials), UnaryGrpcClient(address, self._tls)
+            address, StreamingGrpcClient(address, self._tls), UnaryGrpcClient(address, self._tls)
         )
 
     def _replace_member_addresses(self, addresses: Sequence[str]) -> None:
@@ -301,24 +228,6 @@ class EtcdConnections:
             closing = asyncio.ensure_future(_close(member))
             self._leaving.add(closing)
             closing.add_done_callback(self._leaving.discard)
-
-    async def stream_once(self, call: StreamMethod, request: bytes) -> Any:
-        """Send a retryable request on a new stream and return the first response."""
-
-        async def attempt(
-            member: MemberConnection, metadata: Metadata, timeout_seconds: float
-        ) -> Any:
-            stream = member.channel.stream(call)(timeout=timeout_seconds, metadata=metadata)
-            try:
-                await stream.write(request)
-                response = await stream.read()
-                if response is grpc.aio.EOF:
-                    raise stream_end_error(await stream.code(), await stream.details())
-                return response
-            finally:
-                stream.cancel()
-
-        return await self._call_with_failover(attempt, repeatable=True)
 
     async def _call(
         self, call: UnaryMethod, request: bytes, *, repeatable: bool, anonymous: bool = False
@@ -367,24 +276,12 @@ class EtcdConnections:
     async def _attempt_once(
         self, attempt: Attempt, member: MemberConnection, metadata: Metadata, deadline: float
     ) -> Any:
-        """Make one attempt within the deadline, converting gRPC errors to CallFailed. Raise
-        OutcomeUnknown if this client closes during it."""
+        """Make one attempt within the deadline, or raise CallFailed."""
         left = deadline - self._clock.monotonic()
         if len(self._members) > 1:
             left = min(left, self._options.attempt_seconds)
         self._check_open()
-        try:
-            return await attempt(member, metadata, max(left, 0.001))
-        except grpc.aio.AioRpcError as error:
-            raise from_grpc_error(error) from error
-        except (asyncio.CancelledError, grpc.aio.UsageError) as error:
-            if is_being_cancelled():
-                raise
-            if self._closed:
-                raise OutcomeUnknown("the etcd client was closed during a request") from error
-            raise CallFailed(
-                grpc.StatusCode.UNAVAILABLE, f"the call was interrupted: {error!r}"
-            ) from error
+        return await attempt(member, metadata, max(left, 0.001))
 
     def _check_open(self) -> None:
         if self._closed:
@@ -438,30 +335,4 @@ def _build_unary_attempt(call: UnaryMethod, request: bytes) -> Attempt:
 
 async def _close(member: MemberConnection) -> None:
     await member.calls.close()
-    await member.channel.close()
-
-
-def _credentials(files: TlsFiles) -> FileBackedValueCache[grpc.ChannelCredentials]:
-    """Return reloading gRPC credentials that default to the system's CAs, not grpcio's."""
-
-    def read() -> grpc.ChannelCredentials:
-        # Unlike grpcio, this rejects a key that does not match the certificate.
-        client_context(files)
-        return grpc.ssl_channel_credentials(
-            _read_optional(files.ca_file) or system_ca_bundle(),
-            _read_optional(files.key),
-            _read_optional(files.certificate),
-        )
-
-    return FileBackedValueCache(watched_paths(files), read)
-
-
-def _read_optional(path: str) -> bytes | None:
-    return Path(path).read_bytes() if path else None
-
-
-def stream_end_error(code: Any, details: str | None) -> CallFailed:
-    """Return the error for a stream that ended. A normal end counts as UNAVAILABLE."""
-    if code is grpc.StatusCode.OK:
-        code = grpc.StatusCode.UNAVAILABLE
-    return CallFailed(code, details or "the stream ended")
+    await member.streams.close()

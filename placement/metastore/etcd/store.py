@@ -29,7 +29,6 @@ from placement.metastore.etcd.members import (
     EtcdConnections,
     NoSpace,
     RevisionUnavailable,
-    StreamMethod,
     UnaryMethod,
 )
 from placement.metastore.etcd.messages import (
@@ -235,9 +234,7 @@ class EtcdMetastore:
 
     async def lease_keep_alive(self, lease: int) -> int:
         request = pb.LeaseKeepAliveRequest(ID=lease)
-        response = await self._members.stream_once(
-            StreamMethod.KEEP_ALIVE, request.SerializeToString()
-        )
+        response = await self._members.read(UnaryMethod.KEEP_ALIVE, request.SerializeToString())
         if response.TTL <= 0:
             raise LeaseNotFound(f"lease {lease} has expired or does not exist")
         return int(response.TTL)

@@ -10,36 +10,31 @@ import logging
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
-import grpc
-import grpc.aio
-
 from placement.errors import MetastoreDenied, MetastoreUnavailable, RevisionCompacted
 from placement.metastore.etcd.errors import (
     CallFailed,
     FailureKind,
+    StatusCode,
     classify_failure,
-    from_grpc_error,
     rejection_error,
 )
 from placement.metastore.etcd.members import (
     EtcdConnections,
     RevisionUnavailable,
-    StreamMethod,
     UnaryMethod,
-    stream_end_error,
 )
 from placement.metastore.etcd.messages import decode_event
 from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.metastore.interface import Event, WatchBatch
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import is_being_cancelled
 
 _log = logging.getLogger("ostraka.etcd")
 
 _PAUSE_SECONDS = 0.05
 _PAUSE_SECONDS_MAX = 1.0
 _SOME_KEY = b"\x00"
+_WATCH_PATH = "/etcdserverpb.Watch/Watch"
 
 
 class WatchRange(NamedTuple):
@@ -148,10 +143,11 @@ async def _stream_watch_batches(
     )
     stream = None
     try:
-        stream = member.channel.stream(StreamMethod.WATCH)(metadata=metadata)
         async with asyncio.timeout(options.attempt_seconds):
-            await stream.write(request.SerializeToString())
-            response = await _read_next_response(stream)
+            stream = await member.streams.open(
+                _WATCH_PATH, request.SerializeToString(), metadata=metadata
+            )
+            response = pb.WatchResponse.FromString(await stream.read())
         revision = response.header.revision
         _check_canceled(response)
         if position > 1:  # etcd would report the compaction only later.
@@ -159,40 +155,27 @@ async def _stream_watch_batches(
         yield WatchBatch(position - 1 if position else revision, ())
         held: list[Event] = []
         while True:
-            response = await _read_next_response(stream)
+            response = pb.WatchResponse.FromString(await stream.read())
             _check_canceled(response)
             batch = _make_batch(held, response, position)
             if batch is not None:
                 yield batch
-    except (CallFailed, grpc.aio.AioRpcError) as error:
-        failure = from_grpc_error(error) if isinstance(error, grpc.aio.AioRpcError) else error
-        kind = classify_failure(failure)
+    except CallFailed as error:
+        if members.closed:
+            raise MetastoreUnavailable("closed") from error
+        kind = classify_failure(error)
         members.avoid(member)
         if kind is FailureKind.INVALID_TOKEN:
             members.invalidate_auth_token(metadata)
         elif kind is FailureKind.REJECTED:
-            raise rejection_error(failure.details) from error
-        raise _StreamLost(f"{member.address}: {failure}") from error
+            raise rejection_error(error.details) from error
+        raise _StreamLost(f"{member.address}: {error}") from error
     except TimeoutError as error:
         members.avoid(member)
         raise _StreamLost(f"{member.address} does not respond") from error
-    except (asyncio.CancelledError, grpc.aio.UsageError) as error:
-        if is_being_cancelled():
-            raise
-        if members.closed:
-            raise MetastoreUnavailable("closed") from error
-        members.avoid(member)
-        raise _StreamLost(f"{member.address}: the stream was interrupted: {error!r}") from error
     finally:
         if stream is not None:
             stream.cancel()
-
-
-async def _read_next_response(stream: Any) -> Any:
-    response = await stream.read()
-    if response is grpc.aio.EOF:
-        raise stream_end_error(await stream.code(), await stream.details())
-    return response
 
 
 def _check_canceled(response: Any) -> None:
@@ -204,7 +187,7 @@ def _check_canceled(response: Any) -> None:
     reason = response.cancel_reason
     if "permission denied" in reason:
         raise MetastoreDenied(f"etcd denied the watch: {reason}")
-    raise CallFailed(grpc.StatusCode.UNAVAILABLE, reason)
+    raise CallFailed(StatusCode.UNAVAILABLE, reason)
 
 
 def _make_batch(held: list[Event], response: Any, position: int) -> WatchBatch | None:

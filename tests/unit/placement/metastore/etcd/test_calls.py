@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
-import grpc
 import hpack
 import pytest
 import uvloop
@@ -14,7 +13,7 @@ from hypothesis import strategies as st
 
 from placement.metastore.etcd import frames
 from placement.metastore.etcd.calls import UnaryGrpcClient
-from placement.metastore.etcd.errors import CallFailed, FailureKind, classify_failure
+from placement.metastore.etcd.errors import CallFailed, FailureKind, StatusCode, classify_failure
 from placement.metastore.etcd.frames import (
     Frame,
     FrameError,
@@ -266,11 +265,11 @@ def test_etcd_error_is_reported_with_its_message() -> None:
     async def scenario() -> None:
         async with scripted_server(script) as calls:
             refused = await expect_failure(calls)
-            assert refused.status is grpc.StatusCode.INVALID_ARGUMENT
+            assert refused.status is StatusCode.INVALID_ARGUMENT
             assert classify_failure(refused) is FailureKind.REJECTED
             assert "502" in (await expect_failure(calls)).details
             lost = await expect_failure(calls)
-            assert (lost.status, lost.details) == (grpc.StatusCode.UNAVAILABLE, "100% lost")
+            assert (lost.status, lost.details) == (StatusCode.UNAVAILABLE, "100% lost")
 
     run(scenario)
 
@@ -375,7 +374,7 @@ def test_connection_to_a_silent_peer_is_abandoned_at_the_deadline() -> None:
     async def scenario() -> None:
         async with scripted_server(silent, slow) as calls:
             first = await expect_failure(calls, seconds=0.1)
-            assert first.status is grpc.StatusCode.DEADLINE_EXCEEDED
+            assert first.status is StatusCode.DEADLINE_EXCEEDED
             assert classify_failure(first) is FailureKind.LOST
             # The peer responds on this connection, so the connection stays open.
             assert (await expect_failure(calls, seconds=0.2)).status is first.status
@@ -417,9 +416,7 @@ def test_fully_sent_request_is_never_canceled() -> None:
             assert seen == [1, 3]
             with pytest.raises(CallFailed, match="closed"):
                 await closed
-            assert (
-                await expect_failure(calls, seconds=0.1)
-            ).status is grpc.StatusCode.DEADLINE_EXCEEDED
+            assert (await expect_failure(calls, seconds=0.1)).status is StatusCode.DEADLINE_EXCEEDED
             await asyncio.sleep(0.3)
         assert seen == [1, 3]
 

@@ -1,70 +1,50 @@
-"""Rare etcd conditions: streams that grpcio cancels, and an etcd that is out of space."""
+"""Rare etcd conditions: streams that hang, end or are not read, and an etcd that is out of space.
+
+The peer of the streams is grpcio, an independent implementation of the protocol.
+"""
 
 import asyncio
 import signal
 import subprocess
 import sys
-from collections.abc import Awaitable
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterator
+from typing import NamedTuple
 
-import grpc.aio
 import pytest
 
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
-from placement.metastore.etcd import EtcdMetastore, EtcdOptions
-from placement.metastore.etcd import members as members_module
-from placement.metastore.etcd.members import EtcdConnections, NoSpace, StreamMethod, UnaryMethod
+from placement.metastore.etcd import EtcdMetastore, EtcdOptions, calls, frames
+from placement.metastore.etcd.calls import STREAM_WINDOW, ResponseStream, StreamingGrpcClient
+from placement.metastore.etcd.errors import CallFailed, StatusCode
+from placement.metastore.etcd.members import EtcdConnections, NoSpace, UnaryMethod
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.metastore.etcd.watch import WatchRange, watch
 from placement.metastore.interface import DeleteRange, Txn, TxnResult
 from placement.runtime.clock import SystemClock, SystemRandomness
 
-
-class InterruptedStream:
-    """A stream that raises CancelledError although its caller did not cancel it."""
-
-    def __init__(self, **_: Any) -> None:
-        """Accept the arguments that grpcio passes when it creates a stream."""
-
-    async def write(self, _: bytes) -> None:
-        raise asyncio.CancelledError
-
-    def cancel(self) -> None:
-        pass
-
-
-class RenewingStream(InterruptedStream):
-    """A stream that renews every lease."""
-
-    async def write(self, _: bytes) -> None:
-        pass
-
-    async def read(self) -> Any:
-        return pb.LeaseKeepAliveResponse(ID=1, TTL=10)
-
-
-class FakeChannel:
-    """A channel whose streams all have the same class."""
-
-    def __init__(self, kind: type[InterruptedStream]) -> None:
-        self.kind = kind
-
-    def stream(self, _: StreamMethod) -> type[InterruptedStream]:
-        return self.kind
-
-    async def close(self) -> None:
-        pass
-
-
 _SERVE = """
-import asyncio, sys
+import asyncio, itertools
 import grpc.aio
 async def main():
     options = [("grpc.http2.min_ping_interval_without_data_ms", 10), ("grpc.http2.max_ping_strikes", 0)]
     server = grpc.aio.server(options=options)
-    async def watch(request, context):
+    cancelled = asyncio.Event()
+    async def watch(requests, context):
+        request = await anext(requests)
         yield b""
-        await asyncio.Event().wait()
+        if request.isdigit():
+            for number in itertools.count():
+                yield bytes([number % 256]) * int(request)
+        elif request == b"fail":
+            await context.abort(grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
+        elif request == b"await cancellation":
+            await cancelled.wait()
+        elif request != b"end":
+            try:
+                await asyncio.Event().wait()
+            finally:
+                if request == b"report cancellation":
+                    cancelled.set()
     handlers = {"Watch": grpc.stream_stream_rpc_method_handler(watch)}
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("etcdserverpb.Watch", handlers)])
     print(server.add_insecure_port("127.0.0.1:0"), flush=True)
@@ -74,89 +54,123 @@ asyncio.run(main())
 """
 
 
-def test_watch_detects_a_hung_member(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Pings continue while a watch is idle. The test runs at 100 times the normal speed."""
-    quick = [
-        (name, value // 100 if name.endswith(("keepalive_time_ms", "_timeout_ms")) else value)
-        for name, value in members_module._CHANNEL_OPTIONS
-    ]
-    monkeypatch.setattr(members_module, "_CHANNEL_OPTIONS", quick)
-    peer = subprocess.Popen([sys.executable, "-c", _SERVE], stdout=subprocess.PIPE)
-    assert peer.stdout is not None
+class Peer(NamedTuple):
+    """A gRPC server whose streams behave as their requests say."""
 
-    async def scenario(port: int) -> None:
-        options = EtcdOptions((f"http://127.0.0.1:{port}",))
-        alone = EtcdConnections(options, clock=SystemClock(), randomness=SystemRandomness())
-        stream = alone.preferred.channel.stream(StreamMethod.WATCH)()
-        await stream.read()
-        await asyncio.sleep(0.5)  # more pings than grpcio sends by default
-        peer.send_signal(signal.SIGSTOP)
-        with pytest.raises(grpc.aio.AioRpcError):
+    process: subprocess.Popen[bytes]
+    address: str
+
+    def run(self, scenario: Callable[[StreamingGrpcClient], Awaitable[None]]) -> None:
+        async def whole() -> None:
+            client = StreamingGrpcClient(self.address, None)
             async with asyncio.timeout(20):
-                await stream.read()
-        await alone.close()
+                await scenario(client)
+            await client.close()
 
-    try:
-        asyncio.run(scenario(int(peer.stdout.readline())))
-    finally:
-        peer.kill()
-        peer.wait()
-        peer.stdout.close()
+        asyncio.run(whole())
 
 
-def members(*streams: type[InterruptedStream]) -> EtcdConnections:
-    """Return connections to one member per stream class. The first member is tried first."""
-    urls = tuple(f"http://127.0.0.1:{port}" for port in range(1, len(streams) + 1))
-    options = EtcdOptions(urls, timeout_seconds=0.3)
-    made = EtcdConnections(options, clock=SystemClock(), randomness=SystemRandomness())
-    made._members = [
-        member._replace(channel=FakeChannel(kind))  # type: ignore[arg-type]
-        for member, kind in zip(made._members, streams, strict=True)
-    ]
-    made._preferred = 0
-    return made
+@pytest.fixture(scope="module")
+def peer() -> Iterator[Peer]:
+    with subprocess.Popen([sys.executable, "-c", _SERVE], stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        try:
+            yield Peer(process, f"127.0.0.1:{int(process.stdout.readline())}")
+        finally:
+            process.kill()
 
 
-def test_interrupted_call_is_retried_on_another_member() -> None:
-    async def scenario() -> None:
-        both = members(InterruptedStream, RenewingStream)
-        assert (await both.stream_once(StreamMethod.KEEP_ALIVE, b"")).TTL == 10
-        alone = members(InterruptedStream)
-        with pytest.raises(MetastoreUnavailable, match="was interrupted"):
-            await alone.stream_once(StreamMethod.KEEP_ALIVE, b"")
-        for one in (both, alone):
-            await one.close()
-
-    asyncio.run(scenario())
+async def open_stream(client: StreamingGrpcClient, request: bytes) -> ResponseStream:
+    stream = await client.open("/etcdserverpb.Watch/Watch", request, metadata=())
+    assert await stream.read() == b""
+    return stream
 
 
-def test_interrupted_watch_raises_an_error() -> None:
-    async def scenario() -> None:
-        alone = members(InterruptedStream)
-        options = EtcdOptions(("http://127.0.0.1:1",), watch_resume_seconds=0.2)
-        with pytest.raises(MetastoreUnavailable, match="was interrupted"):
-            async for _ in watch(alone, options, SystemClock(), WatchRange(b"a"), 1):
-                pass
-        await alone.close()
+def test_watch_detects_a_hung_member(peer: Peer, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Pings continue while a watch is idle."""
+    monkeypatch.setattr(calls, "PING_SECONDS", 0.1)
+    monkeypatch.setattr(calls, "PING_TIMEOUT_SECONDS", 0.5)
 
-    asyncio.run(scenario())
+    async def scenario(client: StreamingGrpcClient) -> None:
+        reading = asyncio.create_task((await open_stream(client, b"idle")).read())
+        await asyncio.sleep(0.8)
+        assert not reading.done()
+        peer.process.send_signal(signal.SIGSTOP)
+        try:
+            with pytest.raises(CallFailed, match="ping"):
+                await reading
+        finally:
+            peer.process.send_signal(signal.SIGCONT)
+        await open_stream(client, b"idle")
+
+    peer.run(scenario)
 
 
-def test_cancellation_by_the_caller_propagates() -> None:
-    class Hangs(InterruptedStream):
-        async def write(self, _: bytes) -> None:
-            await asyncio.sleep(60)
+@pytest.mark.parametrize("size_bytes", [10_000, 3 * STREAM_WINDOW])
+def test_unread_stream_is_bounded_and_delays_no_other(peer: Peer, size_bytes: int) -> None:
+    async def scenario(client: StreamingGrpcClient) -> None:
+        unread, other = [await open_stream(client, b"%d" % size_bytes) for _ in range(2)]
+        for stream in (other, unread):
+            assert len(unread._buffer) <= STREAM_WINDOW
+            for number in range(6 * STREAM_WINDOW // size_bytes):
+                assert await stream.read() == bytes([number % 256]) * size_bytes
 
-    async def scenario() -> None:
-        alone = members(Hangs)
-        call = asyncio.create_task(alone.stream_once(StreamMethod.KEEP_ALIVE, b""))
-        await asyncio.sleep(0.01)
-        call.cancel()
+    peer.run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("request_", "details"), [(b"end", "the stream ended"), (b"fail", "etcdserver: no leader")]
+)
+def test_end_of_a_stream_is_an_error(peer: Peer, request_: bytes, details: str) -> None:
+    async def scenario(client: StreamingGrpcClient) -> None:
+        stream = await open_stream(client, request_)
+        with pytest.raises(CallFailed) as caught:
+            await stream.read()
+        assert (caught.value.status, caught.value.details) == (StatusCode.UNAVAILABLE, details)
+
+    peer.run(scenario)
+
+
+def test_cancellation_reaches_the_peer(peer: Peer) -> None:
+    async def scenario(client: StreamingGrpcClient) -> None:
+        witness = await open_stream(client, b"await cancellation")
+        stream = await open_stream(client, b"report cancellation")
+        reading = asyncio.create_task(stream.read())
+        await asyncio.sleep(0)
+        reading.cancel()
         with pytest.raises(asyncio.CancelledError):
-            await call
-        await alone.close()
+            await reading
+        stream.cancel()
+        with pytest.raises(CallFailed, match="the stream ended"):
+            await witness.read()
 
-    asyncio.run(scenario())
+    peer.run(scenario)
+
+
+def test_closing_the_client_ends_its_watches(peer: Peer) -> None:
+    async def scenario(_: StreamingGrpcClient) -> None:
+        options = EtcdOptions((f"http://{peer.address}",))
+        members = EtcdConnections(options, clock=SystemClock(), randomness=SystemRandomness())
+        batches = watch(members, options, SystemClock(), WatchRange(b"a"), 0)
+        await anext(batches)
+        waiting = asyncio.ensure_future(anext(batches))
+        await asyncio.sleep(0)
+        await members.close()
+        with pytest.raises(MetastoreUnavailable, match="closed"):
+            await waiting
+
+    peer.run(scenario)
+
+
+def test_messages_are_reassembled_from_any_pieces() -> None:
+    sent, buffer, received = [b"", b"one", bytes(300)], bytearray(), []
+    for byte in b"".join(map(frames.encode_message, sent)):
+        buffer.append(byte)
+        if (message := frames.take_message(buffer)) is not None:
+            received.append(message)
+    assert received == sent
+    with pytest.raises(frames.FrameError, match="compressed"):
+        frames.take_message(bytearray(b"\x01\0\0\0\0"))
 
 
 def test_deletes_are_sent_unbatched_while_etcd_is_full(
