@@ -21,9 +21,9 @@ _DOMAIN = re.compile(
 )
 
 
-def default_workers() -> int:
+def default_workers(reserved_cpus: int = 0) -> int:
     """Return the number of S3 worker processes to run if `--workers` is not given."""
-    return min(usable_cpus(), 16)
+    return max(1, min(usable_cpus() - reserved_cpus, 16))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -19,7 +19,10 @@ Bind = Annotated[str, typer.Option(help="Address to listen on, for all ports.")]
 Region = Annotated[str, typer.Option(help="Region that clients use in their signatures.")]
 Workers = Annotated[
     int | None,
-    typer.Option(help="Number of S3 worker processes (default: one per usable CPU, at most 16)."),
+    typer.Option(
+        help="Number of S3 worker processes (default: one per usable CPU, or one fewer under `up`; "
+        "at most 16)."
+    ),
 ]
 TlsCert = Annotated[Path | None, typer.Option(help="TLS certificate chain, in PEM format.")]
 TlsKey = Annotated[

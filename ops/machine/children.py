@@ -12,6 +12,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
@@ -20,6 +21,7 @@ import msgspec
 
 from ops.config.environment import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from ops.config.errors import ConfigError
+from ops.config.gateway import default_workers
 from ops.machine.agent import run_agent
 from ops.machine.directory import MachineDirectory, MachineSettings, MachineState
 from ops.machine.etcd.runner import run_member
@@ -157,6 +159,8 @@ class Machine:
         settings, s3 = self._settings, self._settings.s3
         if "-" not in (s3.access_log, s3.audit_log):
             _discard_stdout()
+        if s3.workers is None:  # one CPU is left for etcd, the node and the keeper
+            s3 = replace(s3, workers=default_workers(reserved_cpus=1))
         config = s3.to_config(settings.bind, settings.port, settings.admin_port)
         cluster = self._directory.cluster_settings()
         return run_gateway(msgspec.structs.replace(cluster, etcd_local=settings.etcd_url()), config)
