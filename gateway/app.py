@@ -2,9 +2,12 @@
 
 Each operation (`gateway.operation`) declares only what is specific to it. This module is the only
 place that dispatches requests to operations and converts exceptions to error responses.
+
+A request starts without a task, in a batch with others (`placement.runtime.stages`). Every path must
+therefore call `require_task` before it waits.
 """
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -47,6 +50,7 @@ from gateway.s3.payload import (
 )
 from gateway.s3.signature import STREAMING_UNSIGNED_TRAILER, UNSIGNED_PAYLOAD, VerifiedSignature
 from gateway.s3.unsupported_headers import reject_unsupported_headers
+from placement.runtime.stages import next_stage, require_task
 
 _NANOSECONDS = 1_000_000_000
 _CREATE_BUCKET: Final = "CreateBucket"
@@ -77,57 +81,60 @@ class Gateway:
         self._minio_admin = MinioAdmin(context, self._iam_service.provider_keys)
         self._minio_health = MinioHealth(context)
 
-    def __call__(self, http: HttpRequest) -> S3Response | Awaitable[S3Response]:
-        """Handle one request, synchronously if no I/O is needed. Errors become error responses."""
-        if "origin" in http.headers:
-            return self._respond_with_cors(http)
-        return self._respond(http)
-
-    async def _respond_with_cors(self, http: HttpRequest) -> S3Response:
-        """Handle a request and add the bucket's CORS headers to the response, even to an error."""
-        result = self._respond(http)
-        response = result if isinstance(result, S3Response) else await result
-        if http.bucket and http.operation != PREFLIGHT:
+    async def __call__(self, http: HttpRequest) -> S3Response:
+        """Handle one request. Errors become error responses, which get CORS headers too."""
+        self._counts.inflight += 1
+        try:
+            response = await self._dispatch(http)
+        except ClientDisconnected:
+            raise
+        except Exception as error:
+            response = self._error_response(http, error)
+        finally:
+            self._counts.inflight -= 1
+        if "origin" in http.headers and http.bucket and http.operation != PREFLIGHT:
+            await require_task()
             cors_headers = await cors_response_headers(
                 self._context, http.bucket, http.method, http.headers
             )
             response.headers = [*response.headers, *cors_headers]
         return response
 
-    def _respond(self, http: HttpRequest) -> S3Response | Awaitable[S3Response]:
-        try:
-            result = self._dispatch(http)
-        except Exception as error:
-            return self._error_response(http, error)
-        return result if isinstance(result, S3Response) else self._await_response(http, result)
-
-    async def _await_response(self, http: HttpRequest, result: Awaitable[S3Response]) -> S3Response:
-        self._counts.inflight += 1
-        try:
-            return await result
-        except ClientDisconnected:
-            raise
-        except Exception as error:
-            return self._error_response(http, error)
-        finally:
-            self._counts.inflight -= 1
-
-    def _dispatch(self, http: HttpRequest) -> S3Response | Awaitable[S3Response]:
+    async def _dispatch(self, http: HttpRequest) -> S3Response:
         request = self._parse_request(http)
         if request.method == "OPTIONS" and request.bucket is not None:
             http.operation = PREFLIGHT
-            return handle_preflight(self._context, request)
+            await require_task()
+            return await handle_preflight(self._context, request)
         if request.bucket is None and request.method == "POST" and is_iam_or_sts_request(request):
-            return self._iam_service(request, http)
+            await require_task()
+            return await self._iam_service(request, http)
         if request.bucket == MINIO_BUCKET and is_admin_request(request):
-            return self._minio_admin(request, http)
+            await require_task()
+            return await self._minio_admin(request, http)
         verified = self._authenticate(request, http)
-        if verified is None and is_health_probe(request):
-            http.operation = HEALTH
-            return self._minio_health(request)
-        if verified is None or isinstance(verified, VerifiedSignature):
-            return self._route(request, http, verified)
-        return self._look_up_caller_and_route(request, http, verified)
+        if verified is None:
+            if is_health_probe(request):
+                http.operation = HEALTH
+                await require_task()
+                return await self._minio_health(request)
+        elif not isinstance(verified, VerifiedSignature):
+            verified = await self._look_up_caller_and_verify(request, verified)
+        await next_stage()
+
+        operation = self._route(request, http)
+        if not operation.is_object_read:
+            await require_task()
+        if operation.authenticates_itself:
+            return await self._execute_form_upload(operation, request, http, verified)
+        reject_unsupported_headers(operation.name, request.headers, request.query)
+        principal = request.principal
+        if principal is not None and can_use_owner_fast_path(self._context, request, principal):
+            try:
+                return await self._execute(operation, request, http, verified)
+            except NotBucketOwner:
+                pass  # the cached bucket owner was wrong or has changed
+        return await self._authorize_and_execute(operation, request, http, verified)
 
     def _authenticate(
         self, request: S3Request, http: HttpRequest
@@ -144,14 +151,14 @@ class Gateway:
         identity = self._context.metadata.cached_identity(claim.access_key)
         return claim if identity is None else self._verify_signature(request, claim, identity)
 
-    async def _look_up_caller_and_route(
-        self, request: S3Request, http: HttpRequest, claim: SignatureClaim
-    ) -> S3Response:
-        """Look up an identity that is not cached, verify the signature and route the request."""
+    async def _look_up_caller_and_verify(
+        self, request: S3Request, claim: SignatureClaim
+    ) -> VerifiedSignature:
+        """Look up an identity that is not cached, and verify the signature."""
+        await require_task()
         token = get_session_token(request)
         identity = await look_up_identity(self._context.metadata, claim.access_key, token)
-        result = self._route(request, http, self._verify_signature(request, claim, identity))
-        return result if isinstance(result, S3Response) else await result
+        return self._verify_signature(request, claim, identity)
 
     def _verify_signature(
         self, request: S3Request, claim: SignatureClaim, identity: Identity
@@ -159,60 +166,14 @@ class Gateway:
         request.principal, secret = identity
         return claim.verify(secret, self._context.clock.now_ns() / _NANOSECONDS)
 
-    def _route(
-        self, request: S3Request, http: HttpRequest, verified: VerifiedSignature | None
-    ) -> S3Response | Awaitable[S3Response]:
+    def _route(self, request: S3Request, http: HttpRequest) -> AnyOperation:
         if MINIO_REPLICATION_HEADER in request.headers:
             translate_request(request)
         operation = self._router.resolve(
             request.method, request.bucket, request.key, request.query, request.headers
         )
         http.operation = operation.name
-        if operation.authenticates_itself:
-            return self._execute_form_upload(operation, request, http, verified)
-        reject_unsupported_headers(operation.name, request.headers, request.query)
-        principal = request.principal
-        if principal is None or not can_use_owner_fast_path(self._context, request, principal):
-            return self._authorize_and_execute(operation, request, http, verified)
-        assert verified is not None
-        if operation.handle_now is not None:
-            response = self._try_execute_synchronously(operation, request, http, verified)
-            if response is not None:
-                return response
-        return self._execute_as_owner(operation, request, http, verified)
-
-    def _try_execute_synchronously(
-        self,
-        operation: AnyOperation,
-        request: S3Request,
-        http: HttpRequest,
-        verified: VerifiedSignature,
-    ) -> S3Response | None:
-        """Execute a request that has no body synchronously. Return None if it needs I/O."""
-        assert operation.handle_now is not None
-        if http.body.size_bytes != 0 or has_body_headers(request.headers, verified):
-            return None
-        try:
-            result = operation.handle_now(self._context, operation.decode(request))
-        except NotBucketOwner:
-            return None
-        return None if result is None else operation.encode(result)
-
-    async def _execute_as_owner(
-        self,
-        operation: AnyOperation,
-        request: S3Request,
-        http: HttpRequest,
-        verified: VerifiedSignature,
-    ) -> S3Response:
-        """Execute a request without policy checks, falling back to them if the caller is no
-        owner.
-        """
-        try:
-            return await self._execute(operation, request, http, verified)
-        except NotBucketOwner:
-            # The cached bucket owner was wrong or has changed.
-            return await self._authorize_and_execute(operation, request, http, verified)
+        return operation
 
     async def _authorize_and_execute(
         self,
@@ -240,6 +201,7 @@ class Gateway:
                 authorize_service_request(principal)
             elif operation.document_limit_bytes or http.body.size_bytes is None:
                 # Authorize before reading the body.
+                await require_task()
                 await authorize_before_body(self._context, request, principal)
             return await self._execute(operation, request, http, verified)
         finally:
@@ -253,23 +215,14 @@ class Gateway:
         verified: VerifiedSignature | None,
     ) -> S3Response:
         assert verified is not None
-        payload = request.body
-        # On a second attempt, the existing Payload may hold the only copy of the body.
-        if not isinstance(payload, Payload) or not payload.is_unread:
-            raw: UndecodedBody = http.body
-            # aws-chunked bodies declare their decoded length. Other chunked bodies are buffered.
-            if raw.size_bytes is None and not verified.framed:
-                raw = await buffer_unsized_body(raw)
-            request.body = payload = make_payload(
-                request.headers,
-                raw,
-                verified,
-                length_required=operation.length_required,
-                body_checksums=operation.body_checksums,
-            )
-        if operation.document_limit_bytes and not request.document:
-            request.document = await payload.read_document(operation.document_limit_bytes)
+        if (
+            not operation.is_object_read
+            or http.body.size_bytes != 0
+            or has_body_headers(request.headers, verified)
+        ):
+            await _attach_body(operation, request, http.body, verified)
         decoded = operation.decode(request)
+        await next_stage()
         response = operation.encode(await operation.handle(self._context, decoded))
         if isinstance(response.body, KeepaliveStream):
             response.body.error_response = partial(self._error_response, http)
@@ -344,6 +297,28 @@ class Gateway:
         counts.first_byte.observe(http.first_byte_seconds)
         counts.received_bytes += http.bytes_in
         counts.sent_bytes += http.bytes_out
+
+
+async def _attach_body(
+    operation: AnyOperation, request: S3Request, raw: UndecodedBody, verified: VerifiedSignature
+) -> None:
+    """Validate the headers that describe the body and give the request its payload or document."""
+    payload = request.body
+    # On a second attempt, the existing Payload may hold the only copy of the body.
+    if not isinstance(payload, Payload) or not payload.is_unread:
+        # aws-chunked bodies declare their decoded length. Other chunked bodies are buffered.
+        if raw.size_bytes is None and not verified.framed:
+            await require_task()
+            raw = await buffer_unsized_body(raw)
+        request.body = payload = make_payload(
+            request.headers,
+            raw,
+            verified,
+            length_required=operation.length_required,
+            body_checksums=operation.body_checksums,
+        )
+    if operation.document_limit_bytes and not request.document:
+        request.document = await payload.read_document(operation.document_limit_bytes)
 
 
 class _UnauthenticatedBodyGuard:

@@ -74,10 +74,10 @@ class Operation(Generic[In, Out]):
 
     The handler verifies them before acting, and sets the request's principal and key.
     """
-    handle_now: Callable[["Context", In], Out | None] | None = None
-    """An optional synchronous `handle` for a bucket owner's requests without a body.
+    is_object_read: bool = False
+    """Whether this is GetObject or HeadObject, which ignore the request body and often need not wait.
 
-    It returns None, with no side effects, if it would have to wait.
+    Their handlers call `require_task` themselves. All other handlers are started in a task.
     """
 
 

@@ -31,6 +31,7 @@ from gateway.operations.objects.headers import WEBSITE_REDIRECT
 from gateway.s3.addressing import bucket_of_host, parse_address, split_path_and_query
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
+from placement.runtime.stages import require_task
 
 WEBSITE: Final = "Website"
 """The operation label for website requests in logs and metrics."""
@@ -48,6 +49,7 @@ class WebsiteEndpoint:
     async def __call__(self, http: HttpRequest) -> S3Response:
         """Handle a website request, with CORS headers and with errors as HTML pages."""
         http.operation = WEBSITE
+        await require_task()
         try:
             response = await self._serve(http)
         except ClientDisconnected:

@@ -78,8 +78,8 @@ class HttpRequest(msgspec.Struct, eq=False):
     total_seconds: float = 0.0
 
 
-Application = Callable[[HttpRequest], S3Response | Awaitable[S3Response]]
-"""The request handler. It returns the response directly if it need not wait, which saves a task.
+Application = Callable[[HttpRequest], Awaitable[S3Response]]
+"""The request handler. It must call `require_task` before it waits (`placement.runtime.stages`).
 
 Errors must be returned as responses. Any exception except `ClientDisconnected` is logged as a bug
 and results in a 500.

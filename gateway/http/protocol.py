@@ -8,7 +8,6 @@ with the previous sweep, so the hot path sets no timers.
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable
 from enum import Enum
 from typing import Any, Protocol, cast
 
@@ -25,6 +24,7 @@ from gateway.http.trusted_proxies import ClientInfo, TrustedProxies
 from gateway.http.worker_state import WorkerState
 from gateway.s3.errors import ClientDisconnected
 from gateway.s3.message import ENDLESS, UNSIZED, S3Response
+from placement.runtime.stages import require_task
 
 logger = logging.getLogger("ostraka.http")
 
@@ -76,6 +76,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         "_secure",
         "_serial",
         "_server_state",
+        "_shutting_down",
         "_task",
         "_transport",
         "_worker",
@@ -112,6 +113,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._direct = False
         self._continue_due = False
         self._close_after = False
+        self._shutting_down = False
         self._eof_received = False
         self._endless = False
         self._responding = False
@@ -193,8 +195,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
     def eof_received(self) -> bool:
         """Handle the client's end of stream. Complete requests are still answered, except under
         TLS, which has no half-open connections."""
-        while self._phase is ConnectionPhase.QUEUED:
-            self._start_pipelined_request()
+        self._start_pipelined_request()
         if self._phase is not ConnectionPhase.SERVING:
             return False
         if self._body is not None and not self._body.complete:
@@ -230,13 +231,11 @@ class HttpProtocol(asyncio.BufferedProtocol):
         A new connection gets time for its first request, which has probably been sent already and
         which the client might not retry.
         """
-        self._close_after = True
+        self._close_after = self._shutting_down = True
         if self._endless:
             self._writer.mark_connection_lost()
         if self._task is not None:
-            # uvicorn cancels the tasks in this set when the drain timeout expires.
-            self._server_state.tasks.add(self._task)
-            self._task.add_done_callback(self._server_state.tasks.discard)
+            self._track_task(self._task)
         elif self._phase is ConnectionPhase.HEAD and not self._pending and self._serial:
             self._close()
 
@@ -367,69 +366,31 @@ class HttpProtocol(asyncio.BufferedProtocol):
             self._fail_body(error_responses.INCOMPLETE_BODY)
             self._report_finished(request)
             return
-        admission = worker.admission
-        cost_bytes = 0 if body is None else admission.body_memory_cost_bytes(body.size_bytes)
-        if not admission.enter(cost_bytes):
-            self._respond_immediately(request, body, worker.overload_response(request), None)
-            return
-        try:
-            result = worker.application(request)
-        except Exception:
-            result = self._handle_exception(request)
-        if isinstance(result, S3Response) and isinstance(result.body, bytes):
-            self._respond_immediately(request, body, result, cost_bytes)
-        else:
-            self._task = self._loop.create_task(
-                self._await_and_send_response(request, body, result, cost_bytes)
-            )
+        worker.stages.start(self._serve(request, body), self._track_task)
 
-    def _respond_immediately(
-        self,
-        request: HttpRequest,
-        body: RequestBody | None,
-        response: S3Response,
-        cost_bytes: int | None,
-    ) -> None:
-        """Send a response that is already complete. A task is created only if the client is slow.
+    def _track_task(self, task: asyncio.Task[None]) -> None:
+        """Record the task in which the current request continues."""
+        self._task = task
+        if self._shutting_down:
+            # uvicorn cancels the tasks in this set when the drain timeout expires.
+            self._server_state.tasks.add(task)
+            task.add_done_callback(self._server_state.tasks.discard)
+
+    async def _serve(self, request: HttpRequest, body: RequestBody | None) -> None:
+        """Get the application's response, send it, and continue with the next request.
 
         The request stays admitted until the response has been sent, because it occupies memory.
-        `cost_bytes` is None if the request was not admitted.
         """
-        self._write_whole_response(request, response)
-        if self._writer.is_drained:
-            if cost_bytes is not None:
-                self._worker.admission.leave(cost_bytes)
-            self._finish_request(request, body, sent=True)
-        else:
-            self._task = self._loop.create_task(self._finish(request, body, cost_bytes))
-
-    async def _finish(
-        self, request: HttpRequest, body: RequestBody | None, cost_bytes: int | None
-    ) -> None:
-        """Wait until the response has been sent, then continue with the next request."""
-        sent = False
-        try:
-            await self._writer.drain()
-            sent = True
-        except ClientDisconnected:
-            pass
-        finally:
-            if cost_bytes is not None:
-                self._worker.admission.leave(cost_bytes)
-            self._finish_request(request, body, sent=sent)
-
-    async def _await_and_send_response(
-        self,
-        request: HttpRequest,
-        body: RequestBody | None,
-        result: S3Response | Awaitable[S3Response],
-        cost_bytes: int,
-    ) -> None:
-        """Await the application's response, send it, and continue with the next request."""
-        sent = False
+        worker = self._worker
+        admission = worker.admission
+        cost_bytes = 0 if body is None else admission.body_memory_cost_bytes(body.size_bytes)
+        is_admitted, sent = admission.enter(cost_bytes), False
         try:
             try:
-                response = result if isinstance(result, S3Response) else await result
+                if is_admitted:
+                    response = await worker.application(request)
+                else:
+                    response = worker.overload_response(request)
             except ClientDisconnected:
                 return
             except Exception:
@@ -439,7 +400,8 @@ class HttpProtocol(asyncio.BufferedProtocol):
         except ClientDisconnected:
             pass
         finally:
-            self._worker.admission.leave(cost_bytes)
+            if is_admitted:
+                admission.leave(cost_bytes)
             self._finish_request(request, body, sent=sent)
 
     def _handle_exception(self, request: HttpRequest) -> S3Response:
@@ -509,10 +471,12 @@ class HttpProtocol(asyncio.BufferedProtocol):
                 response.headers = [*response.headers, ("Transfer-Encoding", "chunked")]
             head = self._prepare_head(request, response)
             if head is not None:
+                await require_task()
                 return await self._writer.write_stream(request, head, body, chunked=chunked)
             response = self._handle_unsafe_header(request)
         self._write_whole_response(request, response)
         if not self._writer.is_drained:
+            await require_task()
             await self._writer.drain()
         return True
 

@@ -17,6 +17,7 @@ from gateway.http.settings import HttpSettings
 from gateway.http.trusted_proxies import TrustedProxies
 from gateway.s3.message import S3Response
 from placement.runtime.clock import Clock, Randomness
+from placement.runtime.stages import StageRunner
 
 logger = logging.getLogger("ostraka.http")
 
@@ -78,6 +79,7 @@ class WorkerState:
             body_stream_bytes=settings.body_memory_stream_bytes,
         )
         self.heads = HeadParser(settings.headers_max)
+        self.stages = StageRunner()
         self.no_body = NoBody()
         # All connections can share this buffer, because each read is processed before the next
         # starts.

@@ -19,6 +19,7 @@ from gateway.http.server import serve_http
 from gateway.http.settings import HttpSettings
 from gateway.s3.message import S3Response
 from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.runtime.stages import require_task
 
 REQUESTS = 40_000
 CONNECTIONS = 16
@@ -44,6 +45,7 @@ async def respond(request: HttpRequest) -> S3Response:
     """Consume the body and respond with the typical headers of an object."""
     data = request.body.take_now()
     if data is None:
+        await require_task()
         data = await request.body.read_all(1 << 20)
     headers = [
         ("ETag", '"0123456789abcdef0123456789abcdef"'),

@@ -147,9 +147,7 @@ async def _serve(
     assert gateway.app is not None
     response, began = NO_RESPONSE, gateway.process.loop.time()
     try:
-        s3_response = gateway.app(http)
-        if not isinstance(s3_response, S3Response):
-            s3_response = await s3_response
+        s3_response = await gateway.app(http)
         response = Response(
             s3_response.status, _headers(s3_response), await _read_body(s3_response, pace)
         )

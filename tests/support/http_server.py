@@ -13,6 +13,7 @@ from gateway.http.server import serve_http
 from gateway.http.settings import HttpSettings
 from gateway.s3.message import S3Response
 from placement.runtime.clock import SystemClock, SystemRandomness
+from tests.support.doubles.http_doubles import as_server_application
 
 Application = Callable[[HttpRequest], Awaitable[S3Response]]
 SHORT_TIMEOUTS = HttpSettings(
@@ -70,7 +71,7 @@ async def serving(
     task = asyncio.create_task(
         serve_http(
             listener,
-            application,
+            as_server_application(application),
             tls_cert=str(tls[0]) if tls else None,
             tls_key=str(tls[1]) if tls else None,
             shutdown=shutdown,

@@ -5,9 +5,8 @@ import msgspec
 from gateway.context import Context
 from gateway.domain.conditions import ConditionOutcome, ReadConditions, evaluate_read
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
-from gateway.metadata.errors import NoSuchKey, PreconditionFailed
-from gateway.metadata.records import BlobRef, Checksum, ObjectRecord, PartRef
-from gateway.metadata.unreadable import require_readable
+from gateway.metadata.errors import PreconditionFailed
+from gateway.metadata.records import Checksum, ObjectRecord, PartRef
 from gateway.objects.errors import BlobDamaged, BlobUnavailable
 from gateway.objects.manifest import visible_parts
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
@@ -39,6 +38,7 @@ from gateway.operations.objects.versions import (
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.headers import ByteRange, if_range_matches, parse_range, response_overrides
 from gateway.s3.message import Principal, ResponseStream, S3Request, S3Response
+from placement.runtime.stages import next_stage, require_task
 
 _ATTEMPTS_MAX = 3
 """Maximum attempts to read an object whose blob turns out to be replaced or unreadable."""
@@ -117,71 +117,45 @@ def _decode(request: S3Request) -> ReadObjectInput:
     )
 
 
-def _try_head_object_sync(context: Context, params: ReadObjectInput) -> ReadObjectResult | None:
-    entries = _try_look_up_object_sync(context, params)
-    if entries is None:
-        return None
-    entry, current = entries
-    record = current.record
-    if record.encryption or params.encryption is not None:
-        check_customer_key_for_read(context, record.encryption, params.encryption)
-    version = response_version_id(entry, record)
-    if _is_not_modified(context, params, record):
-        return ReadObjectResult(record, params, None, version)
-    expiration = _expiration_header_value(entry, current, params) if entry.lifecycle else ""
-    return ReadObjectResult(
-        record, params, _resolve_byte_range(params, record), version, b"", expiration
-    )
-
-
 async def _head_object(context: Context, params: ReadObjectInput) -> ReadObjectResult:
-    entry, current = await _look_up_object(context, params)
+    entry, current = await find_version(
+        context, params.bucket, params.key, params.principal, params.version
+    )
+    await next_stage()
     record, version = current.record, response_version_id(entry, current.record)
     if record.encryption or params.encryption is not None:
         check_customer_key_for_read(context, record.encryption, params.encryption)
     if _is_not_modified(context, params, record):
         return ReadObjectResult(record, params, None, version)
-    window = await _resolve_range(context, params, record)
+    if params.part_number is None:
+        window = _resolve_byte_range(params, record)
+    else:
+        window = await _resolve_part(context, params.part_number, record)
     expiration = _expiration_header_value(entry, current, params) if entry.lifecycle else ""
     return ReadObjectResult(record, params, window, version, expiration=expiration)
-
-
-def _try_get_object_sync(context: Context, params: ReadObjectInput) -> ReadObjectResult | None:
-    """Serve GetObject synchronously for an unencrypted single-blob object.
-
-    Return None for other objects, or if reading the metadata or shards would have to wait.
-    """
-    entries = None if params.encryption is not None else _try_look_up_object_sync(context, params)
-    if entries is None:
-        return None
-    entry, current = entries
-    record = current.record
-    if record.data is None or record.encryption:
-        return None
-    version = response_version_id(entry, record)
-    if _is_not_modified(context, params, record):
-        return ReadObjectResult(record, params, None, version)
-    window = _resolve_byte_range(params, record)
-    body = _try_read_body_sync(context, record.data, window)
-    if body is None:
-        return None
-    expiration = _expiration_header_value(entry, current, params) if entry.lifecycle else ""
-    return ReadObjectResult(record, params, window, version, body, expiration)
 
 
 async def _get_object(context: Context, params: ReadObjectInput) -> ReadObjectResult:
     unreadable: ObjectEntry | None = None
     for _ in range(_ATTEMPTS_MAX):
-        entry, current = await _look_up_object(context, params)
+        entry, current = await find_version(
+            context, params.bucket, params.key, params.principal, params.version
+        )
+        await next_stage()
         record, version = current.record, response_version_id(entry, current.record)
         data_key: bytes | None = None
         if record.encryption or params.encryption is not None:
+            await require_task()
             data_key = await data_key_for_read(context, record.encryption, params.encryption)
         if _is_not_modified(context, params, record):
             return ReadObjectResult(record, params, None, version)
         try:
-            window = await _resolve_range(context, params, record)
+            if params.part_number is None:
+                window = _resolve_byte_range(params, record)
+            else:
+                window = await _resolve_part(context, params.part_number, record)
             body = await _read_body(context, record, window, data_key)
+            await next_stage()
             expiration = _expiration_header_value(entry, current, params) if entry.lifecycle else ""
             return ReadObjectResult(record, params, window, version, body, expiration)
         except BlobDamaged:
@@ -190,33 +164,6 @@ async def _get_object(context: Context, params: ReadObjectInput) -> ReadObjectRe
                 raise
             unreadable = current
     raise BlobUnavailable("the object is being replaced faster than it can be read")
-
-
-def _try_look_up_object_sync(
-    context: Context, params: ReadObjectInput
-) -> tuple[BucketEntry, ObjectEntry] | None:
-    """Look up the current version synchronously. Raises NoSuchKey.
-
-    Return None if the lookup would have to wait, or if the request specifies a version or part.
-    """
-    if params.version is not None or params.part_number is not None:
-        return None
-    entries = context.metadata.try_lookup_sync(params.bucket, params.key, params.principal)
-    if entries is None:
-        return None
-    entry, current = entries
-    if current is None:
-        if entry.record.versioning:
-            return None
-        raise NoSuchKey(params.key.encode())
-    require_readable(current)
-    return entry, current
-
-
-async def _look_up_object(
-    context: Context, params: ReadObjectInput
-) -> tuple[BucketEntry, ObjectEntry]:
-    return await find_version(context, params.bucket, params.key, params.principal, params.version)
 
 
 def _expiration_header_value(
@@ -254,26 +201,23 @@ def _resolve_byte_range(params: ReadObjectInput, record: ObjectRecord) -> Respon
     return ResponseRange(offset, length, partial=length > 0)
 
 
-async def _resolve_range(
-    context: Context, params: ReadObjectInput, record: ObjectRecord
-) -> ResponseRange:
-    """Return the byte range for a read. Raises InvalidRange or InvalidPartNumber.
+async def _resolve_part(context: Context, number: int, record: ObjectRecord) -> ResponseRange:
+    """Return the byte range of a part. Raises InvalidPartNumber.
 
     A part number is a position in the object, because clients read parts 1 to x-amz-mp-parts-count
     even if the uploaded part numbers have gaps.
     """
-    if params.part_number is None:
-        return _resolve_byte_range(params, record)
+    await require_task()
     size = record.size_bytes
     parts = await visible_parts(record, context.objects)
     if not parts:
-        if params.part_number == 1:
+        if number == 1:
             return ResponseRange(0, size, partial=size > 0)
-        raise _no_such_part(params.part_number, 1)
-    if params.part_number > len(parts):
-        raise _no_such_part(params.part_number, len(parts))
-    offset = sum(part.size_bytes for part in parts[: params.part_number - 1])
-    part = parts[params.part_number - 1]
+        raise _no_such_part(number, 1)
+    if number > len(parts):
+        raise _no_such_part(number, len(parts))
+    offset = sum(part.size_bytes for part in parts[: number - 1])
+    part = parts[number - 1]
     return ResponseRange(offset, part.size_bytes, part.size_bytes > 0, part, len(parts))
 
 
@@ -288,25 +232,15 @@ async def _read_body(
     context: Context, record: ObjectRecord, window: ResponseRange, data_key: bytes | None
 ) -> bytes | ResponseStream:
     """Read a range as bytes if available at once, or as a stream with a verified first chunk."""
-    if data_key is not None:
-        return await read_range(context, record, data_key, window.offset, window.length)
-    if record.data is not None:
+    if data_key is None and record.data is not None:
         whole = context.objects.read_now(record.data)
         if whole is None:
+            await require_task()
             whole = await context.objects.read_small(record.data)
         if whole is not None:
-            return _slice_range(whole, window)
-    return await read_range(context, record, None, window.offset, window.length)
-
-
-def _try_read_body_sync(context: Context, data: BlobRef, window: ResponseRange) -> bytes | None:
-    """Return the range's bytes if they can be read without waiting, otherwise None."""
-    whole = context.objects.read_now(data)
-    return None if whole is None else _slice_range(whole, window)
-
-
-def _slice_range(whole: bytes, window: ResponseRange) -> bytes:
-    return whole[window.offset : window.offset + window.length] if window.partial else whole
+            return whole[window.offset : window.offset + window.length] if window.partial else whole
+    await require_task()
+    return await read_range(context, record, data_key, window.offset, window.length)
 
 
 def _build_response_headers(result: ReadObjectResult, window: ResponseRange) -> Headers:
@@ -374,7 +308,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         permission="s3:GetObject",
         decode=_decode,
         handle=_get_object,
-        handle_now=_try_get_object_sync,
+        is_object_read=True,
         encode=_encode_get,
     ),
     Operation(
@@ -383,7 +317,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         permission="s3:GetObject",
         decode=_decode,
         handle=_head_object,
-        handle_now=_try_head_object_sync,
+        is_object_read=True,
         encode=_encode_head,
     ),
 )

@@ -18,6 +18,7 @@ from gateway.operation import decode_import_request, get_principal
 from gateway.operations.objects.headers import Headers, http_date, parse_version_parameter
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import Principal, S3Request
+from placement.runtime.stages import require_task
 
 VERSION_ID = "x-amz-version-id"
 DELETE_MARKER = "x-amz-delete-marker"
@@ -68,6 +69,7 @@ async def find_version(
             raise await missing_object_error(context, entry, key, changing=changing)
         require_readable(current)
         return entry, current
+    await require_task()
     entry, version_entry = await context.metadata.versions.lookup(bucket, key, principal, version)
     if version_entry is None:
         raise no_such_version(key, version)
@@ -82,6 +84,7 @@ async def missing_object_error(
 ) -> Exception:
     """Return the error for a key with no current object, noting a delete marker if there is one."""
     if entry.record.versioning:
+        await require_task()
         marker = await context.metadata.versions.current_marker(entry, key)
         if marker is not None and changing:
             return _delete_marker_method_error(marker.record, changing)

@@ -10,6 +10,7 @@ from gateway.http.message import HttpRequest
 from gateway.metadata.identities.policies import pack_policy
 from gateway.metadata.records import BucketRecord
 from gateway.s3.message import S3Response
+from placement.runtime.stages import StageRunner
 from tests.support.doubles.metadata_doubles import OWNER, Rig
 
 PUBLIC_POLICY = b"""{"Version":"2012-10-17","Statement":{"Effect":"Allow","Principal":"*",
@@ -18,8 +19,17 @@ PUBLIC_POLICY = b"""{"Version":"2012-10-17","Statement":{"Effect":"Allow","Princ
 
 
 async def send_request(gateway: Gateway, http: HttpRequest) -> S3Response:
-    response = gateway(http)
-    return response if isinstance(response, S3Response) else await response
+    """Send a request as the HTTP server does, which starts it without a task."""
+    response: asyncio.Future[S3Response] = asyncio.Future()
+    tasks: list[asyncio.Task[None]] = []
+
+    async def serve() -> None:
+        response.set_result(await gateway(http))
+
+    StageRunner().start(serve(), tasks.append)
+    await asyncio.sleep(0)
+    await asyncio.gather(*tasks)
+    return response.result()
 
 
 class UnreadableBody:

@@ -5,12 +5,14 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from types import SimpleNamespace
 from typing import Any
 
+from gateway.http import message
 from gateway.http.message import HttpRequest
 from gateway.http.protocol import HttpProtocol
 from gateway.http.settings import HttpSettings
 from gateway.http.worker_state import WorkerState
 from gateway.s3.message import S3Response
 from placement.buffer import Buffer
+from placement.runtime.stages import require_task
 
 
 class FakeClock:
@@ -111,6 +113,19 @@ class FakeTransport:
 Application = Callable[[HttpRequest], S3Response | Awaitable[S3Response]]
 
 
+def as_server_application(application: Application) -> message.Application:
+    """Adapt a test's application. It gets a task only if it returns an awaitable."""
+
+    async def respond(request: HttpRequest) -> S3Response:
+        result = application(request)
+        if isinstance(result, S3Response):
+            return result
+        await require_task()
+        return await result
+
+    return respond
+
+
 class Connection:
     """An HttpProtocol with a fake transport, a fake clock and a log of its requests."""
 
@@ -124,7 +139,7 @@ class Connection:
         self.clock = FakeClock()
         self.log: list[HttpRequest] = []
         self.service = WorkerState(
-            application,
+            as_server_application(application),
             settings=options or HttpSettings(),
             clock=self.clock,
             randomness=FakeRandomness(),

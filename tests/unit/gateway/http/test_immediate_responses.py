@@ -9,6 +9,7 @@ import pytest
 from gateway.http.message import HttpRequest
 from gateway.http.settings import HttpSettings
 from gateway.s3.message import S3Response
+from placement.runtime.stages import BATCH_SIZE_MAX, next_stage
 from tests.support.doubles.http_doubles import Connection, FakeTransport, run, settle
 
 GET = b"GET /b/%d HTTP/1.1\r\nHost: h\r\n\r\n"
@@ -32,10 +33,11 @@ def deliver(connection: Connection, data: bytes) -> None:
     connection.protocol.buffer_updated(len(data))
 
 
-def test_immediate_response_is_sent_synchronously_without_a_task() -> None:
+def test_immediate_response_is_sent_without_a_task() -> None:
     async def scenario() -> None:
         connection = Connection(name)
         deliver(connection, GET % 1)
+        await asyncio.sleep(0)
         assert names(connection.transport) == [b"/b/1"]
         assert connection.statuses() == [200]
         assert asyncio.all_tasks() == {asyncio.current_task()}
@@ -60,9 +62,10 @@ def test_pipelined_requests_yield_to_other_connections() -> None:
         busy, other = Connection(name), Connection(name)
         deliver(busy, b"".join([GET % number for number in range(MANY)]))
         deliver(other, GET % 7)
+        await asyncio.sleep(0)
         assert len(busy.log) == 1, "other connections run between pipelined requests"
         assert len(other.log) == 1
-        for _ in range(MANY + 1):
+        for _ in range(2 * MANY):
             await asyncio.sleep(0)
         assert names(busy.transport) == [b"/b/%d" % number for number in range(MANY)]
 
@@ -73,12 +76,15 @@ def test_half_closed_client_gets_all_pipelined_responses() -> None:
     async def scenario() -> None:
         connection = Connection(name)
         deliver(connection, GET % 1 + GET % 2 + GET % 3)
-        assert not connection.protocol.eof_received()
+        assert connection.protocol.eof_received(), "the connection stays open for the responses"
+        await settle()
+        assert connection.transport.closed
         assert names(connection.transport) == [b"/b/1", b"/b/2", b"/b/3"]
         half = Connection(name)
         deliver(half, GET % 1 + (GET % 2)[:9])
-        assert not half.protocol.eof_received(), "an incomplete request is dropped"
+        half.protocol.eof_received()
         await settle()
+        assert half.transport.closed, "an incomplete request is dropped"
         assert names(half.transport) == [b"/b/1"]
 
     run(scenario())
@@ -133,12 +139,49 @@ def test_shutdown_between_requests_makes_the_next_one_the_last() -> None:
     async def scenario() -> None:
         connection = Connection(name)
         deliver(connection, GET % 1 + GET % 2 + GET % 3)
+        await asyncio.sleep(0)
         connection.protocol.shutdown()
         await settle()
         assert names(connection.transport) == [b"/b/1", b"/b/2"]
         assert connection.transport.eof_written, (
             "half-closed so that the client can read the response"
         )
+
+    run(scenario())
+
+
+def test_request_that_gets_its_task_after_shutdown_can_be_cancelled() -> None:
+    async def wait_forever(request: HttpRequest) -> S3Response:
+        return await asyncio.Future()
+
+    async def scenario() -> None:
+        connection = Connection(wait_forever)
+        deliver(connection, GET % 1)
+        connection.protocol.shutdown()
+        await settle()
+        (task,) = connection.state.tasks
+        task.cancel()
+        await settle()
+        assert connection.transport.aborted
+        assert connection.service.admission.requests == 0
+
+    run(scenario())
+
+
+def test_burst_of_immediate_requests_is_not_rejected_as_overload() -> None:
+    async def staged(request: HttpRequest) -> S3Response:
+        await next_stage()
+        return name(request)
+
+    async def scenario() -> None:
+        first = Connection(name, HttpSettings(requests_max=BATCH_SIZE_MAX))
+        first.service.application = staged
+        for number in range(3 * BATCH_SIZE_MAX):
+            other = Connection(name)
+            other.protocol._worker = first.service
+            deliver(other, GET % number)
+        await settle()
+        assert first.statuses() == [200] * 3 * BATCH_SIZE_MAX
 
     run(scenario())
 
