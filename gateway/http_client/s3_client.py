@@ -195,7 +195,7 @@ class S3Client:
         sent = {
             **signed,
             "authorization": authorization_header(self._credentials, method, target, signed),
-            "user-agent": USER_AGENT,
+            "user-agent": headers.get("user-agent", USER_AGENT),
         }
         for name, value in sent.items():
             if not is_header_name(name) or not is_header_value(value):

@@ -12,6 +12,11 @@ from ops.config.environment import (
     ROOT_ACCESS_KEY_FILE,
     ROOT_SECRET_KEY,
     ROOT_SECRET_KEY_FILE,
+    SOURCE_ACCESS_KEY,
+    SOURCE_ACCESS_KEY_FILE,
+    SOURCE_SECRET_KEY,
+    SOURCE_SECRET_KEY_FILE,
+    SOURCE_SESSION_TOKEN,
     reject_unknown_variables,
 )
 from ops.config.errors import ConfigError
@@ -59,6 +64,25 @@ def credentials_from_environment(environ: Mapping[str, str]) -> Credentials | No
             " through its _FILE variable"
         )
     return validate_credentials(access_key, secret_key)
+
+
+def source_credentials_from_environment(environ: Mapping[str, str]) -> tuple[Credentials, Secret]:
+    """Return the keys and the session token ("" if none) of an import's source.
+
+    Raises ConfigError.
+    """
+    reject_unknown_variables(environ)
+    access_key = _read_key(environ, SOURCE_ACCESS_KEY, SOURCE_ACCESS_KEY_FILE)
+    secret_key = _read_key(environ, SOURCE_SECRET_KEY, SOURCE_SECRET_KEY_FILE)
+    token = environ.get(SOURCE_SESSION_TOKEN, "")
+    if not access_key or not secret_key:
+        raise ConfigError(
+            f"set {SOURCE_ACCESS_KEY} and {SOURCE_SECRET_KEY} to the keys of the source, each"
+            " directly or through its _FILE variable"
+        )
+    if not (access_key + secret_key + token).isprintable() or not (access_key + token).isascii():
+        raise ConfigError("the keys of the source contain invalid characters, such as a line break")
+    return Credentials(access_key, Secret(secret_key)), Secret(token)
 
 
 def _read_key(environ: Mapping[str, str], variable: str, file_variable: str) -> str | None:

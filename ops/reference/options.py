@@ -19,6 +19,11 @@ from ops.config.environment import (
     ROOT_SECRET_KEY_FILE,
     SCRUB_PASS_SECONDS,
     SNAPSHOT_SECONDS,
+    SOURCE_ACCESS_KEY,
+    SOURCE_ACCESS_KEY_FILE,
+    SOURCE_SECRET_KEY,
+    SOURCE_SECRET_KEY_FILE,
+    SOURCE_SESSION_TOKEN,
 )
 
 
@@ -46,6 +51,11 @@ def describe_environment_variables() -> dict[str, str]:
         ROOT_SECRET_KEY: "Root's secret key: 8 to 128 printable characters without spaces.",
         ROOT_ACCESS_KEY_FILE: f"File with root's access key, instead of `{ROOT_ACCESS_KEY}`.",
         ROOT_SECRET_KEY_FILE: f"File with root's secret key, instead of `{ROOT_SECRET_KEY}`.",
+        SOURCE_ACCESS_KEY: "Access key of the store that `ostraka import` copies from.",
+        SOURCE_SECRET_KEY: "Secret key of the store that `ostraka import` copies from.",
+        SOURCE_ACCESS_KEY_FILE: f"File to read instead of `{SOURCE_ACCESS_KEY}`.",
+        SOURCE_SECRET_KEY_FILE: f"File to read instead of `{SOURCE_SECRET_KEY}`.",
+        SOURCE_SESSION_TOKEN: "Session token, if the keys of an import's source are temporary.",
         LIFECYCLE_DAY_SECONDS: "For tests: length in seconds of one day in lifecycle rules (0.1 "
         "to 86400; default: 86400).",
         SCRUB_PASS_SECONDS: "Duration in seconds of one scrub pass, which verifies every shard (1 "

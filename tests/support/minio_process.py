@@ -5,7 +5,7 @@ import os
 import secrets
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -43,7 +43,9 @@ class MinioProcess:
 
 
 @contextlib.contextmanager
-def minio_server(directory: Path) -> Iterator[MinioProcess]:
+def minio_server(
+    directory: Path, variables: Mapping[str, str] | None = None
+) -> Iterator[MinioProcess]:
     """Run MinIO with one drive on a free loopback port."""
     directory.mkdir(parents=True, exist_ok=True)
     address = f"127.0.0.1:{free_ports(1)[0]}"
@@ -55,6 +57,7 @@ def minio_server(directory: Path) -> Iterator[MinioProcess]:
         "MINIO_ROOT_PASSWORD": server.credentials[1],
         "MINIO_UPDATE": "off",
         "MINIO_BROWSER": "off",
+        **(variables or {}),
     }
     with (directory / "log").open("wb") as log:
         process = subprocess.Popen(

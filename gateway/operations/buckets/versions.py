@@ -262,7 +262,7 @@ def _render_import_element(record: ListedVersion, source: bytes) -> str:
     state = state_digest(decode(record.tags), decode(record.retention), decode(record.legal_hold))
     attributes = (
         f'id="{format_version_id(record.version_id)}" order="{record.order}" origin="{origin}" '
-        f'state="{state.hex()}"'
+        f'modified="{record.modified_ms}" state="{state.hex()}"'
     )
     if mark is not None:
         attributes += f' imported-state="{mark.state.hex()}" etag="{escape(mark.source_etag)}"'

@@ -1,0 +1,159 @@
+"""Prints the progress and the report of `ostraka import`, as text or as JSON."""
+
+import asyncio
+import json
+import shutil
+import sys
+from dataclasses import asdict, astuple
+from typing import Final
+
+import typer
+
+from ops.cli.admin.output import escape_unprintable, print_table
+from ops.importing.entries import Entry, Outcome
+from ops.importing.report import VERSION, Phase, Progress, Report
+from ops.text.units import duration_text, size_text
+
+_TERMINAL_INTERVAL_SECONDS: Final = 0.5
+_LOG_INTERVAL_SECONDS: Final = 10.0
+_CLEAR_LINE: Final = "\r\x1b[K"
+_LABELS: Final = {
+    Outcome.COPIED: ("Copied", "To copy"),
+    Outcome.UPDATED: ("Updated", "To update"),
+    Outcome.DELETED: ("Deleted", "To delete"),
+    Outcome.UNCHANGED: ("Verified", "Identical"),
+    Outcome.LEFT_BEHIND: ("Left behind", "Cannot copy"),
+    Outcome.NOTE: ("Note", "Note"),
+}
+"""The label of each outcome in an import and in a dry run."""
+
+
+def progress_text(progress: Progress, elapsed_seconds: float) -> str:
+    """Describe the progress of a phase that began `elapsed_seconds` ago."""
+    total = "" if progress.total is None else f" of {progress.total:,}"
+    if progress.phase is Phase.COPY:
+        size = size_text(progress.transferred_bytes)
+        if progress.total_bytes is not None:
+            size += f" of {size_text(progress.total_bytes)}"
+        rate = f"{size_text(progress.transferred_bytes / elapsed_seconds)}/s"
+        parts = [f"{progress.copied:,}{total} versions", size, rate]
+        if progress.failed:
+            parts.append(f"{progress.failed:,} failed")
+    else:
+        parts = [f"{progress.compared:,}{total} versions"]
+    if (remaining := progress.seconds_remaining(elapsed_seconds)) is not None:
+        parts.append(f"{duration_text(remaining)} left")
+    return f"{progress.phase.value} {escape_unprintable(progress.subject)}: {', '.join(parts)}"
+
+
+class ImportOutput:
+    """Writes the report to standard output as it grows, and progress to standard error."""
+
+    def __init__(self, *, as_json: bool, dry_run: bool, verbose: bool) -> None:
+        self.report = Report(self._print_entry, self._print_failure)
+        self._as_json = as_json
+        self._dry_run = dry_run
+        self._verbose = verbose
+        self._has_entries = False
+        self._shows_progress = False
+
+    async def show_progress(self) -> None:
+        """Show the progress until cancelled: on one line of a terminal, or else as a log."""
+        is_terminal, clock = sys.stderr.isatty(), asyncio.get_running_loop().time
+        progress, began, next_line = self.report.progress, clock(), clock() + _LOG_INTERVAL_SECONDS
+        try:
+            while True:
+                before = clock()
+                await asyncio.sleep(_TERMINAL_INTERVAL_SECONDS)
+                if progress is not self.report.progress:
+                    progress, began = self.report.progress, before
+                text = progress_text(progress, clock() - began)
+                if is_terminal:
+                    width = shutil.get_terminal_size().columns - 1
+                    typer.echo(_CLEAR_LINE + text[:width], err=True, nl=False, color=True)
+                    self._shows_progress = True
+                elif clock() >= next_line:
+                    typer.echo(text, err=True)
+                    next_line = clock() + _LOG_INTERVAL_SECONDS
+        finally:
+            self._clear_progress()
+
+    def print_summary(self, error: str = "") -> None:
+        """End the report. `error` says why the import stopped early."""
+        report = self.report
+        if self._as_json:
+            summary = {
+                "dry_run": self._dry_run,
+                "buckets": {name: asdict(counts) for name, counts in report.buckets.items()},
+                "items": report.items,
+                "left_behind": report.left_behind,
+                "error": error or None,
+            }
+            start = "" if self._has_entries else '{"entries": ['
+            typer.echo(f"{start}], {json.dumps(summary)[1:]}")
+        elif not error:
+            self._print_tables()
+            typer.echo(self._conclusion())
+
+    def _print_tables(self) -> None:
+        outcomes = [each for each in _LABELS if each is not Outcome.NOTE]
+        labels = [self._label(each) for each in outcomes]
+        if self.report.items:
+            rows = (
+                [kind, *(f"{counts[each]:,}" for each in outcomes)]
+                for kind, counts in self.report.items.items()
+            )
+            print_table(["Item", *labels], rows)
+        rows_of_buckets = []
+        for name, counts in self.report.buckets.items():
+            copied, _, updated, deleted, identical, _, left_behind = map(
+                "{:,}".format, astuple(counts)
+            )
+            size = f" ({size_text(counts.copied_bytes)})" if counts.copied else ""
+            rows_of_buckets.append([name, copied + size, updated, deleted, identical, left_behind])
+        if rows_of_buckets:
+            print_table(["Versions in", *labels], rows_of_buckets)
+
+    def _conclusion(self) -> str:
+        left_behind = self.report.left_behind
+        items = f"{left_behind:,} item{'' if left_behind == 1 else 's'}"
+        if self._dry_run:
+            text = f"Dry run: nothing was changed. {items} cannot be copied."
+        elif left_behind:
+            text = f"Incomplete: {items} left behind, for the reasons above."
+        else:
+            text = "Complete: both stores were compared, and nothing was left behind."
+        if kept := sum(counts.only_in_ostraka for counts in self.report.buckets.values()):
+            text += f" Versions that exist only in Ostraka, and are kept: {kept:,}."
+        return text
+
+    def _print_entry(self, entry: Entry) -> None:
+        is_planned = self._dry_run and entry.kind != VERSION
+        if not (
+            entry.outcome in (Outcome.NOTE, Outcome.LEFT_BEHIND) or is_planned or self._verbose
+        ):
+            return
+        self._clear_progress()
+        if self._as_json:
+            start = "," if self._has_entries else '{"entries": ['
+            typer.echo(start + json.dumps(entry._asdict()))
+        else:
+            typer.echo(_entry_text(self._label(entry.outcome), entry))
+        self._has_entries = True
+
+    def _print_failure(self, entry: Entry) -> None:
+        self._clear_progress()
+        typer.echo(_entry_text("Failed", entry), err=True)
+
+    def _label(self, outcome: Outcome) -> str:
+        return _LABELS[outcome][self._dry_run]
+
+    def _clear_progress(self) -> None:
+        if self._shows_progress:
+            typer.echo(_CLEAR_LINE, err=True, nl=False, color=True)
+            self._shows_progress = False
+
+
+def _entry_text(label: str, entry: Entry) -> str:
+    reason = f" - {entry.reason}" if entry.reason else ""
+    return escape_unprintable(f"{label}: {entry.kind} {entry.name}{reason}")

@@ -1,0 +1,273 @@
+"""Copies a version as a multipart upload, with the part boundaries that it has in the source.
+
+Ostraka marks the uploads of an import, so a later run continues or aborts exactly those.
+"""
+
+import asyncio
+import contextlib
+import re
+from collections.abc import AsyncIterator, Iterator, Mapping
+from hashlib import md5, sha256
+from http import HTTPStatus
+from typing import Final, NamedTuple
+
+from gateway.domain.encryption import ENCRYPTION, KMS
+from gateway.domain.imports import IMPORT_HEADER, ImportRequest, format_import_header
+from gateway.domain.multipart import PART_NUMBER_MAX, etag_of_parts
+from gateway.http_client.s3_client import RemoteResponse
+from gateway.operations.storage_class import STORAGE_CLASS
+from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType
+from gateway.s3.xml import document, element
+from ops.importing.listings import BucketPair, key_decoder, list_pages
+from ops.importing.stores import ImportFailure, parse_xml
+from ops.importing.throttle import Throttle
+from ops.importing.versions import SourceVersion, part_count
+
+PART_SIZE_BYTES_MAX = 5 << 30
+RANGE_SIZE_BYTES = 64 << 20
+"""The size of the parts of an object whose own parts are unknown."""
+CHANGED_IN_SOURCE: Final = "It changed in the source during the import. Repeat the import."
+DAMAGED_IN_SOURCE: Final = (
+    "The source sent data that does not match its ETag or checksum. Check the object there."
+)
+_CONCURRENT_PARTS: Final = 8
+_MD5_ETAG: Final = re.compile("[0-9a-f]{32}(-[0-9]+)?")
+
+
+class MissingStorageClass(Exception):
+    """Ostraka rejected the storage class `name`."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.name = name
+
+
+@contextlib.contextmanager
+def reporting_missing_class(headers: Mapping[str, str]) -> Iterator[None]:
+    """Raise MissingStorageClass if Ostraka rejects the storage class of a write."""
+    try:
+        yield
+    except ImportFailure as failure:
+        if STORAGE_CLASS in headers and failure.code in ("InvalidStorageClass", "NotImplemented"):
+            raise MissingStorageClass(headers[STORAGE_CLASS]) from None
+        raise
+
+
+def read_headers(version: SourceVersion) -> dict[str, str]:
+    """Return the headers that read a version's checksum, and fail if it has been overwritten."""
+    return {"if-match": f'"{version.etag}"', "x-amz-checksum-mode": "ENABLED"}
+
+
+def require_size(response: RemoteResponse, size_bytes: int) -> None:
+    """Raise ImportFailure if a response announces a body of another size."""
+    announced = response.headers.get("content-length", str(size_bytes))
+    if announced != str(size_bytes):
+        raise ImportFailure(f"The source sent {announced} bytes instead of {size_bytes}.")
+
+
+class _StoredPart(NamedTuple):
+    """A part in Ostraka, with its checksum in the upload's algorithm."""
+
+    etag: str
+    checksum: str
+
+
+class Uploads:
+    """The multipart uploads of an import into one bucket. All methods raise ImportFailure."""
+
+    def __init__(self, bucket: BucketPair, throttle: Throttle) -> None:
+        self._bucket = bucket
+        self._throttle = throttle
+        self._interrupted: dict[str, str] = {}
+
+    async def find_interrupted(self) -> None:
+        """Find the uploads of earlier runs, which `copy` then continues."""
+        self._interrupted = {digest: upload_id async for _, upload_id, digest in self._list()}
+
+    async def abort_unfinished(self) -> None:
+        bucket = self._bucket
+        async for key, upload_id, _ in self._list():
+            await bucket.destination.request("DELETE", bucket.name, key, [("uploadId", upload_id)])
+
+    async def copy(
+        self,
+        version: SourceVersion,
+        attributes: Mapping[str, str],
+        checksum: tuple[ChecksumAlgorithm, str] | None,
+        identity: Mapping[str, str],
+    ) -> None:
+        """Copy a version, and verify its ETag and checksum before it becomes visible."""
+        has_parts = await self._can_read_parts(version)
+        if (
+            checksum is not None
+            and not has_parts
+            and (part_count(checksum[1]) or not checksum[0].is_crc)
+        ):
+            checksum = None  # it cannot be computed from other parts
+        headers = dict(attributes)
+        if checksum is not None:
+            is_composite = part_count(checksum[1]) or not checksum[0].is_crc
+            headers["x-amz-checksum-algorithm"] = checksum[0].text
+            headers["x-amz-checksum-type"] = (
+                ChecksumType.COMPOSITE if is_composite else ChecksumType.FULL_OBJECT
+            )
+        upload = _Upload(self._bucket, self._throttle, version, checksum)
+        described = repr((version[:6], sorted(headers.items()), has_parts))
+        digest = sha256(described.encode()).digest()[:16]
+        if (upload_id := self._interrupted.pop(digest.hex(), None)) is not None:
+            await upload.resume(upload_id)
+        else:
+            request = ImportRequest(self._bucket.source_id, upload=digest)
+            await upload.create({**headers, IMPORT_HEADER: format_import_header(request)})
+        is_verifiable = ENCRYPTION not in attributes and _MD5_ETAG.fullmatch(version.etag)
+        if has_parts:
+            etag = await upload.copy_parts()
+        else:
+            etag = await upload.copy_ranges()
+        if is_verifiable and checksum is None and etag not in (None, version.etag):
+            raise ImportFailure(DAMAGED_IN_SOURCE)
+        await upload.complete(identity)
+
+    async def _can_read_parts(self, version: SourceVersion) -> bool:
+        """Return whether the source serves the version's original parts by their numbers."""
+        count, bucket = part_count(version.etag), self._bucket
+        if count <= 1:
+            return count == 1 and version.size_bytes <= PART_SIZE_BYTES_MAX
+        query = [*version.query, ("partNumber", "1")]
+        try:
+            response = await bucket.source.request(
+                "HEAD", bucket.name, version.key, query, read_headers(version)
+            )
+        except ImportFailure as failure:
+            if failure.status in (HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_IMPLEMENTED):
+                return False
+            raise
+        return response.headers.get("x-amz-mp-parts-count") == str(count)
+
+    async def _list(self) -> AsyncIterator[tuple[str, str, str]]:
+        """Yield the key, id and digest of each upload that an import from this source started."""
+        bucket, query = self._bucket, [("uploads", ""), ("encoding-type", "url")]
+        async for page in list_pages(
+            bucket.destination, bucket.name, "", query, bucket.import_headers
+        ):
+            for upload in page.iter("Upload"):
+                if (digest := upload.findtext("Import")) is not None:
+                    key = key_decoder(page)(upload.findtext("Key", ""))
+                    yield key, upload.findtext("UploadId", ""), digest
+
+
+class _Upload:
+    """One multipart upload in Ostraka, and the parts that it has received."""
+
+    def __init__(
+        self,
+        bucket: BucketPair,
+        throttle: Throttle,
+        version: SourceVersion,
+        checksum: tuple[ChecksumAlgorithm, str] | None,
+    ) -> None:
+        self._bucket = bucket
+        self._throttle = throttle
+        self._version = version
+        self._checksum = checksum
+        self._algorithm = ChecksumAlgorithm.CRC64NVME if checksum is None else checksum[0]
+        self._id = ""
+        self._parts: dict[int, _StoredPart] = {}
+        self._has_md5_etags = True
+        self._md5 = md5(usedforsecurity=False)
+
+    async def create(self, headers: Mapping[str, str]) -> None:
+        bucket = self._bucket
+        with reporting_missing_class(headers):
+            response = await bucket.destination.request(
+                "POST", bucket.name, self._version.key, [("uploads", "")], headers
+            )
+        self._id = parse_xml(response.body).findtext("UploadId", "")
+
+    async def resume(self, upload_id: str) -> None:
+        """Continue an upload. Its last part is sent again, whose response shows the encryption."""
+        bucket, self._id = self._bucket, upload_id
+        query = [("uploadId", upload_id), ("encoding-type", "url")]
+        async for page in list_pages(bucket.destination, bucket.name, self._version.key, query):
+            for part in page.iter("Part"):
+                self._parts[int(part.findtext("PartNumber", ""))] = _StoredPart(
+                    part.findtext("ETag", "").strip('"'), part.findtext(self._algorithm.element, "")
+                )
+        self._parts.pop(part_count(self._version.etag), None)
+
+    async def copy_parts(self) -> str | None:
+        """Copy the missing parts, and return the ETag of their data if it is known."""
+        count = part_count(self._version.etag)
+        missing = iter([number for number in range(1, count + 1) if number not in self._parts])
+
+        async def work() -> None:
+            for number in missing:
+                await self._copy_part(number, [("partNumber", str(number))] if count > 1 else [])
+
+        try:
+            async with asyncio.TaskGroup() as group:
+                for _ in range(min(count, _CONCURRENT_PARTS)):
+                    group.create_task(work())
+        except* ImportFailure as failures:
+            raise failures.exceptions[0] from None
+        etags = [bytes.fromhex(part.etag) for _, part in sorted(self._parts.items())]
+        return f"{etag_of_parts(etags).hex()}-{count}" if self._has_md5_etags else None
+
+    async def copy_ranges(self) -> str | None:
+        """Copy the object in ranges, in order. Return its MD5 if that is its kind of ETag."""
+        total = self._version.size_bytes
+        step = max(RANGE_SIZE_BYTES, -(-total // PART_NUMBER_MAX))
+        for number, start in enumerate(range(0, total, step), 1):
+            await self._copy_part(number, [], range(start, min(start + step, total)))
+        return None if part_count(self._version.etag) else self._md5.hexdigest()
+
+    async def complete(self, identity: Mapping[str, str]) -> None:
+        bucket, version = self._bucket, self._version
+        headers = {**identity, "x-amz-mp-object-size": str(version.size_bytes)}
+        if self._checksum is not None:
+            headers[self._algorithm.header] = self._checksum[1]
+        parts = (
+            f"<Part>{element('PartNumber', str(number))}{element('ETag', part.etag)}"
+            f"{element(self._algorithm.element, part.checksum)}</Part>"
+            for number, part in sorted(self._parts.items())
+        )
+        body = document("CompleteMultipartUpload", parts)
+        query = [("uploadId", self._id)]
+        await bucket.destination.request("POST", bucket.name, version.key, query, headers, body)
+
+    async def _copy_part(
+        self, number: int, selection: list[tuple[str, str]], byte_range: range | None = None
+    ) -> None:
+        bucket, version = self._bucket, self._version
+        headers = read_headers(version)
+        if byte_range is not None:
+            headers["range"] = f"bytes={byte_range.start}-{byte_range.stop - 1}"
+        md5_before = self._md5
+
+        async def hashed(pieces: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+            self._md5 = md5_before.copy()
+            async for piece in pieces:
+                self._md5.update(piece)
+                yield piece
+
+        async def attempt() -> RemoteResponse:
+            async with (
+                self._throttle.streams,
+                bucket.source.download(
+                    bucket.name, version.key, [*version.query, *selection], headers
+                ) as (response, pieces),
+            ):
+                if byte_range is not None:
+                    require_size(response, len(byte_range))
+                    pieces = hashed(pieces)
+                if "content-length" not in response.headers:
+                    raise ImportFailure("The source sent a part without its length.")
+                query = [("partNumber", str(number)), ("uploadId", self._id)]
+                body, size_bytes = self._throttle.paced(pieces), response.headers["content-length"]
+                return await bucket.destination.send(
+                    "PUT", bucket.name, version.key, query, {}, body, int(size_bytes)
+                )
+
+        stored = (await bucket.destination.retry(attempt)).headers
+        self._has_md5_etags = stored.get(ENCRYPTION) != KMS
+        self._parts[number] = _StoredPart(stored["etag"].strip('"'), stored[self._algorithm.header])

@@ -1,0 +1,191 @@
+"""Decides what to do with the versions of one key. These rules perform no I/O."""
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from gateway.domain.encryption import CUSTOMER_ALGORITHM
+from gateway.domain.imports import VersionOrigin
+from gateway.s3.errors import S3Error
+from gateway.s3.headers import user_metadata
+from ops.importing.versions import SourceVersion, StoredVersion, state_of
+
+_ORDER_GAP: Final = 1000
+"""The distance between the orders of versions with the same time, which leaves room for more."""
+WRITTEN_IN_OSTRAKA: Final = (
+    "This key was written in Ostraka, or imported from another source. To import it, delete that "
+    "version in Ostraka."
+)
+CHANGED_IN_OSTRAKA: Final = "Its tags or lock were changed in Ostraka, so it is kept as it is."
+_CHANGED_IN_BOTH: Final = (
+    "Its tags or lock differ, and were set in Ostraka. Make them equal in either store."
+)
+_OUT_OF_ORDER: Final = (
+    "The versions of this key are in a different order in Ostraka. Delete them there and repeat "
+    "the import."
+)
+_CUSTOMER_KEY: Final = (
+    "It is encrypted with a client's key (SSE-C). Copy it with a client that has the key."
+)
+
+
+class Action(Enum):
+    """What one step of a plan does."""
+
+    KEEP = auto()
+    COPY = auto()
+    UPDATE = auto()
+    """Give the stored version the source's tags and lock."""
+    COMPARE = auto()
+    """Read the source's tags and lock, which its listing lacks, and call `compare_states`."""
+    DELETE = auto()
+    """Delete the stored version, once the source confirms that it is gone."""
+    IGNORE = auto()
+    """Leave alone a version that exists only in Ostraka."""
+    REJECT = auto()
+    """Leave the source's version behind."""
+
+
+class Step(NamedTuple):
+    """One action on a version.
+
+    A COPY creates the version at `order`, and its `stored` is an outdated version with the same id.
+    `reason` explains a REJECT, or remarks on a KEEP or IGNORE.
+    """
+
+    action: Action
+    source: SourceVersion | None = None
+    stored: StoredVersion | None = None
+    order: int = 0
+    reason: str = ""
+
+
+def plan_key(source: Sequence[SourceVersion], stored: Sequence[StoredVersion]) -> list[Step]:
+    """Return the steps that give Ostraka the source's versions. Both lists are newest first.
+
+    Versions are copied oldest first, and deleted last, so an interrupted import leaves a key in a
+    state that it once had.
+    """
+    by_token = {each.token: each for each in stored}
+    versions = list({each.token: each for each in reversed(source)}.values())
+    matches = {
+        each.token: by_token[each.token]
+        for each in versions
+        if each.token in by_token and _is_same_version(each, by_token[each.token])
+    }
+    others = [each for each in stored if each.token not in matches]
+    # A lifecycle marker would hide a newly copied version. It stays if it hides a client's version.
+    removes_lifecycle_markers = (not versions or len(matches) < len(versions)) and not any(
+        each.origin is VersionOrigin.CLIENT for each in others
+    )
+    removable = {
+        each.token
+        for each in others
+        if each.is_unchanged_import
+        or (each.origin is VersionOrigin.LIFECYCLE and removes_lifecycle_markers)
+    }
+    current = next((each for each in stored if each.token not in removable), None)
+    if current is not None and (current.token in matches or current.origin is VersionOrigin.IMPORT):
+        current = None  # an import may supersede it
+    steps = []
+    for version, order in zip(versions, _assign_orders(versions, matches, others), strict=True):
+        same_id = by_token.pop(version.token, None)
+        if order is None:
+            steps.append(Step(Action.REJECT, version, reason=_OUT_OF_ORDER))
+        elif version.token in matches:
+            steps.append(_plan_existing(version, matches[version.token]))
+        elif (same_id is not None and same_id.token not in removable) or (
+            current is not None and order > current.order
+        ):
+            steps.append(Step(Action.REJECT, version, reason=WRITTEN_IN_OSTRAKA))
+        elif reason := _known_obstacle(version):
+            steps.append(Step(Action.REJECT, version, reason=reason))
+        else:
+            steps.append(Step(Action.COPY, version, same_id, order))
+    for each in reversed(by_token.values()):
+        if each.token in removable:
+            steps.append(Step(Action.DELETE, stored=each))
+        else:
+            reason = CHANGED_IN_OSTRAKA if each.origin is VersionOrigin.IMPORT else ""
+            steps.append(Step(Action.IGNORE, stored=each, reason=reason))
+    return steps
+
+
+def compare_states(version: SourceVersion, stored: StoredVersion, state: bytes) -> Step:
+    """Return the step for a copied version whose tags and lock in the source have this digest."""
+    if state == stored.state:
+        return Step(Action.KEEP, version, stored)
+    if stored.is_unchanged_import:
+        return Step(Action.UPDATE, version, stored)
+    if stored.origin is VersionOrigin.IMPORT and state == stored.imported_state:
+        return Step(Action.KEEP, version, stored, reason=CHANGED_IN_OSTRAKA)
+    return Step(Action.REJECT, version, stored, reason=_CHANGED_IN_BOTH)
+
+
+def _is_same_version(version: SourceVersion, stored: StoredVersion) -> bool:
+    return (
+        version.modified_ms == stored.modified_ms
+        and version.is_marker == stored.is_marker
+        and (
+            version.is_marker
+            or (version.etag, version.size_bytes) == (stored.etag, stored.size_bytes)
+        )
+    )
+
+
+def _plan_existing(version: SourceVersion, stored: StoredVersion) -> Step:
+    if version.is_marker:
+        return Step(Action.KEEP, version, stored)
+    if version.headers is None or version.tags is None:
+        return Step(Action.COMPARE, version, stored)
+    return compare_states(version, stored, state_of(version.headers, version.tags))
+
+
+def _known_obstacle(version: SourceVersion) -> str:
+    """Return why the version cannot be copied, if its listing already shows that, or else ""."""
+    if version.headers is None:
+        return ""
+    if CUSTOMER_ALGORITHM in version.headers:
+        return _CUSTOMER_KEY
+    try:
+        user_metadata(version.headers)
+    except S3Error:
+        return "Its user metadata exceeds S3's limit of 2 KiB. Shorten it in the source."
+    return ""
+
+
+def _assign_orders(
+    versions: Sequence[SourceVersion],
+    matches: dict[bytes, StoredVersion],
+    others: Sequence[StoredVersion],
+) -> list[int | None]:
+    """Return an increasing order for each version, oldest first, or None where there is no room.
+
+    A stored version keeps its order. A new version's order is its time in nanoseconds, moved as far
+    as its neighbours require: times can be equal, and multipart uploads are dated by their start.
+    """
+    fixed = [
+        matches[each.token].order if each.token in matches else each.order for each in versions
+    ]
+    tokens = {each.token for each in versions}
+    taken = {each.order for each in others if each.token not in tokens}
+    orders, previous = [], -_ORDER_GAP
+    for version, order in zip(versions, fixed, strict=True):
+        if order is None:
+            order = max(version.modified_ms * 10**6, previous + _ORDER_GAP)
+            while order in taken:
+                order += 1
+        orders.append(order)
+        previous = order
+    for index in reversed(range(len(orders) - 1)):
+        if fixed[index] is None and orders[index] >= orders[index + 1]:
+            orders[index] = orders[index + 1] - 1
+            while orders[index] in taken:
+                orders[index] -= 1
+    result: list[int | None] = []
+    highest_fixed = -1
+    for order, fixed_order in zip(orders, fixed, strict=True):
+        result.append(order if order > highest_fixed else None)
+        if fixed_order is not None:
+            highest_fixed = max(highest_fixed, order)
+    return result

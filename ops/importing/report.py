@@ -1,0 +1,124 @@
+"""Counts what an import does, and passes on the entries that the user should see.
+
+Only the final verification, or a dry run, decides what is left behind. A failure while copying
+supplies the reason.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final
+
+from ops.importing.entries import Entry, Outcome
+
+VERSION: Final = "version"
+_REMEMBERED_MAX: Final = 10_000
+"""The number of failures and notes that are remembered, which bounds memory."""
+_SHOWN_FAILURES_MAX: Final = 10
+_VERSION_COST_BYTES: Final = 256 << 10
+"""The amount of data that takes about as long to copy as the requests for one version."""
+
+
+class Phase(Enum):
+    """The passes of an import. Only COPY changes anything."""
+
+    PLAN = "Planning"
+    COPY = "Copying"
+    VERIFY = "Verifying"
+
+
+@dataclass(slots=True)
+class BucketCounts:
+    """Numbers of versions and delete markers in one bucket."""
+
+    copied: int = 0
+    copied_bytes: int = 0
+    updated: int = 0
+    deleted: int = 0
+    identical: int = 0
+    only_in_ostraka: int = 0
+    left_behind: int = 0
+
+
+@dataclass(slots=True)
+class Progress:
+    """The work of the current phase. The totals are None until both stores have been listed."""
+
+    phase: Phase = Phase.PLAN
+    subject: str = ""
+    compared: int = 0
+    copied: int = 0
+    failed: int = 0
+    transferred_bytes: int = 0
+    total: int | None = None
+    total_bytes: int | None = None
+
+    def seconds_remaining(self, elapsed_seconds: float) -> float | None:
+        """Estimate the rest of the phase from the rate at which it has advanced so far."""
+        if self.total is None:
+            return None
+        if self.total_bytes is None:
+            done, total = self.compared, self.total
+        else:
+            done = self.transferred_bytes + (self.copied + self.failed) * _VERSION_COST_BYTES
+            total = self.total_bytes + self.total * _VERSION_COST_BYTES
+        return max(0, total - done) * elapsed_seconds / done if done else None
+
+
+class Report:
+    """The result of an import. `on_entry` gets each final entry, and `on_failure` early warnings."""
+
+    def __init__(
+        self, on_entry: Callable[[Entry], None], on_failure: Callable[[Entry], None]
+    ) -> None:
+        self.progress = Progress()
+        self.buckets: defaultdict[str, BucketCounts] = defaultdict(BucketCounts)
+        self.items: defaultdict[str, Counter[Outcome]] = defaultdict(Counter)
+        """The outcomes of all items other than versions, by kind."""
+        self.left_behind = 0
+        self._on_entry = on_entry
+        self._on_failure = on_failure
+        self._failures: dict[tuple[str, str], str] = {}
+        self._notes: set[Entry] = set()
+        self._failure_count = 0
+
+    @property
+    def phase(self) -> Phase:
+        return self.progress.phase
+
+    def begin(self, phase: Phase) -> None:
+        """Start a phase. The verification will compare about as many versions as the copy did."""
+        total = self.progress.compared if phase is Phase.VERIFY else None
+        self.progress = Progress(phase, total=total)
+
+    def add(self, entry: Entry) -> None:
+        """Record an outcome of the current phase."""
+        if entry.outcome is Outcome.NOTE:
+            self._add_note(entry)
+            return
+        if self.phase is Phase.COPY:
+            if entry.outcome is Outcome.LEFT_BEHIND:
+                self._remember_failure(entry)
+            if entry.outcome in (Outcome.LEFT_BEHIND, Outcome.UNCHANGED):
+                return
+        if entry.outcome is Outcome.LEFT_BEHIND:
+            self.left_behind += 1
+            entry = entry._replace(reason=self._failures.get(entry[:2], entry.reason))
+        if entry.kind != VERSION:
+            self.items[entry.kind][entry.outcome] += 1
+        if entry.outcome is not Outcome.UNCHANGED:
+            self._on_entry(entry)
+
+    def _add_note(self, entry: Entry) -> None:
+        if entry not in self._notes:
+            if len(self._notes) < _REMEMBERED_MAX:
+                self._notes.add(entry)
+            self._on_entry(entry)
+
+    def _remember_failure(self, entry: Entry) -> None:
+        self._failure_count += 1
+        if self._failure_count <= _REMEMBERED_MAX:
+            self._failures[entry[:2]] = entry.reason
+        if not _SHOWN_FAILURES_MAX < self._failure_count <= _REMEMBERED_MAX:
+            self._on_failure(entry)

@@ -1,0 +1,44 @@
+"""Remembers which bucket settings an import wrote, so that it never replaces anyone else's.
+
+This is the only local state of an import. Without it, settings that differ are reported and kept.
+"""
+
+import contextlib
+import os
+from pathlib import Path
+
+import msgspec
+
+
+class WrittenSetting(msgspec.Struct, frozen=True):
+    """The digests of a setting that an import has written, and of one that it is writing."""
+
+    written: str = ""
+    pending: str | None = None
+
+
+class SettingHistory:
+    """The history of one bucket's settings, in one file."""
+
+    def __init__(self, file: Path) -> None:
+        self.error = ""
+        """Why the file could not be written, or ""."""
+        self._file = file
+        self._settings: dict[str, WrittenSetting] = {}
+        with contextlib.suppress(OSError, msgspec.DecodeError):  # then nothing is replaced
+            self._settings = msgspec.json.decode(file.read_bytes(), type=dict[str, WrittenSetting])
+
+    def get(self, name: str) -> WrittenSetting:
+        return self._settings.get(name, WrittenSetting())
+
+    def set(self, name: str, value: WrittenSetting) -> None:
+        if value == self.get(name):
+            return
+        self._settings[name] = value
+        temporary = self._file.with_suffix(f".{os.getpid()}")
+        try:
+            self._file.parent.mkdir(parents=True, exist_ok=True)
+            temporary.write_bytes(msgspec.json.encode(self._settings))
+            temporary.replace(self._file)
+        except OSError as error:
+            self.error = error.strerror or str(error)

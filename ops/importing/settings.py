@@ -1,0 +1,122 @@
+"""Plans, copies or verifies the settings of one bucket."""
+
+from collections.abc import Callable
+from http import HTTPStatus
+from typing import Final
+
+from ops.importing.entries import Entry, Outcome
+from ops.importing.listings import BucketPair
+from ops.importing.quotas import read_quota, write_quota
+from ops.importing.report import Phase, Report
+from ops.importing.setting_history import SettingHistory, WrittenSetting
+from ops.importing.setting_rules import (
+    QUOTA,
+    Decision,
+    Setting,
+    decide,
+    digest_of,
+    translate,
+    translate_quota,
+)
+from ops.importing.source_buckets import SourceBuckets
+from ops.importing.stores import ImportFailure
+from ops.importing.transfers import content_md5
+
+SETTING: Final = "bucket setting"
+_CONFLICT: Final = (
+    "It differs, and no import from this machine wrote the one in Ostraka. Delete it in Ostraka, or "
+    "give --skip {}."
+)
+
+
+class SettingsPass:
+    """Compares a bucket's settings in both stores. In the COPY phase it removes the differences.
+
+    `history` is None if the bucket does not exist in Ostraka, which happens in a dry run.
+    """
+
+    def __init__(
+        self,
+        bucket: BucketPair,
+        source: SourceBuckets,
+        report: Report,
+        history: SettingHistory | None,
+        translate_policy: Callable[[str], str],
+    ) -> None:
+        self._bucket = bucket
+        self._source = source
+        self._report = report
+        self._history = history
+        self._translate_policy = translate_policy
+
+    async def run(self, setting: Setting, *, postponed: str = "") -> None:
+        """Process one setting and report the outcome. `postponed` is a reason not to write it."""
+        try:
+            await self._run(setting, postponed)
+        except ImportFailure as failure:
+            self._add(setting, Outcome.LEFT_BEHIND, str(failure))
+
+    async def read_stored(self, setting: Setting) -> bytes:
+        """Return a setting's document in Ostraka, or b"" if there is none. Raises ImportFailure."""
+        if self._history is None:
+            return b""
+        if setting is QUOTA:
+            return translate_quota(await read_quota(self._bucket.destination, self._bucket.name))
+        bucket, query = self._bucket, [(setting.subresource, "")]
+        try:
+            return (await bucket.destination.request("GET", bucket.name, "", query)).body
+        except ImportFailure as failure:
+            if failure.status != HTTPStatus.NOT_FOUND:
+                raise
+            return b""
+
+    async def _run(self, setting: Setting, postponed: str) -> None:
+        original = await self._source.read(self._bucket.name, setting)
+        document, remark = translate(setting, original, self._translate_policy)
+        if remark:
+            self._add(setting, Outcome.NOTE, remark)
+        source, phase, history = digest_of(setting, document), self._report.phase, self._history
+        known = WrittenSetting() if history is None else history.get(setting.name)
+        if not (source or known.written or known.pending):
+            return
+        stored = digest_of(setting, await self.read_stored(setting))
+        if setting.obstacle:
+            if not stored:
+                raise ImportFailure(f"{setting.obstacle} Or give --skip {setting.name}.")
+            self._add(setting, Outcome.NOTE, "It was set up in Ostraka, and is not compared.")
+            return
+        outcome = (
+            Outcome.UPDATED if stored and source else Outcome.COPIED if source else Outcome.DELETED
+        )
+        match decide(source, stored, known.written, known.pending):
+            case Decision.EQUAL:
+                if phase is Phase.COPY and history is not None:
+                    history.set(setting.name, WrittenSetting(source))
+                self._add(setting, Outcome.UNCHANGED)
+            case Decision.CHANGED_IN_OSTRAKA:
+                self._add(
+                    setting, Outcome.NOTE, "It was changed in Ostraka, so it is kept as it is."
+                )
+            case Decision.CONFLICT:
+                raise ImportFailure(_CONFLICT.format(setting.name))
+            case Decision.APPLY if phase is Phase.VERIFY or postponed:
+                raise ImportFailure(postponed or "It differs in Ostraka. Repeat the import.")
+            case Decision.APPLY:
+                if phase is Phase.COPY and history is not None:
+                    history.set(setting.name, WrittenSetting(stored, pending=source))
+                    await self._write(setting, document if source else b"")
+                    history.set(setting.name, WrittenSetting(source))
+                self._add(setting, outcome)
+
+    async def _write(self, setting: Setting, document: bytes) -> None:
+        """Store a setting in Ostraka, or delete it if `document` is empty."""
+        bucket = self._bucket
+        if setting is QUOTA:
+            await write_quota(bucket.destination, bucket.name, int(document or 0))
+            return
+        method, query = "PUT" if document else "DELETE", [(setting.subresource, "")]
+        headers = content_md5(document) if document else {}
+        await bucket.destination.request(method, bucket.name, "", query, headers, document)
+
+    def _add(self, setting: Setting, outcome: Outcome, reason: str = "") -> None:
+        self._report.add(Entry(SETTING, f"{self._bucket.name}: {setting.name}", outcome, reason))

@@ -1,0 +1,162 @@
+"""The rules that decide what an import does with each version and each bucket setting."""
+
+from uuid import UUID
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from gateway.domain.imports import VersionOrigin
+from ops.importing.plan import Action, Step, plan_key
+from ops.importing.report import Phase, Progress
+from ops.importing.setting_rules import (
+    LIFECYCLE,
+    QUOTA,
+    VERSIONING,
+    Decision,
+    decide,
+    digest_of,
+    translate,
+)
+from ops.importing.stores import ImportFailure
+from ops.importing.versions import SourceVersion, StoredVersion, state_of
+
+PLAIN, TAGGED = state_of({}, ()), state_of({}, (("a", "b"),))
+
+
+def source(number: int, modified_ms: int = 5) -> SourceVersion:
+    """Return a version with an id derived from `number`. Number 0 is the null version."""
+    uuid = UUID(int=number)
+    names = (str(uuid), uuid.bytes) if number else ("null", b"")
+    return SourceVersion("k", *names, modified_ms, "etag", 1, headers={}, tags=())
+
+
+def stored(
+    version: SourceVersion, order: int = 0, origin: VersionOrigin = VersionOrigin.IMPORT
+) -> StoredVersion:
+    order = order or version.modified_ms * 10**6
+    names = (version.version_id, version.version_id, version.token)
+    return StoredVersion(
+        "k", *names, order, version.modified_ms, origin, "etag", 1, False, PLAIN, PLAIN
+    )
+
+
+def actions(steps: list[Step]) -> list[Action]:
+    return [step.action for step in steps]
+
+
+@settings(max_examples=60, deadline=None)
+@given(st.lists(st.integers(1, 3), max_size=8), st.data())
+def test_interrupted_runs_end_with_the_order_of_the_source(
+    times: list[int], data: st.DataObject
+) -> None:
+    """Times repeat and go backwards, and each run sees and completes only some of the versions."""
+    history = [source(number, time) for number, time in enumerate(times)]
+    state: dict[bytes, StoredVersion] = {}
+    for is_last in (False, False, True):
+        present = [each for each in history if is_last or data.draw(st.booleans())]
+        for step in plan_key(present[::-1], sorted(state.values(), key=lambda each: -each.order)):
+            if step.action is Action.COPY and step.source and (is_last or data.draw(st.booleans())):
+                assert step.order not in {each.order for each in state.values()}
+                state[step.source.token] = stored(step.source, step.order)
+            elif step.action is Action.DELETE and step.stored:
+                del state[step.stored.token]
+    assert sorted(state, key=lambda token: state[token].order) == [each.token for each in history]
+
+
+def test_only_unchanged_imports_are_deleted() -> None:
+    versions = [
+        stored(source(3, 3), origin=VersionOrigin.CLIENT),
+        stored(source(2, 2))._replace(state=TAGGED),
+        stored(source(1, 1)),
+    ]
+    assert actions(plan_key([], versions)) == [Action.DELETE, Action.IGNORE, Action.IGNORE]
+
+
+def test_version_of_a_client_stays_current() -> None:
+    own = stored(source(9, 5), origin=VersionOrigin.CLIENT)
+    steps = plan_key([source(2, 6), source(1, 4)], [own])
+    assert actions(steps) == [Action.COPY, Action.REJECT, Action.IGNORE]
+
+
+def test_overwritten_null_version_replaces_only_an_import() -> None:
+    old = stored(source(0, 5))
+    assert plan_key([source(0, 6)], [old]) == [Step(Action.COPY, source(0, 6), old, 6 * 10**6)]
+    for kept in (old._replace(origin=VersionOrigin.CLIENT), old._replace(state=TAGGED)):
+        assert actions(plan_key([source(0, 6)], [kept])) == [Action.REJECT]
+
+
+def test_lifecycle_marker_does_not_hide_a_newer_version_of_the_source() -> None:
+    marker = stored(source(9, 9), origin=VersionOrigin.LIFECYCLE)._replace(is_marker=True)
+    versions = [marker, stored(source(1, 1))]
+    assert actions(plan_key([source(1, 1)], versions)) == [Action.KEEP, Action.IGNORE]
+    steps = plan_key([source(2, 2), source(1, 1)], versions)
+    assert actions(steps) == [Action.KEEP, Action.COPY, Action.DELETE]
+    own = stored(source(5, 5), origin=VersionOrigin.CLIENT)
+    assert actions(plan_key([], [marker, own])) == [Action.IGNORE, Action.IGNORE]
+
+
+@pytest.mark.parametrize(
+    ("source_tags", "state", "action"),
+    [
+        ((), PLAIN, Action.KEEP),
+        ((("a", "b"),), PLAIN, Action.UPDATE),
+        ((), TAGGED, Action.KEEP),
+        ((("a", "c"),), TAGGED, Action.REJECT),
+        (None, PLAIN, Action.COMPARE),
+    ],
+)
+def test_tags_follow_the_source_unless_a_client_changed_them(source_tags, state, action) -> None:
+    version = source(1)._replace(tags=source_tags)
+    assert actions(plan_key([version], [stored(version)._replace(state=state)])) == [action]
+
+
+@pytest.mark.parametrize(
+    ("headers", "reason"),
+    [
+        ({"x-amz-server-side-encryption-customer-algorithm": "AES256"}, "SSE-C"),
+        ({"x-amz-meta-a": "b" * 3000}, "2 KiB"),
+    ],
+)
+def test_listing_shows_what_cannot_be_copied(headers: dict[str, str], reason: str) -> None:
+    (step,) = plan_key([source(1)._replace(headers=headers)], [])
+    assert (step.action, reason in step.reason) == (Action.REJECT, True)
+
+
+@pytest.mark.parametrize(
+    ("digests", "decision"),
+    [
+        (("a", "a", "", None), Decision.EQUAL),
+        (("a", "", "", None), Decision.APPLY),
+        (("", "a", "a", None), Decision.APPLY),
+        (("c", "b", "a", "b"), Decision.APPLY),
+        (("a", "", "a", None), Decision.CHANGED_IN_OSTRAKA),
+        (("a", "b", "", None), Decision.CONFLICT),
+    ],
+)
+def test_only_settings_that_an_import_wrote_are_replaced(digests, decision: Decision) -> None:
+    assert decide(*digests) is decision
+
+
+def test_settings_of_minio_are_translated() -> None:
+    rule = "<Status>Enabled</Status><Expiration><Days>{}</Days></Expiration>"
+    template = "<LifecycleConfiguration><Rule>{}</Rule>{}</LifecycleConfiguration>"
+    exported = template.format(rule.format(3), "<ExpiryUpdatedAt>2020</ExpiryUpdatedAt>")
+    returned = template.format("<ID>imported-1</ID><Filter><Prefix/></Filter>" + rule, "")
+    digest = digest_of(LIFECYCLE, translate(LIFECYCLE, exported.encode(), str)[0])
+    assert digest == digest_of(LIFECYCLE, returned.format(3).encode())
+    assert digest != digest_of(LIFECYCLE, returned.format(4).encode())
+    with pytest.raises(ImportFailure, match="rejects its rules"):
+        translate(LIFECYCLE, template.format(rule.format(-1), "").encode(), str)
+    assert translate(QUOTA, b'{"quota":7,"size":0}', str) == (b"7", "")
+    assert translate(QUOTA, b'{"quota":0,"size":0}', str) == (b"", "")
+    versioning = b"<V><Status>Enabled</Status><ExcludeFolders>true</ExcludeFolders></V>"
+    document, remark = translate(VERSIONING, versioning, str)
+    assert (document, "Excluded" in remark) == (b"<V><Status>Enabled</Status></V>", True)
+
+
+def test_time_remaining_follows_the_rate_so_far() -> None:
+    progress = Progress(Phase.COPY, copied=10, transferred_bytes=1 << 30)
+    assert progress.seconds_remaining(60) is None
+    progress.total, progress.total_bytes = 40, 4 << 30
+    assert progress.seconds_remaining(60) == 180
