@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
+from gateway.domain.storage.drive_load import DriveLoads
 from gateway.domain.storage.ranges import (
     CHECKSUM_SIZE_BYTES,
     ReadStep,
@@ -24,6 +25,7 @@ from gateway.objects.read_latency import ReadLatency
 from gateway.objects.staging import geometry_of
 from gateway.objects.topology import Topology
 from placement.buffer import Buffer
+from placement.cluster_map import MapDrive
 from placement.codec import codec_for
 from placement.errors import PeerUnavailable
 from placement.fragment_binding import matches_checksum, shard_checksum_seed
@@ -67,7 +69,10 @@ class BlobReader:
         loads, first = topology.loads, None
         if ref.k == 1:
             first = choose_copy_to_read(orders[0][: 1 + ref.m], topology.unhealthy, loads)
-        self._plan = ReadPlan(ref.k, ref.m, orders, topology.unhealthy, loads.loaded, first or 0)
+        local = local_shard_indices(orders[0][: ref.k + ref.m], context.nodes)
+        self._plan = ReadPlan(
+            ref.k, ref.m, orders, topology.unhealthy, loads.loaded, first or 0, local
+        )
         self._failed: set[ShardSource] = set()
         """The failures while fetching the current batch of stripes. Earlier ones are forgotten,
         because a long read outlives node restarts and shard moves.
@@ -87,13 +92,15 @@ class BlobReader:
         for location in self._bad:
             self._context.report(location, self.blob)
         self._bad.clear()
-        if not self._degraded and (self._failed or self._needs_decoding(step, fragments)):
+        if not self._degraded and (self._failed or self._lacks_data_shards(step, fragments)):
             self._degraded = True
             self._context.counts.degraded_reads += 1
         return decode_step(self.geometry, self._ref.m, step, fragments)
 
-    def _needs_decoding(self, step: ReadStep, fragments: Mapping[int, memoryview]) -> bool:
-        return self._ref.k > 1 and any(index not in fragments for index in step.indices)
+    def _lacks_data_shards(self, step: ReadStep, fragments: Mapping[int, memoryview]) -> bool:
+        if self._ref.k == 1 or self._plan.prefers_parity:
+            return False
+        return any(index not in fragments for index in step.indices)
 
     def record_failure(self, location: ShardSource, outcome: ShardOutcome) -> None:
         """Record that a shard is missing or damaged at a location, or that its drive failed."""
@@ -225,25 +232,10 @@ class _StepFetch:
                 return
             locations = tuple(rest)
             reads = self._build_requests(locations)
-        task = asyncio.ensure_future(self._read_shards_recording_latency(client, reads))
+        task = asyncio.ensure_future(
+            read_recording_load(client, reads, self._context.topology.loads)
+        )
         self._pending[task] = locations
-
-    async def _read_shards_recording_latency(
-        self, client: NodeInterface, reads: Sequence[GetShardRequest]
-    ) -> Sequence[Buffer | ShardOutcome]:
-        """Read shards from a node, and record the load and latency of each drive."""
-        loads, loop = self._context.topology.loads, asyncio.get_running_loop()
-        for read in reads:
-            loads.record_read_start(read.drive, read.length)
-        began, completed = loop.time(), False
-        try:
-            responses = await client.get(reads)
-            completed = True
-            return responses
-        finally:
-            seconds = loop.time() - began
-            for read in reads:
-                loads.record_read_end(read.drive, read.length, seconds, completed=completed)
 
     def _build_requests(self, locations: Sequence[ShardSource]) -> list[GetShardRequest]:
         return [
@@ -323,6 +315,29 @@ class _StepFetch:
             self._reader.record_failure(location, ShardOutcome.DAMAGED)
 
 
+async def read_recording_load(
+    node: NodeInterface, reads: Sequence[GetShardRequest], loads: DriveLoads
+) -> Sequence[Buffer | ShardOutcome]:
+    """Read shards from a node, and record the load and latency of each drive."""
+    loop = asyncio.get_running_loop()
+    for read in reads:
+        loads.record_read_start(read.drive, read.length)
+    began, completed = loop.time(), False
+    try:
+        responses = await node.get(reads)
+        completed = True
+        return responses
+    finally:
+        seconds = loop.time() - began
+        for read in reads:
+            loads.record_read_end(read.drive, read.length, seconds, completed=completed)
+
+
+def local_shard_indices(order: Sequence[MapDrive], nodes: Mapping[str, NodeInterface]) -> list[int]:
+    """Return the positions in `order` of the drives whose node runs on this host."""
+    return [index for index, drive in enumerate(order) if hasattr(nodes.get(drive.node), "get_now")]
+
+
 def has_valid_checksums(
     geometry: StripeGeometry, step: ReadStep, run: memoryview, place: int
 ) -> bool:
@@ -362,7 +377,7 @@ def decode_step(
         stop = min(plain, skip + left)
         needed = range(skip // size, (stop - 1) // size + 1)
         missing = [index for index in needed if index not in fragments]
-        rebuilt: Mapping[int, bytes] = {}
+        rebuilt: Mapping[int, Buffer] = {}
         if missing:
             present = {i: run[start:position] for i, run in fragments.items()}
             rebuilt = codec_for(k, m).reconstruct(present, missing, plain)

@@ -1,13 +1,17 @@
-"""Reads small replicated blobs from other hosts with a single request."""
+"""Reads single-stripe blobs in one round of requests, with at most one request for each node."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
-from gateway.domain.storage.read_plan import choose_copy_to_read
+from gateway.domain.storage.read_plan import choose_copy_to_read, choose_shards_to_read
 from gateway.metadata.records import BlobRef
+from gateway.objects.local_small_reads import READ_NOW_SIZE_BYTES_MAX
 from gateway.objects.read_latency import ReadLatency
+from gateway.objects.reader import local_shard_indices, read_recording_load
 from gateway.objects.topology import Topology
-from placement.codec import verify_fragment
+from placement.buffer import Buffer
+from placement.cluster_map import MapDrive
+from placement.codec import codec_for, fragment_size_bytes, verify_fragment
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
 from storage_node.interface import (
@@ -18,9 +22,12 @@ from storage_node.interface import (
     ShardOutcome,
 )
 
+_Responses = dict[int, Buffer | ShardOutcome]
+"""The responses to the reads of a blob's shards, by shard index."""
+
 
 class RemoteSmallReader:
-    """Reads one copy of a small blob. If it is slow or bad, the caller must use `BlobReader`."""
+    """Reads k shards of a small blob. If one is slow or bad, the caller must use `BlobReader`."""
 
     def __init__(
         self, nodes: Mapping[str, NodeInterface], topology: Topology, latency: ReadLatency
@@ -30,35 +37,80 @@ class RemoteSmallReader:
         self._latency = latency
 
     async def read(self, ref: BlobRef) -> bytes | None:
-        """Return the blob's verified bytes, or None if a single request does not yield them."""
-        if ref.k != 1 or not 0 < ref.size_bytes <= ref.stripe_size_bytes:
+        """Return the blob's verified bytes, or None if one round of requests does not yield them."""
+        size = ref.size_bytes
+        if not 0 < size <= ref.stripe_size_bytes or (ref.k > 1 and size > READ_NOW_SIZE_BYTES_MAX):
             return None
-        topology, blob = self._topology, BlobId(ref.blob)
-        order = topology.expected_drives(blob, 1 + ref.m)
-        index = choose_copy_to_read(order, topology.unhealthy, topology.loads)
-        if index is None:
+        blob = BlobId(ref.blob)
+        order = self._topology.expected_drives(blob, ref.k + ref.m)
+        indices = self._choose_shards(order, ref.k)
+        if indices is None:
             return None
-        drive = order[index]
-        node = self._nodes.get(drive.node)
-        if node is None:
-            return None
-        length = CHECKSUM_SIZE_BYTES + ref.size_bytes
-        loads, loop = topology.loads, asyncio.get_running_loop()
-        loads.record_read_start(drive.drive_id, length)
-        began, completed = loop.time(), False
+        length = CHECKSUM_SIZE_BYTES + fragment_size_bytes(ref.k, size)
+        by_node: dict[str, list[GetShardRequest]] = {}
+        for index in indices:
+            drive = order[index]
+            read = GetShardRequest(drive.drive_id, ShardId(blob, index), 0, length)
+            by_node.setdefault(drive.node, []).append(read)
         try:
-            async with asyncio.timeout(self._latency.hedge_delay_seconds):
-                (data,) = await node.get(
-                    [GetShardRequest(drive.drive_id, ShardId(blob, index), 0, length)]
-                )
-            completed = True
+            responses = await self._fetch(by_node)
         except (PeerUnavailable, TimeoutError):
             return None
+        fragments = {}
+        for index, data in responses.items():
+            if isinstance(data, ShardOutcome) or len(data) != length:
+                return None
+            if (fragment := verify_fragment(data)) is None:
+                return None
+            fragments[index] = fragment
+        return codec_for(ref.k, ref.m).decode(fragments, size)
+
+    def _choose_shards(self, order: Sequence[MapDrive], k: int) -> Sequence[int] | None:
+        unhealthy, loads = self._topology.unhealthy, self._topology.loads
+        if k == 1:
+            index = choose_copy_to_read(order, unhealthy, loads)
+            return None if index is None else (index,)
+        local = local_shard_indices(order, self._nodes)
+        return choose_shards_to_read(order, k, unhealthy, loads.loaded, local)
+
+    async def _fetch(self, by_node: Mapping[str, list[GetShardRequest]]) -> _Responses:
+        """Perform each node's reads. Raises PeerUnavailable and TimeoutError."""
+        responses: _Responses = {}
+        requests: list[tuple[NodeInterface, list[GetShardRequest]]] = []
+        for name, reads in by_node.items():
+            node = self._nodes.get(name)
+            if node is None:
+                raise PeerUnavailable(f"node {name} is unknown")
+            if (get_now := getattr(node, "get_now", None)) is not None:
+                for read, data in zip(reads, get_now(reads), strict=True):
+                    if data is not None:
+                        responses[read.shard.index] = data
+            if missing := [read for read in reads if read.shard.index not in responses]:
+                requests.append((node, missing))
+        if requests:
+            async with asyncio.timeout(self._latency.hedge_delay_seconds):
+                await self._request_concurrently(requests, responses)
+        return responses
+
+    async def _request_concurrently(
+        self, requests: Sequence[tuple[NodeInterface, list[GetShardRequest]]], responses: _Responses
+    ) -> None:
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        tasks = [loop.create_task(self._request(*request, responses)) for request in requests[1:]]
+        try:
+            await self._request(*requests[0], responses)  # saves creating a task
+            for task in tasks:
+                await task
         finally:
-            seconds = loop.time() - began
-            loads.record_read_end(drive.drive_id, length, seconds, completed=completed)
-        self._latency.add(seconds)
-        if isinstance(data, ShardOutcome) or len(data) != length:
-            return None
-        plain = verify_fragment(data)
-        return None if plain is None else bytes(plain)
+            for task in tasks:
+                if not task.cancel() and not task.cancelled():
+                    task.exception()  # keeps asyncio from logging it as unhandled
+        self._latency.add(loop.time() - began)
+
+    async def _request(
+        self, node: NodeInterface, reads: Sequence[GetShardRequest], responses: _Responses
+    ) -> None:
+        got = await read_recording_load(node, reads, self._topology.loads)
+        for read, data in zip(reads, got, strict=True):
+            responses[read.shard.index] = data

@@ -5,6 +5,9 @@ starts with the data shards on the drives where the map expects them, avoiding l
 more strongly, unhealthy ones. Each failure brings in the next spare. When all expected locations
 are exhausted, the plan calls for a search of the nodes (`needs_search_of_all_nodes`). A location
 that failed is retried only if a later step's search finds it.
+
+Decoding a fragment costs less than fetching it from another host. While all drives are in order, a
+read of whole stripes therefore takes the parity shards of this host in place of remote data shards.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -35,11 +38,13 @@ class ReadPlan:
         avoid: Collection[Slot] = (),
         loaded: Collection[DriveId] = (),
         first: int = 0,
+        local: Collection[int] = (),
     ) -> None:
         """Plan a read from `orders`, the partition's drives under each map in use, newest first.
 
         Drives in `loaded`, and then those in `avoid`, are used only if the others are not enough.
-        For a replicated blob, `first` is the copy to start with.
+        For a replicated blob, `first` is the copy to start with. `local` has the indices of the
+        shards that are expected on this host.
         """
         self._k = k
         self._width = k + m
@@ -59,6 +64,14 @@ class ReadPlan:
                     target[index].append(location)
         self._reserves = [tier for tier in (busy, unhealthy) if any(tier)]
         self._first = first if k == 1 else 0
+        self._local = local
+        self.prefers_parity = (
+            k > 1
+            and not self._reserves
+            and any(index >= k for index in local)
+            and any(index not in local for index in range(k))
+        )
+        """Whether whole stripes are decoded by choice, which does not make the read degraded."""
         self._fallback_only: set[int] = set()
         """The shard indices that are available only from loaded or unhealthy drives."""
         self._searched = False
@@ -104,14 +117,17 @@ class ReadPlan:
         pending = {location.index for location in self._outstanding if location not in self._late}
         reachable = [i for i in range(self._width) if i in pending or self._candidates[i]]
         fallback_only = self._fallback_only
-        if self._k > 1 and all(
+        uses_local = self.prefers_parity and len(self._wanted) == self._k
+        if (self._k > 1 and not uses_local) and all(
             i in self._good or (i in reachable and i not in fallback_only) for i in self._wanted
         ):
             chosen = [i for i in self._wanted if i not in self._good and i not in pending]
         else:
             short = self._k - len(self._good) - len(pending - self._good)
             spare = [i for i in reachable if i not in pending and i not in self._good]
-            if self._first in spare:
+            if uses_local:
+                spare.sort(key=lambda index: index not in self._local)
+            elif self._first in spare:
                 spare.sort(key=self._first.__ne__)
             if fallback_only:
                 spare.sort(key=fallback_only.__contains__)
@@ -183,3 +199,33 @@ def choose_copy_to_read(
     if not able:
         return None
     return able[loads.choose([order[index].drive_id for index in able])]
+
+
+def choose_shards_to_read(
+    order: Sequence[MapDrive],
+    k: int,
+    avoid: Collection[Slot],
+    loaded: Collection[DriveId],
+    local: Collection[int],
+) -> list[int] | None:
+    """Return the indices of k shards of a small blob that need few requests to other hosts.
+
+    `local` has the indices of the shards on this host. Return None if the drive of a data shard is
+    unhealthy or loaded.
+    """
+    if len(order) < k:
+        return None
+    chosen: list[int] = []
+    remote: dict[str, list[int]] = {}
+    for index, drive in enumerate(order):
+        if drive.slot in avoid or drive.drive_id in loaded:
+            if index < k:
+                return None
+        elif index in local:
+            chosen.append(index)
+        else:
+            remote.setdefault(drive.node, []).append(index)
+    # The sort is stable, so among nodes with equally many shards, those with data shards go first.
+    for indices in sorted(remote.values(), key=len, reverse=True):
+        chosen += indices
+    return chosen[:k]
