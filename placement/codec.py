@@ -17,6 +17,7 @@ from pyeclib.ec_iface import ECDriver, ECDriverError
 from placement.buffer import Buffer
 from placement.errors import ErasureCodingError
 from placement.galois import CauchyCoder, load_bundled_isal
+from placement.runtime.uninitialized_memory import allocate_buffer
 
 __all__ = [
     "CHECKSUM_SIZE_BYTES",
@@ -157,7 +158,7 @@ class Codec:
 
     def reconstruct(
         self, fragments: Mapping[int, Buffer], wanted: Sequence[int], stripe_bytes: int
-    ) -> dict[int, bytes]:
+    ) -> dict[int, Buffer]:
         """Compute the `wanted` data or parity fragments from any k verified fragments."""
         size = self._validate_fragments(fragments, stripe_bytes)
         for index in wanted:
@@ -168,7 +169,7 @@ class Codec:
             return dict.fromkeys(wanted, copy)
         missing = tuple(sorted({i for i in wanted if i not in fragments}))
         rebuilt = self._rebuild(fragments, missing, size) if missing else {}
-        return {i: bytes(rebuilt[i] if i in rebuilt else fragments[i]) for i in wanted}
+        return {i: rebuilt[i] if i in rebuilt else fragments[i] for i in wanted}
 
     def _validate_fragments(self, fragments: Mapping[int, Buffer], stripe_bytes: int) -> int:
         """Check that the fragments are safe to pass to C, and return the fragment size."""
@@ -198,7 +199,7 @@ class Codec:
         # With m = 0 nothing can be missing, because validation required all k fragments.
         assert self._coder is not None
         survivors = tuple(sorted(fragments))[: self.k]
-        rebuilt = [bytearray(size) for _ in wanted]
+        rebuilt = [allocate_buffer(size) for _ in wanted]
         self._coder.rebuild(survivors, [fragments[i] for i in survivors], wanted, rebuilt)
         return dict(zip(wanted, rebuilt, strict=True))
 

@@ -20,6 +20,7 @@ from placement.rpc.frames import (
 )
 from placement.rpc.handshake import Handshake
 from placement.rpc.sockets import configure_tcp
+from placement.runtime.uninitialized_memory import allocate_buffer
 
 _RECEIVE_SIZE_BYTES = 64 << 10
 _DIRECT_SIZE_BYTES_MIN = 16 << 10
@@ -250,7 +251,7 @@ class FramedProtocol(asyncio.BufferedProtocol):
             if end > filled:
                 if size >= _DIRECT_SIZE_BYTES_MIN:
                     self._large_header = (request_id, verb, kind, flags, header_size, deadline_ms)
-                    self._large = memoryview(bytearray(size))
+                    self._large = memoryview(allocate_buffer(size))
                     self._large_filled = filled - begin
                     self._large[: self._large_filled] = view[begin:filled]
                     start = filled

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from placement.buffer import Buffer
-from storage_node.io.uninitialized_memory import allocate_buffer
+from placement.runtime.uninitialized_memory import allocate_buffer
 
 JOIN_SIZE_BYTES_MAX = 64 << 10
 """Buffers up to this total size are concatenated and written with a single `pwrite`."""

@@ -21,6 +21,7 @@ import msgspec
 from placement.buffer import Buffer
 from placement.ids import DriveId
 from placement.rpc.client import RpcClient
+from placement.runtime.uninitialized_memory import allocate_buffer
 from storage_node.drive.segments import segment_path
 from storage_node.formats.identity import DriveRejected, read_identity
 from storage_node.formats.layout import INDEX_NAME, TMP, shard_file_path
@@ -46,7 +47,6 @@ from storage_node.io.fd_cache import FdCache
 from storage_node.io.files import OsFileLayer
 from storage_node.io.offload import ThreadBlockingExecutor
 from storage_node.io.open_cached import open_if_cached
-from storage_node.io.uninitialized_memory import allocate_buffer
 from storage_node.rpc import wire
 from storage_node.rpc.client import NodeClient
 from storage_node.rpc.direct_read_notices import DirectReadNotices

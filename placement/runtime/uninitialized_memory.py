@@ -1,4 +1,4 @@
-"""Allocates buffers without clearing them, for bytes that a system call overwrites."""
+"""Allocates buffers without clearing them, for callers that overwrite every byte."""
 
 from typing import Any
 
@@ -8,6 +8,7 @@ CLEARED_SIZE_BYTES_MAX = 16 << 10
 """Buffers up to this size are ordinary bytearrays, because clearing them costs almost nothing."""
 
 _ffi = cffi.FFI()
+_BYTES = _ffi.typeof("unsigned char[]")
 _new: Any = _ffi.new_allocator(should_clear_after_alloc=False)
 
 
@@ -15,4 +16,4 @@ def allocate_buffer(size_bytes: int) -> bytearray | memoryview:
     """Return a writable buffer whose initial contents are undefined."""
     if size_bytes <= CLEARED_SIZE_BYTES_MAX:
         return bytearray(size_bytes)
-    return memoryview(_ffi.buffer(_new("unsigned char[]", size_bytes)))
+    return memoryview(_ffi.buffer(_new(_BYTES, size_bytes)))
