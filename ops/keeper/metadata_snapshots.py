@@ -343,9 +343,9 @@ class SnapshotWriter:
             pending = _PendingChanges(state.logged, state.logged, now, state.logged_ms, [])
             self._pending = pending
         is_finishing = state.paged and not state.whole
-        if pending.size_bytes >= PART_SIZE_BYTES or not (
-            is_finishing or now >= self._polled_at + self._poll_seconds
-        ):
+        # The job runs every `_poll_seconds`, and may be up to half an interval early.
+        is_due = now >= self._polled_at + self._poll_seconds / 2
+        if pending.size_bytes >= PART_SIZE_BYTES or not (is_finishing or is_due):
             return
         polled_ms = self._clock.now_ms()
         present = (await self._metastore.range(Range(keys.MAP_CURRENT))).revision

@@ -126,3 +126,19 @@ def test_a_status_timeout_does_not_abort_a_slow_defragmentation(etcd_cluster):
             await etcd.close()
 
     asyncio.run(scenario())
+
+
+def test_status_reports_the_new_quota_of_a_restarted_member():
+    async def scenario(cluster):
+        etcd, (member,) = await open_etcd(EtcdOptions(cluster.endpoints)), cluster.members
+        try:
+            assert (await etcd.maintenance.statuses(30))[0].quota_bytes == QUOTA
+            member.kill()
+            member.start((*member._command[1:], f"--quota-backend-bytes={2 * QUOTA}"))
+            await asyncio.to_thread(member.wait_healthy)
+            assert (await etcd.maintenance.statuses(30))[0].quota_bytes == 2 * QUOTA
+        finally:
+            await etcd.close()
+
+    with closing(EtcdCluster(arguments=(f"--quota-backend-bytes={QUOTA}", *FAST))) as cluster:
+        asyncio.run(scenario(cluster))

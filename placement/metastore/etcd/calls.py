@@ -48,6 +48,8 @@ class _GrpcClient:
         self.address = address
         self._tls = tls
         self._connection: _Connection | None = None
+        self.connection_count = 0
+        """The number of connections opened so far. It grows if the member has restarted."""
         self._connecting = asyncio.Lock()
         self._blocks: dict[tuple[str, Metadata], bytes] = {}
 
@@ -73,6 +75,7 @@ class _GrpcClient:
             async with asyncio.timeout(min(timeout_seconds, _CONNECT_SECONDS)), self._connecting:
                 if self._connection is None or not self._connection.usable:
                     self._connection = await self._open()
+                    self.connection_count += 1
                 return self._connection
         except (OSError, TimeoutError, CallFailed) as error:
             raise CallFailed(StatusCode.UNAVAILABLE, f"{NOT_SENT}; {error!r}") from error

@@ -21,14 +21,12 @@ from placement.metastore.etcd.errors import CallFailed, FailureKind, classify_fa
 from placement.metastore.etcd.members import EtcdConnections, UnaryMethod
 from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
-from placement.runtime.clock import Clock
 from placement.runtime.tls import client_context
 
 STATUS_TIMEOUT_SECONDS: Final = 2.0
 SCAN_TIMEOUT_SECONDS: Final = 600.0
 """Timeout for hashing and defragmentation, which read a member's whole database."""
 _CONNECT_RETRIES: Final = 2
-_QUOTA_CACHE_SECONDS: Final = 60.0
 _METRICS_SIZE_BYTES_MAX: Final = 4 << 20
 _QUOTA_METRIC: Final = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)\n", re.MULTILINE)
 _ALARM_TEXT: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(NOSPACE|CORRUPT)")
@@ -104,14 +102,13 @@ class MemberCallFailed(MetastoreUnavailable):
 class Maintenance:
     """Sends maintenance requests to the individual members of an etcd cluster."""
 
-    def __init__(self, members: EtcdConnections, options: EtcdOptions, clock: Clock) -> None:
+    def __init__(self, members: EtcdConnections, options: EtcdOptions) -> None:
         self._members = members
         self._options = options
-        self._clock = clock
         self._grpc_tls = self._tls_context("h2")
         self._connections: dict[str, UnaryGrpcClient] = {}
-        self._quotas: dict[str, tuple[float, int]] = {}
-        """The time at which each member's quota was last read, and that quota, by address."""
+        self._quotas: dict[str, tuple[int, int]] = {}
+        """The number of the connection during which a quota was read, and that quota, by address."""
 
     async def statuses(self, timeout_seconds: float = STATUS_TIMEOUT_SECONDS) -> list[MemberStatus]:
         """Return the status of every member, sorted by name. This needs no quorum and does not
@@ -244,16 +241,21 @@ class Maintenance:
         return []
 
     async def _cached_quota(self, address: str, timeout_seconds: float) -> int:
-        """Return the quota of a 3.5 member, which reports it only as a metric."""
-        now = self._clock.monotonic()
+        """Return the quota of a 3.5 member, which reports it only as a metric.
+
+        Reading the metrics is expensive, and only a restart, which ends the connection, can change
+        the quota.
+        """
+        client = self._connections.get(address)
+        connection = client.connection_count if client else 0
         cached = self._quotas.get(address)
-        if cached is None or now - cached[0] > _QUOTA_CACHE_SECONDS:
+        if cached is None or cached[0] != connection:
             try:
                 async with asyncio.timeout(timeout_seconds):
                     quota_bytes = await self._read_quota_metric(address)
             except (OSError, ValueError):
                 return cached[1] if cached else 0
-            cached = self._quotas[address] = (now, quota_bytes)
+            cached = self._quotas[address] = (connection, quota_bytes)
         return cached[1]
 
     async def _read_quota_metric(self, address: str) -> int:
@@ -303,7 +305,6 @@ class Maintenance:
         except CallFailed as error:
             if classify_failure(error) is FailureKind.INVALID_TOKEN:
                 self._members.invalidate_auth_token(metadata)
-            self._quotas.pop(address, None)  # the member may restart with another quota
             raise MemberCallFailed(address, error) from error
 
     async def _auth_call_metadata(self) -> Metadata:
@@ -314,6 +315,7 @@ class Maintenance:
             return ()  # logging in needs a quorum; a member that requires a token will say so
 
     async def _close_connections_except(self, addresses: set[str]) -> None:
+        self._quotas = {key: one for key, one in self._quotas.items() if key in addresses}
         closing = [
             self._connections.pop(address) for address in self._connections.keys() - addresses
         ]

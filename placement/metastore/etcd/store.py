@@ -105,7 +105,7 @@ class EtcdMetastore:
         self._options = options
         self._clock = clock
         self._members = EtcdConnections(options, clock=clock, randomness=randomness)
-        self.maintenance = Maintenance(self._members, options, clock)
+        self.maintenance = Maintenance(self._members, options)
         self._alarm = SpaceAlarm(self._members, clock)
         self._limit = WriteLimit(self.maintenance, options.data_prefixes, clock)
         self.writes_checksums = False
