@@ -172,11 +172,8 @@ class RequestAuthorizer:
         if self.action == PUT_OBJECT:
             self._upload_headers = {} if upload is None else dict(upload.record.begun_with)
         elif upload is not None and self.principal.account_id == upload.record.initiator:
-            policies = self.principal.policies
-            self._is_initiator = self.principal.identity_id in (
-                "",
-                upload.record.initiator_id,
-            ) and not (policies and all(each.is_from_minio for each in policies))
+            is_own = self.principal.identity_id in ("", upload.record.initiator_id)
+            self._is_initiator = is_own and not self._follows_only_minio_rules(bucket_rules(entry))
 
     # Checks called by the metadata repository
 
@@ -234,16 +231,15 @@ class RequestAuthorizer:
         """Raise AccessDenied unless the request is allowed on this object.
 
         Only callers with s3:ListBucket may learn that the object does not exist. Under MinIO's
-        rules, the permission for the request itself is enough.
+        rules, the permission for the request itself decides instead.
         """
         self._check_expected_owner(entry)
         if current is None and self.action in EXISTING_OBJECT_ACTIONS:
-            key = self._key or ""
-            arn = f"arn:aws:s3:::{entry.name}"
-            rules = bucket_rules(entry)
-            if self._is_action_permitted(rules, "s3:ListBucket", arn, None, prefix=key):
-                return
-            if not self._follows_minio_rules(rules):
+            rules, arn = bucket_rules(entry), f"arn:aws:s3:::{entry.name}"
+            if self._is_action_permitted(rules, "s3:ListBucket", arn, None, prefix=self._key or ""):
+                if not self._follows_only_minio_rules(rules):
+                    return
+            elif not self._follows_minio_rules(rules):
                 raise access_denied()
         self._check_action(entry, current)
 
@@ -349,6 +345,12 @@ class RequestAuthorizer:
             return rules.policy is not None and rules.policy.is_from_minio
         return principal.account_id == rules.owner and has_minio_policy(principal)
 
+    def _follows_only_minio_rules(self, rules: BucketAccessRules) -> bool:
+        """Return whether MinIO's rules apply, and none of the caller's policies has AWS's meaning."""
+        return self._follows_minio_rules(rules) and all(
+            each.is_from_minio for each in self.principal.policies
+        )
+
     def _is_denied(self, rules: BucketAccessRules, action: str, arn: str) -> bool:
         principal = self.principal
         access_request = self._build_access_request(rules, action, arn, ())
@@ -412,8 +414,11 @@ class RequestAuthorizer:
 
 def has_minio_policy(principal: Principal) -> bool:
     """Return whether one of the principal's policies was translated from MinIO's dialect."""
-    policies = (*principal.policies, principal.session_policy)
-    return any(each is not None and each.is_from_minio for each in policies)
+    for policy in principal.policies:
+        if policy.is_from_minio:
+            return True
+    session_policy = principal.session_policy
+    return session_policy is not None and session_policy.is_from_minio
 
 
 def to_policy_caller(principal: Principal) -> PolicyCaller:
@@ -497,9 +502,14 @@ def get_authorizer(principal: Principal) -> RequestAuthorizer | None:
 
 
 def refresh_principal(principal: Principal, current: Principal) -> Principal:
-    """Return the freshly loaded identity `current` with the authorizer of `principal`."""
+    """Return the freshly loaded identity `current` with the authorizer of `principal`.
+
+    Raises AccessDenied if a service account of a root, which needed no checks, now has a policy.
+    """
     authorizer = get_authorizer(principal)
     if authorizer is None:
+        if current.session_policy is not None:
+            raise access_denied()
         return current
     authorizer.principal = current
     return with_authorizer(current, authorizer)

@@ -6,9 +6,13 @@ Source: STS API Reference.
 import re
 from typing import Final
 
+from gateway.authorization import has_minio_policy
 from gateway.domain.access import is_allowed_by_identity, may_assume_role
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import ROLE, USER, IamError, IamErrorCode
+from gateway.domain.policy.errors import MalformedPolicy
+from gateway.domain.policy.evaluation import evaluate
+from gateway.domain.policy.minio.translation import translate_identity_policy
 from gateway.iam.action import ActionCall, IamAction
 from gateway.iam.condition_keys import build_access_request
 from gateway.iam.responses import ActionResult
@@ -24,6 +28,7 @@ _ROOT_SECONDS_MAX: Final = 3600
 _CHAINED_SECONDS_MAX: Final = 3600
 """Maximum session duration with role chaining, in which one role assumes another."""
 _ROLE_SECONDS_DEFAULT: Final = 3600
+_MINIO_SECONDS_MAX: Final = 7 * 24 * 3600
 ASSUME_ROLE: Final = "sts:AssumeRole"
 
 
@@ -154,6 +159,32 @@ async def _get_session_token(call: ActionCall) -> ActionResult:
     return {"Credentials": credentials_element(session)}
 
 
+async def _issue_minio_session(call: ActionCall) -> ActionResult:
+    """Issue temporary credentials for the calling user, as AssumeRole does in MinIO.
+
+    MinIO has no roles, so its clients omit RoleArn or send a placeholder.
+    """
+    form, principal = call.form, call.principal
+    access_request = build_access_request(call, ASSUME_ROLE, "*", call.account_id)
+    if principal.session is not None or evaluate(principal.policies, access_request).denied:
+        raise iam.access_denied_error(principal.arn, ASSUME_ROLE, "*")
+    policy = b""
+    if document := form.text("Policy", length_max=iam.SESSION_POLICY_SIZE_MAX, length_min=0):
+        try:
+            policy = pack_policy(translate_identity_policy(document).encode())
+        except MalformedPolicy as error:
+            raise IamError(IamErrorCode.MALFORMED_POLICY, str(error)) from error
+    seconds = form.number("DurationSeconds", iam.SESSION_SECONDS_MIN, _MINIO_SECONDS_MAX)
+    session = call.metadata.accounts.sessions.issue(
+        principal.account_id,
+        principal.user_id,
+        seconds or _ROLE_SECONDS_DEFAULT,
+        policy=policy,
+        ends_ms=await _caller_key_expiry_ms(call),
+    )
+    return {"Credentials": credentials_element(session)}
+
+
 async def _assume_role(call: ActionCall) -> ActionResult:
     form, principal = call.form, call.principal
     reject_unsupported_parameters(
@@ -161,6 +192,12 @@ async def _assume_role(call: ActionCall) -> ActionResult:
         *("PolicyArns.member.1.arn", "Tags.member.1.Key", "TransitiveTagKeys.member.1"),
         *("SerialNumber", "TokenCode", "SourceIdentity", "ProvidedContexts.member.1.ProviderArn"),
     )
+    if (
+        principal.user
+        and has_minio_policy(principal)
+        and iam.parse_role_arn(form.get("RoleArn") or "") is None
+    ):
+        return await _issue_minio_session(call)
     arn = form.required("RoleArn", length_max=2048, length_min=20)
     name, policy = session_name(call), pack_session_policy(call)
     role = await find_role(call, arn)

@@ -1,6 +1,6 @@
 """The handlers behind `ostraka import`, which bring one identity at a time to a given state.
 
-An imported identity records its `origin`, the URL of the source. An import changes or deletes only
+An imported identity records its `origin`, which names the source. An import changes or deletes only
 identities of its own origin. Only an account's root may use these routes.
 """
 
@@ -32,8 +32,8 @@ async def put_imported(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     """Create or update one identity. With `dry-run=true`, only report the differences."""
     origin = _parse_origin(caller, request)
     try:
-        item = msgspec.convert(request.document(), ImportItem)
-    except msgspec.ValidationError as error:
+        item = msgspec.json.decode(request.body, type=ImportItem)
+    except (ValueError, RecursionError) as error:
         raise invalid_input(f"The request body is invalid: {error}.") from None
     importer = _Importer(caller, item, origin, dry_run=request.query.get("dry-run") == "true")
     return msgspec.to_builtins(await importer.run())

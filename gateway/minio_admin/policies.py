@@ -33,12 +33,12 @@ class TranslatedPolicy(NamedTuple):
 
 def translate_policy(text: str, *, check_spelling: bool = True) -> TranslatedPolicy:
     """Translate a policy in MinIO's dialect. Raises IamError (MalformedPolicyDocument)."""
-    if check_spelling and (problem := describe_misspelled_action(text)):
-        raise IamError(IamErrorCode.MALFORMED_POLICY, problem)
     try:
         document = translate_identity_policy(text)
     except MalformedPolicy as error:
         raise IamError(IamErrorCode.MALFORMED_POLICY, str(error)) from error
+    if check_spelling and (problem := describe_misspelled_action(text)):
+        raise IamError(IamErrorCode.MALFORMED_POLICY, problem)
     return TranslatedPolicy(pack_policy(document.encode()), pack_policy(text.encode()))
 
 
@@ -68,7 +68,7 @@ async def store_policy(
 
 
 async def remove_policy(caller: MinioCaller, request: MinioAdminRequest) -> None:
-    """Delete a policy that is not attached, with all its versions. A missing policy is no error."""
+    """Delete a policy that is not attached, with all its versions. A missing policy is not an error."""
     name = request.required_parameter("name")
     policy = await caller.try_find(POLICY, name)
     if policy is None and managed_policy(PREFIX + name) is None:
@@ -170,7 +170,7 @@ async def change_attachments(
     attach: Sequence[str] = (),
     detach: Sequence[str] = (),
 ) -> None:
-    """Attach and detach policies by name, all or none. Repeating a change is no error."""
+    """Attach and detach policies by name, all or none. Repeating a change is not an error."""
     missing = [
         each
         for each in dict.fromkeys((*attach, *detach))

@@ -1,6 +1,6 @@
 """Copies MinIO's policies, groups, users and service accounts into Ostraka.
 
-The source is only asked for its IAM export. The destination compares each identity with what it has
+The source is only asked for its IAM export and its deployment ID. The destination compares each identity with what it has
 stored and applies the difference, so an import can be repeated and resumed.
 """
 
@@ -48,7 +48,8 @@ def import_identities(
             return
         caller_key = source.credentials.access_key
         exported = parse_export(archive, caller_key=caller_key, now_ms=SystemClock().now_ms())
-        yield from _Copier(MinioAdminClient(destination), source.url, dry_run=dry_run).run(exported)
+        copier = _Copier(MinioAdminClient(destination), _identify(source), dry_run=dry_run)
+        yield from copier.run(exported)
         yield from _general_notes(exported, caller_key, destination)
     except (AdminUnreachable, InvalidExport, _Rejected) as error:
         yield Entry(*_ALL, Outcome.LEFT_BEHIND, str(error))
@@ -85,10 +86,21 @@ def _download_export(source: Endpoint) -> bytes | None:
     code, message = response.error
     is_minio = response.server.startswith("MinIO") or code not in ("", "NotImplemented")
     if is_minio or response.status in (429, 500, 502, 503, 504):
-        raise _Rejected(
-            f"The source did not export its identities, which needs admin:ExportIAM: {message}"
-        )
+        advice = " Its key needs admin:ExportIAM." if response.status == 403 else ""
+        raise _Rejected(f"The source did not export its identities. {message}{advice}")
     return None
+
+
+def _identify(source: Endpoint) -> str:
+    """Return the source's deployment ID, or its URL if the caller may not read the ID.
+
+    With the ID, another MinIO at the same address does not appear to have deleted every user.
+    """
+    response = MinioAdminClient(source).request("GET", "info")
+    try:
+        return f"MinIO {json.loads(response.body)['deploymentID']}"
+    except (ValueError, KeyError, TypeError):
+        return source.url
 
 
 def _read_export(file: Path) -> bytes:

@@ -1,8 +1,10 @@
 """A client for MinIO's admin API, which both MinIO and Ostraka serve on their S3 port."""
 
 import hashlib
+import html
 import http.client
 import json
+import re
 import ssl
 from collections.abc import Mapping
 from typing import Final, NamedTuple
@@ -17,6 +19,7 @@ from placement.runtime.tls import TlsFiles, client_context
 
 RESPONSE_SIZE_BYTES_MAX: Final = 64 << 20
 _TIMEOUT_SECONDS: Final = 120.0
+_XML_MESSAGE: Final = re.compile("<Message>([^<]{1,300})")
 _USER_AGENT: Final = "MinIO (ostraka) madmin-compatible"
 """Ostraka recognizes admin requests by a user agent of this form."""
 
@@ -39,7 +42,9 @@ class AdminResponse(NamedTuple):
             document = json.loads(self.body)
             return str(document["Code"]), str(document["Message"])
         except (ValueError, KeyError, TypeError):
-            return "", f"The server responded with status {self.status}."
+            found = _XML_MESSAGE.search(self.body.decode(errors="replace"))
+            detail = f": {html.unescape(found[1])}" if found else "."
+            return "", f"The server responded with status {self.status}{detail}"
 
 
 class MinioAdminClient:

@@ -12,7 +12,7 @@ import pytest
 from ops.importing.entries import Outcome
 from ops.importing.identities import import_identities, verify_identities
 from tests.functional.conftest import error_of
-from tests.support.iam_clients import PROPAGATION_SECONDS
+from tests.support.iam_clients import PROPAGATION_SECONDS, client_of
 from tests.support.minio_admin import AdminApi, allow, deny, endpoint_of, policy
 from tests.support.store_process import StoreProcess
 
@@ -109,6 +109,26 @@ def test_service_account_never_exceeds_its_policy_or_its_parent(
     assert "NoSuchEntity" in admin.error("GET", "info-service-account", accessKey="sa-1")
 
 
+def test_assume_role_without_a_role_lasts_until_the_user_is_disabled(
+    admin: AdminApi, store: StoreProcess
+) -> None:
+    admin.add_user("temporary", SECRET, "pots")
+    issued = client_of(store, "sts", "temporary", SECRET).assume_role(
+        RoleArn="arn:xxx:xxx:xxx:xxxx",
+        RoleSessionName="any",
+        Policy=json.dumps(policy(allow("ListBucket", "minio-pots/*"))),
+    )["Credentials"]
+    s3 = client_of(
+        store, "s3", issued["AccessKeyId"], issued["SecretAccessKey"], issued["SessionToken"]
+    )
+    s3.list_objects_v2(Bucket="minio-pots")
+    for key in ("k", "missing"):
+        assert error_of(s3.get_object, Bucket="minio-pots", Key=key) == DENIED
+    admin("PUT", "set-user-status", accessKey="temporary", status="disabled")
+    time.sleep(PROPAGATION_SECONDS)
+    assert error_of(s3.list_objects_v2, Bucket="minio-pots")[0] == "InvalidToken"
+
+
 def test_admin_action_permits_only_its_own_requests(admin: AdminApi, store: StoreProcess) -> None:
     admin("PUT", "add-canned-policy", policy(allow("admin:CreateUser")), name="hiring")
     admin.add_user("recruiter", SECRET, "hiring")
@@ -163,7 +183,7 @@ def test_misspelled_deny_is_rejected_or_reported(
 def test_import_catches_up_and_keeps_what_ostraka_created(
     admin: AdminApi, store: StoreProcess, account: dict[str, str], tmp_path: Path
 ) -> None:
-    source = endpoint_of("http://minio.invalid", "minio-root", SECRET)
+    source = endpoint_of(store.endpoint, "minio-root", SECRET)  # only asked for its deployment ID
     destination = endpoint_of(store.endpoint, account["access_key"], account["secret_key"])
     archive, user = tmp_path / "export.zip", {"secretKey": SECRET, "status": "enabled"}
     export: dict[str, dict[str, Any]] = {

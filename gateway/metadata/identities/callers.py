@@ -76,6 +76,11 @@ async def load_session_principal(
         return None
     policy = load_identity_policy(session.policy) if session.policy else None
     if found.user:
+        follows_minio = any(each.is_from_minio for each in found.policies)
+        if follows_minio and not await _has_active_key(
+            metastore, account.account_id, found.user_id
+        ):
+            return None  # as in MinIO, disabling a user suspends its sessions
         return _with_session(found, PrincipalSession(found.arn, expires_ms, "", policy, *times))
     role_arn = found.arn
     name = role_arn.rpartition("/")[2]
@@ -90,17 +95,11 @@ async def load_session_principal(
 async def load_service_account_principal(
     metastore: Metastore, account: AccountRecord, key: AccessKeyRecord
 ) -> Principal | None:
-    """Load the principal for a service account, or None if its user is deleted or disabled.
-
-    A user counts as disabled if none of its own access keys is active.
-    """
+    """Load the principal for a service account, or None if its user is deleted or disabled."""
     assert key.service_account is not None
     parent: Principal | None = root_principal(account, key.access_key)
     if key.user_id:
-        (user,) = await _load_records(metastore, account.account_id, [key.user_id])
-        wanted = [] if user is None else [keys.access_key(each) for each in user.access_keys]
-        own_keys = await read_records(metastore, AccessKeyRecord, wanted)
-        if not any(each is not None and each.active for each in own_keys):
+        if not await _has_active_key(metastore, account.account_id, key.user_id):
             return None
         parent = await load_entity_principal(metastore, account, key.access_key, key.user_id)
     if parent is None:
@@ -111,6 +110,14 @@ async def load_service_account_principal(
         parent.arn, expires_ms, "", policy, key.created_ms, expires_ms, is_service_account=True
     )
     return _with_session(parent, session)
+
+
+async def _has_active_key(metastore: Metastore, account_id: str, user_id: str) -> bool:
+    """Return whether one of a user's own access keys is active. If not, MinIO's API shows it as disabled."""
+    (user,) = await _load_records(metastore, account_id, [user_id])
+    wanted = [] if user is None else [keys.access_key(each) for each in user.access_keys]
+    own_keys = await read_records(metastore, AccessKeyRecord, wanted)
+    return any(each is not None and each.active for each in own_keys)
 
 
 def _with_session(

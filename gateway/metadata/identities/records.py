@@ -30,8 +30,8 @@ class IamRecord(Record, frozen=True, kw_only=True):
     `written_arn` is the ARN under which old policies, saved without unique ids, refer to this user
     or role. None means its current ARN, and "" means that it is newer than all such policies.
 
-    `minio_document` is the MinIO policy from which `document` was translated, if any. `origin` is
-    the URL of the store from which `ostraka import` copied the entity, if it did.
+    `minio_document` is the MinIO policy from which `document` was translated, if any. `origin`
+    names the store from which `ostraka import` copied the entity, if it did.
     """
 
     kind: str

@@ -5,6 +5,7 @@ s3:DeleteObject also permits deleting versions, and s3:PutBucketPolicy governs A
 """
 
 from collections.abc import Iterable
+from functools import cached_property
 from typing import Final
 
 from gateway.domain.policy.actions import ADMIN_ACTIONS, MINIO_ONLY_ACTIONS, S3_ACTIONS
@@ -100,17 +101,18 @@ class MinioActions:
             and not any(each.matches(name, resolve_no_variables) for name in _MINIO_S3_ACTIONS)
         )
 
+    @cached_property
     def s3_actions(self) -> list[str]:
-        """Return Ostraka's S3 actions that the statement allows or denies."""
+        """Ostraka's S3 actions that the statement allows or denies."""
         applies = self._allows_action if self._allows else self._denies_action
         return [action for action in _REQUIREMENTS if applies(action)]
 
     def shared_s3_actions(self) -> list[str]:
-        """Return the result of `s3_actions` without the actions that MinIO lacks."""
-        return [action for action in self.s3_actions() if action in _MINIO_CHECKS]
+        """Return `s3_actions` without the actions that MinIO lacks."""
+        return [action for action in self.s3_actions if action in _MINIO_CHECKS]
 
     def covers_all_s3_actions(self) -> bool:
-        return len(self.s3_actions()) == len(_REQUIREMENTS)
+        return len(self.s3_actions) == len(_REQUIREMENTS)
 
     def names(self, action: str) -> bool:
         """Return whether an Action element matches an action by AWS's rules."""

@@ -31,7 +31,9 @@ from gateway.domain.policy.minio.conditions import (
 )
 from gateway.domain.policy.minio.resources import matches_service, translate_resources
 
-TRANSLATED_SIZE_BYTES_MAX: Final = 512 * 1024
+_ORIGINAL_SIZE_MAX: Final = 32 * 1024
+"""Maximum number of characters other than whitespace. MinIO accepts 20 KiB."""
+_TRANSLATED_SIZE_BYTES_MAX: Final = 512 * 1024
 _S3_PREFIX: Final = "arn:aws:s3:::"
 _IAM_PREFIXES: Final = ("arn:aws:iam:", "arn:aws:sts:")
 _KMS_PREFIX: Final = "arn:minio:kms:"
@@ -83,7 +85,7 @@ def translate_identity_policy(document: str) -> str:
         for each in _parse_statements(document)
         for translated in (*_s3_statements(each), *_admin_statements(each), *_iam_statements(each))
     ]
-    text = _format_document(statements or [_NO_EFFECT], TRANSLATED_SIZE_BYTES_MAX)
+    text = _format_document(statements or [_NO_EFFECT], _TRANSLATED_SIZE_BYTES_MAX)
     read_policy(text.encode(), with_principals=False)
     return text
 
@@ -125,6 +127,10 @@ def _format_document(statements: list[_Json], size_bytes_max: int) -> str:
 
 def _parse_statements(text: str) -> Iterator[_MinioStatement]:
     """Yield the statements of a document, except those whose conditions can never hold."""
+    if len("".join(text.split())) > _ORIGINAL_SIZE_MAX:
+        raise MalformedPolicy(
+            f"The policy has more than {_ORIGINAL_SIZE_MAX} characters. Split it."
+        )
     encoded = text.removeprefix("\ufeff").encode(errors="replace")
     document = _normalize_fields(parse_document(encoded), _DOCUMENT_FIELDS)
     if document.get("Version", "") not in ("", *VERSIONS):
@@ -177,7 +183,7 @@ def _parse_list(fields: _Json, name: str) -> tuple[list[str], bool]:
 def _validate_statement(actions: MinioActions, resources: list[str]) -> None:
     if not actions.patterns:
         raise MalformedPolicy("A statement must have an Action.")
-    if not resources and actions.s3_actions():
+    if not resources and actions.s3_actions:
         raise MalformedPolicy("A statement with S3 actions must have a Resource.")
     for each in resources:
         if each != "*" and not each.startswith((_S3_PREFIX, _KMS_PREFIX, *_IAM_PREFIXES)):
@@ -195,7 +201,7 @@ def _s3_statements(statement: _MinioStatement) -> Iterator[_Json]:
     if actions.covers_all_s3_actions() and patterns.selects_whole_buckets():
         groups = [(["s3:*"], sorted({*patterns.buckets, *patterns.objects}))]
     else:
-        selected = actions.s3_actions()
+        selected = actions.s3_actions
         acls = [each for each in selected if each in OBJECT_ACL_ACTIONS]
         on_objects = [
             each
