@@ -69,7 +69,10 @@ async def create_service_account(
             existing = await find_service_account(identities, account_id, new.access_key)
             if outcome_unknown and existing == new:
                 return record
-            raise iam.access_key_exists_error(new.access_key)
+            raise IamError(
+                IamErrorCode.ENTITY_ALREADY_EXISTS,
+                f"The access key {new.access_key} already exists. Choose another one.",
+            )
         if not parent.record.access_keys:
             raise IamError(
                 IamErrorCode.INVALID_INPUT,
