@@ -37,9 +37,6 @@ def matches_checksum(
 
     `is_multi_stripe` only decides which seed is tried first.
     """
-    seeds = (
-        (stripe_checksum_seed(first_seed, stripe), 0)
-        if is_multi_stripe
-        else (0, stripe_checksum_seed(first_seed, stripe))
-    )
-    return any(_checksum(fragment, seed) == stored for seed in seeds)
+    bound = stripe_checksum_seed(first_seed, stripe)
+    first, second = (bound, 0) if is_multi_stripe else (0, bound)
+    return _checksum(fragment, first) == stored or _checksum(fragment, second) == stored

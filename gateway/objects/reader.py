@@ -2,13 +2,14 @@
 
 Every fragment is verified. A blob is read in steps, each of which fetches a batch of whole stripes.
 The output consists of views of the buffers that the drives returned, and only missing data
-fragments are decoded. A read holds one step (about `STEP_SIZE_BYTES`) in memory, and one more while
-that is being sent.
+fragments are decoded. A read holds at most two steps of about `STEP_SIZE_BYTES` in memory: while one
+is being sent, the shards of the next that are on disks or on other hosts are already requested.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain, pairwise
 
 from gateway.domain.storage.drive_load import DriveLoads
 from gateway.domain.storage.ranges import (
@@ -39,6 +40,8 @@ SEPARATE_REQUEST_SIZE_BYTES_MIN = 128 << 10
 """Shard reads of at least this size get one request each, so that drives respond independently and
 are timed separately.
 """
+
+_Request = asyncio.Task[Sequence[Buffer | ShardOutcome]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,16 +82,25 @@ class BlobReader:
         """
         self._bad: list[ShardSource] = []
         self._degraded = False
+        self._read_ahead: dict[ShardSource, _Request] = {}
 
-    async def read(self, step: ReadStep) -> list[Buffer]:
+    async def read(self, step: ReadStep, next_step: ReadStep | None) -> list[Buffer]:
         """Read one batch of stripes and return its decoded data as a list of buffers.
+
+        This also starts to fetch `next_step`. The caller must read that step or call `close`.
 
         Raises `BlobDamaged` if fewer than k shards are readable, or its subclass `BlobUnavailable`
         if offline drives may hold enough. Missing shards are not reported then, because the blob
         may have been deleted.
         """
         self._failed.clear()
-        fragments = await _StepFetch(self, step).run()
+        fetch = _StepFetch(self, step)
+        try:
+            fragments = await fetch.run()
+        finally:
+            self.close()
+        if next_step is not None and fetch.awaited_sources:
+            await self._start_read_ahead(next_step, fetch.awaited_sources)
         for location in self._bad:
             self._context.report(location, self.blob)
         self._bad.clear()
@@ -96,6 +108,39 @@ class BlobReader:
             self._degraded = True
             self._context.counts.degraded_reads += 1
         return decode_step(self.geometry, self._ref.m, step, fragments)
+
+    def close(self) -> None:
+        """Cancel the read-ahead requests that have not been used."""
+        while self._read_ahead:
+            self._read_ahead.popitem()[1].cancel()
+
+    def take_read_ahead(self, location: ShardSource) -> _Request | None:
+        """Return the request that reads the current step from a location, if there is one.
+
+        A request that has failed is discarded, because the failure may be long over.
+        """
+        task = self._read_ahead.pop(location, None)
+        if task is None or not task.done():
+            return task
+        has_failed = task.exception() is not None or isinstance(task.result()[0], ShardOutcome)
+        return None if has_failed else task
+
+    async def _start_read_ahead(self, step: ReadStep, locations: Sequence[ShardSource]) -> None:
+        offset, length = _shard_range(self.geometry, step)
+        if length < SEPARATE_REQUEST_SIZE_BYTES_MIN or len(step.indices) < self._ref.k:
+            return
+        loads = self._context.topology.loads
+        for location in locations:
+            if (node := self._context.nodes.get(location.node)) is not None:
+                shard = ShardId(self.blob, location.index)
+                reads = [GetShardRequest(location.drive, shard, offset, length)]
+                self._read_ahead[location] = asyncio.create_task(
+                    read_recording_load(node, reads, loads)
+                )
+        # The tasks start in the next loop iteration, and their requests leave in the one after it.
+        # The nodes then work while this process decodes and sends the current step.
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
 
     def _lacks_data_shards(self, step: ReadStep, fragments: Mapping[int, memoryview]) -> bool:
         if self._ref.k == 1 or self._plan.prefers_parity:
@@ -160,15 +205,14 @@ class _StepFetch:
         self._plan = reader._plan  # noqa: SLF001 — this class is part of BlobReader
         self._context = reader._context  # noqa: SLF001
         self._blob = reader.blob
-        geometry = reader.geometry
         self._step = step
-        self._offset = geometry.shard_offset(step.first)
-        self._length = geometry.shard_offset(step.last) - self._offset
+        self._offset, self._length = _shard_range(reader.geometry, step)
         self._fragments: dict[int, memoryview] = {}
-        self._pending: dict[
-            asyncio.Task[Sequence[Buffer | ShardOutcome]], tuple[ShardSource, ...]
-        ] = {}
+        self._pending: dict[_Request, tuple[ShardSource, ...]] = {}
         self._resent: set[ShardSource] = set()
+        self._started_early = False
+        self.awaited_sources: list[ShardSource] = []
+        """The locations that delivered their shard in time, but not from this host's page cache."""
 
     async def run(self) -> dict[int, memoryview]:
         """Return verified data by shard index, for the wanted data shards or for any k shards."""
@@ -198,13 +242,17 @@ class _StepFetch:
                 task.cancel()
             # A canceled task keeps its frames, which would keep this object and its data alive.
             self._pending.clear()
-        self._context.latency.add(loop.time() - started)
+        if not self._started_early:
+            self._context.latency.add(loop.time() - started)
         return self._fragments
 
     def _request_shards(self, locations: Sequence[ShardSource]) -> None:
         if self._length >= SEPARATE_REQUEST_SIZE_BYTES_MIN:
             for location in locations:
-                self._request_shards_from_node(location.node, (location,))
+                if (task := self._reader.take_read_ahead(location)) is None:
+                    self._request_shards_from_node(location.node, (location,))
+                else:
+                    self._pending[task], self._started_early = (location,), True
             return
         by_node: dict[str, list[ShardSource]] = {}
         for location in locations:
@@ -272,7 +320,8 @@ class _StepFetch:
                     self._reader.record_failure(location, ShardOutcome.DRIVE_FAILED)
                 continue
             for location, response in zip(locations, responses, strict=True):
-                self._handle_response(location, response)
+                if self._handle_response(location, response) and location not in self._resent:
+                    self.awaited_sources.append(location)
         if not done:
             if fresh:
                 self._request_spare_shards()
@@ -295,24 +344,31 @@ class _StepFetch:
                 if len(locations) > 1:
                     self._request_shards_from_node(location.node, (location,))
 
-    def _handle_response(self, location: ShardSource, response: Buffer | ShardOutcome) -> None:
+    def _handle_response(self, location: ShardSource, response: Buffer | ShardOutcome) -> bool:
+        """Verify and keep a shard's data, and return whether it was wanted and intact."""
         if location not in self._plan.outstanding:
-            return
+            return False
         if isinstance(response, ShardOutcome):
             self._reader.record_failure(location, response)
-            return
+            return False
         view = memoryview(response)
         place = shard_checksum_seed(self._reader.blob, location.index, self._reader.geometry.k)
-        if has_valid_checksums(self._reader.geometry, self._step, view, place):
-            self._fragments[location.index] = view
-            self._plan.record_success(location)
-            if location in self._resent:
-                return
+        if not has_valid_checksums(self._reader.geometry, self._step, view, place):
+            self._reader.record_failure(location, ShardOutcome.DAMAGED)
+            return False
+        self._fragments[location.index] = view
+        self._plan.record_success(location)
+        if self._resent and location not in self._resent:
             for other in self._plan.outstanding:
                 if other in self._resent:
                     self._context.topology.record_slow(other.drive)
-        else:
-            self._reader.record_failure(location, ShardOutcome.DAMAGED)
+        return True
+
+
+def _shard_range(geometry: StripeGeometry, step: ReadStep) -> tuple[int, int]:
+    """Return the offset and length of a step's fragments in each shard."""
+    offset = geometry.shard_offset(step.first)
+    return offset, geometry.shard_offset(step.last) - offset
 
 
 async def read_recording_load(
@@ -425,8 +481,13 @@ async def read_ranges(
         if length == 0:
             continue
         reader = BlobReader(ref, context)
-        for step in split_into_read_steps(reader.geometry, offset, length, STEP_SIZE_BYTES):
-            yield await reader.read(step)
+        steps = split_into_read_steps(reader.geometry, offset, length, STEP_SIZE_BYTES)
+        try:
+            for step, next_step in pairwise(chain(steps, [None])):
+                assert step is not None
+                yield await reader.read(step, next_step)
+        finally:
+            reader.close()
 
 
 async def _empty_stream() -> AsyncIterator[Sequence[Buffer]]:

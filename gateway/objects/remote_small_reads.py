@@ -104,8 +104,7 @@ class RemoteSmallReader:
                 await task
         finally:
             for task in tasks:
-                if not task.cancel() and not task.cancelled():
-                    task.exception()  # keeps asyncio from logging it as unhandled
+                task.cancel()
         self._latency.add(loop.time() - began)
 
     async def _request(

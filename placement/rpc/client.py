@@ -262,9 +262,6 @@ class RpcClient:
                 await self._loop.create_unix_connection(build, target)
             await opening
         except BaseException:
-            # Retrieve any exception so that asyncio does not log it as unhandled.
-            if opening.done() and not opening.cancelled():
-                opening.exception()
             opening.cancel()
             for protocol in protocols:
                 protocol.abort()

@@ -217,6 +217,5 @@ async def connect_tls(
             tcp.abort()
             raise
     finally:
-        if not handshake.cancel() and not handshake.cancelled():
-            handshake.exception()  # keeps asyncio from logging it as unhandled
+        handshake.cancel()
     return transport

@@ -11,15 +11,15 @@ read of whole stripes therefore takes the parity shards of this host in place of
 """
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from gateway.domain.storage.drive_load import DriveLoads
 from placement.cluster_map import MapDrive
 from placement.ids import DriveId, Slot
 
 
-@dataclass(frozen=True, slots=True)
-class ShardSource:
+class ShardSource(msgspec.Struct, frozen=True, gc=False):
     """A shard's index, and the drive and node from which to read it."""
 
     index: int

@@ -64,3 +64,38 @@ def test_read_ends_even_if_its_abandoned_calls_hang(monkeypatch: pytest.MonkeyPa
         assert len(f.topology.writable) == 6, "drives that are busy with reads take writes"
 
     run(three_nodes(), scenario)
+
+
+def count_gets(f: Fixture) -> int:
+    return sum(node.calls.count("get") for node in f.nodes.values())
+
+
+def test_exactly_one_step_is_read_ahead_and_none_is_read_twice() -> None:
+    data = random.Random(9).randbytes(3 * STEP_SIZE_BYTES)
+
+    async def scenario(f: Fixture) -> None:
+        stored = await f.write(data)
+        stream = await f.store.read([(stored.ref, 0, len(data))])
+        await asyncio.sleep(0.01)
+        assert count_gets(f) == 2 * 4
+        assert b"".join([b"".join(group) async for group in stream.chunks()]) == data
+        assert count_gets(f) == 3 * 4
+
+    run(three_nodes(), scenario)
+
+
+def test_read_ahead_that_failed_while_the_client_was_idle_is_repeated() -> None:
+    data = random.Random(10).randbytes(3 * STEP_SIZE_BYTES)
+
+    async def scenario(f: Fixture) -> None:
+        stored = await f.write(data)
+        groups = (await f.store.read([(stored.ref, 0, len(data))])).chunks()
+        received = b"".join(await anext(groups))
+        for node in f.nodes.values():
+            node.down = True
+        received += b"".join(await anext(groups))  # its shards had already arrived
+        for node in f.nodes.values():
+            node.down = False
+        assert received + b"".join(await anext(groups)) == data
+
+    run(three_nodes(), scenario)
