@@ -12,6 +12,7 @@ write, commit or abort another blob's shard.
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 import xxhash
@@ -198,6 +199,18 @@ class ShardStager:
                 drive.counters.commits += 1
                 drive.counters.commit_seconds += loop.time() - began
                 drive.counters.commit_bytes += item.length
+                self._close_flushed_descriptors(item)
+
+    def _close_flushed_descriptors(self, item: _PendingCommit) -> None:
+        """Close a committed file and its directory on the event loop.
+
+        This does not block, because both were just flushed and the file cannot be deleted while
+        its path is claimed.
+        """
+        for fd in (item.fd, item.directory_fd):
+            with suppress(OSError):  # the data is durable, and the descriptor is released anyway
+                self._files.close(fd)
+        item.fd = item.directory_fd = -1
 
     async def _flush_directories(
         self, items: list[_PendingCommit], outcomes: list[ShardOutcome]

@@ -47,14 +47,24 @@ class BlockingCallRunner:
             await self._acquire_slot(operation)
         if self._is_stalled:
             raise OSError(errno.ETIMEDOUT, f"{operation} failed: the drive is stalled")
-        self._last_progress_at = asyncio.get_running_loop().time()
+        loop = asyncio.get_running_loop()
+        self._last_progress_at = loop.time()
+        woken: asyncio.Future[None] = loop.create_future()
+
+        def finish(_: object) -> None:
+            self._last_progress_at = loop.time()
+            self._slots.release()
+            _wake(woken)
+
         running = self._offload(work)
-        running.add_done_callback(self._release_slot)
+        running.add_done_callback(finish)
+        timer = loop.call_later(self._call_seconds, _wake, woken)
         ended = False
         try:
-            done, _ = await asyncio.wait({running}, timeout=self._call_seconds)
-            ended = bool(done)
+            await woken
+            ended = running.done()
         finally:
+            timer.cancel()
             if not ended:
                 running.add_done_callback(lambda late: _discard_late_result(late, discard))
         if not ended:
@@ -88,14 +98,15 @@ class BlockingCallRunner:
         if self._is_stalled:
             self._slots.release()
 
-    def _release_slot(self, running: "asyncio.Future[T]") -> None:
-        self._last_progress_at = running.get_loop().time()
-        self._slots.release()
-
     def _report_stall(self, operation: str) -> OSError:
         self._is_stalled = True
         self._on_stalled(f"{operation} stalled")
         return OSError(errno.ETIMEDOUT, f"{operation} stalled")
+
+
+def _wake(waiter: "asyncio.Future[None]") -> None:
+    if not waiter.done():
+        waiter.set_result(None)
 
 
 def _discard_late_result(late: "asyncio.Future[T]", discard: Callable[[T], None] | None) -> None:
