@@ -20,6 +20,12 @@ BATCH_STRIPES = 2
 """Stripes that are received, encoded and written together (2 MiB). Fewer need more thread handoffs;
 more use more memory and overlap less with receiving.
 """
+RECEIVE_OFFSET_BYTES = 2048
+"""The offset of a receive buffer in its first page.
+
+Some AMD processors copy ten times slower if the target is 1 to 31 bytes further into its page than
+the source. Without this offset, the checksums would put the first three stripes of every body there.
+"""
 
 
 class BufferPool:
@@ -29,8 +35,10 @@ class BufferPool:
     one event loop only.
     """
 
-    def __init__(self, size_bytes: int, count: int, late_max: int = 0) -> None:
+    def __init__(self, size_bytes: int, count: int, late_max: int = 0, offset: int = 0) -> None:
+        """Create the pool. Each buffer begins `offset` bytes after a page boundary."""
         assert count >= 1
+        self._offset = offset
         self.size_bytes = size_bytes
         self._count = count
         self._late_max = late_max
@@ -69,7 +77,7 @@ class BufferPool:
             return self._take_free_buffer()
         if self._allocated < self._count + self._late:
             self._allocated += 1
-            return _allocate_prefaulted(self.size_bytes)
+            return _allocate_prefaulted(self._offset + self.size_bytes)[self._offset :]
         return None
 
     def abandon(self) -> None:
@@ -184,7 +192,7 @@ class WriteBuffers:
             buffer = max(buffer, before.buffers.size_bytes)
             region = max(region, before.regions.size_bytes)
         late_max = LATE_BUFFERS_PER_BUFFER * count
-        self.buffers: BufferPool = BufferPool(buffer, count, late_max)
+        self.buffers: BufferPool = BufferPool(buffer, count, late_max, RECEIVE_OFFSET_BYTES)
         self.regions: BufferPool = BufferPool(region, max(1, count * 3 // 4))
 
     def is_large_enough_for(self, scheme: Scheme) -> bool:
