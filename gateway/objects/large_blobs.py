@@ -1,7 +1,7 @@
 """Writes large blobs, encoding each stripe and writing it to the drives while more arrives.
 
 A request uses two receive buffers if available: one fills from the body while the other is hashed
-and encoded. MD5, the slowest step, has its own thread. Encoding lays out each shard's part
+and encoded. MD5, the slowest step, runs in another thread. Encoding lays out each shard's part
 contiguously in a region. Disk threads, one per device, write these parts while the next batch is
 encoded into another region. Bytes that do not fill a block are carried over to the next part, so
 that files can be written with direct I/O.
@@ -18,7 +18,7 @@ import msgspec
 from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES
 from gateway.objects.buffers import BatchLayout, WriteBuffers
 from gateway.objects.errors import NotEnoughDrives, StoreFull
-from gateway.objects.hashing import Hashing, Md5Queue
+from gateway.objects.hashing import Hashing, Md5Queue, Md5Scheduler
 from gateway.objects.staging import StagedFiles, geometry_of
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import DecodedBody
@@ -48,13 +48,14 @@ LANES_MAX = 2
 """Maximum number of batches of one body that are being encoded or written at once."""
 
 
-@dataclass(frozen=True, slots=True)
 class WriterThreads:
-    """The thread pools that a large write uses."""
+    """The thread pools that the large writes of a process share."""
 
-    coding: Executor
-    disks: Executor
-    """Threads that only wait for disk I/O."""
+    def __init__(self, coding: Executor, disks: Executor) -> None:
+        self.coding = coding
+        self.md5 = Md5Scheduler(coding)
+        self.disks = disks
+        """Threads that only wait for disk I/O."""
 
 
 @dataclass(slots=True)
@@ -107,8 +108,9 @@ class LargeWriter:
         self._staged = staged
         self._may_end_early = may_end_early
         self._digests = digests
-        self._md5 = Md5Queue(digests, threads.coding)
+        self._md5 = Md5Queue(digests)
         self._last_md5: list[Future[None]] = []
+        """The MD5 work of the batch that was received last."""
         self._memory = memory
         self._threads = threads
         self._geometry = geometry_of(staged.ref)
@@ -163,7 +165,10 @@ class LargeWriter:
                 stripe += len(batch.sizes)
                 encoding = buffer
                 received_bytes += sum(batch.sizes)
-                self._last_md5 = [self._md5.submit(self._received_views(batch))]
+                self._last_md5 = [
+                    self._threads.md5.submit(self._md5, view)
+                    for view in self._received_views(batch)
+                ]
                 await self._finish_encoding(append)
                 if batch.ended:
                     self._set_final_blob_size(received_bytes)
@@ -278,6 +283,7 @@ class LargeWriter:
             region = await regions.acquire()
         lane = _BatchWrite(region)
         self._lanes.append(lane)
+        # MD5 comes first because it usually finishes last, which saves a wake-up.
         self._coding += (
             *self._last_md5,
             self._threads.coding.submit(self._encode_and_submit_batch, batch, lane),
@@ -370,7 +376,10 @@ class LargeWriter:
         if not self._coding:
             return
         for future in self._coding:
-            await asyncio.wrap_future(future)
+            if future.done():
+                future.result()
+            else:
+                await asyncio.wrap_future(future)
         self._coding.clear()
         if self.remote:
             await self._send_batch_to_remote_nodes(append)
@@ -414,7 +423,7 @@ class LargeWriter:
     async def _wait_for_writes(self, writes: dict[Future[None], list[_ShardPiece]]) -> bool:
         """Wait for the writes, abandoning those on stuck disks. Return whether all finished."""
         count = sum(len(pieces) for pieces in writes.values())
-        waiting = {asyncio.wrap_future(write): write for write in writes}
+        waiting = {asyncio.wrap_future(write): write for write in writes if not write.done()}
         left: set[asyncio.Future[None]] = set(waiting)
         for seconds in (LATE_SECONDS, STALLED_SECONDS - LATE_SECONDS):
             if left:

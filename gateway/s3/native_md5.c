@@ -4,8 +4,7 @@
  * execution units idle. This module fills them in two ways:
  *
  * - If the CPU has the x86 SHA extensions, the same loop computes the body's SHA-256 (FIPS 180-4).
- * - If two threads hash large buffers at the same time, one of them hashes both buffers in one
- *   loop while the other sleeps.
+ * - `update_pair` hashes the buffers of two bodies in one loop.
  *
  * The module is optional. native_md5.pyi describes its interface.
  */
@@ -13,7 +12,6 @@
 #define Py_LIMITED_API 0x030b0000
 #include <Python.h>
 
-#include <pthread.h>
 #include <stdbool.h>
 
 #include "native_md5_kernels.h"
@@ -22,10 +20,6 @@
 #define SHA256_BYTES 32
 /* Smaller buffers are hashed in less time than it takes to release and reacquire the GIL. */
 #define RELEASE_GIL_BYTES_MIN (16 << 10)
-/* The event loop hashes buffers up to this size itself, and must never sleep for another thread. */
-#define UNPAIRED_BYTES_MAX (256 << 10)
-/* A thread that hashes alone looks for a second buffer after this many blocks (about 50 us). */
-#define SLICE_BLOCKS 512
 
 /* Buffers of any length */
 
@@ -82,18 +76,21 @@ typedef struct {
     bool is_updating; /* protected by the GIL */
 } Hasher;
 
-/* One call of Hasher.update. */
-typedef struct Job {
+static PyTypeObject *hasher_type;
+
+/* A buffer that is being added to a hasher. */
+typedef struct {
     Hasher *hasher;
+    Py_buffer buffer;
+    PyObject *offsets;          /* the tuple of chunk ends, or NULL */
+    PyObject *digests;          /* the bytes that receive the digests of the chunks */
+    const uint8_t **chunk_ends; /* the addresses at which SHA-256 restarts, followed by NULL */
+    const uint8_t *end;
+    /* The progress: */
     Lane lane;
     size_t blocks; /* whole blocks at lane.data that a kernel can hash; 0 when the job is done */
-    const uint8_t *end;
-    const uint8_t **chunk_ends; /* where the SHA-256 restarts; terminated by NULL */
-    char *chunk_digests;
-    /* Protected by pairing_lock: */
-    struct Job *guest;
-    bool is_guest;
-    pthread_cond_t released;
+    const uint8_t **next_end;
+    char *next_digest;
 } Job;
 
 /* Counts `blocks` as hashed, and then hashes whatever precedes the next run of whole blocks. */
@@ -106,7 +103,7 @@ static void advance(Job *job, size_t blocks)
     md5->size_bytes += blocks * BLOCK_BYTES;
     sha256->size_bytes += blocks * BLOCK_BYTES;
     for (;;) {
-        const uint8_t *stop = *job->chunk_ends ? *job->chunk_ends : job->end;
+        const uint8_t *stop = *job->next_end ? *job->next_end : job->end;
         const size_t held = md5->size_bytes % BLOCK_BYTES;
         size_t size = stop - job->lane.data;
 
@@ -124,99 +121,37 @@ static void advance(Job *job, size_t blocks)
         job->lane.data += size;
         if (job->lane.data < stop)
             continue;
-        if (!*job->chunk_ends) {
+        if (!*job->next_end) {
             job->blocks = 0;
             return;
         }
-        write_sha256_digest(*sha256, job->chunk_digests);
+        write_sha256_digest(*sha256, job->next_digest);
         *sha256 = SHA256_START;
-        job->chunk_digests += SHA256_BYTES;
-        job->chunk_ends++;
+        job->next_digest += SHA256_BYTES;
+        job->next_end++;
     }
 }
 
-static void hash_slice(Job *job)
+/* Hashes one or two buffers to their ends. This does not need the GIL. */
+static void run_jobs(Job *jobs, int count)
 {
-    const size_t blocks = Py_MIN(job->blocks, SLICE_BLOCKS);
+    const bool has_sha256 = jobs[0].hasher->has_sha256;
 
-    (job->hasher->has_sha256 ? both_one : md5_one)(&job->lane, &job->lane, blocks);
-    advance(job, blocks);
-}
+    for (int i = 0; i < count; i++)
+        advance(&jobs[i], 0);
+    while (count == 2 && jobs[0].blocks && jobs[1].blocks) {
+        const size_t blocks = Py_MIN(jobs[0].blocks, jobs[1].blocks);
 
-static void hash_until_one_is_done(Job *job, Job *guest)
-{
-    while (job->blocks && guest->blocks) {
-        const size_t blocks = Py_MIN(job->blocks, guest->blocks);
-
-        (job->hasher->has_sha256 ? both_two : md5_two)(&job->lane, &guest->lane, blocks);
-        advance(job, blocks);
-        advance(guest, blocks);
+        (has_sha256 ? both_two : md5_two)(&jobs[0].lane, &jobs[1].lane, blocks);
+        advance(&jobs[0], blocks);
+        advance(&jobs[1], blocks);
     }
-}
-
-/* Pairing of threads */
-
-static pthread_mutex_t pairing_lock = PTHREAD_MUTEX_INITIALIZER;
-/* The job that is being hashed alone and accepts a guest, without and with SHA-256. */
-static Job *hosts[2];
-static uint64_t paired_jobs;
-
-/* Hashes a job alone until it is done or a guest arrives, and then together with that guest. */
-static void act_as_host(Job *job, Job **host)
-{
-    *host = job;
-    while (job->blocks && !job->guest) {
-        pthread_mutex_unlock(&pairing_lock);
-        hash_slice(job);
-        pthread_mutex_lock(&pairing_lock);
+    for (Job *job = jobs; job < jobs + count; job++) {
+        while (job->blocks) {
+            (has_sha256 ? both_one : md5_one)(&job->lane, &job->lane, job->blocks);
+            advance(job, job->blocks);
+        }
     }
-    Job *guest = job->guest;
-    if (!guest) {
-        *host = NULL;
-        return;
-    }
-    pthread_mutex_unlock(&pairing_lock);
-    hash_until_one_is_done(job, guest);
-    pthread_mutex_lock(&pairing_lock);
-    job->guest = NULL;
-    guest->is_guest = false;
-    pthread_cond_signal(&guest->released);
-}
-
-/* Sleeps while the host hashes this job, which may be unfinished afterwards. */
-static void act_as_guest(Job *job, Job **host)
-{
-    (*host)->guest = job;
-    *host = NULL;
-    job->is_guest = true;
-    paired_jobs++;
-    while (job->is_guest)
-        pthread_cond_wait(&job->released, &pairing_lock);
-}
-
-static void run_job(Job *job)
-{
-    const bool is_large = job->end - job->lane.data > UNPAIRED_BYTES_MAX;
-    Job **host = &hosts[job->hasher->has_sha256];
-
-    advance(job, 0);
-    if (!is_large) {
-        while (job->blocks)
-            hash_slice(job);
-        return;
-    }
-    pthread_mutex_lock(&pairing_lock);
-    while (job->blocks)
-        (*host ? act_as_guest : act_as_host)(job, host);
-    pthread_mutex_unlock(&pairing_lock);
-    pthread_cond_destroy(&job->released);
-}
-
-/* The threads that were hashing do not exist in a forked process. */
-static void reset_pairing(void)
-{
-    pairing_lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
-    hosts[0] = hosts[1] = NULL;
 }
 
 /* The Python interface */
@@ -250,58 +185,88 @@ static bool require_usable(const Hasher *self, bool needs_sha256)
     return false;
 }
 
-/* Converts offsets in a buffer to addresses. Returns false and raises if an offset is invalid. */
-static bool locate_chunk_ends(PyObject *offsets, Py_ssize_t count, const Py_buffer *buffer,
-                              const uint8_t **ends)
+/* Completes a job whose hasher, buffer and offsets are set. Returns false after raising. */
+static bool prepare_job(Job *job)
 {
-    for (Py_ssize_t i = 0, previous = 0; i < count; i++) {
-        const Py_ssize_t offset = PyLong_AsSsize_t(PyTuple_GetItem(offsets, i));
+    const Py_ssize_t count = job->offsets ? PyTuple_Size(job->offsets) : 0;
+    const uint8_t *data = job->buffer.buf;
 
-        if (offset <= previous || offset > buffer->len) {
+    job->next_end = job->chunk_ends = PyMem_Calloc(count + 1, sizeof *job->chunk_ends);
+    job->digests = job->chunk_ends ? PyBytes_FromStringAndSize(NULL, count * SHA256_BYTES)
+                                   : PyErr_NoMemory();
+    if (!job->digests)
+        return false;
+    for (Py_ssize_t i = 0, previous = 0; i < count; i++) {
+        const Py_ssize_t offset = PyLong_AsSsize_t(PyTuple_GetItem(job->offsets, i));
+
+        if (offset <= previous || offset > job->buffer.len) {
             if (!PyErr_Occurred())
                 PyErr_SetString(PyExc_ValueError, "chunk ends must ascend within the buffer");
             return false;
         }
-        ends[i] = (const uint8_t *)buffer->buf + offset;
+        job->chunk_ends[i] = data + offset;
         previous = offset;
     }
-    return true;
+    job->lane = (Lane){job->hasher->md5.words, job->hasher->sha256.words, data};
+    job->end = data + job->buffer.len;
+    job->next_digest = PyBytes_AsString(job->digests);
+    return require_usable(job->hasher, count > 0);
+}
+
+static void release_job(Job *job)
+{
+    Py_XDECREF(job->digests);
+    PyMem_Free(job->chunk_ends);
+    PyBuffer_Release(&job->buffer);
+}
+
+/* Runs prepared jobs, without the GIL unless they are small. */
+static void update_hashers(Job *jobs, int count)
+{
+    Job *first = &jobs[0], *last = &jobs[count - 1];
+    const bool is_large = Py_MAX(first->buffer.len, last->buffer.len) >= RELEASE_GIL_BYTES_MIN;
+
+    first->hasher->is_updating = last->hasher->is_updating = true;
+    PyThreadState *thread = is_large ? PyEval_SaveThread() : NULL;
+    run_jobs(jobs, count);
+    if (thread)
+        PyEval_RestoreThread(thread);
+    first->hasher->is_updating = last->hasher->is_updating = false;
 }
 
 static PyObject *hasher_update(Hasher *self, PyObject *args)
 {
-    Py_buffer buffer;
-    PyObject *offsets = NULL;
+    Job job = {.hasher = self};
+    PyObject *result = NULL;
 
-    if (!PyArg_ParseTuple(args, "y*|O!", &buffer, &PyTuple_Type, &offsets))
+    if (!PyArg_ParseTuple(args, "y*|O!", &job.buffer, &PyTuple_Type, &job.offsets))
         return NULL;
-    const Py_ssize_t count = offsets ? PyTuple_Size(offsets) : 0;
-    const uint8_t **ends = PyMem_Calloc(count + 1, sizeof *ends);
-    PyObject *digests =
-        ends ? PyBytes_FromStringAndSize(NULL, count * SHA256_BYTES) : PyErr_NoMemory();
-
-    if (digests && locate_chunk_ends(offsets, count, &buffer, ends)
-        && require_usable(self, count > 0)) {
-        Job job = {
-            .hasher = self,
-            .lane = {self->md5.words, self->sha256.words, buffer.buf},
-            .end = (const uint8_t *)buffer.buf + buffer.len,
-            .chunk_ends = ends,
-            .chunk_digests = PyBytes_AsString(digests),
-            .released = PTHREAD_COND_INITIALIZER,
-        };
-        self->is_updating = true;
-        PyThreadState *thread = buffer.len >= RELEASE_GIL_BYTES_MIN ? PyEval_SaveThread() : NULL;
-        run_job(&job);
-        if (thread)
-            PyEval_RestoreThread(thread);
-        self->is_updating = false;
-    } else {
-        Py_CLEAR(digests);
+    if (prepare_job(&job)) {
+        update_hashers(&job, 1);
+        result = Py_NewRef(job.digests);
     }
-    PyMem_Free(ends);
-    PyBuffer_Release(&buffer);
-    return digests;
+    release_job(&job);
+    return result;
+}
+
+static PyObject *update_pair(PyObject *Py_UNUSED(module), PyObject *args)
+{
+    Job jobs[2] = {{0}, {0}}, *x = &jobs[0], *y = &jobs[1];
+    PyObject *result = NULL;
+
+    if (!PyArg_ParseTuple(args, "O!y*O!O!y*O!",
+                          hasher_type, &x->hasher, &x->buffer, &PyTuple_Type, &x->offsets,
+                          hasher_type, &y->hasher, &y->buffer, &PyTuple_Type, &y->offsets))
+        return NULL;
+    if (x->hasher == y->hasher || x->hasher->has_sha256 != y->hasher->has_sha256) {
+        PyErr_SetString(PyExc_ValueError, "a pair needs two hashers of the same kind");
+    } else if (prepare_job(x) && prepare_job(y)) {
+        update_hashers(jobs, 2);
+        result = PyTuple_Pack(2, x->digests, y->digests);
+    }
+    release_job(x);
+    release_job(y);
+    return result;
 }
 
 static PyObject *hasher_digest(Hasher *self, PyObject *Py_UNUSED(args))
@@ -324,14 +289,6 @@ static PyObject *hasher_sha256_digest(Hasher *self, PyObject *Py_UNUSED(args))
     return PyBytes_FromStringAndSize(digest, sizeof digest);
 }
 
-static PyObject *count_pairings(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(args))
-{
-    pthread_mutex_lock(&pairing_lock);
-    const uint64_t count = paired_jobs;
-    pthread_mutex_unlock(&pairing_lock);
-    return PyLong_FromUnsignedLongLong(count);
-}
-
 static PyMethodDef hasher_methods[] = {
     {"update", (PyCFunction)hasher_update, METH_VARARGS, NULL},
     {"digest", (PyCFunction)hasher_digest, METH_NOARGS, NULL},
@@ -350,7 +307,7 @@ static PyType_Spec hasher_spec = {
     .slots = hasher_slots,
 };
 static PyMethodDef module_methods[] = {
-    {"count_pairings", count_pairings, METH_NOARGS, NULL},
+    {"update_pair", update_pair, METH_VARARGS, NULL},
     {0},
 };
 static PyModuleDef module_definition = {
@@ -363,14 +320,10 @@ static PyModuleDef module_definition = {
 PyMODINIT_FUNC PyInit_native_md5(void)
 {
     select_sha256_kernels();
-    if (pthread_atfork(NULL, NULL, reset_pairing))
-        return PyErr_NoMemory();
     PyObject *module = PyModule_Create(&module_definition);
-    PyObject *type = module ? PyType_FromSpec(&hasher_spec) : NULL;
-
-    if (!type || PyModule_AddObjectRef(module, "Hasher", type)
+    hasher_type = module ? (PyTypeObject *)PyType_FromSpec(&hasher_spec) : NULL;
+    if (!hasher_type || PyModule_AddType(module, hasher_type)
         || PyModule_AddObjectRef(module, "HAS_SHA256", sha256_one ? Py_True : Py_False))
         Py_CLEAR(module);
-    Py_XDECREF(type);
     return module;
 }

@@ -1,6 +1,7 @@
 """The worker process of `serve` and `gateway`, which serves S3 on an inherited socket."""
 
 import asyncio
+import logging
 import socket
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -19,6 +20,7 @@ from gateway.http.settings import HttpSettings
 from gateway.http.trusted_proxies import TrustedProxies
 from gateway.metrics import DriveReads, RequestCounts
 from gateway.operations.registry import OPERATIONS
+from gateway.s3.checksums import describe_md5_implementation
 from gateway.website import WebsiteEndpoint
 from ops.config.process_settings import ProcessSettings
 from ops.processes.audit import open_audit_log, reopen_on_sighup
@@ -27,6 +29,8 @@ from ops.runtime.verbs import WorkerVerb
 from ops.store.clients import Clients, build_context, connect
 from placement.rpc.server import Request, RpcServer
 from placement.runtime.descriptors import raise_descriptor_limit
+
+log = logging.getLogger("ostraka.worker")
 
 DRAIN_SECONDS = 25.0
 BUFFERS = 8
@@ -37,6 +41,8 @@ async def run_worker(
     settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
     """Serve S3 requests until `stop` is set, then finish the requests in progress."""
+    if settings.number == 0:
+        log.info("uploads are hashed with %s", describe_md5_implementation())
     clients = await connect(settings, buffers=BUFFERS)
     counts = RequestCounts(instance=clients.randomness.token(8))
     watch = ProcessWatch(f"worker-{settings.number}").start()

@@ -329,6 +329,7 @@ def test_many_bodies_share_few_buffers(tmp_path: Path) -> None:
     memory = WriteBuffers(SCHEME, 3)
     data = [random.Random(i).randbytes(5 * STRIPE + i) for i in range(12)]
     directories = [tmp_path / f"f{i}" for i in range(12)]
+    digests: list[Digests] = []
     for directory in directories:
         directory.mkdir()
 
@@ -336,13 +337,15 @@ def test_many_bodies_share_few_buffers(tmp_path: Path) -> None:
         async with asyncio.TaskGroup() as group:
             for directory, one in zip(directories, data, strict=True):
                 staged = staged_in(directory, len(one))
-                writer = LargeWriter(staged, Digests(None), memory, pools)
+                digests.append(Digests(payload_sha256=len(one) % 3 == 0))
+                writer = LargeWriter(staged, digests[-1], memory, pools)
                 group.create_task(writer.receive(Body(one), never))
 
     with threads() as pools:
         asyncio.run(asyncio.wait_for(all_at_once(pools), 30))
     for directory, one in zip(directories, data, strict=True):
         assert contents(directory, 6) == expected_shards(one, SCHEME)
+    assert [one.md5 for one in digests] == [hashlib.md5(one).digest() for one in data]
     assert free_memory(memory) == (3, 2)
 
 

@@ -1,4 +1,4 @@
-"""The native module computes the same digests as hashlib, alone and in pairs of threads."""
+"""The native module computes the same digests as hashlib, for one body and for pairs."""
 
 import asyncio
 import hashlib
@@ -16,7 +16,7 @@ from gateway.s3.signature import STREAMING_SIGNED, STREAMING_SIGNED_TRAILER
 from tests.support.doubles.chunked_bodies import encode, payload_of
 
 if HAS_NATIVE_MD5:
-    from gateway.s3.native_md5 import Hasher, count_pairings
+    from gateway.s3.native_md5 import Hasher, update_pair
 
 needs_md5 = pytest.mark.skipif(not HAS_NATIVE_MD5, reason="the native module is not built")
 needs_sha256 = pytest.mark.skipif(not HAS_NATIVE_SHA256, reason="there is no native SHA-256")
@@ -35,44 +35,56 @@ def each_implementation(request: pytest.FixtureRequest, monkeypatch: pytest.Monk
         monkeypatch.setattr(payload, "HAS_NATIVE_SHA256", False)
 
 
-def compare_with_hashlib(seed: int, size_max: int, *, sha256: bool) -> None:
-    """Hash random slices of `DATA`, ending chunks at random offsets, and compare every digest."""
-    rng = random.Random(seed)
-    hasher, md5, chunk = Hasher(sha256), hashlib.md5(), hashlib.sha256()
-    unit = rng.choice((1, 64))  # the hashes share a loop only while chunks consist of whole blocks
-    for _ in range(4):
-        start = rng.randrange(100)
-        piece = DATA[start : start + rng.randrange(size_max) // unit * unit]
-        offsets = range(unit, len(piece) + 1, unit) if sha256 else range(0)
+class CheckedHasher:
+    """A native hasher that gets random slices of `DATA`, with hashlib as its reference."""
+
+    def __init__(self, rng: random.Random, *, sha256: bool) -> None:
+        self._rng, self._has_sha256 = rng, sha256
+        self._hasher, self._md5, self._chunk = Hasher(sha256), hashlib.md5(), hashlib.sha256()
+        self._unit = rng.choice((1, 64))  # the hashes share a loop only if chunks are whole blocks
+        self._expected = b""
+
+    def next_update(self, size_max: int) -> tuple["Hasher", memoryview, tuple[int, ...]]:
+        rng, unit = self._rng, self._unit
+        piece = DATA[rng.randrange(100) :][: rng.randrange(size_max) // unit * unit]
+        offsets = range(unit, len(piece) + 1, unit) if self._has_sha256 else range(0)
         ends = sorted(rng.sample(offsets, min(len(offsets), rng.choice((0, 0, 1, 5)))))
-        expected = b""
+        self._expected = b""
         for begin, end in itertools.pairwise([0, *ends]):
-            chunk.update(piece[begin:end])
-            expected, chunk = expected + chunk.digest(), hashlib.sha256()
-        chunk.update(piece[max(ends, default=0) :])
-        md5.update(piece)
-        assert hasher.update(piece, tuple(ends)) == expected, seed
-        assert hasher.digest() == md5.digest(), seed
-        assert not sha256 or hasher.sha256_digest() == chunk.digest(), seed
+            self._chunk.update(piece[begin:end])
+            self._expected += self._chunk.digest()
+            self._chunk = hashlib.sha256()
+        self._chunk.update(piece[max(ends, default=0) :])
+        self._md5.update(piece)
+        return self._hasher, piece, tuple(ends)
+
+    def matches(self, chunk_digests: bytes) -> bool:
+        return (
+            chunk_digests == self._expected
+            and self._hasher.digest() == self._md5.digest()
+            and (not self._has_sha256 or self._hasher.sha256_digest() == self._chunk.digest())
+        )
 
 
 @with_and_without_sha256
 def test_digests_match_hashlib(sha256: bool) -> None:
-    for seed in range(1000):
-        compare_with_hashlib(seed, 100_000 if seed % 50 == 0 else 300, sha256=sha256)
+    for seed in range(500):
+        rng, size_max = random.Random(seed), 100_000 if seed % 25 == 0 else 400
+        first, second = CheckedHasher(rng, sha256=sha256), CheckedHasher(rng, sha256=sha256)
+        for _ in range(3):
+            results = update_pair(*first.next_update(size_max), *second.next_update(size_max))
+            assert first.matches(results[0]), seed
+            assert second.matches(results[1]), seed
+            hasher, piece, ends = first.next_update(size_max)
+            assert first.matches(hasher.update(piece, ends)), seed
 
 
-@with_and_without_sha256
-def test_digests_match_hashlib_when_threads_are_paired(sha256: bool) -> None:
-    wanted, seeds = count_pairings() + 30, itertools.count()
-
-    def compare_until_paired() -> None:
-        while count_pairings() < wanted:
-            compare_with_hashlib(next(seeds), 2 << 20, sha256=sha256)
-
-    with ThreadPoolExecutor(5) as threads:
-        for future in [threads.submit(compare_until_paired) for _ in range(5)]:
-            future.result()
+@needs_sha256
+def test_pair_needs_two_hashers_of_the_same_kind() -> None:
+    hasher = Hasher(True)
+    for other in (hasher, Hasher(False)):
+        with pytest.raises(ValueError, match="same kind"):
+            update_pair(hasher, b"x", (), other, b"y", ())
 
 
 @needs_sha256
