@@ -24,7 +24,8 @@ _LINE_CHARACTERS_MAX = 256
 _CACHEABLE_HEADERS = frozenset(
     {
         *("accept", "accept-encoding", "connection", "content-type", "host", "user-agent"),
-        *("x-amz-content-sha256", "x-amz-date"),
+        *("amz-sdk-request", "content-encoding", "expect", "x-amz-checksum-mode"),
+        *("x-amz-content-sha256", "x-amz-date", "x-amz-sdk-checksum-algorithm", "x-amz-trailer"),
     }
 )
 """Headers whose values repeat across many requests, so their parsed lines are cached."""

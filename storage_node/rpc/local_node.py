@@ -10,11 +10,12 @@ must verify all data, as with any read.
 import asyncio
 import os
 import sqlite3
+from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from time import monotonic
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -25,7 +26,7 @@ from placement.runtime.uninitialized_memory import allocate_buffer
 from storage_node.drive.segments import segment_path
 from storage_node.formats.identity import DriveRejected, read_identity
 from storage_node.formats.layout import INDEX_NAME, TMP, shard_file_path
-from storage_node.formats.segment_record import HEADER_SIZE_BYTES, shard_key
+from storage_node.formats.segment_record import HEADER_SIZE_BYTES, encode_record_prefix, shard_key
 from storage_node.index.index import (
     CORRUPTION_ERRORS,
     IndexDamaged,
@@ -56,8 +57,6 @@ DRIVE_FILES_MAX = 32
 DIRECT_READ_SIZE_BYTES_MAX = 2 << 20
 CACHED_LOCATIONS_MAX = 4096
 """The most shard locations cached per drive, which take about 2 MiB."""
-_ENVELOPE_SIZE_BYTES_MAX = 4096
-"""The largest envelope for which a location is cached. A cached read includes the envelope."""
 READ_THREADS = 256
 """The most read threads per process. One drive occupies at most `CALLS_MAX` of them."""
 READ_BATCH_SIZE = 64
@@ -82,8 +81,8 @@ class DirectReadStats:
         self.seconds += seconds
 
 
-class _CachedLocation(NamedTuple):
-    """The cached location of a shard in a segment.
+class _RecordLocation(msgspec.Struct, frozen=True, gc=False):
+    """The location of a shard in a segment.
 
     The record is at `offset` and starts with `begins_with`. The shard's bytes begin `start` bytes
     into the record.
@@ -107,42 +106,53 @@ class _LocalDrive:
         self.calls = calls
         self._files = files
         self._fds = FdCache(files, DRIVE_FILES_MAX)
-        self._locations: dict[bytes, _CachedLocation] = {}
+        self._locations: OrderedDict[bytes, _RecordLocation] = OrderedDict()
         self._paths: dict[int, str] = {}
         self._index: sqlite3.Connection | None = open_reader(
             f"{root}/{INDEX_NAME}", timeout_seconds=0.05
         )
 
     def read(self, shard: ShardId, offset: int, length: int) -> Buffer | None:
-        """Read part of a shard if it is in the page cache. Raises OSError and sqlite3.Error."""
-        span = self.find(shard, offset, length)
-        if span is None:
+        """Read part of a shard if it is in the page cache.
+
+        If the shard was damaged and rewritten elsewhere, call `forget` first. Raises OSError,
+        sqlite3.Error and ShardMismatch.
+        """
+        key = shard_key(shard.blob, shard.index)
+        location = self._locations.get(key)
+        if location is not None:
+            data = self._read_record(location, offset, length)
+            if data is not None:
+                return data
+            del self._locations[key]
+        entry = self._find_entry(key)
+        if entry is None:
             return None
+        if entry.segment and entry.is_plausible:
+            return self._read_record(self._cache_location(key, entry), offset, length)
+        span = self._locate(shard, entry, offset, length)
         fd, files = self._descriptor(span.path), self._files
         return None if fd < 0 else span.read(lambda length, at: files.pread_cached(fd, length, at))
 
-    def find(self, shard: ShardId, offset: int, length: int) -> ShardSpan | None:
-        """Return the file span for a byte range of a shard, or None if it is not indexed.
-
-        Raises sqlite3.Error and ShardMismatch.
-        """
+    def _find_entry(self, key: bytes) -> IndexEntry | None:
         if self._index is None:
             return None
-        key = shard_key(shard.blob, shard.index)
-        row = self._index.execute(_FIND, (key,)).fetchone()
-        if row is None:
-            return None
-        entry = decode_entry(row[0])
-        if not entry.segment:
-            return locate_span(shard_file_path(self.root, shard), shard, entry, offset, length)
-        span = locate_span(self._segment_path(entry.segment), shard, entry, offset, length)
-        self._cache_shard_location(key, span, entry)
-        return span
+        # For bytes, sqlite3 would first search for an adapter.
+        row = self._index.execute(_FIND, (bytearray(key),)).fetchone()
+        return None if row is None else decode_entry(row[0])
+
+    def _locate(self, shard: ShardId, entry: IndexEntry, offset: int, length: int) -> ShardSpan:
+        segment = entry.segment
+        path = self._segment_path(segment) if segment else shard_file_path(self.root, shard)
+        return locate_span(path, shard, entry, offset, length)
 
     def find_plausible_span(self, read: GetShardRequest) -> ShardSpan | None:
         """Return a read's file span, or None if its index entry is missing or implausible."""
+        entry = self._find_entry(shard_key(read.shard.blob, read.shard.index))
+        if entry is None:
+            return None
         try:
-            return self.find(read.shard, read.offset, read.length)
+            return self._locate(read.shard, entry, read.offset, read.length)
         except ShardMismatch:
             return None
 
@@ -169,31 +179,24 @@ class _LocalDrive:
         finally:
             files.close(fd)
 
-    def read_at_cached_location(self, shard: ShardId, length: int) -> Buffer | None:
-        """Read the start of a shard from the page cache, at the location that `find` cached.
+    def _read_record(self, location: _RecordLocation, offset: int, length: int) -> Buffer | None:
+        """Read part of a shard in a segment, or return None if it is not there or not cached.
 
         Segments are compacted and their ids can be reused, so this checks the record header, which
-        names the shard. If the shard was damaged and rewritten elsewhere, call `forget` first.
-        Raises OSError.
+        names the shard. Raises OSError.
         """
-        key = shard_key(shard.blob, shard.index)
-        location = self._locations.get(key)
-        if location is None:
-            return None
-        path, offset, start, shard_length, begins_with = location
-        size = start + min(length, shard_length)
+        size = location.start + min(offset + length, location.length)
         try:
-            fd = self._descriptor(path)
-            data = None if fd < 0 else self._files.pread_cached(fd, size, offset)
+            fd = self._descriptor(location.path)
         except FileNotFoundError:
-            data = b""
+            return None
+        data = None if fd < 0 else self._files.pread_cached(fd, size, location.offset)
         if data is None:
             return None
-        view = memoryview(data)
-        if bytes(view[: len(begins_with)]) == begins_with:
-            return view[start:]
-        del self._locations[key]
-        self._fds.drop(path)
+        view, begins_with = memoryview(data), location.begins_with
+        if view[: len(begins_with)].tobytes() == begins_with:
+            return view[location.start + offset :]
+        self._fds.drop(location.path)
         return None
 
     def _descriptor(self, path: str) -> int:
@@ -206,14 +209,18 @@ class _LocalDrive:
     def forget(self, shard: ShardId) -> None:
         self._locations.pop(shard_key(shard.blob, shard.index), None)
 
-    def _cache_shard_location(self, key: bytes, span: ShardSpan, entry: IndexEntry) -> None:
-        if entry.envelope_length > _ENVELOPE_SIZE_BYTES_MAX:
-            return
-        locations = self._locations
-        if len(locations) >= CACHED_LOCATIONS_MAX:
-            del locations[next(iter(locations))]
-        start = HEADER_SIZE_BYTES + entry.envelope_length
-        locations[key] = _CachedLocation(span.path, entry.offset, start, entry.length, span.proof)
+    def _cache_location(self, key: bytes, entry: IndexEntry) -> _RecordLocation:
+        segment, offset, envelope_length, length, _, _ = entry
+        if len(self._locations) >= CACHED_LOCATIONS_MAX:
+            self._locations.popitem(last=False)
+        location = self._locations[key] = _RecordLocation(
+            self._segment_path(segment),
+            offset,
+            HEADER_SIZE_BYTES + envelope_length,
+            length,
+            encode_record_prefix(segment, offset, key, envelope_length),
+        )
+        return location
 
     def _segment_path(self, segment: int) -> str:
         path = self._paths.get(segment)
@@ -303,12 +310,8 @@ class LocalNodeClient(NodeClient):
             self._needs_refresh = True
             return None
         began = monotonic()
-        data: Buffer | None = None
         try:
-            if not read.offset:
-                data = drive.read_at_cached_location(read.shard, read.length)
-            if data is None:
-                data = drive.read(read.shard, read.offset, read.length)
+            data = drive.read(read.shard, read.offset, read.length)
         except (FileNotFoundError, ShardMismatch):
             return None  # deleted, compacted, damaged or offline: the node knows which
         except _LOCAL_READ_ERRORS:

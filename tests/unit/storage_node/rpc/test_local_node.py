@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import cast
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -91,7 +91,9 @@ def directory(tmp_path: Path) -> Iterator[DriveDirectory]:
 
 
 def read_cached(directory: DriveDirectory, wanted: ShardId, length: int) -> bytes | None:
-    data = directory.drive.read_at_cached_location(wanted, length)
+    """Read a shard without the help of the index."""
+    with patch.object(directory.drive, "_index", None):
+        data = directory.drive.read(wanted, 0, length)
     return None if data is None else bytes(data)
 
 
