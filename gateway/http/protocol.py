@@ -24,7 +24,7 @@ from gateway.http.trusted_proxies import ClientInfo, TrustedProxies
 from gateway.http.worker_state import WorkerState
 from gateway.s3.errors import ClientDisconnected
 from gateway.s3.message import ENDLESS, UNSIZED, S3Response
-from placement.runtime.stages import require_task
+from placement.runtime.stages import next_stage, require_task
 
 logger = logging.getLogger("ostraka.http")
 
@@ -173,7 +173,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
             return
         if phase is ConnectionPhase.CLOSED:
             return
-        data = bytes(self._scratch[:nbytes])
+        data = self._scratch[:nbytes].tobytes()
         if body is not None and not body.complete:
             try:
                 data = body.feed(data)
@@ -464,36 +464,24 @@ class HttpProtocol(asyncio.BufferedProtocol):
 
     async def _send(self, request: HttpRequest, response: S3Response) -> bool:
         """Write a response and wait until it has been sent. Return whether it was complete."""
-        body = response.body
-        if not isinstance(body, bytes) and has_body(request.method, response.status):
-            chunked = body.size_bytes == UNSIZED and self._accepts_chunked
-            if chunked:
-                response.headers = [*response.headers, ("Transfer-Encoding", "chunked")]
-            head = self._prepare_head(request, response)
-            if head is not None:
-                await require_task()
-                return await self._writer.write_stream(request, head, body, chunked=chunked)
-            response = self._handle_unsafe_header(request)
-        self._write_whole_response(request, response)
-        if not self._writer.is_drained:
-            await require_task()
-            await self._writer.drain()
-        return True
-
-    def _write_whole_response(self, request: HttpRequest, response: S3Response) -> None:
-        """Write a response whose body is in memory or is not sent at all."""
         head = self._prepare_head(request, response)
         if head is None:
             response = self._handle_unsafe_header(request)
             head = self._prepare_head(request, response)
             assert head is not None
-        if not has_body(request.method, response.status):
-            self._writer.write(head)
-            return
-        body = response.body
-        assert isinstance(body, bytes)
+        body = response.body if has_body(request.method, response.status) else b""
+        if not isinstance(body, bytes):
+            await require_task()
+            chunked = body.size_bytes == UNSIZED and self._accepts_chunked
+            return await self._writer.write_stream(request, head, body, chunked=chunked)
         request.bytes_out = len(body)
+        await next_stage()
         self._writer.write_whole(head, body)
+        await next_stage()
+        if not self._writer.is_drained:
+            await require_task()
+            await self._writer.drain()
+        return True
 
     def _prepare_head(self, request: HttpRequest, response: S3Response) -> bytes | None:
         """Encode the response head and decide on keep-alive. Return None if a header is unsafe."""
@@ -504,10 +492,12 @@ class HttpProtocol(asyncio.BufferedProtocol):
                 length = len(body)
             elif body.size_bytes == ENDLESS:
                 self._close_after = self._endless = True
-            elif body.size_bytes == UNSIZED:
-                self._close_after = self._close_after or not self._accepts_chunked
-            else:
+            elif body.size_bytes != UNSIZED:
                 length = body.size_bytes
+            elif not self._accepts_chunked:
+                self._close_after = True
+            elif has_body(request.method, response.status):
+                response.headers = [*response.headers, ("Transfer-Encoding", "chunked")]
         if self._body is not None and not self._close_after and not self._can_drain_body():
             self._close_after = True
         if self._continue_due and self._body is None:

@@ -48,8 +48,11 @@ MAX_SIGNED_HEADERS: Final = 100
 _MUST_SIGN_PREFIXES: Final = ("x-amz-", *REPLICATION_HEADER_PREFIXES)
 """Prefixes of the headers that control an operation and must therefore be signed."""
 
-_STREAMING: Final = frozenset(
-    {UNSIGNED_PAYLOAD, STREAMING_SIGNED, STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER}
+_WELL_KNOWN_PAYLOADS: Final = frozenset(
+    {
+        *(UNSIGNED_PAYLOAD, STREAMING_SIGNED, STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER),
+        hashlib.sha256().hexdigest(),
+    }
 )
 _MALFORMED: Final = "The authorization header is malformed; "
 _COMPONENTS: Final = (
@@ -587,7 +590,7 @@ def _parse_expires(text: str) -> int:
 
 
 def _check_content_sha256(value: str) -> None:
-    if value in _STREAMING or _HEX_64.fullmatch(value) is not None:
+    if value in _WELL_KNOWN_PAYLOADS or _HEX_64.fullmatch(value) is not None:
         return
     if value.startswith("STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD"):
         raise S3Error(
