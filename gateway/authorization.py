@@ -8,7 +8,6 @@ uses, so no decision is based on older data.
 
 import re
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Final
 
 import msgspec
@@ -17,6 +16,7 @@ from gateway.condition_keys import RequestConditionKeys
 from gateway.context import Context
 from gateway.domain.access import (
     EXISTING_OBJECT_ACTIONS,
+    NO_PUBLIC_ACCESS_BLOCK,
     BucketAccessRules,
     ObjectAccessRules,
     PublicAccessBlock,
@@ -217,7 +217,7 @@ class RequestAuthorizer:
         listing = self._build_access_request(rules, "s3:ListBucket", f"arn:aws:s3:::{name}", (), "")
         return any(
             is_allowed_by_identity(each, principal.policies, principal.session_policy)
-            for each in (listing, replace(listing, action="s3:GetBucketLocation"))
+            for each in (listing, msgspec.structs.replace(listing, action="s3:GetBucketLocation"))
         )
 
     def check_bucket(self, entry: BucketEntry) -> None:
@@ -443,7 +443,7 @@ def bucket_rules(entry: BucketEntry) -> BucketAccessRules:
         entry.policy,
         record.ownership,
         record.acl,
-        PublicAccessBlock() if block is None else PublicAccessBlock(*block),
+        NO_PUBLIC_ACCESS_BLOCK if block is None else PublicAccessBlock(*block),
     )
 
 

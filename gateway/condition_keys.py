@@ -6,10 +6,11 @@ Sources: IAM User Guide, "AWS global condition context keys"; Service Authorizat
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 from urllib.parse import parse_qsl, unquote_plus
+
+import msgspec
 
 from gateway.domain.bucket_inventory import OPTIONAL_FIELDS
 from gateway.domain.encryption import ENCRYPTION, KEY_ID, KMS
@@ -75,8 +76,7 @@ def upload_condition_headers(request: S3Request) -> tuple[tuple[str, str], ...]:
     return tuple((name, value) for name, value in headers if value is not None)
 
 
-@dataclass(frozen=True, slots=True)
-class RequestConditionKeys:
+class RequestConditionKeys(msgspec.Struct, frozen=True):
     """Provides the values of policy condition keys for one request and the object it addresses.
 
     `prefix` overrides the query's prefix when checking whether a key may be listed. `action` is the

@@ -5,8 +5,9 @@ request" and "Blocking public access".
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final, NamedTuple
+
+import msgspec
 
 from gateway.domain import acl
 from gateway.domain.policy.access_request import AccessRequest, PolicyCaller
@@ -59,8 +60,7 @@ class PublicAccessBlock(NamedTuple):
 NO_PUBLIC_ACCESS_BLOCK: Final = PublicAccessBlock()
 
 
-@dataclass(frozen=True, slots=True)
-class BucketAccessRules:
+class BucketAccessRules(msgspec.Struct, frozen=True):
     """A bucket's access control settings. `owner` is an account id."""
 
     owner: str
@@ -70,8 +70,7 @@ class BucketAccessRules:
     block: PublicAccessBlock = NO_PUBLIC_ACCESS_BLOCK
 
 
-@dataclass(frozen=True, slots=True)
-class ObjectAccessRules:
+class ObjectAccessRules(msgspec.Struct, frozen=True):
     """An object's owner and ACL."""
 
     owner: str
@@ -115,12 +114,14 @@ def is_permitted(
         owner, granted = existing.owner, PrincipalMatch.NONE
     if not within:
         return granted is PrincipalMatch.SESSION and caller.account_id == owner
+    if caller.account_id == owner and own.allowed is not PrincipalMatch.NONE:
+        return True
     if acls_enabled and granted < PrincipalMatch.DIRECT:
         granted = max(granted, _evaluate_acls(request, bucket, existing))
     if caller.is_anonymous:
         return granted is not PrincipalMatch.NONE
     if caller.account_id == owner:
-        return own.allowed is not PrincipalMatch.NONE or granted >= PrincipalMatch.DIRECT
+        return granted >= PrincipalMatch.DIRECT
     return own.allowed is not PrincipalMatch.NONE and granted is not PrincipalMatch.NONE
 
 

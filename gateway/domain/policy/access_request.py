@@ -1,12 +1,12 @@
 """An access request as policies see it: caller, action, resource and condition keys."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Protocol
 
+import msgspec
 
-@dataclass(frozen=True, slots=True)
-class PolicyCaller:
+
+class PolicyCaller(msgspec.Struct, frozen=True):
     """The sender of a request, as policies see it.
 
     An account's root has the `arn` "arn:aws:iam::<account>:root", and an anonymous caller has no
@@ -55,8 +55,7 @@ class ConditionKeySource(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class AccessRequest:
+class AccessRequest(msgspec.Struct, frozen=True):
     """A request to authorize. `action` has the form "s3:GetObject", and `resource` is an ARN."""
 
     caller: PolicyCaller

@@ -4,7 +4,8 @@ Source: IAM User Guide, "Policy evaluation logic".
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+import msgspec
 
 from gateway.domain.policy.access_request import AccessRequest
 from gateway.domain.policy.document import Policy, Statement
@@ -12,8 +13,7 @@ from gateway.domain.policy.principals import PrincipalMatch
 from gateway.domain.policy.wildcards import Pattern, VariableLookup
 
 
-@dataclass(frozen=True, slots=True)
-class PolicyEvaluation:
+class PolicyEvaluation(msgspec.Struct, frozen=True):
     """The result of evaluating policies.
 
     `allowed` says how an Allow matched the caller. With `PrincipalMatch.ACCOUNT`, the caller's
