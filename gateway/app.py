@@ -3,8 +3,8 @@
 Each operation (`gateway.operation`) declares only what is specific to it. This module is the only
 place that dispatches requests to operations and converts exceptions to error responses.
 
-A request starts without a task, in a batch with others (`placement.runtime.stages`). Every path must
-therefore call `require_task` before it waits.
+A request starts without a task, in a batch with others (`placement.runtime.stages`). Only the common
+cases of GetObject and HeadObject stay there. Every other path calls `require_task` first.
 """
 
 from collections.abc import Sequence

@@ -79,7 +79,7 @@ class HttpRequest(msgspec.Struct, eq=False):
 
 
 Application = Callable[[HttpRequest], Awaitable[S3Response]]
-"""The request handler. It must call `require_task` before it waits (`placement.runtime.stages`).
+"""The request handler. It starts without a task (see `placement.runtime.stages`).
 
 Errors must be returned as responses. Any exception except `ClientDisconnected` is logged as a bug
 and results in a 500.

@@ -44,7 +44,6 @@ from placement.metastore.interface import (
     prefix_end,
 )
 from placement.runtime.clock import Clock, Randomness
-from placement.runtime.stages import require_task
 
 _REFRESHES_MAX = 8
 
@@ -311,7 +310,6 @@ class Metadata:
         done = self.try_lookup_sync(bucket, key, principal)
         if done is not None:
             return done
-        await require_task()
         for _ in range(_REFRESHES_MAX):
             entry = await self.buckets.get_cached_or_read(bucket)
             record_key = entry.object_key(key)

@@ -45,6 +45,7 @@ from placement.hashing import takes_writes
 from placement.ids import BlobId, DriveId, GroupId
 from placement.metastore.interface import Compare, Put, exists
 from placement.runtime.clock import Clock, Randomness
+from placement.runtime.stages import require_task
 from placement.schemes import Scheme, StorageClassSchemes
 from storage_node.formats.shard import ShardEnvelope, make_envelope_encoder
 from storage_node.interface import (
@@ -304,8 +305,10 @@ class ObjectStore:
     async def read_small(self, ref: BlobRef) -> bytes | None:
         """Read a small blob from the cache or in one round of requests. On None, use `read`."""
         found = self._cache.get(ref.blob)
-        if found is None and (found := await self._remote_reads.read(ref)) is not None:
-            self._cache.record_read(ref.blob, found)
+        if found is None:
+            await require_task()
+            if (found := await self._remote_reads.read(ref)) is not None:
+                self._cache.record_read(ref.blob, found)
         return found
 
     async def require_shards(self, refs: Sequence[BlobRef]) -> None:

@@ -192,7 +192,10 @@ class Metastore(Protocol):
     if the store is unreachable."""
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
-        """Read up to 128 keys from one linearizable snapshot. Missing keys yield None."""
+        """Read up to 128 keys from one linearizable snapshot. Missing keys yield None.
+
+        The caller may have no task, so an implementation must call `require_task` before a timeout.
+        """
         ...
 
     async def range(self, request: Range) -> RangeResult:

@@ -4,9 +4,10 @@ The code that serves a request is far larger than a core's first-level caches. A
 from start to end therefore finds all of its code cold. Running one stage for several requests, and
 then the next stage, saves about a third of their CPU time.
 
-The coroutines run without asyncio tasks, so they cannot wait for anything and cannot use timeouts.
-A coroutine that needs either must first call `require_task`. Both `next_stage` and `require_task`
-return immediately in a task, so the same code can be called from anywhere.
+The coroutines run without asyncio tasks. One that waits for a future leaves its batch and continues
+in a later one, but nothing can cancel that wait. Code that uses timeouts or task groups, or that
+may wait indefinitely, must first call `require_task`. Both `next_stage` and `require_task` return
+immediately in a task, so the same code can be called from anywhere.
 """
 
 import asyncio
@@ -14,6 +15,7 @@ import logging
 import threading
 import types
 from collections.abc import Callable, Coroutine, Generator
+from functools import partial
 from typing import Any, Final
 
 logger = logging.getLogger("ostraka.stages")
@@ -22,7 +24,6 @@ BATCH_SIZE_MAX: Final = 16
 """The most coroutines that run together. More would gain little, and their data would be evicted."""
 
 _NEXT_STAGE: Final = object()
-_NEEDS_TASK: Final = object()
 
 _Job = tuple[Coroutine[Any, Any, None], Callable[[asyncio.Task[None]], None]]
 
@@ -47,7 +48,7 @@ def next_stage() -> Generator[object, None, None]:
 def require_task() -> Generator[object, None, None]:
     """Leave the batch and continue in an asyncio task, unless the caller is already in one."""
     if _state.is_in_batch:
-        yield _NEEDS_TASK
+        yield None
 
 
 class StageRunner:
@@ -62,12 +63,14 @@ class StageRunner:
         on_task: Callable[[asyncio.Task[None]], None],
     ) -> None:
         """Schedule a coroutine. If it gets a task, `on_task` must keep a reference to that task."""
-        if not self._waiting:
-            loop = asyncio.get_running_loop()
-            loop.call_soon(self._run_waiting, loop)
-        self._waiting.append((coroutine, on_task))
+        self._schedule((coroutine, on_task))
 
-    def _run_waiting(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _schedule(self, job: _Job, _awaited: object = None) -> None:
+        if not self._waiting:
+            asyncio.get_running_loop().call_soon(self._run_waiting)
+        self._waiting.append(job)
+
+    def _run_waiting(self) -> None:
         waiting, self._waiting = self._waiting, []
         _state.is_in_batch = True
         try:
@@ -75,27 +78,28 @@ class StageRunner:
                 batch = waiting[start : start + BATCH_SIZE_MAX]
                 while batch:
                     _state.has_company = len(batch) > 1
-                    batch = _run_stage(batch, loop)
+                    batch = self._run_stage(batch)
         finally:
             _state.is_in_batch = _state.has_company = False
 
-
-def _run_stage(batch: list[_Job], loop: asyncio.AbstractEventLoop) -> list[_Job]:
-    """Run each coroutine to the end of its current stage, and return those that have more."""
-    remaining = []
-    for job in batch:
-        coroutine, on_task = job
-        try:
-            signal = coroutine.send(None)
-            while signal is not _NEXT_STAGE and signal is not _NEEDS_TASK:
-                signal = coroutine.throw(RuntimeError("call require_task() before waiting"))
-        except StopIteration:
-            continue
-        except (Exception, asyncio.CancelledError):
-            logger.exception("%r failed", coroutine)
-            continue
-        if signal is _NEXT_STAGE:
-            remaining.append(job)
-        else:
-            on_task(loop.create_task(coroutine))
-    return remaining
+    def _run_stage(self, batch: list[_Job]) -> list[_Job]:
+        """Run each coroutine to the end of its current stage, and return those that have more."""
+        remaining = []
+        for job in batch:
+            coroutine, on_task = job
+            try:
+                signal = coroutine.send(None)
+            except StopIteration:
+                continue
+            except (Exception, asyncio.CancelledError):
+                logger.exception("%r failed", coroutine)
+                continue
+            if signal is _NEXT_STAGE:
+                remaining.append(job)
+            elif signal is None:
+                on_task(asyncio.create_task(coroutine))
+            else:
+                # Clear the flag as a task would, so that the future can be awaited again.
+                signal._asyncio_future_blocking = False  # noqa: SLF001
+                signal.add_done_callback(partial(self._schedule, job))
+        return remaining

@@ -235,7 +235,6 @@ async def _read_body(
     if data_key is None and record.data is not None:
         whole = context.objects.read_now(record.data)
         if whole is None:
-            await require_task()
             whole = await context.objects.read_small(record.data)
         if whole is not None:
             return whole[window.offset : window.offset + window.length] if window.partial else whole

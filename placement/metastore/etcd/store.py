@@ -61,6 +61,7 @@ from placement.metastore.transactions import check_txn
 from placement.runtime.batch_delay import batch_delay_seconds, read_delay_seconds
 from placement.runtime.clock import Clock, Randomness, SystemClock, SystemRandomness
 from placement.runtime.cpu_pressure import CpuPressureMeter
+from placement.runtime.stages import require_task
 
 SHARED_READ_KEYS_MAX = 17
 """Reads that may return more keys are not batched, so that they do not delay small reads. This is a
@@ -154,6 +155,7 @@ class EtcdMetastore:
         try:
             results = await self._reads.submit(QueuedRead([encode_key(key) for key in keys]))
         except ChecksumMismatch as mismatch:
+            await require_task()
             requests = [Range(key) for key in keys]
             results = await reread_from_intact_member(self._members, requests, mismatch)
         return tuple([result.kvs[0] if result.kvs else None for result in results])

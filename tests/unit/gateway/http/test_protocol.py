@@ -314,6 +314,8 @@ def test_unread_bytes_are_bounded() -> None:
             await connection.feed(GET * 100)
         assert not connection.transport.reading
         go.set()
+        connection.transport.close()
+        await settle()
 
     run(scenario())
 

@@ -48,15 +48,35 @@ def test_coroutine_can_wait_and_time_out_once_it_has_a_task() -> None:
     assert log == ["a0", "a1", "w0", "w1"]
 
 
+def test_coroutines_wait_for_results_without_tasks_and_continue_together() -> None:
+    log: list[str] = []
+
+    async def wait(future: asyncio.Future[str]) -> None:
+        try:
+            name = await future
+        except KeyError as error:
+            name = error.args[0]
+        await record_stages(log, name, 2)
+
+    async def scenario() -> None:
+        first, second = asyncio.Future[str](), asyncio.Future[str]()
+        assert await run_together(wait(first), wait(first), wait(second)) == 0
+        assert log == []
+        first.set_result("a")
+        second.set_exception(KeyError("b"))
+        for _ in range(3):
+            await asyncio.sleep(0)
+        assert log == ["a0", "a0", "b0", "a1", "a1", "b1"]
+
+    asyncio.run(scenario())
+
+
 def test_failure_is_logged_and_does_not_affect_the_batch(caplog: pytest.LogCaptureFixture) -> None:
     log: list[str] = []
 
-    async def wait_without_a_task() -> None:
-        try:
-            await asyncio.Future()
-        finally:
-            log.append("cleaned up")
+    async def fail() -> None:
+        raise KeyError("a bug")
 
-    asyncio.run(run_together(wait_without_a_task(), record_stages(log, "a", 2)))
-    assert log == ["cleaned up", "a0", "a1"]
-    assert "call require_task() before waiting" in caplog.text
+    asyncio.run(run_together(fail(), record_stages(log, "a", 2)))
+    assert log == ["a0", "a1"]
+    assert "a bug" in caplog.text
