@@ -18,6 +18,8 @@ from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
 SIZES = (1_000, 40_000, 700_000)
+FAST_DRAIN = {"ops.keeper.gc.garbage.GRACE_SECONDS": 1.0}
+"""A draining drive is empty only once the shards of recently deleted objects are collected."""
 
 
 def open_files(folder: str) -> list[str]:
@@ -103,7 +105,8 @@ def test_drive_is_drained_and_removed_despite_kills(tmp_path: Path, kills: int) 
         return ("--workers", "1", *(word for mount in named for word in ("--drive", str(mount))))
 
     # Metadata changes are copied to the drives every two seconds.
-    store = StoreProcess(tmp_path / "data", options(7), {"OSTRAKA_SNAPSHOT_SECONDS": "20"})
+    environment = {"OSTRAKA_SNAPSHOT_SECONDS": "20"}
+    store = StoreProcess(tmp_path / "data", options(7), environment, constants=FAST_DRAIN)
     leaving = str(mounts[2])
     try:
         s3 = store.start().client()

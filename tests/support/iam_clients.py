@@ -1,10 +1,15 @@
 """Clients, users and documents for the tests of IAM."""
 
+import functools
+import http.client
 import json
+import threading
 import time
+from collections.abc import Callable
 from functools import cached_property
 from typing import Any
 
+import httpx
 from botocore.config import Config
 
 from tests.support.aws_session import SESSION
@@ -27,17 +32,46 @@ PROPAGATION_SECONDS = 0.2
 """The time to wait after an IAM change. Workers normally learn of it within milliseconds."""
 
 
-def let_changes_arrive(iam: Any) -> Any:
-    """Make an IAM client wait after each change until all workers know of it, and return the
-    client.
+class _Propagation:
+    """Delays this process's HTTP requests until all workers know of the last IAM change.
+
+    A root user's own IAM calls need not wait, because they read the metadata and not a cache.
     """
-    iam.meta.events.register("after-call.iam", _wait_after_a_change)
+
+    def __init__(self) -> None:
+        self._done_at = 0.0
+        self._thread = threading.local()
+
+    def before_send(self, event_name: str, **_: Any) -> None:
+        self._thread.is_exempt = "Simulate" not in event_name
+
+    def after_call(self, model: Any, **_: Any) -> None:
+        if not model.name.startswith(("Get", "List", "Simulate")):
+            self._done_at = time.monotonic() + PROPAGATION_SECONDS
+
+    def delay(self, send: Callable[..., Any]) -> Callable[..., Any]:
+        """Wrap a function that begins an HTTP request."""
+
+        @functools.wraps(send)
+        def send_later(*arguments: Any, **options: Any) -> Any:
+            is_exempt, self._thread.is_exempt = getattr(self._thread, "is_exempt", False), False
+            if not is_exempt and (seconds := self._done_at - time.monotonic()) > 0:
+                time.sleep(seconds)
+            return send(*arguments, **options)
+
+        return send_later
+
+
+_PROPAGATION = _Propagation()
+http.client.HTTPConnection.putrequest = _PROPAGATION.delay(http.client.HTTPConnection.putrequest)  # type: ignore[method-assign]
+httpx.HTTPTransport.handle_request = _PROPAGATION.delay(httpx.HTTPTransport.handle_request)  # type: ignore[method-assign]
+
+
+def let_changes_arrive(iam: Any) -> Any:
+    """Make other requests wait after each change by a root user's IAM client, and return it."""
+    iam.meta.events.register("before-send.iam", _PROPAGATION.before_send)
+    iam.meta.events.register("after-call.iam", _PROPAGATION.after_call)
     return iam
-
-
-def _wait_after_a_change(model: Any, **_: Any) -> None:
-    if not model.name.startswith(("Get", "List")):
-        time.sleep(PROPAGATION_SECONDS)
 
 
 class User:
