@@ -9,6 +9,7 @@ from typing import Any
 import httpx._transports.default as httpx_transport
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
+from hypothesis.internal.conjecture import providers
 
 pytest.register_assert_rewrite("tests.support")
 
@@ -66,6 +67,7 @@ LONGEST_FIRST = (
 """Each file runs on one worker, so a slow file that starts last would delay the whole run."""
 
 
+FUNCTIONAL = "tests/functional/"
 SHARING = "tests/functional/test_console_"
 """Files with this prefix share a worker and its browser, which is slow to start."""
 
@@ -76,6 +78,9 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(compiled_sources)
     if config.option.markexpr == "soak":
         settings.load_profile("soak")
+    else:
+        # Each worker would spend five seconds parsing all sources for constants to try as values.
+        providers.is_local_module_file = lambda _: False  # type: ignore[attr-defined,assignment]
 
 
 @pytest.hookimpl(wrapper=True)
@@ -104,6 +109,18 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
             return SHARING if nodeid.startswith(SHARING) else super()._split_scope(nodeid)
 
     return Scheduling(config, log) if config.getvalue("dist") == "loadfile" else None
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Iterator[None]:
+    """Stop the shared store and browser when a worker moves on to tests that do not use them.
+
+    Idle, they take 5% of a core in each worker. A later test that needs them starts them again.
+    """
+    yield
+    for prefix in (SHARING, FUNCTIONAL):
+        if nextitem and item.nodeid.startswith(prefix) and not nextitem.nodeid.startswith(prefix):
+            item.session._setupstate.teardown_exact(None)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -2,6 +2,23 @@
 requests.
 """
 
+from typing import Any
+
 import boto3
+import botocore.regions
+from botocore.endpoint_provider import EndpointProvider
 
 SESSION = boto3.session.Session()
+
+_providers: dict[int, tuple[EndpointProvider, Any]] = {}
+
+
+def _shared_endpoint_provider(ruleset_data: Any, **arguments: Any) -> EndpointProvider:
+    """Parse each service's endpoint rules once. That is most of the cost of creating a client."""
+    if id(ruleset_data) not in _providers:
+        # The reference to the rules keeps their id from being reused.
+        _providers[id(ruleset_data)] = EndpointProvider(ruleset_data, **arguments), ruleset_data
+    return _providers[id(ruleset_data)][0]
+
+
+botocore.regions.EndpointProvider = _shared_endpoint_provider

@@ -25,6 +25,7 @@ from typing import NoReturn
 
 REQUEST_SIZE_BYTES_MAX = 128 << 10
 LOADED_LATE = (
+    "anyio._backends._asyncio",
     "caio.linux_aio",
     "ops.machine.children",
     "placement.balance_tuning",
