@@ -28,6 +28,7 @@ from ops.machine.etcd.runner import run_member
 from ops.machine.file_repair import FileRepairMonitor
 from ops.machine.peers import ETCD_UNREACHABLE_MESSAGE
 from ops.processes.gateway_command import run_gateway
+from ops.processes.keeper_command import keeper_options, run_cluster_keeper
 from ops.processes.node.process import (
     NodeOptions,
     build_server_tls_context,
@@ -35,6 +36,7 @@ from ops.processes.node.process import (
     run_node,
 )
 from ops.processes.output import print_error
+from ops.processes.roles import preload_role
 from ops.processes.sockets import open_port
 from ops.processes.startup import run_cluster_process
 from ops.processes.supervisor import ChildProcessSpec, Supervisor, SupervisorLink
@@ -79,6 +81,7 @@ class Machine:
             self._stderr_fd = os.open(
                 self._directory.log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600
             )
+        self._preload()
         try:
             while not supervisor.is_stopping and not self._directory.has_left():
                 supervisor.set_children(
@@ -90,6 +93,13 @@ class Machine:
         finally:
             notify(STOPPING)
             supervisor.stop()
+
+    def _preload(self) -> None:
+        """Load all code before the first fork, so that the children share one copy of it."""
+        for role in ("worker", "admin"):
+            preload_role(role)
+        with contextlib.suppress(ConfigError):  # the children report it
+            self._directory.cluster_settings()  # initializes OpenSSL
 
     def _wanted_programs(self) -> dict[str, _Program]:
         """Return the programs that should be running now, by name and in start order."""
@@ -166,9 +176,6 @@ class Machine:
         return run_gateway(msgspec.structs.replace(cluster, etcd_local=settings.etcd_url()), config)
 
     def _run_keeper(self, link: SupervisorLink) -> int:
-        # Imported in the child, so that the other processes do not load the background jobs.
-        from ops.processes.keeper_command import keeper_options, run_cluster_keeper
-
         settings, cluster = self._settings, self._directory.cluster_settings()
         if settings.s3.audit_log != "-":
             _discard_stdout()

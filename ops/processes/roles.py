@@ -1,24 +1,34 @@
 """Defines the child processes of `ostraka serve` and `ostraka gateway`, by their roles."""
 
 import asyncio
+import contextlib
+import importlib
 import os
 from collections.abc import Awaitable, Callable
-from functools import partial
+from functools import cache, partial
 
 import msgspec
 
 from gateway.http.connection_balancing import mark_worker_offline
+from ops.build import build_id
 from ops.config.process_settings import ProcessSettings
 from ops.errors import OperationFailed
 from ops.processes.forks import STOP
 from ops.processes.startup import run_process
 from ops.processes.supervisor import FAILED, ChildProcessSpec, SupervisorLink
+from placement.galois import load_bundled_isal
 
 RoleMain = Callable[[ProcessSettings, asyncio.Event, Callable[[], None]], Awaitable[None]]
 """A role's main function: a `startup.Main` that takes the process's settings first."""
 
 _STOP_ORDER = ("console", "worker", "keeper", "admin", "storage")
 _ROLES_WITH_REQUEST_LOGS = ("worker", "keeper", "admin")
+_LOADED_ON_FIRST_USE = (
+    "anyio._backends._asyncio",
+    "uvicorn.lifespan.off",
+    "uvicorn.protocols.http.auto",
+    "uvicorn.protocols.websockets.auto",
+)
 
 
 def build_child_for_role(
@@ -34,9 +44,25 @@ def build_child_for_role(
         stop_group=_STOP_ORDER.index(role),
         owns_drives=role == "storage",
         reopens_logs=role in _ROLES_WITH_REQUEST_LOGS and bool(settings.log_files),
-        preload=partial(load_role, role),
+        preload=partial(preload_role, role),
         on_unavailable=hand_off_connections if role == "worker" else lambda: None,
     )
+
+
+@cache
+def preload_role(role: str) -> None:
+    """Do in the supervisor what every process of a role would otherwise do when it starts.
+
+    A forked process gets its own copy of each page that it writes to, and Python writes to every
+    object that it uses. An import after the fork touches names all over the heap.
+    """
+    load_role(role)
+    build_id()
+    if role != "storage":
+        load_bundled_isal()
+        for name in _LOADED_ON_FIRST_USE:
+            with contextlib.suppress(ImportError):  # the libraries may rename their modules
+                importlib.import_module(name)
 
 
 def load_role(role: str) -> RoleMain:

@@ -82,9 +82,7 @@ class ChildProcessSpec:
     reopens_logs: bool = False
     """Whether the supervisor forwards SIGHUP to the child, so that it reopens its log files."""
     preload: Callable[[], object] = lambda: None
-    """A function that imports the child's modules in the supervisor, so that children share
-    them.
-    """
+    """A function that `start` calls before the first fork, so that children share what it loads."""
     on_unavailable: Callable[[], None] = lambda: None
     """A function that the supervisor calls when the child exits, and at each check while it
     hangs.
@@ -150,9 +148,9 @@ class Supervisor:
         """
         self.install_signal_handlers()
         first, *others = self._states.values()
+        for state in self._states.values():
+            state.child.preload()  # a later import would unshare pages of the running children
         self._launch_or_fail(first)
-        for state in others[:1]:
-            state.child.preload()  # while the first child starts
         self._await_ready(first, timeout_seconds)
         for state in others:
             self._launch_or_fail(state)
@@ -319,7 +317,6 @@ class Supervisor:
 
     def _launch(self, state: _ChildState) -> None:
         child = state.child
-        child.preload()
         state.close_status()
         state.status_text.clear()
         state.heartbeat = heartbeat = Heartbeat(CHECK_SECONDS)

@@ -5,8 +5,10 @@ import os
 import resource
 import signal
 import time
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -114,3 +116,14 @@ def test_children_follow_the_list_and_stop_group_by_group(monkeypatch: pytest.Mo
     events.clear()
     running.stop()
     assert ", ".join(events) == "stop c, stop d, wait c, wait d, stop b, wait b"
+
+
+def test_all_children_are_preloaded_before_the_first_fork(monkeypatch: pytest.MonkeyPatch) -> None:
+    loaded: list[str] = []
+    names = ["storage", "worker", "keeper"]
+    children = [ChildProcessSpec(n, lambda _: 0, preload=partial(loaded.append, n)) for n in names]
+    monkeypatch.setattr(Supervisor, "install_signal_handlers", lambda _: None)
+    monkeypatch.setattr(supervisor, "fork", Mock(side_effect=StopSupervisor))
+    with pytest.raises(StopSupervisor):
+        Supervisor(children, print).start()
+    assert loaded == names
