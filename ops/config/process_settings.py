@@ -46,6 +46,8 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     etcd_key: str = ""
     node_ca: str = ""
     """The CA of the nodes' TLS certificates. If empty, the system's CAs are used."""
+    machine_directory: str = ""
+    """The directory of `ostraka up`. Processes that share it reach their node without TLS."""
 
 
 class EncryptionSettings(msgspec.Struct, frozen=True, kw_only=True):

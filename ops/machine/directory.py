@@ -303,7 +303,9 @@ class MachineDirectory:
             self.key,
             self.cluster_key,
         )
-        return msgspec.structs.replace(settings, node_ca=str(self.ca_certificate))
+        return msgspec.structs.replace(
+            settings, node_ca=str(self.ca_certificate), machine_directory=str(self.path)
+        )
 
 
 def decode_settings(data: bytes) -> MachineSettings:

@@ -29,6 +29,7 @@ from placement.metastore.interface import Metastore
 from placement.metastore.remote import EmbeddedMetastore
 from placement.rpc.client import RpcClient
 from placement.rpc.handshake import ClusterKey, TcpEndpoint, parse_address
+from placement.rpc.sockets import local_socket_name
 from placement.runtime.clock import Randomness, SystemClock, SystemRandomness
 from storage_node.drive.recovery import read_boot_id
 from storage_node.interface import NodeInterface
@@ -189,7 +190,14 @@ async def connect_cluster(
     await _start_with_retries(view.start, patient=patient)
     nodes = NodeDirectory(
         view,
-        node_client_factory(settings.cluster_key, tls, name, randomness, background=background),
+        node_client_factory(
+            settings.cluster_key,
+            tls,
+            name,
+            randomness,
+            background=background,
+            machine_directory=settings.machine_directory,
+        ),
     )
     topology = Topology(nodes, metastore, clock, view=view)
     try:
@@ -253,14 +261,18 @@ def node_client_factory(
     randomness: Randomness,
     *,
     background: bool = False,
+    machine_directory: str = "",
 ) -> Callable[[NodeRecord], NodeInterface]:
     """Return a factory for node clients. Shards of nodes on this host are read directly."""
     key, boot_id, name = ClusterKey(cluster_key), read_boot_id(), process_name_for_nodes(name)
 
     def dial(node: NodeRecord) -> NodeInterface:
-        endpoint = TcpEndpoint(*parse_address(node.address), key, tls if node.tls else None)
-        rpc = RpcClient.dial(endpoint, name=name, randomness=randomness)
         same_kernel = bool(node.boot_id) and node.boot_id == boot_id
+        local = ""
+        if same_kernel and machine_directory:
+            local = local_socket_name(machine_directory, node.address)
+        endpoint = TcpEndpoint(*parse_address(node.address), key, tls if node.tls else None, local)
+        rpc = RpcClient.dial(endpoint, name=name, randomness=randomness)
         client = SameHostNodeClient(rpc) if same_kernel else RemoteNodeClient(rpc)
         client.background = background
         return client

@@ -22,7 +22,7 @@ from placement.rpc.frames import (
     encode_background_flags,
 )
 from placement.rpc.handshake import Handshake, Role, TcpEndpoint
-from placement.rpc.sockets import configure_tcp
+from placement.rpc.sockets import configure_tcp, connect_to_own_user
 from placement.runtime.clock import Randomness, SystemRandomness
 from placement.runtime.tls_transport import connect_tls
 
@@ -257,7 +257,7 @@ class RpcClient:
 
         try:
             if isinstance(target, TcpEndpoint):
-                configure_tcp(await self._connect_tcp(target, build()))
+                configure_tcp(await self._connect(target, build()))
             else:
                 await self._loop.create_unix_connection(build, target)
             await opening
@@ -267,9 +267,10 @@ class RpcClient:
                 protocol.abort()
             raise
 
-    async def _connect_tcp(
-        self, target: TcpEndpoint, protocol: FramedProtocol
-    ) -> asyncio.Transport:
+    async def _connect(self, target: TcpEndpoint, protocol: FramedProtocol) -> asyncio.Transport:
+        if target.local_socket and (local := connect_to_own_user(target.local_socket)) is not None:
+            transport, _ = await self._loop.create_unix_connection(lambda: protocol, sock=local)
+            return transport
         if target.tls is not None:
             return await connect_tls(protocol, target.host, target.port, target.tls)
         transport, _ = await self._loop.create_connection(

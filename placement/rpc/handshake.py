@@ -121,6 +121,8 @@ class TcpEndpoint:
     port: int
     key: ClusterKey = field(repr=False)
     tls: ssl.SSLContext | None = field(default=None, repr=False)
+    local_socket: str = ""
+    """A Unix socket that is tried first, because the peer may be on this machine."""
 
     def __str__(self) -> str:
         return format_address(self.host, self.port)

@@ -360,6 +360,14 @@ class RpcServer:
             raise
         self._paths.append(path)
 
+    async def listen_local(self, name: str, key: ClusterKey) -> None:
+        """Listen on an abstract Unix socket for peers that have the cluster key. Raises OSError."""
+        self._listeners.append(
+            await asyncio.get_running_loop().create_unix_server(
+                lambda: Connection(self, key).protocol, name, backlog=128
+            )
+        )
+
     async def listen_tcp(
         self, host: str, port: int, key: ClusterKey, tls: ssl.SSLContext | None = None
     ) -> int:

@@ -1,12 +1,19 @@
-"""TCP socket options: no delay for small frames, keepalive for vanished peers."""
+"""TCP socket options, and the Unix socket that replaces TCP and TLS within one machine."""
 
 import asyncio
+import hashlib
+import os
 import socket
+import struct
 
 KEEPALIVE_IDLE_SECONDS = 10
 KEEPALIVE_INTERVAL_SECONDS = 5
 KEEPALIVE_PROBES = 3
 UNACKNOWLEDGED_MS_MAX = 15_000
+_CREDENTIALS = struct.Struct("iII")
+"""The kernel's `struct ucred`: process id, user id and group id."""
+_UNMAPPED_USER = 65534
+"""The id under which a user namespace shows all users from outside it."""
 
 
 def configure_tcp(transport: asyncio.BaseTransport) -> None:
@@ -23,3 +30,25 @@ def configure_tcp(transport: asyncio.BaseTransport) -> None:
         (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS_MAX),
     ):
         peer.setsockopt(level, option, value)
+
+
+def local_socket_name(machine_directory: str, address: str) -> str:
+    """Return the abstract Unix socket on which a machine's own processes reach its node."""
+    digest = hashlib.sha256(os.fsencode(f"{machine_directory}\0{address}")).hexdigest()
+    return f"\0ostraka-node-{digest[:32]}"
+
+
+def connect_to_own_user(name: str) -> socket.socket | None:
+    """Connect to a Unix socket, or return None unless a process of this user is listening there.
+
+    Anyone can listen on an abstract socket. Without TLS, another user could relay the handshake to
+    a real node and then take over the connection.
+    """
+    connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    if connection.connect_ex(name) == 0:
+        peer = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+        _, user, _ = _CREDENTIALS.unpack(peer)
+        if user == os.geteuid() != _UNMAPPED_USER:
+            return connection
+    connection.close()
+    return None

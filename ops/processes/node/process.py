@@ -43,6 +43,7 @@ from placement.membership.registrar import NodeRegistrar
 from placement.metastore.interface import Metastore
 from placement.rpc.handshake import ClusterKey, format_address
 from placement.rpc.server import RpcServer
+from placement.rpc.sockets import local_socket_name
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 from placement.runtime.tls import server_context
@@ -132,7 +133,7 @@ async def _serve_node(
         verbs = {
             **build_node_rpc_handlers(node),
             NodeVerb.ADOPT: adopting,
-            NodeVerb.STATS: build_stats_handler(node),
+            NodeVerb.STATS: build_stats_handler(node, options.advertise_host),
         }
         server = RpcServer(verbs, name="node")
         try:
@@ -158,6 +159,7 @@ async def _serve_node(
             tls=options.tls is not None,
             boot_id="" if options.wire_only else read_boot_id(),
         )
+        await _listen_locally(server, options.cluster, record.address)
         health.node, health.name = node, record.name
         age = RollbackDetector(metastore, cluster.cluster_id, node.reports, node.is_in_place, clock)
         await _retry_rollback_check(age.check)
@@ -189,6 +191,16 @@ async def _serve_node(
         if node is not None:
             await node.close()
         await metastore.close()
+
+
+async def _listen_locally(server: RpcServer, cluster: ClusterSettings, address: str) -> None:
+    """Under `ostraka up`, let the machine's own gateway and keeper connect without TLS."""
+    if cluster.machine_directory:
+        name = local_socket_name(cluster.machine_directory, address)
+        try:
+            await server.listen_local(name, ClusterKey(cluster.cluster_key))
+        except OSError as error:
+            log.warning("cannot open the local socket, so this machine uses TCP: %s", error)
 
 
 async def _retry_rollback_check(work: Callable[[], Awaitable[None]]) -> None:

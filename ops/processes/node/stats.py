@@ -14,7 +14,7 @@ _COMMAND_ROLE = "admin"
 """The role of `ostraka admin` commands, which are not part of the cluster."""
 
 
-def build_stats_handler(node: Node) -> Callable[[Request], Awaitable[None]]:
+def build_stats_handler(node: Node, own_host: str) -> Callable[[Request], Awaitable[None]]:
     """Return the `STATS` handler. It also reports the builds of connected gateways, which are not
     registered anywhere else.
     """
@@ -27,7 +27,8 @@ def build_stats_handler(node: Node) -> Callable[[Request], Awaitable[None]]:
             role, client_build = parse_process_name(connection.peer_name)
             if role and role != _COMMAND_ROLE:
                 kind = "keeper" if role.startswith("keeper") else "gateway"
-                clients.add((f"{kind} at {connection.protocol.peer_host}", client_build))
+                host = connection.protocol.peer_host or own_host
+                clients.add((f"{kind} at {host}", client_build))
         details = {
             "build": build,
             "clients": sorted(clients),

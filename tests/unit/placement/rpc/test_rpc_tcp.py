@@ -41,6 +41,7 @@ from placement.rpc.handshake import (
     parse_address,
 )
 from placement.rpc.server import Request, RpcServer
+from placement.rpc.sockets import local_socket_name
 from tests.support.doubles.certificates import certificate_for_loopback
 from tests.support.waiting import eventually_async
 
@@ -378,6 +379,42 @@ def test_failed_tls_handshakes_do_not_block_other_connections(
             assert bytes((await client.call(ECHO, b"let in")).header) == b"let in"
             assert len(server.connections) == 1
             await client.close()
+
+    run(scenario())
+
+
+@pytest.mark.parametrize("listener", ["same user", "other user", "none"])
+def test_local_socket_is_used_only_if_the_same_user_listens(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, listener: str
+) -> None:
+    name, user = local_socket_name(str(tmp_path), "node:1"), os.geteuid()
+    if listener == "other user":
+        monkeypatch.setattr(os, "geteuid", lambda: user + 1)
+
+    async def scenario() -> None:
+        async with listening() as (server, port):
+            if listener != "none":
+                await server.listen_local(name, KEY)
+            client = await RpcClient.connect(
+                TcpEndpoint("127.0.0.1", port, KEY, None, name), name="g"
+            )
+            assert bytes((await client.call(ECHO, b"hello")).header) == b"hello"
+            hosts = [c.protocol.peer_host for c in server.connections if c.is_authenticated]
+            assert hosts == ["" if listener == "same user" else "127.0.0.1"]
+            await client.close()
+
+    run(scenario())
+
+
+def test_local_socket_requires_the_cluster_key(tmp_path: Path) -> None:
+    name = local_socket_name(str(tmp_path), "node:1")
+
+    async def scenario() -> None:
+        async with listening() as (server, port):
+            await server.listen_local(name, OTHER_KEY)
+            endpoint = TcpEndpoint("127.0.0.1", port, KEY, None, name)
+            with pytest.raises(PeerUnavailable, match="different cluster key"):
+                await RpcClient.connect(endpoint, name="g", timeout_seconds=0.2)
 
     run(scenario())
 
