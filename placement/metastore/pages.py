@@ -17,10 +17,15 @@ async def iter_keys_with_prefix(
 
 
 async def iter_pages_with_prefix(
-    metastore: Metastore, prefix: bytes, *, page_keys: int, keys_only: bool = False
+    metastore: Metastore,
+    prefix: bytes,
+    *,
+    page_keys: int,
+    keys_only: bool = False,
+    start: bytes = b"",
 ) -> AsyncIterator[RangeResult]:
-    """Yield the keys under a prefix in pages, reading each page on demand."""
-    start, end = prefix, prefix_end(prefix)
+    """Yield the keys under a prefix in pages, from the key `start`, reading each page on demand."""
+    start, end = start or prefix, prefix_end(prefix)
     while True:
         page = await metastore.range(Range(start, end, limit=page_keys, keys_only=keys_only))
         yield page

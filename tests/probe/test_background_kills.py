@@ -72,7 +72,7 @@ class FilledCluster:
         return self.cluster.directory / f"node{machine}" / "drive1"
 
     def listed_drive(self, machine: int) -> dict[str, Any]:
-        listed = self.ask_gateway("drive", "list")
+        listed = self.call_admin("drive", "list")
         return next(dict(drive) for drive in listed if drive["host"] == f"host{machine}")
 
     def shard_files(self, machine: int) -> set[str]:
@@ -108,7 +108,7 @@ class FilledCluster:
         print(f"\n{what}: shards left at each round of kills: {interrupted_at}")
         assert interrupted_at[0], f"the {what} ended before it could be interrupted"
 
-    def ask_gateway(self, *arguments: str) -> Any:
+    def call_admin(self, *arguments: str) -> Any:
         """Run `ostraka admin` against the gateway's admin port, which is faster than using etcd."""
         words = [*arguments, "--url", self.cluster.admin_urls[0], "--json"]
         result = CliRunner().invoke(admin_commands, words, env=self.cluster._root())
@@ -116,7 +116,7 @@ class FilledCluster:
         return json.loads(result.stdout)
 
     def status(self) -> dict[str, Any]:
-        return dict(self.ask_gateway("status"))
+        return dict(self.call_admin("status"))
 
     def await_full_redundancy(self) -> None:
         """Wait until the status is ok, then verify every shard and every object."""
@@ -128,7 +128,7 @@ class FilledCluster:
         def is_whole(key: str) -> bool:
             return all(
                 blob["tolerance"] == 2 and all(s["health"] == "whole" for s in blob["shards"])
-                for blob in self.ask_gateway("object", "locate", BUCKET, key)
+                for blob in self.call_admin("object", "locate", BUCKET, key)
             )
 
         eventually(is_settled, SETTLE_SECONDS, "the cluster does not become fully redundant")
@@ -139,7 +139,7 @@ class FilledCluster:
 
     def flip(self, number: int) -> Callable[[], bool]:
         """Flip a bit in an object's first shard. Return whether its node has noticed, as a function."""
-        (blob,) = self.ask_gateway("object", "locate", BUCKET, f"cold/{number}")
+        (blob,) = self.call_admin("object", "locate", BUCKET, f"cold/{number}")
         (shard,) = [shard for shard in blob["shards"] if shard["index"] == 0]
         drive, piece = (
             self.drive(int(shard["host"].removeprefix("host"))),
@@ -274,7 +274,7 @@ def test_previous_release_is_upgraded_during_a_rebuild(
             left_after.append(left())
 
         def are_drives_up() -> bool:
-            listed = store.ask_gateway("drive", "list")
+            listed = store.call_admin("drive", "list")
             return [one["condition"] for one in listed].count("up") == MACHINES - 1
 
         left_after: list[int] = []

@@ -19,6 +19,7 @@ from gateway.metadata.limit_records import UsageRecord
 from gateway.metadata.records import BucketRecord, RecordError, decode
 from gateway.metadata.store import Metadata
 from gateway.metadata.watch import PrefixWatcher
+from ops.keeper.batches import chunks
 from ops.keeper.buckets.counts import BucketCount, RecountNeeded
 from ops.keeper.buckets.usage_checkpoint import (
     find_resume_points,
@@ -188,9 +189,8 @@ class BucketAccounting:
         quotas = self._metadata.quotas
         wanted: dict[bytes, BucketToCount] = {}
         if not quotas.settings.bucket_metrics and not quotas.accounts:
-            named = list(quotas.buckets.values())
-            for start in range(0, len(named), _BUCKETS_PER_TXN):
-                step = [quota.name for quota in named[start : start + _BUCKETS_PER_TXN]]
+            names = [quota.name for quota in quotas.buckets.values()]
+            for step in chunks(names, _BUCKETS_PER_TXN):
                 found = await self._metastore.get_many([keys.bucket(name) for name in step])
                 for name, kv in zip(step, found, strict=True):
                     if kv is not None:
@@ -217,8 +217,7 @@ class BucketAccounting:
         wanted[record.bucket_id] = BucketToCount(name, record.owner)
 
     async def _delete_keys(self, which: list[bytes]) -> None:
-        for start in range(0, len(which), _BUCKETS_PER_TXN):
-            step = which[start : start + _BUCKETS_PER_TXN]
+        for step in chunks(which, _BUCKETS_PER_TXN):
             await self._metastore.txn(Txn((), tuple(DeleteRange(key) for key in step)))
 
     # Watching changes
@@ -339,8 +338,8 @@ class BucketAccounting:
         if not all(count.is_scanned_by(self._revision) for count in changed):
             await self._catch_up()
         due = [count for count in changed if count.is_scanned_by(self._revision)]
-        for start in range(0, len(due), _BUCKETS_PER_TXN):
-            await self._publish_due_counts(due[start : start + _BUCKETS_PER_TXN])
+        for step in chunks(due, _BUCKETS_PER_TXN):
+            await self._publish_due_counts(step)
 
     async def _publish_due_counts(self, due: Sequence[BucketCount]) -> None:
         now_ms = self._clock.now_ms()

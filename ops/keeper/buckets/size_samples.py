@@ -13,6 +13,7 @@ from ops.history.sizes import (
     downsample_size_history,
     is_size_sample_due,
 )
+from ops.keeper.batches import chunks
 from ops.store.drive_reports import collect_drive_reports
 from placement.ids import DriveId
 from placement.metastore.interface import DeleteRange, Operation, Put, Txn
@@ -95,8 +96,8 @@ class SizeSamples:
             async for kv in iter_keys_with_prefix(self._metastore, keys.SIZES, page_keys=PAGE_KEYS)
             if kv.key not in counted
         ]
-        for start in range(0, len(deletions), BUCKETS_PER_TXN):
-            await self._metastore.txn(Txn((), tuple(deletions[start : start + BUCKETS_PER_TXN])))
+        for some in chunks(deletions, BUCKETS_PER_TXN):
+            await self._metastore.txn(Txn((), tuple(some)))
 
     async def _sample_drives(self, now: int) -> None:
         """Sample the drives' total usage, unless an offline drive would distort it."""

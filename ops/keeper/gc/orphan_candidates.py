@@ -11,6 +11,7 @@ from gateway.metadata.multipart import uploads
 from gateway.metadata.records import ObjectRecord, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart
 from gateway.metadata.transactions.blob_groups import blobs_of
+from ops.keeper.batches import chunks
 from ops.keeper.part_tables import PartTableCache
 from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
 from storage_node.formats.shard import ShardEnvelope
@@ -71,8 +72,7 @@ class CandidateFilter:
             {name for e in envelopes for name in (e.blob, e.group) if name not in self._claimed}
         )
         queued: set[bytes] = set()
-        for start in range(0, len(names), KEYS_PER_READ):
-            some = names[start : start + KEYS_PER_READ]
+        for some in chunks(names, KEYS_PER_READ):
             found = await self._metastore.get_many([keys.garbage(name) for name in some])
             queued.update(name for name, kv in zip(some, found, strict=True) if kv is not None)
         return [e for e in envelopes if queued.isdisjoint((e.blob, e.group))]

@@ -15,6 +15,7 @@ from gateway.metadata import keys
 from gateway.metadata.limit_records import StoreSettings
 from gateway.metadata.records import Record, RecordError, decode, encode
 from ops.errors import OperationFailed
+from ops.keeper.batches import chunks
 from ops.keeper.gc import orphan_rules
 from ops.keeper.gc.sweep_plan import SweepPosition
 from placement.ids import BlobId
@@ -217,5 +218,5 @@ def _decode_suspect(entry: KeyValue, state: SweepState) -> SuspectRecord:
 
 
 async def _apply(metastore: Metastore, operations: list[Operation]) -> None:
-    for start in range(0, len(operations), OPERATIONS_MAX):
-        await metastore.txn(Txn((), tuple(operations[start : start + OPERATIONS_MAX])))
+    for some in chunks(operations, OPERATIONS_MAX):
+        await metastore.txn(Txn((), tuple(some)))

@@ -13,6 +13,7 @@ from typing import TypeVar
 from gateway.metadata import keys
 from gateway.metadata.multipart import uploads
 from gateway.metadata.transactions.blob_groups import claim, confirm_garbage_claims
+from ops.keeper.batches import chunks
 from ops.keeper.blob_usage import BlobUsage, claim_snapshot_part, look_up_blob_usage
 from ops.keeper.gc.orphan_candidates import KEYS_PER_READ, CandidateFilter
 from ops.keeper.gc.orphan_shards import ListedBlobs, ListedShard, delete_shards, read_envelopes
@@ -76,8 +77,7 @@ class OrphanSearch:
                 candidates.append(blob)
             else:
                 envelopes.append(envelope)
-        starts = range(0, len(envelopes), KEYS_PER_READ)
-        batches = [envelopes[start : start + KEYS_PER_READ] for start in starts]
+        batches = list(chunks(envelopes, KEYS_PER_READ))
         for left in await self._map(self._filter.keep_candidates, batches):
             candidates += [envelope.blob for envelope in left]
         return sorted(map(BlobId, candidates))

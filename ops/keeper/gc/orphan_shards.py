@@ -5,11 +5,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from ops.keeper.repair.blob_envelopes import BlobEnvelopes, StoredShard
+from ops.keeper.batches import chunks
+from ops.keeper.repair.blob_envelopes import BlobEnvelopes, StoredShard, decode_stat
 from placement.ids import BlobId, DriveId
 from placement.runtime.supervised_tasks import gather_all
-from storage_node.formats.shard import decode_envelope
-from storage_node.interface import NodeInterface, ShardId, ShardInfo, ShardOutcome
+from storage_node.interface import NodeInterface, ShardId, ShardOutcome
 
 SHARDS_PER_CALL = 500
 
@@ -32,8 +32,7 @@ async def locate_shards(nodes: Mapping[str, NodeInterface], blobs: Sequence[Blob
     """Ask all nodes for the shards of the blobs. Blobs without shards are left out."""
     located: dict[BlobId, list[ListedShard]] = {}
     names = sorted(nodes)
-    for start in range(0, len(blobs), SHARDS_PER_CALL):
-        some = blobs[start : start + SHARDS_PER_CALL]
+    for some in chunks(blobs, SHARDS_PER_CALL):
         responses = await gather_all([nodes[name].locate(some) for name in names])
         for name, response in zip(names, responses, strict=True):
             for info in (info for infos in response for info in infos):
@@ -54,9 +53,9 @@ async def read_envelopes(
         by_drive[listed.node, listed.drive].append(listed.shard)
     read: dict[BlobId, list[StoredShard]] = defaultdict(list)
     await gather_all(
-        _read_drive(nodes[name], drive, wanted[start : start + SHARDS_PER_CALL], read)
+        _read_drive(nodes[name], drive, some, read)
         for (name, drive), wanted in by_drive.items()
-        for start in range(0, len(wanted), SHARDS_PER_CALL)
+        for some in chunks(wanted, SHARDS_PER_CALL)
     )
     requested = Counter(shard.blob for wanted in by_drive.values() for shard in wanted)
     return {
@@ -80,11 +79,10 @@ async def _read_drive(
             missing.append(shard)
             continue
         readable = read.setdefault(shard.blob, [])
-        if isinstance(result, ShardInfo) and (stored := _decode(node, result)) is not None:
+        if (stored := await decode_stat(node, drive, shard, result)) is not None:
             readable.append(stored)
         elif result is not ShardOutcome.DRIVE_FAILED:
             log.warning("shard %d of blob %s has a damaged header", shard.index, shard.blob.hex())
-            await node.report_damage(drive, shard)
     if not missing:
         return
     holders = await node.holders_on({drive: [shard.blob for shard in missing]})
@@ -92,14 +90,6 @@ async def _read_drive(
         if (drive, shard.index) in holders.get(shard.blob, ()):  # its file has disappeared
             read.setdefault(shard.blob, [])
             await node.report_damage(drive, shard)
-
-
-def _decode(node: NodeInterface, info: ShardInfo) -> StoredShard | None:
-    try:
-        envelope = decode_envelope(info.envelope)
-    except ValueError:
-        return None
-    return StoredShard(node, info.drive, info.shard, envelope, info.age_seconds)
 
 
 async def delete_shards(shards: Sequence[StoredShard]) -> None:

@@ -17,6 +17,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from ops.keeper.batches import chunks
 from ops.keeper.gc import orphan_rules, sweep_plan
 from ops.keeper.gc.orphan_findings import OrphanFindings
 from ops.keeper.gc.orphan_ledger import (
@@ -317,5 +318,4 @@ class SweepPass:
 def _in_batches(
     stage: Callable[[Sequence[BlobId]], Awaitable[None]], blobs: Sequence[BlobId]
 ) -> list[Callable[[], Awaitable[None]]]:
-    starts = range(0, len(blobs), BATCH_BLOBS)
-    return [partial(stage, blobs[start : start + BATCH_BLOBS]) for start in starts]
+    return [partial(stage, some) for some in chunks(blobs, BATCH_BLOBS)]

@@ -25,6 +25,7 @@ from gateway.metadata.objects.event_queue import EventRecord
 from gateway.metadata.records import RecordError, decode
 from gateway.metadata.settings.destinations import DestinationRecord
 from gateway.metadata.store import Metadata
+from ops.keeper.batches import chunks
 from ops.keeper.notifications.brokers.interface import EventTarget
 from ops.keeper.notifications.event_messages import encode_event_message
 from ops.keeper.target_workers import PAUSE_SECONDS, TargetWorkers
@@ -153,8 +154,8 @@ class EventDelivery:
         # old.
         expired = [key for key in rejected if key < self._expiry_cutoff_key(name)]
         done += accepted + expired
-        for start in range(0, len(done), ROUND_EVENTS):
-            ends = tuple(DeleteRange(key) for key in done[start : start + ROUND_EVENTS])
+        for some in chunks(done, ROUND_EVENTS):
+            ends = tuple(DeleteRange(key) for key in some)
             await self._metadata.metastore.txn(Txn((), ends))
         delivery.delivered += len(accepted)
         await self._drop_excess(name, delivery, len(expired))
@@ -226,8 +227,8 @@ class EventDelivery:
         not_accepted: list[bytes] = []
         failure: str | None = None
         held: set[str] = set()
-        for start in range(0, len(events), size):
-            group = [each for each in events[start : start + size] if each.object_name not in held]
+        for some in chunks(events, size):
+            group = [each for each in some if each.object_name not in held]
             by_object = _group_events_by_object(group)
             outcomes = await asyncio.gather(
                 *(self._send_in_order(target, each, stops=to_broker) for each in by_object.values())

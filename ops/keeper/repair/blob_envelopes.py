@@ -82,7 +82,7 @@ async def read_blob_envelopes(nodes: Mapping[str, NodeInterface], blob: BlobId) 
             continue
         results = await node.stat([(info.drive, info.shard) for info in infos])
         for info, result in zip(infos, results, strict=True):
-            held = await _decode_stat(node, info.drive, info.shard, result)
+            held = await decode_stat(node, info.drive, info.shard, result)
             if held is None:
                 unread += 1
             else:
@@ -95,12 +95,13 @@ async def read_stored_shard(
 ) -> StoredShard | None:
     """Read one shard's envelope, or return None if it is unreadable. Raises PeerUnavailable."""
     (result,) = await node.stat([(drive, shard)])
-    return await _decode_stat(node, drive, shard, result)
+    return await decode_stat(node, drive, shard, result)
 
 
-async def _decode_stat(
+async def decode_stat(
     node: NodeInterface, drive: DriveId, shard: ShardId, result: ShardInfo | ShardOutcome
 ) -> StoredShard | None:
+    """Return the shard if its envelope is readable. A damaged shard is reported to its node."""
     if result is ShardOutcome.MISSING or result is ShardOutcome.DRIVE_FAILED:
         return None
     try:

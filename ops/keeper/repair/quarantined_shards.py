@@ -68,7 +68,7 @@ class QuarantineRepair:
         if term is None or not term.ranges:
             self._failed, self.unrepairable = set(), set()
             return False
-        if term.keepers > 1 and self._clock.monotonic() < self._poll_at:
+        if term.assignment.count > 1 and self._clock.monotonic() < self._poll_at:
             return False
         listed = await self._list_entries(term)
         current = {entry for entries in listed for entry in entries}
@@ -88,7 +88,9 @@ class QuarantineRepair:
         self.unrepairable &= {shard.blob for _, shard in self._failed}
         is_busy = not self._failed.issuperset(chosen)
         if not is_busy:
-            self._poll_at = self._clock.monotonic() + POLL_SECONDS_PER_KEEPER * term.keepers
+            self._poll_at = (
+                self._clock.monotonic() + POLL_SECONDS_PER_KEEPER * term.assignment.count
+            )
         return is_busy
 
     async def _list_entries(self, term: RangeTerm) -> list[list[_Entry]]:

@@ -102,7 +102,7 @@ class ScanProgress:
     walked: int = 0
     """The number of blobs examined by all scans."""
     expected: int | None = None
-    """The running scan's estimated number of blobs, or None if there is no estimate."""
+    """The running scan's estimated number of blobs, or None if unknown."""
     known: int = 0
     """The number of blobs in the last complete scan."""
 

@@ -19,10 +19,12 @@ from gateway.metadata.snapshots import SnapshotPart
 from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
 from gateway.objects.manifest import parts_of
+from ops.keeper.batches import chunks
 from placement.cluster_map import MapDrive
 from placement.hashing import Placement
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
+from placement.metastore.pages import iter_pages_with_prefix
 from placement.runtime.supervised_tasks import gather_all
 from storage_node.interface import NodeInterface, ShardHolder
 
@@ -178,12 +180,9 @@ async def _add_blobs(page: BlobPage, kind: type[Record], kv: KeyValue, objects: 
 async def _pages_with_prefix(
     metastore: Metastore, prefix: bytes, page_keys: int, start: bytes
 ) -> _RecordPages:
-    start, end = start or prefix, prefix_end(prefix)
-    while (page := await metastore.range(Range(start, end, limit=page_keys))).kvs:
-        start = page.kvs[-1].key + b"\x00"
-        yield page.kvs, start
-        if not page.more:
-            return
+    async for page in iter_pages_with_prefix(metastore, prefix, page_keys=page_keys, start=start):
+        if page.kvs:
+            yield page.kvs, page.kvs[-1].key + b"\x00"
 
 
 async def scan_versions(
@@ -335,10 +334,9 @@ async def _find_complete_blobs(
     located = {ref.blob: LocatedBlob(ref, {}) for ref, _ in preferred}
 
     async def query_node(name: str) -> None:
-        pairs = sorted(lookups[name])
-        for start in range(0, len(pairs), LOOKUPS_PER_CALL):
+        for some in chunks(sorted(lookups[name]), LOOKUPS_PER_CALL):
             wanted: dict[DriveId, list[BlobId]] = {}
-            for drive, blob in pairs[start : start + LOOKUPS_PER_CALL]:
+            for drive, blob in some:
                 wanted.setdefault(drive, []).append(blob)
             for blob, holders in (await nodes[name].holders_on(wanted)).items():
                 for drive, index in holders:
@@ -359,8 +357,8 @@ async def _query_shard_holders(
     node: NodeInterface, wanted: Sequence[BlobId]
 ) -> list[Sequence[ShardHolder]]:
     response: list[Sequence[ShardHolder]] = []
-    for start in range(0, len(wanted), BLOBS_PER_CALL):
-        response += await node.holders(wanted[start : start + BLOBS_PER_CALL])
+    for some in chunks(wanted, BLOBS_PER_CALL):
+        response += await node.holders(some)
     return response
 
 

@@ -47,6 +47,7 @@ from gateway.metadata.unreadable import require_readable
 from gateway.objects.errors import BlobDamaged, BlobUnavailable, ObjectsError
 from gateway.s3.errors import S3Error
 from gateway.s3.signing import SigningCredentials
+from ops.keeper.batches import chunks
 from ops.keeper.replication.backfill import queue_existing_objects
 from ops.keeper.replication.queues import (
     QueuedTask,
@@ -285,8 +286,7 @@ class Replicator:
                     entry, each, await self._read_task_version(entry, each.task), ""
                 )
         ends = [each.kv.key for each in tasks] + ([cursor.key] if cursor is not None else [])
-        for start in range(0, len(ends), OPERATIONS_MAX):
-            some = ends[start : start + OPERATIONS_MAX]
+        for some in chunks(ends, OPERATIONS_MAX):
             await self._metastore.txn(Txn((), tuple(DeleteRange(key) for key in some)))
 
     async def _read_task_page(self, queue: bytes) -> tuple[list[QueuedTask], bool]:

@@ -75,7 +75,7 @@ class RangeLeader:
         self._plan = RepairPlan(self._layout)
         self.term: RangeTerm | None = None
         self._signed: tuple[int, bool] | None = None
-        """What the plan's signatures were computed from, or None if they are missing."""
+        """The inputs of the plan's signatures, or None if the plan has no signatures yet."""
         self._needs_planning = False
         self._requests: dict[int, tuple[int, records.RangeRequest]] = {}
         self._passes: dict[PartitionPass, None] = {}
@@ -124,7 +124,7 @@ class RangeLeader:
         self._woken.set()
 
     async def work(self) -> bool:
-        """Act on what has changed, then wait a moment. The passes go on between calls."""
+        """Act on what has changed, then wait a moment. The passes continue between calls."""
         self._woken.clear()
         await self.update()
         began, was_busy = self._clock.monotonic(), bool(self._passes)

@@ -1,4 +1,4 @@
-"""One pass over some neighboring partitions, in steps: list the drives, then repair the suspects."""
+"""Repairs some neighboring partitions in steps: list the drives, then repair the suspects."""
 
 import asyncio
 import logging
@@ -41,7 +41,7 @@ class Suspect(NamedTuple):
 
 
 class PartitionPass:
-    """A pass over some partitions. `signatures` are theirs at the time when it was planned.
+    """One repair pass for some partitions, with their `signatures` when the pass was planned.
 
     The pass takes the priority of the most urgent blob that it has seen, and skips less urgent
     blobs. It comes back for those when it has reached the end.

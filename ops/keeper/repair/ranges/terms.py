@@ -54,7 +54,6 @@ class RangeTerm:
         may_delete: MayDelete,
     ) -> None:
         self.assignment = assignment
-        self.keepers = assignment.count
         self.layout = layout
         self.ranges = (
             layout.share_of(assignment.index, assignment.count)

@@ -179,5 +179,5 @@ def test_session_from_version_0_1_0_is_renewed_with_its_permissions(
 def test_recovery_progress_appears_on_both_pages(repair: dict[str, Any], expected: str) -> None:
     for address in ("/store", "/drives"):
         content = page(address, "en", drive(0), duties={"repair": repair}, recovery_speed="high")
-        shown = content.partition("Rebuild and rebalancing: ")[2]
-        assert shown.startswith(expected) if expected else not shown
+        estimate_text = content.partition("Rebuild and rebalancing: ")[2]
+        assert estimate_text.startswith(expected) if expected else not estimate_text
