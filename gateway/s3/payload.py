@@ -363,12 +363,11 @@ def make_payload(
 
 
 def has_body_headers(headers: Mapping[str, str], verified: VerifiedSignature) -> bool:
-    """Return whether a request has headers about its body that `make_payload` must validate."""
+    """Return whether a request may have headers about its body that `make_payload` must validate."""
     if verified.framed or not _BODY_HEADERS.isdisjoint(headers):
         return True
-    if _CHECKSUM_PREFIX not in "\n".join(headers):  # the common case, which avoids the loop
-        return False
-    return any(name.startswith(_CHECKSUM_PREFIX) and name != _CHECKSUM_MODE for name in headers)
+    checksum_headers = "\n".join(headers).count(_CHECKSUM_PREFIX)
+    return checksum_headers > (1 if _CHECKSUM_MODE in headers else 0)
 
 
 def verify_body_md5(expected: bytes, digests: Digests, *, document: bool = False) -> None:

@@ -228,7 +228,7 @@ def parse_header(
             "Missing required header for this request: x-amz-content-sha256",
         )
     _check_content_sha256(content_sha256)
-    _check_signed_headers(request, signed_headers)
+    _check_signed_headers(tuple(headers), signed_headers)
     return UnverifiedSigV4Signature(
         access_key,
         scope,
@@ -284,7 +284,7 @@ def parse_query(request: S3Request, region: str | None) -> UnverifiedSigV4Signat
     in_header = request.headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD)
     content_sha256 = query.get("X-Amz-Content-Sha256", in_header)
     is_signed = "X-Amz-Content-Sha256" in query or "x-amz-content-sha256" in names
-    _check_signed_headers(request, (*names, "x-amz-content-sha256"))
+    _check_signed_headers(tuple(request.headers), (*names, "x-amz-content-sha256"))
     return UnverifiedSigV4Signature(
         access_key,
         scope,
@@ -604,12 +604,14 @@ def _check_content_sha256(value: str) -> None:
     )
 
 
-def _check_signed_headers(request: S3Request, signed: tuple[str, ...]) -> None:
-    """Raise AccessDenied unless `host` and all x-amz- and replication headers are signed."""
+@lru_cache(maxsize=32)
+def _check_signed_headers(sent: tuple[str, ...], signed: tuple[str, ...]) -> None:
+    """Raise AccessDenied unless `host` and all x-amz- and replication headers are signed.
+
+    A success is cached, because a client sends the same header names with most requests.
+    """
     unsigned = [
-        name
-        for name in request.headers
-        if name.startswith(_MUST_SIGN_PREFIXES) and name not in signed
+        name for name in sent if name.startswith(_MUST_SIGN_PREFIXES) and name not in signed
     ]
     if "host" not in signed:
         unsigned.insert(0, "host")
