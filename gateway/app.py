@@ -119,7 +119,7 @@ class Gateway:
                 await require_task()
                 return await self._minio_health(request)
         elif not isinstance(verified, VerifiedSignature):
-            verified = await self._look_up_caller_and_verify(request, verified)
+            verified = await self._verify_with_uncached_identity(request, verified)
         await next_stage()
 
         operation = self._route(request, http)
@@ -151,7 +151,7 @@ class Gateway:
         identity = self._context.metadata.cached_identity(claim.access_key)
         return claim if identity is None else self._verify_signature(request, claim, identity)
 
-    async def _look_up_caller_and_verify(
+    async def _verify_with_uncached_identity(
         self, request: S3Request, claim: SignatureClaim
     ) -> VerifiedSignature:
         """Look up an identity that is not cached, and verify the signature."""

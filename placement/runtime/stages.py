@@ -39,7 +39,7 @@ _state: Final = _ThreadState()
 
 @types.coroutine
 def next_stage() -> Generator[object, None, None]:
-    """Let the other coroutines of the batch catch up. The event loop does not run meanwhile."""
+    """Let the other coroutines of the batch catch up, without running the event loop."""
     if _state.has_company:
         yield _NEXT_STAGE
 
