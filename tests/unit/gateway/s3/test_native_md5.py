@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import itertools
+import os
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -33,6 +34,11 @@ def each_implementation(request: pytest.FixtureRequest, monkeypatch: pytest.Monk
         monkeypatch.setattr(checksums, "HAS_NATIVE_MD5", False)
         monkeypatch.setattr(checksums, "HAS_NATIVE_SHA256", False)
         monkeypatch.setattr(payload, "HAS_NATIVE_SHA256", False)
+
+
+@pytest.mark.skipif(not os.environ.get("CI"), reason="only CI must have a compiler")
+def test_native_module_is_built_in_ci() -> None:
+    assert HAS_NATIVE_MD5, "the build failed; `pip install -v -e .` shows why"
 
 
 class CheckedHasher:
