@@ -2,6 +2,7 @@
 
 import functools
 import gc
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -27,6 +28,9 @@ settings.load_profile("ostraka")
 
 # Otherwise every client, and so every `httpx.get`, parses all root certificates, which takes 35 ms.
 httpx_transport.create_ssl_context = functools.cache(httpx_transport.create_ssl_context)  # type: ignore[attr-defined]
+
+# With more threads, etcd, Prometheus and Helm spend much of their CPU time looking for work.
+os.environ.setdefault("GOMAXPROCS", "1")
 
 TESTS = Path(__file__).parent
 LONGEST_FIRST = (

@@ -6,7 +6,6 @@ import os
 import runpy
 import ssl
 import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,6 +16,7 @@ from botocore.exceptions import ClientError
 
 from tests.functional.conftest import error_of
 from tests.helm.certificate import make_certificate
+from tests.support.botocore_programs import run_program
 from tests.support.etcd_operator import write_certificates
 from tests.support.iam_clients import client_of
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
@@ -60,14 +60,7 @@ def lets(call: Any, **arguments: Any) -> bool:
 
 
 def run(script: str, *arguments: str, **environment: str) -> "subprocess.CompletedProcess[str]":
-    return subprocess.run(
-        [sys.executable, str(FILES / script), *arguments],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-        env={**CLEAN_ENVIRONMENT, **environment},
-    )
+    return run_program([str(FILES / script), *arguments], CLEAN_ENVIRONMENT | environment, 60)
 
 
 @pytest.fixture(scope="module")

@@ -1,5 +1,6 @@
 """Runs the alert rules in promtool: each fires when it should, and clears."""
 
+import os
 import re
 import subprocess
 from pathlib import Path
@@ -36,6 +37,7 @@ def test_each_alert_fires_and_clears(promtool: str) -> None:
         text=True,
         check=False,
         cwd=TESTS.parent,
+        env={**os.environ, "GOGC": "800"},  # collect garbage less often
     )
     assert done.returncode == 0, done.stdout + done.stderr
 
