@@ -20,11 +20,26 @@ class StreamedResponse(Response):
         self._connection = connection
         self._pieces: deque[bytes] = deque()
         self._queued_size_bytes = 0
+        self._missing_size_bytes = 0
+
+    def feed(self, data: bytes) -> None:
+        """Parse received bytes. A body of known length bypasses the parser, which would copy it."""
+        if not 0 < len(data) <= self._missing_size_bytes:
+            super().feed(data)
+            return
+        self.on_body(data)
+        self.is_complete = not self._missing_size_bytes
+
+    def on_headers_complete(self) -> None:
+        super().on_headers_complete()
+        if 200 <= self.status < 300 and "transfer-encoding" not in self.headers:
+            self._missing_size_bytes = int(self.headers.get("content-length", 0))
 
     def on_body(self, data: bytes) -> None:
         if self.status >= 300:
             super().on_body(data)
             return
+        self._missing_size_bytes -= len(data)
         self._pieces.append(data)
         self._queued_size_bytes += len(data)
         if self._queued_size_bytes > _BUFFER_SIZE_BYTES_MAX:

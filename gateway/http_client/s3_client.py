@@ -6,6 +6,7 @@ import hashlib
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
@@ -341,5 +342,8 @@ def _target(bucket: str, key: str, query: Sequence[tuple[str, str]]) -> str:
     return f"{path}?{'&'.join(parameters)}" if parameters else path
 
 
+_format_timestamp = lru_cache(maxsize=1)(format_sigv4_timestamp)
+
+
 def _timestamp(clock: Clock) -> str:
-    return format_sigv4_timestamp(clock.now_ns() // 10**9)
+    return _format_timestamp(clock.now_ns() // 10**9)

@@ -1,6 +1,7 @@
 """The command `ostraka import`. Its modules are loaded only when it runs, because boto3 is large."""
 
 import asyncio
+import gc
 import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -16,6 +17,7 @@ from ops.config.gateway import check_base_url
 from ops.importing.endpoints import Endpoint
 from ops.store.running_store import find_running_stores
 from ops.text.units import parse_size
+from placement.runtime.malloc import tune_allocator
 from placement.runtime.tls import TlsFiles, client_context
 
 if TYPE_CHECKING:
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
     from ops.importing.run import ImportOptions
 
 _DEFAULT_REGION: Final = "us-east-1"
+_GC_THRESHOLD: Final = 50_000
 _TRANSFERS_MAX: Final = 64
 _BANDWIDTH_BYTES_MIN: Final = 10_000
 
@@ -118,6 +121,9 @@ def import_store(
     except ConfigError as error:
         raise exit_with_error(error) from None
     output, problem = ImportOutput(as_json=as_json, dry_run=dry_run, verbose=verbose), ""
+    tune_allocator()
+    gc.freeze()  # collections would otherwise scan boto3 and the other modules again and again
+    gc.set_threshold(_GC_THRESHOLD)
     try:
         uvloop.run(_run_with_progress(options, output))
     except ImportFailure as failure:

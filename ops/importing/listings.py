@@ -1,8 +1,9 @@
 """Lists a bucket in both stores, and merges the two ordered listings key by key.
 
-Memory holds one page of each listing and the versions of one key.
+Memory holds two pages of each listing and the versions of one key.
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from http import HTTPStatus
 from typing import Final, NamedTuple, TypeVar
@@ -20,7 +21,7 @@ from gateway.s3.headers import parse_digits, parse_iso8601
 from ops.importing.stores import ImportFailure, Query, Store, parse_xml
 from ops.importing.versions import SourceVersion, StoredVersion, token_and_order
 
-PAGE_SIZE = 1000
+PAGE_SIZE: Final = 1000
 _ITEMS: Final = frozenset({"Version", "DeleteMarker", "Contents"})
 _NEXT_PAGE: Final = {
     "ListVersionsResult": {
@@ -55,12 +56,16 @@ class BucketPair(NamedTuple):
 
 
 async def merged_keys(
-    bucket: BucketPair,
+    bucket: BucketPair, *, with_metadata: bool
 ) -> AsyncIterator[tuple[list[SourceVersion], list[StoredVersion]]]:
-    """Yield the versions that each key has in the source and in Ostraka, newest first."""
+    """Yield the versions that each key has in the source and in Ostraka, newest first.
+
+    `with_metadata` asks MinIO for tags and locks. That makes its listing three times as slow, but
+    saves a HEAD request for each version.
+    """
     stored_keys = _group_by_key(_stored_pages(bucket))
     stored, last_key = await anext(stored_keys, None), ""
-    async for versions in _group_by_key(_source_pages(bucket)):
+    async for versions in _group_by_key(_source_pages(bucket, with_metadata=with_metadata)):
         key = versions[0].key
         if key <= last_key:  # some stores do not sort by bytes
             found: list[StoredVersion] = await anext(_group_by_key(_stored_pages(bucket, key)), [])
@@ -89,27 +94,41 @@ async def source_versions_of(bucket: BucketPair, key: str) -> list[SourceVersion
 async def list_pages(
     store: Store, bucket: str, key: str, query: Query, headers: Mapping[str, str] | None = None
 ) -> AsyncIterator[Element]:
-    """Yield the pages of any kind of listing. Raises ImportFailure."""
-    position: list[tuple[str, str]] = []
-    while True:
-        response = await store.request("GET", bucket, key, [*query, *position], headers)
-        page = parse_xml(response.body)
-        if page.tag not in _NEXT_PAGE:
-            raise ImportFailure(f"{store.name} sent {page.tag} instead of a listing.")
-        yield page
-        is_bucket_list = page.tag == "ListAllMyBucketsResult"
-        if page.findtext("IsTruncated") != "true" and not (
-            is_bucket_list and page.findtext("ContinuationToken")
-        ):
-            return
-        previous, decode = position, key_decoder(page)
-        position = [
-            (parameter, decode(text) if parameter == "key-marker" else text)
-            for parameter, name in _NEXT_PAGE[page.tag].items()
-            if (text := page.findtext(name))
-        ]
-        if not position or position == previous:
-            raise ImportFailure(f"{store.name} truncated a listing and did not continue it.")
+    """Yield the pages of any kind of listing, fetching one page ahead. Raises ImportFailure."""
+
+    async def fetch(position: Query) -> Element:
+        return parse_xml(
+            (await store.request("GET", bucket, key, [*query, *position], headers)).body
+        )
+
+    page, position = await fetch(()), None
+    while (position := _next_position(store, page, position)) is not None:
+        fetching = asyncio.create_task(fetch(position))
+        try:
+            yield page
+            page = await fetching
+        finally:
+            if not fetching.cancel() and not fetching.cancelled():
+                fetching.exception()  # a reader that stopped early does not need it logged
+    yield page
+
+
+def _next_position(store: Store, page: Element, previous: Query | None) -> Query | None:
+    """Return the parameters that continue a listing, or None after its last page."""
+    if page.tag not in _NEXT_PAGE:
+        raise ImportFailure(f"{store.name} sent {page.tag} instead of a listing.")
+    position = [
+        (parameter, key_decoder(page)(text) if parameter == "key-marker" else text)
+        for parameter, name in _NEXT_PAGE[page.tag].items()
+        if (text := page.findtext(name))
+    ]
+    if page.tag == "ListAllMyBucketsResult":
+        return position or None
+    if page.findtext("IsTruncated") != "true":
+        return None
+    if not position or position == previous:
+        raise ImportFailure(f"{store.name} truncated a listing and did not continue it.")
+    return position
 
 
 def key_decoder(page: Element) -> Callable[[str], str]:
@@ -133,10 +152,11 @@ def _listing_options(prefix: str) -> list[tuple[str, str]]:
     return [*options, ("prefix", prefix)] if prefix else options
 
 
-async def _source_pages(bucket: BucketPair, prefix: str = "") -> AsyncIterator[list[SourceVersion]]:
+async def _source_pages(
+    bucket: BucketPair, prefix: str = "", *, with_metadata: bool = False
+) -> AsyncIterator[list[SourceVersion]]:
     store, options = bucket.source, _listing_options(prefix)
-    # MinIO can list tags and locks, which saves a HEAD request for each version.
-    metadata = [("metadata", "true")] if store.is_minio else []
+    metadata = [("metadata", "true")] if with_metadata and store.is_minio else []
     pages = list_pages(store, bucket.name, "", [("versions", ""), *options, *metadata])
     try:
         page: Element | None = await anext(pages)

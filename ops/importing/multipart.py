@@ -3,12 +3,12 @@
 Ostraka marks the uploads of an import, so a later run continues or aborts exactly those.
 """
 
-import asyncio
 import contextlib
 import re
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from hashlib import md5, sha256
 from http import HTTPStatus
+from itertools import accumulate, pairwise
 from typing import Final, NamedTuple
 
 from gateway.domain.encryption import ENCRYPTION, KMS
@@ -17,16 +17,16 @@ from gateway.domain.multipart import PART_NUMBER_MAX, etag_of_parts
 from gateway.http_client.s3_client import RemoteResponse
 from gateway.operations.storage_class import STORAGE_CLASS
 from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType
+from gateway.s3.headers import parse_digits
 from gateway.s3.xml import document, element
 from ops.importing.listings import BucketPair, key_decoder, list_pages
-from ops.importing.stores import ImportFailure, parse_xml
+from ops.importing.stores import ImportFailure, parse_xml, run_together
 from ops.importing.throttle import Throttle
 from ops.importing.versions import SourceVersion, part_count
 
 PART_SIZE_BYTES_MAX = 5 << 30
 RANGE_SIZE_BYTES = 64 << 20
 """The size of the parts of an object whose own parts are unknown."""
-CHANGED_IN_SOURCE: Final = "It changed in the source during the import. Repeat the import."
 DAMAGED_IN_SOURCE: Final = (
     "The source sent data that does not match its ETag or checksum. Check the object there."
 )
@@ -106,7 +106,7 @@ class Uploads:
             checksum = None  # it cannot be computed from other parts
         headers = dict(attributes)
         if checksum is not None:
-            is_composite = part_count(checksum[1]) or not checksum[0].is_crc
+            is_composite = part_count(checksum[1]) > 0
             headers["x-amz-checksum-algorithm"] = checksum[0].text
             headers["x-amz-checksum-type"] = (
                 ChecksumType.COMPOSITE if is_composite else ChecksumType.FULL_OBJECT
@@ -198,18 +198,14 @@ class _Upload:
     async def copy_parts(self) -> str | None:
         """Copy the missing parts, and return the ETag of their data if it is known."""
         count = part_count(self._version.etag)
-        missing = iter([number for number in range(1, count + 1) if number not in self._parts])
-
-        async def work() -> None:
-            for number in missing:
-                await self._copy_part(number, [("partNumber", str(number))] if count > 1 else [])
-
         try:
-            async with asyncio.TaskGroup() as group:
-                for _ in range(min(count, _CONCURRENT_PARTS)):
-                    group.create_task(work())
-        except* ImportFailure as failures:
-            raise failures.exceptions[0] from None
+            await self._copy_missing_parts([None] * count)
+        except ImportFailure as failure:
+            if failure.code != "InvalidPartNumber":
+                raise
+            # MinIO cannot serve the parts by number if their numbers have gaps.
+            self._parts.clear()
+            await self._copy_missing_parts(await self._read_part_ranges())
         etags = [bytes.fromhex(part.etag) for _, part in sorted(self._parts.items())]
         return f"{etag_of_parts(etags).hex()}-{count}" if self._has_md5_etags else None
 
@@ -218,7 +214,7 @@ class _Upload:
         total = self._version.size_bytes
         step = max(RANGE_SIZE_BYTES, -(-total // PART_NUMBER_MAX))
         for number, start in enumerate(range(0, total, step), 1):
-            await self._copy_part(number, [], range(start, min(start + step, total)))
+            await self._copy_part(number, range(start, min(start + step, total)), is_hashed=True)
         return None if part_count(self._version.etag) else self._md5.hexdigest()
 
     async def complete(self, identity: Mapping[str, str]) -> None:
@@ -235,13 +231,40 @@ class _Upload:
         query = [("uploadId", self._id)]
         await bucket.destination.request("POST", bucket.name, version.key, query, headers, body)
 
-    async def _copy_part(
-        self, number: int, selection: list[tuple[str, str]], byte_range: range | None = None
-    ) -> None:
+    async def _copy_missing_parts(self, ranges: Sequence[range | None]) -> None:
+        missing = iter([each for each in enumerate(ranges, 1) if each[0] not in self._parts])
+
+        async def work() -> None:
+            for number, byte_range in missing:
+                await self._copy_part(number, byte_range)
+
+        await run_together(*(work() for _ in range(min(len(ranges), _CONCURRENT_PARTS))))
+
+    async def _read_part_ranges(self) -> list[range]:
+        """Return the byte ranges of the version's parts, from GetObjectAttributes."""
         bucket, version = self._bucket, self._version
-        headers = read_headers(version)
+        query = [("attributes", ""), *version.query]
+        headers = {
+            "x-amz-object-attributes": "ObjectParts",
+            "x-amz-max-parts": str(PART_NUMBER_MAX),
+        }
+        response = await bucket.source.request("GET", bucket.name, version.key, query, headers)
+        parts = parse_xml(response.body).iter("Part")
+        sizes = [parse_digits(part.findtext("Size", ""), 18) or 0 for part in parts]
+        if (len(sizes), sum(sizes)) != (part_count(version.etag), version.size_bytes):
+            raise ImportFailure("The source does not reveal its parts. Upload it there again.")
+        return [range(*bounds) for bounds in pairwise(accumulate(sizes, initial=0))]
+
+    async def _copy_part(
+        self, number: int, byte_range: range | None, *, is_hashed: bool = False
+    ) -> None:
+        """Copy a range, or the source's part with this number. `is_hashed` adds it to the MD5."""
+        bucket, version = self._bucket, self._version
+        headers, selection = read_headers(version), version.query
         if byte_range is not None:
             headers["range"] = f"bytes={byte_range.start}-{byte_range.stop - 1}"
+        elif part_count(version.etag) > 1:
+            selection.append(("partNumber", str(number)))
         md5_before = self._md5
 
         async def hashed(pieces: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
@@ -253,12 +276,14 @@ class _Upload:
         async def attempt() -> RemoteResponse:
             async with (
                 self._throttle.streams,
-                bucket.source.download(
-                    bucket.name, version.key, [*version.query, *selection], headers
-                ) as (response, pieces),
+                bucket.source.download(bucket.name, version.key, selection, headers) as (
+                    response,
+                    pieces,
+                ),
             ):
                 if byte_range is not None:
                     require_size(response, len(byte_range))
+                if is_hashed:
                     pieces = hashed(pieces)
                 if "content-length" not in response.headers:
                     raise ImportFailure("The source sent a part without its length.")

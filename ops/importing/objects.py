@@ -8,7 +8,7 @@ from ops.importing.entries import Entry, Outcome
 from ops.importing.listings import BucketPair, merged_keys
 from ops.importing.plan import Action, Step, compare_states, plan_key
 from ops.importing.report import VERSION, Phase, Report
-from ops.importing.stores import ImportFailure
+from ops.importing.stores import ImportFailure, run_together
 from ops.importing.throttle import Throttle
 from ops.importing.transfers import Transfers
 from ops.importing.versions import SourceVersion, StoredVersion, kms_key_name
@@ -27,6 +27,7 @@ _OUTCOMES: Final = {
     Action.UPDATE: Outcome.UPDATED,
     Action.DELETE: Outcome.DELETED,
 }
+_NOT_VERSIONED: Final = "The bucket has no versioning in Ostraka yet. Repeat the import."
 _NEW_ETAG: Final = "It has a new ETag, because the source's cannot be computed from its data."
 _NEW_IDS: Final = "Its versions get new ids. Only UUIDs and Ostraka's own ids can be kept."
 
@@ -34,7 +35,7 @@ _NEW_IDS: Final = "Its versions get new ids. Only UUIDs and Ostraka's own ids ca
 async def count_missing(bucket: BucketPair) -> tuple[int, int]:
     """Return the number of versions that remain to be copied, and their size in bytes."""
     count = size_bytes = 0
-    async for source, stored in merged_keys(bucket):
+    async for source, stored in merged_keys(bucket, with_metadata=False):
         for step in plan_key(source, stored):
             if step.action is Action.COPY and step.source is not None:
                 count, size_bytes = count + 1, size_bytes + step.source.size_bytes
@@ -64,26 +65,20 @@ class ObjectPass:
         if is_copying:
             await uploads.find_interrupted()
         queue: asyncio.Queue[list[Step] | None] = asyncio.Queue(_QUEUED_KEYS_MAX)
-        try:
-            async with asyncio.TaskGroup() as group:
-                for _ in range(workers):
-                    group.create_task(self._work(queue))
-                await self._plan(queue)
-                for _ in range(workers):
-                    await queue.put(None)
-        except* ImportFailure as failures:
-            raise failures.exceptions[0] from None
+        await run_together(self._plan(queue, workers), *(self._work(queue) for _ in range(workers)))
         if is_copying and not self.is_interrupted:
             await uploads.abort_unfinished()
 
-    async def _plan(self, queue: asyncio.Queue[list[Step] | None]) -> None:
-        async for source, stored in merged_keys(self._bucket):
+    async def _plan(self, queue: asyncio.Queue[list[Step] | None], workers: int) -> None:
+        async for source, stored in merged_keys(self._bucket, with_metadata=True):
             steps = plan_key(source, stored)
             if any(step.action in _NEEDS_REQUESTS for step in steps):
                 await queue.put(steps)
             else:
                 for step in steps:
                     self._record(step)
+        for _ in range(workers):
+            await queue.put(None)
 
     async def _work(self, queue: asyncio.Queue[list[Step] | None]) -> None:
         while (steps := await queue.get()) is not None:
@@ -108,6 +103,8 @@ class ObjectPass:
             return step
         match step:
             case Step(Action.COPY, SourceVersion() as source):
+                if source.token and not self._is_versioned:
+                    raise ImportFailure(_NOT_VERSIONED, is_transient=True)
                 if stored is not None and self._is_versioned:
                     await transfers.delete(stored)
                 await transfers.copy(source, step.order)

@@ -24,8 +24,7 @@ from ops.importing.transfers import content_md5
 
 SETTING: Final = "bucket setting"
 _CONFLICT: Final = (
-    "It differs, and no import from this machine wrote the one in Ostraka. Delete it in Ostraka, or "
-    "give --skip {}."
+    "It differs, and no import from this machine wrote it in Ostraka. Make them equal."
 )
 
 
@@ -90,15 +89,15 @@ class SettingsPass:
         )
         match decide(source, stored, known.written, known.pending):
             case Decision.EQUAL:
-                if phase is Phase.COPY and history is not None:
-                    history.set(setting.name, WrittenSetting(source))
+                if phase is Phase.COPY and history is not None and stored in ("", known.pending):
+                    history.set(setting.name, WrittenSetting(stored))
                 self._add(setting, Outcome.UNCHANGED)
             case Decision.CHANGED_IN_OSTRAKA:
                 self._add(
                     setting, Outcome.NOTE, "It was changed in Ostraka, so it is kept as it is."
                 )
             case Decision.CONFLICT:
-                raise ImportFailure(_CONFLICT.format(setting.name))
+                raise ImportFailure(_CONFLICT)
             case Decision.APPLY if phase is Phase.VERIFY or postponed:
                 raise ImportFailure(postponed or "It differs in Ostraka. Repeat the import.")
             case Decision.APPLY:

@@ -7,10 +7,10 @@ and drops both MinIO's extensions and the order between versions and delete mark
 import asyncio
 import contextlib
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import replace
 from http import HTTPStatus
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element
 
@@ -57,6 +57,16 @@ def s3_failure(store_name: str, status: int, code: str, message: str) -> ImportF
         status=status,
         is_transient=is_transient,
     )
+
+
+async def run_together(*jobs: Coroutine[Any, Any, None]) -> None:
+    """Run jobs concurrently. The first exception cancels the others and is raised."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            for job in jobs:
+                group.create_task(job)
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
 
 
 def parse_xml(body: bytes) -> Element:

@@ -31,12 +31,14 @@ from ops.importing.versions import (
     StoredVersion,
     checksum_of,
     headers_for_copy,
+    multipart_checksums,
     part_count,
     state_of,
 )
 
 _BUFFERED_SIZE_BYTES_MAX: Final = 256 << 10
 """Smaller bodies are sent together with their headers, which saves a round trip."""
+_CHANGED_IN_SOURCE: Final = "It changed in the source during the import. Repeat the import."
 _MD5: Final = re.compile("[0-9a-fA-F]{32}")
 
 
@@ -181,7 +183,14 @@ class Transfers:
     async def _copy_in_parts(self, version: SourceVersion, identity: Mapping[str, str]) -> None:
         headers = await self._head(version)
         attributes = await self._attributes(version, headers)
-        await self.uploads.copy(version, attributes, checksum_of(headers), identity)
+        count, is_minio = part_count(version.etag), self._bucket.source.is_minio
+        checksums = multipart_checksums(headers, count, is_minio=is_minio)
+        try:
+            await self.uploads.copy(version, attributes, next(iter(checksums), None), identity)
+        except ImportFailure as failure:
+            if failure.code != "BadDigest" or len(checksums) < 2:
+                raise
+            await self.uploads.copy(version, attributes, checksums[1], identity)
 
     async def _attributes(
         self, version: SourceVersion, headers: Mapping[str, str]
@@ -234,10 +243,15 @@ class Transfers:
 
     def _explained(self, failure: ImportFailure) -> ImportFailure:
         """Replace the errors whose S3 messages would mislead the user."""
+        is_from_source = str(failure).startswith(self._bucket.source.name)
         if failure.status == HTTPStatus.PRECONDITION_FAILED:
-            if str(failure).startswith(self._bucket.destination.name):
-                return ImportFailure(WRITTEN_IN_OSTRAKA)
-            return ImportFailure(multipart.CHANGED_IN_SOURCE, is_transient=True)
+            if is_from_source:
+                return ImportFailure(_CHANGED_IN_SOURCE, is_transient=True)
+            return ImportFailure(WRITTEN_IN_OSTRAKA)
+        if failure.status == HTTPStatus.BAD_REQUEST and is_from_source and not failure.is_transient:
+            return ImportFailure(
+                f"{failure} If it uses SSE-C, copy it with a client that has the key."
+            )
         if failure.code in ("BadDigest", "InvalidDigest"):
             return ImportFailure(multipart.DAMAGED_IN_SOURCE)
         if failure.code.startswith("KMS."):

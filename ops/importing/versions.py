@@ -21,7 +21,7 @@ from gateway.operations.objects.headers import WEBSITE_REDIRECT
 from gateway.operations.objects.lock_headers import HOLD, MODE, UNTIL
 from gateway.operations.objects.tag_headers import TAGGING
 from gateway.operations.storage_class import STORAGE_CLASS
-from gateway.s3.checksums import ALGORITHM_BY_HEADER, ChecksumAlgorithm
+from gateway.s3.checksums import ALGORITHM_BY_HEADER, ChecksumAlgorithm, ChecksumType
 from gateway.s3.headers import METADATA_PREFIX, parse_iso8601
 
 _COPIED_HEADERS: Final = frozenset(
@@ -142,6 +142,25 @@ def checksum_of(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, str] | N
         if headers[name]:
             return ALGORITHM_BY_HEADER[name], headers[name]
     return None
+
+
+def multipart_checksums(
+    headers: Mapping[str, str], count: int, *, is_minio: bool
+) -> list[tuple[ChecksumAlgorithm, str]]:
+    """Return the possible readings of a multipart object's checksum, the likeliest first.
+
+    Garage marks a composite checksum neither with "-N" nor with its type.
+    """
+    checksum = checksum_of(headers)
+    if checksum is None:
+        return []
+    (algorithm, value), kind = checksum, headers.get("x-amz-checksum-type")
+    if part_count(value) or not count or algorithm is ChecksumAlgorithm.CRC64NVME:
+        return [checksum]
+    composite = (algorithm, f"{value}-{count}")
+    if kind == ChecksumType.COMPOSITE or not algorithm.is_crc:
+        return [composite]
+    return [checksum] if kind or is_minio else [composite, checksum]
 
 
 def part_count(etag: str) -> int:

@@ -2,12 +2,12 @@
 
 It needs minio and rclone in PATH, and prints no rows without them. Both programs use the same number
 of transfers. Their times include starting up, and for the import also its final verification.
+Each program runs twice, and its faster run counts.
 """
 
 import argparse
 import json
 import os
-import resource
 import shutil
 import subprocess
 import sys
@@ -15,13 +15,20 @@ import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import NamedTuple
 
 from tests.support.minio_process import MinioProcess, minio_server
 from tests.support.store_process import CLEAN_ENVIRONMENT, PROGRAM, StoreProcess, served
 
-CASES = {"1KiB": (1 << 10, 6000), "64MiB": (64 << 20, 16)}
+CASES = {"1KiB": (1 << 10, 6000), "64MiB": (64 << 20, 32)}
 """The size and number of the objects in each case."""
 TRANSFERS = "32"
+
+
+class Usage(NamedTuple):
+    seconds: float
+    cpu_seconds: float
+    memory_mib: int
 
 
 def fill(minio: MinioProcess, bucket: str, size_bytes: int, count: int) -> None:
@@ -35,6 +42,7 @@ def fill(minio: MinioProcess, bucket: str, size_bytes: int, count: int) -> None:
 def environment_of(minio: MinioProcess, store: StoreProcess, home: Path) -> dict[str, str]:
     variables = {
         **CLEAN_ENVIRONMENT,
+        "RCLONE_LOG_LEVEL": "ERROR",
         "XDG_STATE_HOME": str(home),
         "RCLONE_CONFIG": str(home / "rclone.conf"),
         "OSTRAKA_SOURCE_ACCESS_KEY": minio.credentials[0],
@@ -52,40 +60,43 @@ def environment_of(minio: MinioProcess, store: StoreProcess, home: Path) -> dict
     return variables
 
 
-def timed(command: list[str], environment: dict[str, str]) -> tuple[float, float]:
-    """Run a command, and return its elapsed seconds and its own CPU seconds."""
+def timed(command: list[str], environment: dict[str, str]) -> Usage:
     os.sync()
-    began, cpu = time.monotonic(), sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return time.monotonic() - began, sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - cpu
+    began = time.monotonic()
+    with subprocess.Popen(command, env=environment, stdout=sys.stderr) as process:
+        _, status, usage = os.wait4(process.pid, 0)
+    assert status == 0, command
+    return Usage(time.monotonic() - began, usage.ru_utime + usage.ru_stime, usage.ru_maxrss >> 10)
+
+
+def copy_once(program: str, minio: MinioProcess, directory: Path) -> Usage:
+    """Copy the bucket into a new store."""
+    with served(directory / "store") as store:
+        command = ["rclone", "sync", "old:objects", "new:objects", "--metadata"]
+        if program == "import":
+            command = [sys.executable, "-c", PROGRAM, "import", minio.endpoint]
+            command += ["--dir", str(store.directory)]
+        usage = timed([*command, "--transfers", TRANSFERS], environment_of(minio, store, directory))
+    shutil.rmtree(store.directory)
+    return usage
 
 
 def measure(case: str, directory: Path) -> dict[str, object]:
     size_bytes, count = CASES[case]
-    with minio_server(directory / "minio") as minio, served(directory / "store") as store:
+    runs: dict[str, list[Usage]] = {"import": [], "rclone": []}
+    with minio_server(directory / "minio") as minio:
         fill(minio, "objects", size_bytes, count)
-        environment = environment_of(minio, store, directory)
-        # The import runs first, so rclone gets the warmer caches.
-        ours = [
-            sys.executable,
-            "-c",
-            PROGRAM,
-            "import",
-            minio.endpoint,
-            "--dir",
-            str(store.directory),
-        ]
-        seconds, cpu = timed([*ours, "--transfers", TRANSFERS], environment)
-        theirs = ["rclone", "sync", "old:objects", "new:rclone", "--metadata"]
-        rclone_seconds, rclone_cpu = timed([*theirs, "--transfers", TRANSFERS], environment)
+        for program in ("import", "rclone", "rclone", "import"):
+            runs[program].append(copy_once(program, minio, directory))
+    ours, theirs = min(runs["import"]), min(runs["rclone"])
     return {
         "case": f"{count} x {case}",
-        "import s": round(seconds, 1),
-        "rclone s": round(rclone_seconds, 1),
-        "times as fast": round(rclone_seconds / seconds, 2),
-        "import CPU s": round(cpu, 1),
-        "rclone CPU s": round(rclone_cpu, 1),
+        "import s": round(ours.seconds, 1),
+        "rclone s": round(theirs.seconds, 1),
+        "times as fast": round(theirs.seconds / ours.seconds, 2),
+        "import CPU s": round(ours.cpu_seconds, 1),
+        "rclone CPU s": round(theirs.cpu_seconds, 1),
+        "import MiB": ours.memory_mib,
     }
 
 

@@ -35,7 +35,7 @@ def assert_same_objects(old: Any, new: Any, bucket: str, *, has_versions: bool =
         expected, found = _describe(old, target), _describe(new, target)
         if not expected["checksums"]:  # Ostraka computes one, as AWS does
             found["checksums"].pop("ChecksumCRC64NVME")
-        assert found == expected, target
+        assert found == expected, (target, found, expected)
 
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(compare, [each for each in listed if each[0] != "DeleteMarkers"]))
@@ -63,16 +63,21 @@ def _listing(s3: Any, bucket: str, has_versions: bool) -> list[tuple[Any, ...]]:
 
 def _describe(s3: Any, target: dict[str, str]) -> dict[str, Any]:
     response = s3.get_object(**target, ChecksumMode="ENABLED")
+    body = response["Body"]
+    if "-" in response["ETag"]:  # boto3 fails to validate Garage's composite checksums
+        body.close()
+        body = s3.get_object(**target, Range="bytes=0-")["Body"]
     described = {name: response.get(name) for name in FIELDS}
-    described["sha256"] = hashlib.sha256(response["Body"].read()).hexdigest()
-    described["checksums"] = {name: response[name] for name in CHECKSUMS if name in response}
+    described["ContentType"] = described["ContentType"] or "binary/octet-stream"  # S3's default
+    described["sha256"] = hashlib.sha256(body.read()).hexdigest()
+    described["checksums"] = {  # Garage omits the "-N" of a composite checksum
+        name: response[name].partition("-")[0] for name in CHECKSUMS if name in response
+    }
     if response.get("TagCount"):
         tags = s3.get_object_tagging(**target)["TagSet"]
         described["tags"] = {tag["Key"]: tag["Value"] for tag in tags}
-    count = int(response["ETag"].strip('"').partition("-")[2] or 0)
-    described["part sizes"] = [
-        s3.head_object(**target, PartNumber=number + 1)["ContentLength"] for number in range(count)
-    ]
+    if "-" in response["ETag"]:  # the ETag covers the boundaries of the other parts
+        described["first part"] = s3.head_object(**target, PartNumber=1)["ContentLength"]
     return described
 
 

@@ -1,21 +1,33 @@
 """`ostraka import` from one Ostraka store into another."""
 
+import contextlib
 import io
+import itertools
 import json
 import os
+import select
+import socket
+import socketserver
+import subprocess
+import sys
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 from boto3.s3.transfer import TransferConfig
+from urllib3.exceptions import InsecureRequestWarning
 
 from tests.functional.bucket_comparison import assert_same_objects, assert_same_settings
 from tests.functional.import_command import ImportCommand, changes, reasons
 from tests.support import warm_start
-from tests.support.store_process import StoreProcess, served
+from tests.support.store_process import CLEAN_ENVIRONMENT, PROGRAM, StoreProcess, served
 from tests.support.waiting import eventually
 
 MIB = 1 << 20
@@ -205,3 +217,126 @@ def test_mistakes_are_explained(
     done = warm_start.run([*run.words, "--json", *options], run.environment | variables, 60)
     assert (done.returncode, message in done.stderr) == (status, True), done.stderr
     assert status == 2 or message in json.loads(done.stdout)["error"]
+
+
+@contextlib.contextmanager
+def faulty_proxy(store: StoreProcess, fault: Callable[[bytes], bytes | None]) -> Iterator[Any]:
+    """Forward to the store, passing each piece of its responses through `fault`.
+
+    None closes the connection. Yields a source whose `methods` are those of its requests.
+    """
+    methods: set[bytes] = set()
+    address = urlsplit(store.endpoint)
+
+    class Forwarder(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            with (
+                socket.create_connection((address.hostname, address.port or 0)) as server,
+                contextlib.suppress(ConnectionError),
+            ):
+                while True:
+                    (ready, *_), _, _ = select.select([self.request, server], [], [])
+                    data = ready.recv(1 << 20)
+                    if ready is self.request and data:
+                        methods.add(data.split()[0])
+                        server.sendall(data)
+                    elif passed := data and fault(data):
+                        self.request.sendall(passed)
+                    else:
+                        return
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Forwarder) as proxy:
+        threading.Thread(target=proxy.serve_forever).start()
+        endpoint = f"http://127.0.0.1:{proxy.server_address[1]}"
+        try:
+            yield SimpleNamespace(endpoint=endpoint, credentials=store.credentials, methods=methods)
+        finally:
+            proxy.shutdown()
+
+
+@pytest.mark.soak
+def test_broken_connections_are_retried_and_damaged_data_is_rejected(
+    store: StoreProcess, s3: Any, new: Any, bucket: str, run: ImportCommand
+) -> None:
+    parts = TransferConfig(multipart_threshold=5 * MIB, multipart_chunksize=5 * MIB)
+    for pattern, size in itertools.product((b"DAMAGE..", b"BREAK..."), (800, MIB, 6 * MIB)):
+        body = io.BytesIO(pattern * (size // 8))
+        s3.upload_fileobj(body, bucket, f"{pattern.decode().lower()}{size}", Config=parts)
+    customer_key = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
+    s3.put_object(Bucket=bucket, Key="customer", **customer_key)
+    breaks = iter(range(5))
+
+    def fault(data: bytes) -> bytes | None:
+        if b"BREAK" in data and next(breaks, None) is not None:
+            return None
+        return data.replace(b"DAMAGE", b"damage")
+
+    with faulty_proxy(store, fault) as source:
+        left = reasons(replace(run, source=source)(status=1))
+    assert source.methods == {b"GET", b"HEAD"}
+    assert "SSE-C" in left.pop(f"{bucket}/customer")
+    assert ["does not match" in reason for reason in left.values()] == [True] * 3
+    listed = new.list_objects_v2(Bucket=bucket)["Contents"]
+    assert [each["Key"][:5] for each in listed] == ["break"] * 3
+    assert "Uploads" not in new.list_multipart_uploads(Bucket=bucket)
+    s3.delete_object(Bucket=bucket, Key="customer")
+    run()
+    assert_same_objects(s3, new, bucket)
+
+
+@pytest.mark.soak
+def test_object_too_large_for_one_request_gets_a_new_etag(
+    s3: Any, new: Any, bucket: str, run: ImportCommand
+) -> None:
+    body = os.urandom(3 * MIB + 1)
+    s3.put_object(Bucket=bucket, Key="large", Body=body, ChecksumAlgorithm="SHA256")
+    program = (
+        f"import ops.importing.multipart as m; m.PART_SIZE_BYTES_MAX = m.RANGE_SIZE_BYTES = {MIB}"
+    )
+    command = [sys.executable, "-c", f"{program}; {PROGRAM}", *run.words]
+    assert "new ETag" in subprocess.check_output(command, env=run.environment, text=True)
+    copied = new.get_object(Bucket=bucket, Key="large")
+    assert (copied["Body"].read(), copied["ETag"][-3:]) == (body, '-4"')
+    assert changes(run()) == 0
+
+
+@pytest.mark.soak
+def test_stores_with_tls_another_region_and_other_storage_classes(
+    tmp_path: Path, certificate: tuple[Path, Path]
+) -> None:
+    tls = ("--tls-cert", str(certificate[0]), "--tls-key", str(certificate[1]))
+    with (
+        served(tmp_path / "old", tls) as old,
+        served(tmp_path / "new", (*tls, "--region", "eu-1")) as new,
+    ):
+        s3 = old.client()
+        subprocess.run(
+            [
+                sys.executable,
+                "-c",
+                PROGRAM,
+                *["admin", "scheme", "class", "set", "COLD", "4+2", "--dir"],
+                old.directory,
+            ],
+            env=CLEAN_ENVIRONMENT,
+            check=True,
+        )
+        with pytest.warns(InsecureRequestWarning):  # noqa: PT031
+            s3.create_bucket(Bucket="one")
+            s3.put_object(Bucket="one", Key="k", Body=os.urandom(5 * MIB), StorageClass="COLD")
+        endpoint = old.endpoint.replace("127.0.0.1", "localhost")
+        source: Any = SimpleNamespace(endpoint=endpoint, credentials=old.credentials)
+        run = ImportCommand(source, new, tmp_path)
+        assert "CERTIFICATE_VERIFY_FAILED" in run(status=1)["error"]
+        report = run("--source-ca-file", str(certificate[0]))
+        assert report["buckets"]["one"]["identical"] == 1
+        assert "COLD" in reasons(report, "note")
+        words = ["import", endpoint, "--endpoint", new.endpoint.replace("127.0.0.1", "localhost")]
+        words += ["--ca-file", str(certificate[0]), "--source-ca-file", str(certificate[0])]
+        keys = dict(
+            zip(
+                ("OSTRAKA_ROOT_ACCESS_KEY", "OSTRAKA_ROOT_SECRET_KEY"), new.credentials, strict=True
+            )
+        )
+        done = warm_start.run(words, run.environment | keys, 60)
+        assert (done.returncode, "Complete" in done.stdout) == (0, True), done.stdout + done.stderr

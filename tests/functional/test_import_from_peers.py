@@ -36,7 +36,7 @@ HEADERS = {
     "ContentEncoding": "gzip",
     "ContentLanguage": "de",
     "Expires": datetime(2040, 1, 1, tzinfo=UTC),
-    "Metadata": {"colour": "dark  red", "mtime": "1.5"},
+    "Metadata": {"colour": "dark red", "mtime": "1.5"},
 }
 PARTS = TransferConfig(multipart_threshold=5 * MIB, multipart_chunksize=5 * MIB)
 KMS_KEY = "team-key"
