@@ -68,7 +68,7 @@ class ImportRequest(NamedTuple):
 
 
 class VersionOrigin(StrEnum):
-    """Who created a version, from the point of view of an import."""
+    """The creators of versions that an import distinguishes."""
 
     IMPORT = "import"
     LIFECYCLE = "lifecycle"

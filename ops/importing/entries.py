@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 
 class Outcome(StrEnum):
-    """What an import did with one item, or would do in a dry run."""
+    """The result of an import for one item, or the expected result in a dry run."""
 
     COPIED = "copied"
     UPDATED = "updated"

@@ -15,14 +15,13 @@ from gateway.domain.encryption import ENCRYPTION, KMS
 from gateway.domain.imports import IMPORT_HEADER, ImportRequest, format_import_header
 from gateway.domain.multipart import PART_NUMBER_MAX, etag_of_parts
 from gateway.http_client.s3_client import RemoteResponse
-from gateway.operations.storage_class import STORAGE_CLASS
 from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType
 from gateway.s3.headers import parse_digits
 from gateway.s3.xml import document, element
 from ops.importing.listings import BucketPair, key_decoder, list_pages
 from ops.importing.stores import ImportFailure, parse_xml, run_together
 from ops.importing.throttle import Throttle
-from ops.importing.versions import SourceVersion, part_count
+from ops.importing.versions import STORAGE_CLASS, SourceVersion, part_count
 
 PART_SIZE_BYTES_MAX = 5 << 30
 RANGE_SIZE_BYTES = 64 << 20

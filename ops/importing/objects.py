@@ -1,4 +1,4 @@
-"""One pass over the versions of a bucket, which plans, copies or verifies them."""
+"""Plans, copies or verifies the versions of one bucket."""
 
 import asyncio
 from typing import Final

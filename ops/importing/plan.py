@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from enum import Enum, auto
+from itertools import accumulate
 from typing import Final, NamedTuple
 
 from gateway.domain.encryption import CUSTOMER_ALGORITHM
@@ -30,7 +31,7 @@ _CUSTOMER_KEY: Final = (
 
 
 class Action(Enum):
-    """What one step of a plan does."""
+    """The kinds of steps in a plan."""
 
     KEEP = auto()
     COPY = auto()
@@ -159,7 +160,7 @@ def _assign_orders(
     matches: dict[bytes, StoredVersion],
     others: Sequence[StoredVersion],
 ) -> list[int | None]:
-    """Return an increasing order for each version, oldest first, or None where there is no room.
+    """Return an increasing order for each version, oldest first, or None if none is free.
 
     A stored version keeps its order. A new version's order is its time in nanoseconds, moved as far
     as its neighbours require: times can be equal, and multipart uploads are dated by their start.
@@ -177,9 +178,16 @@ def _assign_orders(
                 order += 1
         orders.append(order)
         previous = order
+    # For each version, the index of the nearest older one with a fixed order, or -1.
+    floors = list(accumulate((-1 if each is None else at for at, each in enumerate(fixed)), max))
     for index in reversed(range(len(orders) - 1)):
-        if fixed[index] is None and orders[index] >= orders[index + 1]:
-            orders[index] = orders[index + 1] - 1
+        following = orders[index + 1]
+        if fixed[index] is None and orders[index] >= following:
+            # Spread the versions evenly, so that a later run finds room between them.
+            floor_index = floors[index]
+            floor = orders[floor_index] if floor_index >= 0 else -1
+            gap = (following - floor) // (index - floor_index + 1)
+            orders[index] = following - max(1, min(gap, _ORDER_GAP))
             while orders[index] in taken:
                 orders[index] -= 1
     result: list[int | None] = []

@@ -15,7 +15,7 @@ from ops.importing.entries import Entry, Outcome
 VERSION: Final = "version"
 _REMEMBERED_MAX: Final = 10_000
 """The number of failures and notes that are remembered, which bounds memory."""
-_SHOWN_FAILURES_MAX: Final = 10
+_EARLY_WARNINGS_MAX: Final = 10
 _VERSION_COST_BYTES: Final = 256 << 10
 """The amount of data that takes about as long to copy as the requests for one version."""
 
@@ -120,5 +120,5 @@ class Report:
         self._failure_count += 1
         if self._failure_count <= _REMEMBERED_MAX:
             self._failures[entry[:2]] = entry.reason
-        if not _SHOWN_FAILURES_MAX < self._failure_count <= _REMEMBERED_MAX:
+        if not _EARLY_WARNINGS_MAX < self._failure_count <= _REMEMBERED_MAX:
             self._on_failure(entry)

@@ -35,7 +35,7 @@ _POSTPONED: Final = "It is set once the bucket's objects have been copied. Repea
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ImportOptions:
-    """What to import. No `buckets` means all. `skipped` holds names from SKIPPABLE."""
+    """The options of an import. No `buckets` means all. `skipped` holds names from SKIPPABLE."""
 
     source: Endpoint
     destination: Endpoint
@@ -197,7 +197,8 @@ class _Import:
         if progress.phase is not Phase.COPY:
             return
         await asyncio.sleep(_COUNT_AFTER_SECONDS)
-        total, total_bytes = progress.copied + progress.failed, progress.transferred_bytes
+        total = progress.copied + progress.failed
+        total_bytes = sum(counts.copied_bytes for counts in self._report.buckets.values())
         for bucket in buckets:
             with contextlib.suppress(ImportFailure):  # the copy reports it
                 count, size_bytes = await count_missing(bucket)

@@ -94,7 +94,7 @@ _MEANINGLESS: Final = frozenset(
 
 
 class Decision(Enum):
-    """What to do with a setting, given its value in both stores."""
+    """The results of comparing a setting in both stores."""
 
     EQUAL = auto()
     APPLY = auto()

@@ -16,8 +16,6 @@ from gateway.domain.imports import (
 from gateway.domain.replication import REPLICA_HEADER, ReplicaVersionStamp, format_replica_header
 from gateway.domain.tags import Tags
 from gateway.domain.versions import is_minio_version_id, make_version_id
-from gateway.operations.objects.lock_headers import BYPASS, HOLD, MODE, UNTIL
-from gateway.operations.storage_class import STORAGE_CLASS
 from gateway.s3.checksums import encode_base64
 from gateway.s3.xml import document, element
 from ops.importing import multipart
@@ -27,6 +25,10 @@ from ops.importing.plan import WRITTEN_IN_OSTRAKA
 from ops.importing.stores import ImportFailure, parse_xml
 from ops.importing.throttle import Throttle
 from ops.importing.versions import (
+    HOLD,
+    MODE,
+    STORAGE_CLASS,
+    UNTIL,
     SourceVersion,
     StoredVersion,
     checksum_of,
@@ -39,6 +41,7 @@ from ops.importing.versions import (
 _BUFFERED_SIZE_BYTES_MAX: Final = 256 << 10
 """Smaller bodies are sent together with their headers, which saves a round trip."""
 _CHANGED_IN_SOURCE: Final = "It changed in the source during the import. Repeat the import."
+_BYPASS: Final = "x-amz-bypass-governance-retention"
 _MD5: Final = re.compile("[0-9a-fA-F]{32}")
 
 
@@ -131,7 +134,7 @@ class Transfers:
     async def delete(self, stored: StoredVersion) -> None:
         """Delete an imported version. Only a retention in compliance mode prevents this."""
         bucket = self._bucket
-        headers = {**bucket.import_headers, BYPASS: "true"}
+        headers = {**bucket.import_headers, _BYPASS: "true"}
         request = ("DELETE", bucket.name, stored.key, [("versionId", stored.full_id)], headers)
         try:
             await bucket.destination.request(*request)
@@ -227,7 +230,7 @@ class Transfers:
         self, stored: StoredVersion, subresource: str, root: str, *children: str
     ) -> None:
         bucket, body = self._bucket, document(root, children)
-        headers = {**bucket.import_headers, **content_md5(body), BYPASS: "true"}
+        headers = {**bucket.import_headers, **content_md5(body), _BYPASS: "true"}
         query = [(subresource, ""), ("versionId", stored.full_id)]
         await bucket.destination.request("PUT", bucket.name, stored.key, query, headers, body)
 

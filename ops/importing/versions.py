@@ -17,18 +17,18 @@ from gateway.domain.versions import (
     order_from_version_id,
     version_bytes,
 )
-from gateway.operations.objects.headers import WEBSITE_REDIRECT
-from gateway.operations.objects.lock_headers import HOLD, MODE, UNTIL
-from gateway.operations.objects.tag_headers import TAGGING
-from gateway.operations.storage_class import STORAGE_CLASS
 from gateway.s3.checksums import ALGORITHM_BY_HEADER, ChecksumAlgorithm, ChecksumType
 from gateway.s3.headers import METADATA_PREFIX, parse_iso8601
 
+STORAGE_CLASS: Final = "x-amz-storage-class"
+MODE: Final = "x-amz-object-lock-mode"
+UNTIL: Final = "x-amz-object-lock-retain-until-date"
+HOLD: Final = "x-amz-object-lock-legal-hold"
 _COPIED_HEADERS: Final = frozenset(
     {
         *("cache-control", "content-disposition", "content-encoding", "content-language"),
-        *("content-type", "expires", WEBSITE_REDIRECT, STORAGE_CLASS, ENCRYPTION, KEY_ID),
-        *(MODE, UNTIL, HOLD),
+        *("content-type", "expires", "x-amz-website-redirect-location"),
+        *(STORAGE_CLASS, ENCRYPTION, KEY_ID, MODE, UNTIL, HOLD),
     }
 )
 _MINIO_KEY_PREFIX: Final = "arn:aws:kms:"
@@ -125,7 +125,7 @@ def headers_for_copy(headers: Mapping[str, str], tags: Tags) -> dict[str, str]:
     if KEY_ID in copied:
         copied[KEY_ID] = kms_key_name(copied[KEY_ID])
     if tags:
-        copied[TAGGING] = urlencode(tags, quote_via=quote)
+        copied["x-amz-tagging"] = urlencode(tags, quote_via=quote)
     return copied
 
 

@@ -45,7 +45,7 @@ def actions(steps: list[Step]) -> list[Action]:
     return [step.action for step in steps]
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60, deadline=None, derandomize=True)
 @given(st.lists(st.integers(1, 3), max_size=8), st.data())
 def test_interrupted_runs_end_with_the_order_of_the_source(
     times: list[int], data: st.DataObject
