@@ -16,7 +16,7 @@ from ops.errors import OperationFailed
 from ops.processes.forks import STOP
 from ops.processes.startup import run_process
 from ops.processes.supervisor import FAILED, ChildProcessSpec, SupervisorLink
-from placement.galois import load_bundled_isal
+from placement.codec import codec_for
 
 RoleMain = Callable[[ProcessSettings, asyncio.Event, Callable[[], None]], Awaitable[None]]
 """A role's main function: a `startup.Main` that takes the process's settings first."""
@@ -59,7 +59,7 @@ def preload_role(role: str) -> None:
     load_role(role)
     build_id()
     if role != "storage":
-        load_bundled_isal()
+        codec_for(4, 2)  # loads the erasure coding library, whatever the scheme
         for name in _LOADED_ON_FIRST_USE:
             with contextlib.suppress(ImportError):  # the libraries may rename their modules
                 importlib.import_module(name)
