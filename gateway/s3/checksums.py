@@ -190,7 +190,7 @@ class Digests:
         needs_sha256 = payload_sha256 or algorithm is ChecksumAlgorithm.SHA256
         self._md5: Hash | None = None
         self._native: Hasher | None = None
-        """The same object as `_md5` if it also computes the SHA-256 of the body or of its chunks."""
+        """The MD5 hasher, if it also computes the SHA-256 of the body or of its chunks."""
         if md5 and HAS_NATIVE_SHA256 and (needs_sha256 or chunks is not None):
             self._md5 = self._native = Hasher(True)
         elif md5:
