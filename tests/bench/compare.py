@@ -98,8 +98,12 @@ def main() -> int:
     for store in [*stores, Contender("etcd", Store, etcd_binary())]:
         _say(store.kind.version(store.program))
     results: dict[Case, dict[str, list[Sample]]] = defaultdict(lambda: defaultdict(list))
-    runs = itertools.product(range(options.rounds), options.machines, options.filesystems, stores)
-    for _, machines, filesystem, store in runs:
+    runs = itertools.product(
+        range(options.rounds), options.machines, options.filesystems, range(len(stores))
+    )
+    for round_number, machines, filesystem, turn in runs:
+        # The order rotates, because a store inherits the memory that the previous one warmed up.
+        store = stores[(round_number + turn) % len(stores)]
         cases = [
             Case(machines, scenario, filesystem == "tmpfs")
             for scenario in SCENARIOS
