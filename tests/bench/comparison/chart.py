@@ -64,7 +64,7 @@ def _bars(left: float, top: float, row: Row) -> Iterator[str]:
         if ratios := re.findall(r"[\d.]+", str(row.get(f"/ {peer}", ""))):
             median, lowest, highest = (_position(left, float(ratio)) for ratio in ratios)
             y = top + number * (BAR_HEIGHT + 1)
-            yield _bar(*sorted((_position(left, 1), median)), y, color)
+            yield _bar(_position(left, 1), median, y, color)
             yield _line(lowest, y + BAR_HEIGHT / 2, highest, y + BAR_HEIGHT / 2, "#222")
 
 
@@ -82,8 +82,8 @@ def _line(x1: float, y1: float, x2: float, y2: float, color: str) -> str:
     return f'<path d="M{x1:.0f} {y1:.0f}L{x2:.0f} {y2:.0f}" stroke="{color}"/>'
 
 
-def _bar(left: float, right: float, top: float, color: str) -> str:
-    return f'<path d="M{left:.0f} {top:.0f}H{right:.0f}v{BAR_HEIGHT}H{left:.0f}z" fill="{color}"/>'
+def _bar(start: float, end: float, top: float, color: str) -> str:
+    return f'<path d="M{start:.0f} {top:.0f}H{end:.0f}v{BAR_HEIGHT}H{start:.0f}z" fill="{color}"/>'
 
 
 if __name__ == "__main__":
