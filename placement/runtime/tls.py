@@ -6,16 +6,12 @@ restart.
 
 import logging
 import os
-import re
 import ssl
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Any, Generic, NamedTuple, TypeVar
 
 _log = logging.getLogger("ostraka.tls")
 _Value = TypeVar("_Value")
-_HASHED = re.compile(r"[0-9a-f]{8}\.\d+")
-_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
 
 
 class TlsFiles(NamedTuple):
@@ -125,19 +121,6 @@ def client_context(
 def watched_paths(files: TlsFiles) -> tuple[str, ...]:
     ca_file = files.ca_file or ssl.get_default_verify_paths().cafile or ""
     return ca_file, files.certificate, files.key
-
-
-def system_ca_bundle() -> bytes:
-    """Return the system's CA certificates as PEM, for libraries that bundle their own."""
-    paths = ssl.get_default_verify_paths()
-    files = [Path(paths.cafile)] if paths.cafile else []
-    if paths.capath:
-        files += [path for path in Path(paths.capath).iterdir() if _HASHED.fullmatch(path.name)]
-    certificates: dict[bytes, None] = {}
-    for file in files:
-        if file.is_file():  # skips dangling symlinks
-            certificates.update(dict.fromkeys(_CERTIFICATE.findall(file.read_bytes())))
-    return b"\n".join(certificates) + b"\n"
 
 
 def _load_certificate(context: ssl.SSLContext, certificate: str, key: str) -> None:

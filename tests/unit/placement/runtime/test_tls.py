@@ -5,7 +5,6 @@ import logging
 import shutil
 import socket
 import ssl
-import subprocess
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -23,7 +22,7 @@ from placement.rpc.handshake import ClusterKey
 from placement.rpc.server import RpcServer
 from placement.runtime import tls
 from placement.runtime.clock import SystemClock, SystemRandomness
-from placement.runtime.tls import TlsFiles, client_context, server_context, system_ca_bundle
+from placement.runtime.tls import TlsFiles, client_context, server_context
 from tests.support.doubles.certificates import documented_certificates
 from tests.support.etcd_operator import write_certificates
 
@@ -210,17 +209,7 @@ def test_server_certificate_can_be_its_own_trust_anchor(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_system_cas_are_loaded_from_file_and_directory(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for name in ("file", "directory"):
-        (tmp_path / name).mkdir()
-        write_certificates(tmp_path / name)
-    in_file, in_folder = tmp_path / "file" / "ca.pem", tmp_path / "directory" / "ca.pem"
-    subprocess.run(["openssl", "rehash", str(in_folder.parent)], check=True, capture_output=True)
-    monkeypatch.setenv("SSL_CERT_FILE", str(in_file))
-    monkeypatch.setenv("SSL_CERT_DIR", str(in_folder.parent))
-    found = system_ca_bundle()
-    for file in (in_file, in_folder):
-        assert found.count(file.read_bytes().strip()) == 1
-    assert tls.watched_paths(TlsFiles())[0] == str(in_file)
+def test_system_ca_file_is_watched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write_certificates(tmp_path)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    assert tls.watched_paths(TlsFiles())[0] == str(tmp_path / "ca.pem")
