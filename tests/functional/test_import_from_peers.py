@@ -33,7 +33,7 @@ HEADERS = {
     "ContentType": "text/plain; charset=utf-8",
     "CacheControl": "max-age=5",
     "ContentDisposition": 'attachment; filename="a b"',
-    "ContentEncoding": "gzip",
+    "ContentEncoding": "compress",
     "ContentLanguage": "de",
     "Expires": datetime(2040, 1, 1, tzinfo=UTC),
     "Metadata": {"colour": "dark red", "mtime": "1.5"},
