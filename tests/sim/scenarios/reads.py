@@ -58,7 +58,7 @@ async def object_is_deleted_during_a_long_read(
     slow, quick = context.client(0), context.client(1)
     await context.put_long(quick)
     (ref,) = await context.blobs_of()
-    reading = context.start(context.read_long(slow, pace=12.0))
+    reading = context.start(context.read_long(slow, pace=19.0))  # the gateway reads a step ahead
     await context.sleep(0.5)
     await quick.send("DELETE", f"/pots/{LONG_KEY}")
     await reading
