@@ -127,9 +127,14 @@ async def test_a_round_leaves_no_record_no_garbage_and_no_shard(quiet_store):
 
 @in_event_loop
 async def test_wrong_bytes_fail_the_read(quiet_store, monkeypatch):
-    monkeypatch.setattr(
-        get_object, "_slice_range", lambda whole, _: whole[:-1] + bytes([whole[-1] ^ 1])
-    )
+    read_body = get_object._read_body
+
+    async def read_with_flipped_bit(*arguments):
+        whole = await read_body(*arguments)
+        assert isinstance(whole, bytes)
+        return whole[:-1] + bytes([whole[-1] ^ 1])
+
+    monkeypatch.setattr(get_object, "_read_body", read_with_flipped_bit)
     async with canary_of(quiet_store) as (canary, _):
         await canary.run_round()
         assert list(canary.result().failures) == ["read"]
