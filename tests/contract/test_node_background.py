@@ -104,7 +104,7 @@ def test_read_in_steps_seeks_once_for_each_step_and_detects_a_wrong_file(tmp_pat
             return pread(fd, length, at)
 
         monkeypatch.setattr(drive.files, "pread", record)
-        monkeypatch.setattr(drive.reader, "try_read", lambda *_: None)  # nothing is cached
+        monkeypatch.setattr(drive.reader, "_read_cached", lambda *_: None)  # nothing is cached
         rebuild = client.at_priority(0)
         assert await rebuild.get([GetShardRequest(drive.id, shard, 0, len(body))]) == (body,)
         assert offsets == [0, STEP_BYTES]
