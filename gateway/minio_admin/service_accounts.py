@@ -90,7 +90,10 @@ async def service_account_info(caller: MinioCaller, request: MinioAdminRequest) 
     else:
         policy = await effective_policy_document(caller, await caller.try_find(USER, user or ""))
     parent = user or await _root_name(caller)
-    return {**_describe(settings, parent, account.expires_ms), "policy": policy}
+    description = {**_describe(settings, parent, account.expires_ms), "policy": policy}
+    if not account.expires_ms:
+        del description["expiration"]  # mc takes the Unix epoch for "never" only in listings
+    return description
 
 
 async def list_service_accounts(caller: MinioCaller, request: MinioAdminRequest) -> Any:

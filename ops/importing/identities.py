@@ -113,8 +113,8 @@ def _read_export(file: Path) -> bytes:
 def _general_notes(
     exported: MinioIdentities, caller_key: str, destination: Endpoint
 ) -> Iterator[Entry]:
-    reason = "MinIO does not export them. Their holders must request new ones."
-    yield Entry("temporary credential", "all", Outcome.NOTE, reason)
+    reason = "MinIO does not export these. Clients that use any must request new ones."
+    yield Entry("temporary credentials", "from STS", Outcome.NOTE, reason)
     keys = {
         name for kind, name in exported.names() if kind in (ItemKind.USER, ItemKind.SERVICE_ACCOUNT)
     }

@@ -136,7 +136,10 @@ class Store:
         except RemoteRequestError as error:
             raise ImportFailure(f"{self.endpoint.url} cannot be reached: {error}.") from None
         self.server = response.headers.get("server", "")
-        if b"ListAllMyBucketsResult" not in self._checked(response).body:
+        is_s3_error = response.status >= 300 and b"<Error>" in response.body
+        if is_s3_error or response.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            self._checked(response)
+        if b"ListAllMyBucketsResult" not in response.body:
             raise ImportFailure(f"{self.endpoint.url} is not the S3 port of a store.")
 
     def close(self) -> None:

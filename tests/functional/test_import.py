@@ -219,6 +219,12 @@ def test_mistakes_are_explained(
     assert status == 2 or message in json.loads(done.stdout)["error"]
 
 
+@pytest.mark.soak
+def test_admin_port_as_source_is_explained(run: ImportCommand, store: StoreProcess) -> None:
+    done = warm_start.run(["import", store.admin_url, *run.words[2:]], run.environment, 60)
+    assert f"{store.admin_url} is not the S3 port" in done.stderr
+
+
 @contextlib.contextmanager
 def faulty_proxy(store: StoreProcess, fault: Callable[[bytes], bytes | None]) -> Iterator[Any]:
     """Forward to the store, passing each piece of its responses through `fault`.

@@ -89,6 +89,7 @@ def test_service_account_never_exceeds_its_policy_or_its_parent(
         "add-service-account",
         {"accessKey": "sa-of-root", "secretKey": SECRET, "policy": reading},
     )
+    assert "expiration" not in admin("GET", "info-service-account", accessKey="sa-1")
     s3, of_root = store.client("sa-1", SECRET), store.client("sa-of-root", SECRET)
     for name, client in (("sa-1", s3), ("sa-of-root", of_root)):
         client.head_object(Bucket="minio-pots", Key="k")
