@@ -1,9 +1,10 @@
 """Finds and deletes the shards of unused blobs, on all nodes concurrently.
 
 A blob is first looked up on its likely drives: the preferred drives and the first spare under each
-cluster map in use, and any drive that is out but online. All drives are searched only if a shard is
-missing there, or if that spare holds one. Writes and repairs use spares in order, so surplus copies
-on spares usually include the first. The sweep deletes any copy that is left elsewhere.
+cluster map in use, and any online drive that is draining or out. All drives are searched only if a
+shard is missing there, or if that spare holds one. Writes and repairs use spares in order, so
+surplus copies on spares usually include the first. The sweep deletes any copy that is left
+elsewhere.
 """
 
 import asyncio
@@ -78,10 +79,10 @@ async def _find_on_likely_drives(
     lookups: dict[str, list[tuple[DriveId, BlobId]]] = {}
     expected: dict[BlobId, dict[DriveId, str]] = {}
     offline = topology.offline
-    out_but_online = {
+    leaving = {
         drive.drive_id: drive.node
         for drive in topology.map.drives
-        if drive.state is DriveState.OUT and drive.drive_id not in offline
+        if drive.state is not DriveState.UP and drive.drive_id not in offline
     }
     for some in chunks(list(widths), BLOBS_PER_CALL):
         for blob in some:
@@ -92,7 +93,7 @@ async def _find_on_likely_drives(
             ]
             preferred = {d.drive_id: d.node for order in orders for d in order[:width]}
             spares = {d.drive_id: d.node for order in orders for d in order[width:]}
-            expected[blob] = preferred | out_but_online
+            expected[blob] = preferred | leaving
             for drive, name in (expected[blob] | spares).items():
                 if name in nodes:
                     lookups.setdefault(name, []).append((drive, blob))

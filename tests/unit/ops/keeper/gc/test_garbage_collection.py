@@ -132,14 +132,16 @@ def test_shards_on_spares_are_found_while_their_preferred_drives_are_offline() -
     play(scenario)
 
 
-@pytest.mark.parametrize("is_epoch_open", [True, False])
-def test_both_copies_of_moved_shards_are_deleted(is_epoch_open: bool) -> None:
-    """More than m leftover shards of a blob would count towards halting the sweep."""
+@pytest.mark.parametrize(
+    ("state", "is_epoch_open"),
+    [(DriveState.DRAINING, True), (DriveState.DRAINING, False), (DriveState.OUT, False)],
+)
+def test_both_copies_of_moved_shards_are_deleted(state: DriveState, is_epoch_open: bool) -> None:
+    """A leftover shard would hold up a drain, and more than m count towards halting the sweep."""
 
     async def scenario(cluster: Cluster) -> None:
         refs = await cluster.add_garbage(40)
         (old,) = cluster.topology.placements
-        state = DriveState.DRAINING if is_epoch_open else DriveState.OUT
         drives = tuple(replace(d, state=state) if d.slot < 12 else d for d in old.map.drives)
         new = Placement(replace(old.map, drives=drives), [old.map])
         cluster.topology.placements = [new, old] if is_epoch_open else [new]
