@@ -42,7 +42,7 @@ def contenders(peers: Sequence[str], checkout: Path | None) -> Iterator[Contende
             if program := shutil.which(name.lower()):
                 yield Contender(name, kind, program)
             else:
-                _say(f"{name} is left out, because `{name.lower()}` is not in PATH")
+                _print_progress(f"{name} is left out, because `{name.lower()}` is not in PATH")
 
 
 def measure(contender: Contender, cases: Sequence[Case], seconds: float) -> Iterator[Sample]:
@@ -55,7 +55,9 @@ def measure(contender: Contender, cases: Sequence[Case], seconds: float) -> Iter
         workload = Workload(store, seconds)
         for case in cases:
             sample = workload.run(case.scenario)
-            _say(f"{contender.name:8} {case.machines} {case.title:33} {_describe(sample)}")
+            _print_progress(
+                f"{contender.name:8} {case.machines} {case.title:33} {_describe(sample)}"
+            )
             yield sample
 
 
@@ -67,7 +69,7 @@ def _describe(sample: Sample) -> str:
     return f"{sample.rate:8.1f} /s {memory:5.0f} MiB {sample.cpu_ms:7.3f} ms CPU ({parts})"
 
 
-def _say(line: str) -> None:
+def _print_progress(line: str) -> None:
     print(line, file=sys.stderr, flush=True)
 
 
@@ -76,7 +78,7 @@ def _parse_arguments() -> argparse.Namespace:
     names, peers = [scenario.name for scenario in SCENARIOS], [name.lower() for name in PEERS]
     parser.add_argument("--json", action="store_true", help="print JSON")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=3.0, help="length of one scenario")
+    parser.add_argument("--seconds", type=float, default=2.0, help="length of one scenario")
     parser.add_argument("--machines", type=int, nargs="+", choices=(1, 3), default=(3, 1))
     parser.add_argument("--scenarios", nargs="+", choices=names, default=names)
     parser.add_argument("--peers", nargs="*", choices=peers, default=peers)
@@ -96,7 +98,7 @@ def main() -> int:
     enter_private_network()
     stores = list(contenders(options.peers, options.checkout))
     for store in [*stores, Contender("etcd", Store, etcd_binary())]:
-        _say(store.kind.version(store.program))
+        _print_progress(store.kind.version(store.program))
     results: dict[Case, dict[str, list[Sample]]] = defaultdict(lambda: defaultdict(list))
     runs = itertools.product(
         range(options.rounds), options.machines, options.filesystems, range(len(stores))
@@ -109,7 +111,8 @@ def main() -> int:
             for scenario in SCENARIOS
             if scenario.name in options.scenarios and (scenario.is_large or filesystem == "disk")
         ]
-        if cases:
+        # Garage's large writes are limited by the CPU even on a disk.
+        if cases and not (store.kind is Garage and filesystem == "tmpfs"):
             for case, sample in zip(cases, measure(store, cases, options.seconds), strict=True):
                 results[case][store.name].append(sample)
     rows = rows_of(results)

@@ -29,7 +29,6 @@ CACHED_BYTES = 4 * MIB
 UNCACHED_BYTES_PER_CORE = 2 * hot_blobs.SIZE_BYTES_MAX
 UNCACHED_OBJECTS_PER_CORE = hot_blobs.CANDIDATES_MAX * 5 // 4
 """A working set that exceeds either of these gains nothing from a gateway worker's cache."""
-TRANSFERS = 3
 
 
 @dataclass(frozen=True)
@@ -103,7 +102,7 @@ class Workload:
 
     def run(self, scenario: Scenario) -> Sample:
         if scenario.is_transfer:
-            return self._run_transfers(scenario)
+            return self._run_transfer(scenario)
         if scenario.method == "PUT":
             self._put(scenario, WARM_UP_SECONDS, 64 * MIB // scenario.size)
             count = WRITTEN_BYTES_MAX // scenario.size
@@ -169,8 +168,8 @@ class Workload:
         uvloop.run(all_loops())
         return started
 
-    def _run_transfers(self, scenario: Scenario) -> Sample:
-        """Return the median of a few transfers with boto3."""
+    def _run_transfer(self, scenario: Scenario) -> Sample:
+        """Measure one upload or download with boto3."""
         s3, is_multipart = self._store.client(), scenario.is_multipart
         key = "multipart" if is_multipart else "single"
 
@@ -194,21 +193,16 @@ class Workload:
                 received.writelines(s3.get_object(Bucket=BUCKET, Key=key)["Body"].iter_chunks(MIB))
             return 1
 
-        samples = []
         if scenario.method == "PUT":
-            for _ in range(TRANSFERS):
-                new_body()
-                samples.append(self._measure(upload))
-        else:
-            if is_multipart not in self._uploaded:
-                new_body()
-                upload()
-            received = io.BytesIO(
-                b"\1" * scenario.size
-            )  # so that no page is first used while timed
-            samples = [self._measure(download) for _ in range(TRANSFERS)]
-            assert received.getvalue() == self._uploaded.pop(is_multipart)
-        return sorted(samples, key=lambda sample: sample.seconds)[TRANSFERS // 2]
+            new_body()
+            return self._measure(upload)
+        if is_multipart not in self._uploaded:
+            new_body()
+            upload()
+        received = io.BytesIO(b"\1" * scenario.size)  # so that no page is first used while timed
+        sample = self._measure(download)
+        assert received.getvalue() == self._uploaded.pop(is_multipart)
+        return sample
 
     def _measure(self, work: Callable[[], int]) -> Sample:
         """Measure work that returns its number of operations.

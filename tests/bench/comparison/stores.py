@@ -16,7 +16,8 @@ import sys
 import time
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -90,7 +91,7 @@ class Store:
         try:
             self._start()
             end = time.monotonic() + START_SECONDS
-            while not self._create_bucket():
+            while not self._accepts_writes():
                 assert time.monotonic() < end, f"not ready:\n{self._log(0).read_text()[-2000:]}"
                 time.sleep(0.3)
             yield self
@@ -105,10 +106,15 @@ class Store:
     def _start(self) -> None:
         raise NotImplementedError
 
-    def _create_bucket(self) -> bool:
+    def _accepts_writes(self) -> bool:
         self._check_processes()
+        s3 = self.client()
         try:
-            self.client().create_bucket(Bucket=BUCKET)
+            with suppress(s3.exceptions.BucketAlreadyOwnedByYou):
+                s3.create_bucket(Bucket=BUCKET)
+            # MinIO creates buckets before all its machines and drives are connected.
+            for number in range(30):
+                s3.put_object(Bucket=BUCKET, Key=f"ready{number}", Body=b"ready")
         except (BotoCoreError, ClientError):
             return False
         return True
@@ -231,6 +237,14 @@ class MinIO(Store):
         }
         for host in hosts:
             self._spawn(["server", "--address", host, *drives], environment)
+        eventually(lambda: all(map(self._is_healthy, hosts)), START_SECONDS)
+
+    def _is_healthy(self, host: str) -> bool:
+        self._check_processes()
+        with closing(HTTPConnection(host, timeout=10)) as connection, suppress(OSError):
+            connection.request("GET", "/minio/health/cluster")
+            return connection.getresponse().status == 200
+        return False
 
 
 class Garage(Store):
