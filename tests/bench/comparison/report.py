@@ -37,13 +37,14 @@ def rows_of(results: Mapping[Case, Rounds]) -> list[Row]:
 
 def _row(case: Case, rounds: Rounds) -> Row:
     rate = statistics.median(sample.rate for sample in rounds[OWN_NAME])
+    cpu_ms = statistics.median(sample.cpu_ms for sample in rounds[OWN_NAME])
     size = case.scenario.size
     return {
         "machines": case.machines,
         "case": case.title,
         OWN_NAME: f"{rate * size / MIB:,.0f} MiB/s" if size >= MIB else f"{rate:,.0f} /s",
         **_ratios(rounds, "/ {}", lambda sample: sample.rate),
-        "CPU": f"{statistics.median(sample.cpu_ms for sample in rounds[OWN_NAME]):.3g} ms",
+        "CPU": f"{cpu_ms:,.0f} ms" if cpu_ms >= 100 else f"{cpu_ms:.3g} ms",
         **_ratios(rounds, "CPU / {}", lambda sample: sample.cpu_ms),
     }
 
