@@ -2,7 +2,8 @@
 #
 #   make serve [DIR=./data] [ARGS="--port 9000"]   run a store in the foreground
 #   make cluster [DIR=./cluster] [ARGS="--nodes 6"]  run a whole cluster on loopback
-#   make test  [TESTS=tests/unit] [PYTEST_ARGS=-x] all tests except the soak tests
+#   make test  [TESTS=tests/unit] [PYTEST_ARGS=-x] unit, contract and functional tests
+#   make faults [TESTS=tests/probe]                an end-to-end test of each promise
 #   make soak  [TESTS=tests/probe]                 long-running tests; required before a release
 #   make kube-test [CONTEXT=kind-ostraka] [LAYOUT=3x4] [SCENARIO=upgrade]  the chart on Kubernetes
 #   make flaky [TESTS=tests/unit] [RUNS=20]        repeat tests, print which failed
@@ -20,7 +21,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .ONESHELL:
 .DELETE_ON_ERROR:
-.PHONY: serve cluster test soak kube-test flaky check lint sim bench deb lock clean
+.PHONY: serve cluster test faults soak kube-test flaky check lint sim bench deb lock clean
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -51,6 +52,9 @@ cluster: $(TEST_READY)
 test: $(TEST_READY)
 	@$(BIN)/python -m pytest $(IN_PARALLEL) --durations 10 $(TESTS) $(PYTEST_ARGS)
 
+faults: $(TEST_READY)
+	@$(BIN)/python -m pytest -m faults $(IN_PARALLEL) --durations 10 $(TESTS) $(PYTEST_ARGS)
+
 # Soak tests run one at a time, so that they do not disturb each other's timing and output.
 soak: $(TEST_READY)
 	@$(BIN)/python -m pytest -m soak -v -s --durations 10 $(TESTS) $(PYTEST_ARGS)
@@ -70,7 +74,7 @@ lint: $(TEST_READY)
 	$(BIN)/lint-imports
 
 check: lint
-	@$(BIN)/python -m pytest -q -m "not slow and not soak" $(FAST_TESTS) $(PYTEST_ARGS)
+	@$(BIN)/python -m pytest -q -m "not slow and not faults and not soak" $(FAST_TESTS) $(PYTEST_ARGS)
 
 # Without SEED the seeds are random. A failing seed is printed and can be replayed exactly.
 sim: $(TEST_READY)
