@@ -99,7 +99,10 @@ def node(
         ),
     ] = None,
     wire_only: Annotated[
-        bool, typer.Option(help="Do not let gateways on this host read the drives' files directly.")
+        bool,
+        typer.Option(
+            help="Do not let gateways of earlier releases on this host read the drives directly."
+        ),
     ] = False,
     admin_port: Annotated[
         int | None,

@@ -23,6 +23,7 @@ import msgspec
 from ops.config.environment import METADATA, METADATA_PASSWORD, ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from ops.config.errors import ConfigError
 from ops.config.gateway import default_workers
+from ops.config.process_settings import ClusterSettings
 from ops.machine.agent import run_agent
 from ops.machine.directory import MachineDirectory, MachineSettings, MachineState
 from ops.machine.etcd.runner import run_member
@@ -44,6 +45,7 @@ from ops.processes.supervisor import ChildProcessSpec, Supervisor, SupervisorLin
 from ops.processes.systemd import STOPPING, notify
 from ops.processes.writer.options import WriterSettings
 from ops.processes.writer.supervision import run_keeper_and_writer
+from placement.membership.records import node_name
 
 STARTING_POLL_SECONDS: Final = 0.1
 POLL_SECONDS: Final = 0.5
@@ -176,6 +178,13 @@ class Machine:
         )
         return run_cluster_process("node", partial(run_node, options), link.heartbeat)
 
+    def _client_settings(self) -> ClusterSettings:
+        """Return how the gateway and the keeper reach the cluster. Raises ConfigError."""
+        settings = self._settings
+        cluster = self._directory.cluster_settings_with(settings.database)
+        own_node = node_name(settings.name, settings.internal_port("node"))
+        return msgspec.structs.replace(cluster, own_node=own_node)
+
     def _run_gateway(self, _: SupervisorLink) -> int:
         """Run a gateway. It has no heartbeat, because it only supervises its own workers."""
         settings, s3 = self._settings, self._settings.s3
@@ -184,12 +193,12 @@ class Machine:
         if s3.workers is None:  # one CPU is left for etcd, the node and the keeper
             s3 = replace(s3, workers=default_workers(reserved_cpus=1))
         config = s3.to_config(settings.bind, settings.port, settings.admin_port)
-        cluster = self._directory.cluster_settings_with(settings.database)
-        return run_gateway(msgspec.structs.replace(cluster, etcd_local=settings.etcd_url()), config)
+        cluster = msgspec.structs.replace(self._client_settings(), etcd_local=settings.etcd_url())
+        return run_gateway(cluster, config)
 
     def _run_keeper(self, link: SupervisorLink) -> int:
         directory, settings = self._directory, self._settings
-        cluster = directory.cluster_settings_with(settings.database)
+        cluster = self._client_settings()
         if settings.s3.audit_log != "-":
             _discard_stdout()
         port = settings.internal_port("keeper")

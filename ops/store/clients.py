@@ -32,7 +32,6 @@ from placement.metastore.remote import EmbeddedMetastore
 from placement.rpc.client import RpcClient
 from placement.rpc.sockets import local_socket_name
 from placement.runtime.clock import Randomness, SystemClock, SystemRandomness
-from storage_node.drive.recovery import read_boot_id
 from storage_node.interface import NodeInterface
 from storage_node.rpc.client import RemoteNodeClient
 from storage_node.rpc.local_node import LocalNodeClient, SameHostNodeClient
@@ -209,6 +208,7 @@ async def connect_cluster(
             randomness,
             background=background,
             machine_directory=settings.machine_directory,
+            own_node=settings.own_node,
         ),
     )
     topology = Topology(nodes, metastore, clock, view=view)
@@ -296,20 +296,23 @@ def node_client_factory(
     *,
     background: bool = False,
     machine_directory: str = "",
+    own_node: str = "",
 ) -> Callable[[NodeRecord], NodeInterface]:
-    """Return a factory for node clients. Shards of nodes on this host are read directly."""
+    """Return a factory for node clients.
+
+    The drives of `own_node` are used directly. All other shards cross the network, even if their
+    node runs on the same host.
+    """
     from ops.store.cluster_settings import node_endpoint  # `serve` does not need the etcd client
 
-    boot_id, name = read_boot_id(), process_name_for_nodes(name)
+    name = process_name_for_nodes(name)
 
     def dial(node: NodeRecord) -> NodeInterface:
-        same_kernel = bool(node.boot_id) and node.boot_id == boot_id
-        local = ""
-        if same_kernel and machine_directory:
-            local = local_socket_name(machine_directory, node.address)
+        is_own = node.name == own_node
+        local = local_socket_name(machine_directory, node.address) if is_own else ""
         endpoint = node_endpoint(node, cluster_key, tls, local)
         rpc = RpcClient.dial(endpoint, name=name, randomness=randomness)
-        client = SameHostNodeClient(rpc) if same_kernel else RemoteNodeClient(rpc)
+        client = SameHostNodeClient(rpc) if is_own else RemoteNodeClient(rpc)
         client.background = background
         return client
 

@@ -98,6 +98,11 @@ class MachineRecord(MembershipRecord, frozen=True, kw_only=True):
     """The S3 region of the machine's gateway, or empty if unknown."""
 
 
+def node_name(host: str, port: int) -> str:
+    """Return the name under which the node that listens on `port` of `host` registers."""
+    return f"{host}:{port}"
+
+
 class NodeRecord(MembershipRecord, frozen=True, kw_only=True):
     """A running node. `run` is unique to each start. `zone` and `host` are failure domains."""
 
@@ -109,7 +114,10 @@ class NodeRecord(MembershipRecord, frozen=True, kw_only=True):
     started_ms: int
     tls: bool = False
     boot_id: str = ""
-    """The kernel's boot id. Processes with the same id may open the drives' files directly."""
+    """The kernel's boot id, by which admin commands recognize the nodes of their own host.
+
+    Gateways of earlier releases open the drives' files directly if their boot id is the same.
+    """
     ip: str = ""
     """The IP address to connect to, if the host name in `address` should not be resolved."""
 

@@ -406,8 +406,7 @@ class LocalNodeClient(NodeClient):
 
 
 class SameHostNodeClient(LocalNodeClient):
-    """A TCP client for a node on the same kernel, possibly in another container or under another
-    user.
+    """A client for the node that runs on the same machine of `ostraka up`.
 
     A drive is accessed directly only if its directory is visible, has the right identity and is
     writable. Other drives are accessed over RPC.

@@ -25,8 +25,8 @@ UNREGISTERED_CLIENTS_MAX = 256
 Connect = Callable[[NodeRecord], NodeInterface]
 """A function that creates a client for a node. The client connects on demand."""
 
-_ConnectionKey = tuple[str, str, bool, str]
-"""A node's address, IP, TLS setting and kernel boot id. A change requires a new client."""
+_ConnectionKey = tuple[str, str, bool]
+"""A node's address, IP and TLS setting. A change requires a new client."""
 
 
 class UnregisteredNode(NodeClient):
@@ -87,10 +87,7 @@ class NodeDirectory(Mapping[str, NodeInterface]):
 
     def _update_clients(self) -> None:
         for name, record in self._view.nodes.items():
-            entry, key = (
-                self._clients.get(name),
-                (record.address, record.ip, record.tls, record.boot_id),
-            )
+            entry, key = self._clients.get(name), (record.address, record.ip, record.tls)
             if entry is None or entry[0] != key:
                 self._drop_node_client(name)
                 self._clients[name] = (key, self._connect(record))

@@ -39,7 +39,13 @@ from ops.store.metadata_age import RollbackDetector, read_metadata_state
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
 from placement.membership.drive_paths import ServedDrive, record_drive_path
-from placement.membership.records import ClusterRecord, DriveRecord, MembershipError, NodeRecord
+from placement.membership.records import (
+    ClusterRecord,
+    DriveRecord,
+    MembershipError,
+    NodeRecord,
+    node_name,
+)
 from placement.membership.registrar import NodeRegistrar
 from placement.metastore.interface import Metastore
 from placement.rpc.handshake import ClusterKey, format_address, node_server_name
@@ -127,7 +133,7 @@ async def _serve_node(
     membership, metastore, cluster = stores
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(stores.close)
-        name = f"{options.host}:{options.listen_port}"
+        name = node_name(options.host, options.listen_port)
         before = await read_previous_drives(membership, metastore, name, options.drives)
         cluster = await _retry_metadata_check(partial(_read_current_record, metastore, cluster))
         drives = await configure_drives(options.drives, before)
@@ -190,7 +196,7 @@ def _node_record(
     # Earlier releases ignore `ip`. Without TLS, they need no name and can use the IP address too.
     host = options.advertise_host if options.tls else options.advertise_ip or options.advertise_host
     return NodeRecord(
-        name=f"{options.host}:{port}",
+        name=node_name(options.host, port),
         address=format_address(host, port),
         host=options.host,
         zone=options.zone,
