@@ -1,0 +1,18 @@
+"""Takes the code of an earlier release from the repository's history."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+
+
+def extract_release(commit: str, directory: Path) -> Path:
+    """Write a commit's files into a new directory and return it. Skip the test if the commit is missing."""
+    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip(f"the commit {commit} is not in this checkout's history")
+    directory.mkdir()
+    subprocess.run(["tar", "-x"], cwd=directory, input=archive.stdout, check=True)
+    return directory
