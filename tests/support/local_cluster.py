@@ -30,8 +30,10 @@ from typing import Any
 
 from placement.metastore.etcd.versions import loses_writes_when_killed
 from placement.runtime.clock import SystemRandomness
+from storage_node.formats.layout import INDEX_NAME
 from tests.support import warm_start
 from tests.support.load_balancers import Balancer, balancer_of
+from tests.support.open_files import files_of_process
 
 START_SECONDS = 90.0
 STOP_SECONDS = 40.0
@@ -145,6 +147,35 @@ def descendants(pid: int) -> Iterator[int]:
     for child in map(int, children.split()):
         yield child
         yield from descendants(child)
+
+
+def find_drive_users(machines: Mapping[str, int]) -> dict[Path, list[str]]:
+    """Return, for each drive, the machine of every process that has the drive's index open.
+
+    `machines` has the pid of each machine's main process, by the machine's name.
+    """
+    users: dict[Path, list[str]] = {}
+    for name, main_pid in machines.items():
+        for pid in (main_pid, *descendants(main_pid)):
+            for path in map(Path, set(files_of_process(pid))):
+                if path.name == INDEX_NAME:
+                    users.setdefault(path.parent, []).append(name)
+    return users
+
+
+def assert_shards_cross_the_network(drive_users: Mapping[Path, Sequence[str]]) -> None:
+    """Assert that no drive is open on two machines, given the result of `find_drive_users`.
+
+    All machines of a test share one filesystem. A client that bypassed the network would keep the
+    index of the other machine's drive open, and the test would prove nothing about real clusters.
+    """
+    shared = {str(drive): users for drive, users in drive_users.items() if len(set(users)) > 1}
+    assert not shared, f"drives were used without crossing the network: {shared}"
+
+
+def runs_another_checkout(environment: Mapping[str, str]) -> bool:
+    """Return whether a process runs an earlier release, which uses all drives of its host."""
+    return environment.get("PYTHONPATH") not in (None, os.environ.get("PYTHONPATH"))
 
 
 @dataclass
@@ -475,7 +506,14 @@ class LocalCluster:
         path.with_suffix(".new").rename(path)
 
     def stop(self) -> None:
-        """Stop all processes, dependents first."""
+        """Stop all processes, dependents first, and assert that they used the network."""
+        drive_users = find_drive_users(
+            {
+                name: member.process.pid
+                for name, member in self.members.items()
+                if member.process is not None and not runs_another_checkout(member.environment)
+            }
+        )
         for kind in ("balancer", "gateway", "keeper", "node", "etcd"):
             group = [member for member in self.members.values() if member.kind == kind]
             for member in group:
@@ -484,6 +522,7 @@ class LocalCluster:
                     member.process.terminate()
             for member in group:
                 member.stop()
+        assert_shards_cross_the_network(drive_users)
 
     def _await_ready(self, admin_url: str) -> None:
         self._await_response(f"{admin_url}/health/ready", b"ready")

@@ -15,7 +15,13 @@ from ops.cli.admin.cluster_gateway import read_root_credentials
 from ops.cli.admin.main import admin
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
-from tests.support.local_cluster import awaiting_descendants, etcd_binary
+from tests.support.local_cluster import (
+    assert_shards_cross_the_network,
+    awaiting_descendants,
+    etcd_binary,
+    find_drive_users,
+    runs_another_checkout,
+)
 from tests.support.store_process import CLEAN_ENVIRONMENT
 from tests.support.waiting import eventually
 
@@ -128,11 +134,23 @@ def new_machines(folder: Path, count: int) -> list[Machine]:
     ]
 
 
+def drive_users_of(machines: list[Machine]) -> dict[Path, list[str]]:
+    """Return `find_drive_users` for the running machines of this release."""
+    return find_drive_users(
+        {
+            str(machine.folder): machine.process.pid
+            for machine in machines
+            if machine.process is not None and not runs_another_checkout(machine.environment)
+        }
+    )
+
+
 @contextmanager
 def killed_at_the_end(machines: list[Machine]) -> Iterator[list[Machine]]:
-    """Kill all of the machines when the block ends."""
+    """Assert that the machines used the network, and kill them when the block ends."""
     try:
         yield machines
+        assert_shards_cross_the_network(drive_users_of(machines))
     finally:
         for machine in machines:
             machine.kill()
