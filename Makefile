@@ -55,9 +55,9 @@ test: $(TEST_READY)
 faults: $(TEST_READY)
 	@$(BIN)/python -m pytest -m faults $(IN_PARALLEL) --durations 10 $(TESTS) $(PYTEST_ARGS)
 
-# Soak tests run one at a time, so that they do not disturb each other's timing and output.
+# After an interruption or a failure, the same command continues with the files that have not passed.
 soak: $(TEST_READY)
-	@$(BIN)/python -m pytest -m soak -v -s --durations 10 $(TESTS) $(PYTEST_ARGS)
+	@$(BIN)/python -m pytest -m soak $(IN_PARALLEL) --resume -v --durations 10 $(TESTS) $(PYTEST_ARGS)
 
 # `make soak` runs this too, through tests/kube/test_scenarios.py.
 kube-test: $(TEST_READY)

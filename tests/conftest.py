@@ -15,7 +15,7 @@ from hypothesis.internal.conjecture import providers
 
 pytest.register_assert_rewrite("tests.support")
 
-from tests.support import compiled_sources, time_limits  # noqa: E402
+from tests.support import compiled_sources, resumed_runs, time_limits  # noqa: E402
 
 for name, examples in (("ostraka", 25), ("soak", 500)):
     settings.register_profile(
@@ -79,6 +79,11 @@ LONGEST_FIRST = (
 FUNCTIONAL = "tests/functional/"
 SHARING = "tests/functional/test_console_"
 """Files with this prefix share a worker and its browser, which is slow to start."""
+
+
+def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
+    """Register the plugin that has an option, before the command line is parsed."""
+    pluginmanager.register(resumed_runs)
 
 
 def pytest_configure(config: pytest.Config) -> None:
