@@ -1,9 +1,11 @@
 """Copies MinIO's policies, groups, users and service accounts into Ostraka.
 
-The source is only asked for its IAM export and its deployment ID. The destination compares each identity with what it has
-stored and applies the difference, so an import can be repeated and resumed.
+A source that has proved to be MinIO is asked for its IAM export and its deployment ID. The
+destination compares each identity with what it has stored and applies the difference, so an import
+can be repeated and resumed.
 """
 
+import contextlib
 import json
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -28,6 +30,8 @@ from placement.runtime.user_files import UserFileError, read_binary_file
 
 _ALL: Final = ("identities", "all")
 """The kind and name of an entry that concerns the whole import of identities."""
+_UNKNOWN_REQUEST: Final = "ostraka-import-probe"
+_MINIO_REJECTION: Final = (426, "XMinioAdminVersionMismatch")
 _VERIFICATION_FAILURES: Final = {
     Outcome.COPIED: "It is missing in Ostraka.",
     Outcome.UPDATED: "It is different in Ostraka.",
@@ -47,9 +51,15 @@ def import_identities(
     `export_file` replaces the request to the source's admin API. Failures are reported as entries.
     """
     try:
-        archive = _download_export(source) if export_file is None else _read_export(export_file)
-        if archive is None:
-            reason = "The source is not MinIO, so its users and policies are not copied."
+        if export_file is not None:
+            archive = _read_export(export_file)
+        elif _is_minio(client := MinioAdminClient(source)):
+            archive = _download_export(client)
+        else:
+            reason = (
+                "The source does not respond as MinIO does, so its users and policies are not "
+                "copied. If it is MinIO behind a proxy, use its own address or --iam-export."
+            )
             yield Entry(*_ALL, Outcome.NOTE, reason)
             return
         caller_key = source.credentials.access_key
@@ -84,29 +94,43 @@ def translate_bucket_policy(document: str) -> str:
         raise ValueError(f"The policy cannot be translated: {str(error).rstrip('.')}.") from error
 
 
-def _download_export(source: Endpoint) -> bytes | None:
-    """Return the source's IAM export, or None if the source is not MinIO."""
-    response = MinioAdminClient(source).request("GET", "export-iam")
+def _is_minio(source: MinioAdminClient) -> bool:
+    """Return whether the source proves to be MinIO. Raises _Rejected if that cannot be determined.
+
+    On any other store, the paths of the admin API name objects in the bucket `minio`, which may
+    belong to anybody. Its owner chooses the body of a successful response, but cannot make the
+    store send the status and the error code with which MinIO rejects an unknown admin request.
+    """
+    response = source.request("GET", _UNKNOWN_REQUEST)
+    code, message = response.error
+    if (response.status, code) == _MINIO_REJECTION:
+        return True
+    if response.server.startswith("MinIO") or response.status in (429, 500, 502, 503, 504):
+        raise _Rejected(
+            f"The source did not respond as MinIO's admin API does. {message.rstrip('.')}. If a "
+            "proxy blocks /minio/admin, use MinIO's own address or --iam-export."
+        )
+    return False
+
+
+def _download_export(minio: MinioAdminClient) -> bytes:
+    response = minio.request("GET", "export-iam")
     if response.status == 200 and response.body.startswith(b"PK"):
         return response.body
-    code, message = response.error
-    is_minio = response.server.startswith("MinIO") or code not in ("", "NotImplemented")
-    if is_minio or response.status in (429, 500, 502, 503, 504):
-        advice = " Its key needs admin:ExportIAM." if response.status == 403 else ""
-        raise _Rejected(f"The source did not export its identities. {message}{advice}")
-    return None
+    advice = " Its key needs admin:ExportIAM." if response.status == 403 else ""
+    raise _Rejected(f"The source did not export its identities. {response.error[1]}{advice}")
 
 
 def _identify(source: Endpoint) -> str:
-    """Return the source's deployment ID, or its URL if the caller may not read the ID.
+    """Return the source's deployment ID, or its URL if it is not MinIO or does not reveal the ID.
 
     With the ID, another MinIO at the same address does not appear to have deleted every user.
     """
-    response = MinioAdminClient(source).request("GET", "info")
-    try:
-        return f"MinIO {json.loads(response.body)['deploymentID']}"
-    except (ValueError, KeyError, TypeError):
-        return source.url
+    client = MinioAdminClient(source)
+    with contextlib.suppress(_Rejected, ValueError, KeyError, TypeError):
+        if _is_minio(client):
+            return f"MinIO {json.loads(client.request('GET', 'info').body)['deploymentID']}"
+    return source.url
 
 
 def _read_export(file: Path) -> bytes:
