@@ -3,7 +3,8 @@
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -276,17 +277,29 @@ def test_a_commit_that_no_standby_confirmed_is_not_acknowledged() -> None:
         run(scenario)
 
 
+@pytest.mark.parametrize("is_writer_stopped", [False, True])
 def test_an_older_database_is_unreadable_until_deletion_is_on_hold(
-    shared_database: SharedDatabase, empty_database: str
+    shared_database: SharedDatabase,
+    empty_database: str,
+    monkeypatch: pytest.MonkeyPatch,
+    is_writer_stopped: bool,
 ) -> None:
+    monkeypatch.setattr("placement.metastore.postgres.writer._WITNESS_SECONDS", 3600.0)
+
     async def scenario() -> None:
         membership = MemoryMetastore(SystemClock())
         async with postgres_store(empty_database, membership=membership) as running:
             await put(running.writer, b"kept")
         backup = server.copy_data()
-        async with postgres_store(empty_database, membership=membership) as running:
+        async with AsyncExitStack() as stack:
+            store = partial(postgres_store, empty_database, membership=membership)
+            running = await stack.enter_async_context(store())
             lost = await put(running.writer, b"lost")
+            if is_writer_stopped:
+                await stack.aclose()
             server.restore_data(backup)
+            if is_writer_stopped:
+                running = await stack.enter_async_context(store())
             found = await running.client().range(Range(b"\x00", b"\x00"))
             assert [kv.key for kv in found.kvs] == [HOLD, b"kept"]
             assert found.revision > lost

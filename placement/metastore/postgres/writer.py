@@ -56,6 +56,8 @@ HEARTBEAT_SECONDS = 0.5
 NEW_PRIMARY_WAIT_SECONDS = TRUSTED_AGE_SECONDS + 2.0
 LOG_KEPT_SECONDS = 6 * 3600.0
 _WITNESS_SECONDS = 1.0
+_LAST_NOTE_SECONDS = 2.0
+"""How long a closing writer waits for the witness."""
 _PRUNE_SECONDS = 2.0
 _RETRY_SECONDS = 0.25
 _SLOW_COMMIT_SECONDS = 0.1
@@ -116,6 +118,7 @@ class MetadataWriter:
         self._watches: LogWatches | None = None
         """None while the history and the leases in memory may differ from the database's."""
         self._confirmed: LogPosition | None = None
+        self._noted: LogPosition | None = None
         self._awaited_timeline = ""
         self._queue: deque[_Queued] = deque()
         self._has_requests = asyncio.Event()
@@ -136,13 +139,19 @@ class MetadataWriter:
         return self._status
 
     async def close(self) -> None:
-        """Finish the commit in progress. Requests that are still queued fail without effect."""
+        """Finish the commit in progress. Requests that are still queued fail without effect.
+
+        The last position is noted, because a backup may be restored before the next writer starts.
+        """
         self._is_closed = True
         async with self._committing:
             for task in self._tasks:
                 await cancel_and_wait(task)
         self._reader.close()
         self._fail_all(MetastoreUnavailable("the metadata writer has stopped"))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_LAST_NOTE_SECONDS):
+                await self._note_position()
 
     # The Metastore interface
 
@@ -419,15 +428,17 @@ class MetadataWriter:
     # Periodic work
 
     async def _note_positions(self) -> None:
-        noted: LogPosition | None = None
         while True:
             await self._clock.sleep(_WITNESS_SECONDS)
-            if (position := self._confirmed) is not None and position != noted:
-                try:
-                    await self._witness.note(position)
-                    noted = position
-                except MetastoreUnavailable as error:
-                    _log.debug("the database's position was not noted: %s", error)
+            await self._note_position()
+
+    async def _note_position(self) -> None:
+        if (position := self._confirmed) is not None and position != self._noted:
+            try:
+                await self._witness.note(position)
+                self._noted = position
+            except MetastoreUnavailable as error:
+                _log.debug("the database's position was not noted: %s", error)
 
     async def _prune_log(self) -> None:
         while True:
