@@ -3,11 +3,11 @@
 History contains objects that were deleted or replaced, possibly because they should never have been
 readable. It therefore has its own policy actions, which ACLs and public statements never grant.
 Their names begin with "Read", so that policies that allow `s3:Get*` and `s3:List*` do not include
-them. A statement that denies the equivalent request on the bucket itself denies the history too.
+them, and `policy.history_actions` limits other wildcards. A statement that denies the equivalent
+request on the bucket itself denies the history too.
 """
 
 from collections.abc import Sequence
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -20,21 +20,8 @@ from gateway.domain.access import (
 from gateway.domain.policy.access_request import AccessRequest
 from gateway.domain.policy.document import Policy
 from gateway.domain.policy.evaluation import evaluate
+from gateway.domain.policy.history_actions import HISTORY_REQUIREMENTS
 from gateway.domain.policy.public_access import without_public_statements
-
-READ_OBJECT_HISTORY: Final = "s3:ReadObjectHistory"
-READ_BUCKET_HISTORY: Final = "s3:ReadBucketHistory"
-READ_BUCKET_CHANGES: Final = "s3:ReadBucketChanges"
-
-_REQUIREMENTS: Final = {
-    "s3:GetObject": (READ_OBJECT_HISTORY, "s3:GetObjectVersion"),
-    "s3:GetObjectAttributes": (READ_OBJECT_HISTORY, "s3:GetObjectVersionAttributes"),
-    "s3:GetObjectTagging": (READ_OBJECT_HISTORY, "s3:GetObjectVersionTagging"),
-    "s3:ListBucket": (READ_BUCKET_HISTORY, "s3:ListBucketVersions"),
-    "s3:GetBucketLocation": (READ_BUCKET_HISTORY,),
-    READ_BUCKET_CHANGES: (READ_BUCKET_CHANGES, "s3:ListBucket", "s3:ListBucketVersions"),
-}
-"""Maps a request's action to the action that must be allowed, and others that must not be denied."""
 
 
 def is_history_permitted(
@@ -48,9 +35,9 @@ def is_history_permitted(
 
     `request` has the action and resource that the same request would have on the bucket itself.
     """
-    if request.caller.is_anonymous or request.action not in _REQUIREMENTS:
+    if request.caller.is_anonymous or request.action not in HISTORY_REQUIREMENTS:
         return False
-    required, *related = _REQUIREMENTS[request.action]
+    required, *related = HISTORY_REQUIREMENTS[request.action]
     policies = [each for each in (*identity, session, bucket.policy) if each is not None]
     for action in (request.action, *related):
         if evaluate(policies, replace(request, action=action)).denied:

@@ -168,6 +168,22 @@ def test_ordinary_and_public_permissions_do_not_include_history(
         assert httpx.get(f"{store.endpoint}/{path}", trust_env=False).status_code == 403
 
 
+def test_not_action_does_not_grant_what_it_withholds_in_the_bucket(
+    store: StoreProcess, owner: Any, kept: str, reader: User
+) -> None:
+    owner.put_object(Bucket=kept, Key="a", Body=b"old")
+    past, s3 = snapshot(store, kept), reader.s3
+    allowed = statement("Allow", reader.arn, "s3:Get*", f"{kept} {kept}/*")
+    allowed["NotAction"] = allowed.pop("Action")
+    set_policy(owner, kept, allowed)
+    s3.put_object(Bucket=kept, Key="b")
+    assert error_of(s3.get_object, Bucket=past, Key="a") == DENIED
+    assert error_of(s3.copy_object, Bucket=kept, Key="b", CopySource=f"{past}/a") == DENIED
+    assert error_of(s3.list_objects_v2, Bucket=past) == DENIED
+    set_policy(owner, kept, allowed | {"NotAction": "s3:Delete*"})
+    assert body_of(s3, past, "a") == b"old"
+
+
 def test_deny_statements_apply_to_history(
     store: StoreProcess, owner: Any, iam: Any, kept: str, reader: User
 ) -> None:

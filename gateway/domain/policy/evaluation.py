@@ -9,6 +9,7 @@ import msgspec
 
 from gateway.domain.policy.access_request import AccessRequest
 from gateway.domain.policy.document import Policy, Statement
+from gateway.domain.policy.history_actions import HISTORY_ACTIONS, may_grant_history
 from gateway.domain.policy.principals import PrincipalMatch
 from gateway.domain.policy.wildcards import Pattern, VariableLookup
 
@@ -41,6 +42,9 @@ def evaluate(policies: Iterable[Policy], request: AccessRequest) -> PolicyEvalua
                 continue
             if not statement.allows:
                 return DENIED
+            action = request.action
+            if action in HISTORY_ACTIONS and not may_grant_history(statement, action):
+                continue
             allowed = max(allowed, match)
     return PolicyEvaluation(False, allowed) if allowed else NO_MATCH
 

@@ -8,7 +8,7 @@ import msgspec
 from gateway.authorization import HistoryBucketEntry, refresh_principal
 from gateway.caller_identity import get_session_token, look_up_identity
 from gateway.context import Context
-from gateway.domain.history_access import READ_BUCKET_CHANGES
+from gateway.domain.policy.history_actions import READ_BUCKET_CHANGES
 from gateway.metadata.bucket_history.change_feed import (
     CHANGES_MAX,
     ChangeFeed,

@@ -10,6 +10,7 @@ from typing import Final
 
 from gateway.domain.policy.actions import ADMIN_ACTIONS, MINIO_ONLY_ACTIONS, S3_ACTIONS
 from gateway.domain.policy.applicability import is_bucket_action, is_object_action
+from gateway.domain.policy.history_actions import HISTORY_ACTIONS, ORDINARY_READ_ACTIONS
 from gateway.domain.policy.wildcards import Pattern, PatternSet, resolve_no_variables
 
 
@@ -72,7 +73,7 @@ def _required_minio_actions(action: str) -> tuple[str, ...]:
     """
     if action in _MINIO_CHECKS:
         return _MINIO_CHECKS[action]
-    if action.startswith("s3:Read"):
+    if action in HISTORY_ACTIONS:
         return action, "s3:GetObject" if is_object_action(action) else "s3:ListBucket"
     verb = "Get" if action.startswith(("s3:Get", "s3:List")) else "Put"
     if action in _POLICY_GOVERNED_ACTIONS:
@@ -150,6 +151,8 @@ class MinioActions:
     def _allows_action(self, action: str) -> bool:
         if self.negated and self._ignoring_case.matches(action):
             return False
+        if action in HISTORY_ACTIONS and not all(map(self._allows_action, ORDINARY_READ_ACTIONS)):
+            return self.applies_by_name(action)
         return (
             all(map(self._covers, _REQUIREMENTS[action]))
             or (action in _ALSO_ALLOWED_BY and self._covers(_ALSO_ALLOWED_BY[action]))
