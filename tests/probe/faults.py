@@ -15,8 +15,7 @@ READY_SECONDS = 60.0
 
 
 def in_turn(cluster: LocalCluster, without: Iterable[str] = ()) -> list[str]:
-    """A node, a gateway, a member of etcd and the keeper, then the next of each, until every one
-    had its turn."""
+    """Return the names of all processes, alternating between nodes, gateways, etcd and keepers."""
     kinds = ("node", "gateway", "etcd", "keeper")
     spared = set(without)
     ranks: list[list[str]] = [
@@ -28,8 +27,22 @@ def in_turn(cluster: LocalCluster, without: Iterable[str] = ()) -> list[str]:
 
 
 def start_again(cluster: LocalCluster, member: Member) -> None:
-    """As it was, and wait until it serves."""
+    """Start a stopped process with its last command, and wait until it is ready."""
     member.start()
+    _await_ready(cluster, member)
+
+
+def start_all(cluster: LocalCluster) -> None:
+    """Start all processes of a stopped cluster, dependents last, and wait until they are ready."""
+    for kinds in (("etcd",), ("node",), ("gateway", "keeper")):
+        group = [member for member in cluster.members.values() if member.kind in kinds]
+        for member in group:
+            member.start()
+        for member in group:
+            _await_ready(cluster, member)
+
+
+def _await_ready(cluster: LocalCluster, member: Member) -> None:
     match member.kind:
         case "etcd":
             url = cluster.etcd_urls[int(member.name.removeprefix("etcd")) - 1]
@@ -42,7 +55,7 @@ def start_again(cluster: LocalCluster, member: Member) -> None:
 
 
 class Killer:
-    """While the block runs: SIGKILL to one process, a while later its start, a while later the next."""
+    """Kills and restarts one process after another while the block runs."""
 
     def __init__(
         self, cluster: LocalCluster, victims: Iterable[str], *, away_seconds: float = 2.0

@@ -9,10 +9,11 @@ import threading
 import time
 import urllib.request
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any, TypeVar
 
 from botocore.config import Config
-from botocore.exceptions import ClientError
+from botocore.exceptions import BotoCoreError, ClientError
 from typer.testing import CliRunner
 
 from ops.admin.drives.views import DriveView, cluster_drives
@@ -27,15 +28,17 @@ from tests.support.waiting import eventually
 
 T = TypeVar("T")
 BUCKET = "cluster-bucket"
-SIZES = (0, 1, 1000, 16 << 10, (16 << 10) + 1, 200_000, 3 << 20)
+LARGE_SIZE_BYTES = 3 << 20
+"""An object of this size has several stripes, and each of its shards is a file."""
+SIZES = (0, 1, 1000, 16 << 10, (16 << 10) + 1, 200_000, LARGE_SIZE_BYTES)
 
 
-def client_of(cluster: LocalCluster) -> Any:
-    """Return root's S3 client, without retries."""
+def client_of(cluster: LocalCluster, gateway: int = 0) -> Any:
+    """Return root's S3 client for one gateway, without retries."""
     access_key, secret_key = cluster.credentials
     return SESSION.client(
         "s3",
-        endpoint_url=cluster.endpoints[0],
+        endpoint_url=cluster.endpoints[gateway],
         aws_access_key_id=access_key,
         aws_secret_access_key=secret_key,
         region_name="us-east-1",
@@ -98,7 +101,7 @@ class Clients:
                 self.acknowledged[key] = hashlib.sha256(body).hexdigest()
                 known = rng.choice(list(self.acknowledged))
                 check(self._s3, known, self.acknowledged[known])
-            except (ClientError, OSError) as error:
+            except (ClientError, BotoCoreError, OSError, AssertionError) as error:
                 self.errors.append(f"{key} of {len(body)}: {error}")
 
 
@@ -106,6 +109,40 @@ def check(s3: Any, key: str, digest: str) -> None:
     """Assert that an object has the expected SHA-256 digest."""
     body = s3.get_object(Bucket=BUCKET, Key=key)["Body"].read()
     assert hashlib.sha256(body).hexdigest() == digest, key
+
+
+def put_all_sizes(s3: Any, prefix: str) -> dict[str, str]:
+    """Store an object of each of the `SIZES`, and return the SHA-256 digests by key."""
+    digests = {}
+    for size in SIZES:
+        key = f"{prefix}/{size}"
+        body = random.Random(key).randbytes(size)
+        s3.put_object(Bucket=BUCKET, Key=key, Body=body)
+        digests[key] = hashlib.sha256(body).hexdigest()
+    return digests
+
+
+def check_all(s3: Any, digests: dict[str, str]) -> None:
+    """Assert that every object has the expected SHA-256 digest."""
+    for key, digest in digests.items():
+        check(s3, key, digest)
+
+
+def locate(cluster: LocalCluster, key: str) -> Any:
+    """Verify the shards of an object that has one blob, and return their places and health."""
+    (blob,) = admin(cluster, "object", "locate", BUCKET, key, "--url", cluster.admin_urls[0])
+    return blob
+
+
+def has_all_shards(cluster: LocalCluster, key: str) -> bool:
+    """Return whether every shard of an object is intact and on its preferred drive."""
+    shards = locate(cluster, key)["shards"]
+    return all(shard["health"] == "whole" and shard["home"] for shard in shards)
+
+
+def shard_files(cluster: LocalCluster, blob: str = "*") -> set[Path]:
+    """Return the files of the large shards of one blob, or of all blobs."""
+    return set(cluster.directory.glob(f"node*/drive*/files/*/{blob}.*"))
 
 
 def fetch(url: str) -> tuple[int, bytes]:
@@ -123,6 +160,12 @@ def metric(cluster: LocalCluster, name: str) -> float:
         if line.startswith(f"{name} "):
             return float(line.split()[1])
     raise AssertionError(f"no {name}")
+
+
+def await_metric(cluster: LocalCluster, name: str, value: float) -> None:
+    """Wait until a metric has a value. Some metrics are absent until a keeper has reported."""
+    url, line = f"{cluster.admin_urls[0]}/metrics", f"{name} {float(value)}"
+    eventually(lambda: line in fetch(url)[1].decode().splitlines(), 90, f"no sample {line}")
 
 
 def is_responding(url: str) -> bool:
