@@ -12,6 +12,7 @@
 #   make sim SEEDS=20 [SEED=1]                     run the cluster simulator
 #   make bench [ARGS=...]                          benchmarks, as a table and as JSON
 #   make deb   [DIR=./dist]                        a Debian package for this Python and architecture
+#   make tools [SET=ci]                            install the programs that the tests need (Debian)
 #   make lock                                      update the pinned versions in requirements/
 #
 # Stamp files in .venv record the set-up, which is repeated only when the pinned versions or the
@@ -21,7 +22,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .ONESHELL:
 .DELETE_ON_ERROR:
-.PHONY: serve cluster test faults soak kube-test flaky check lint sim bench deb lock clean
+.PHONY: serve cluster test faults soak kube-test flaky check lint sim bench deb tools lock clean
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -45,7 +46,7 @@ export PYTHONDONTWRITEBYTECODE :=
 serve: $(RUN_READY)
 	@exec $(BIN)/ostraka serve "$${DIR:-./data}" $${ARGS:-}
 
-# etcd comes with the test requirements; set the variable ETCD to use another binary.
+# Without `make tools` or the variable ETCD, this uses the old etcd of the test requirements.
 cluster: $(TEST_READY)
 	@exec $(BIN)/python -m tests.support.local_cluster "$${DIR:-./cluster}" $${ARGS:-}
 
@@ -87,6 +88,10 @@ bench: $(TEST_READY)
 deb:
 	@ops/debian/build.sh "$${DIR:-./dist}"
 
+# SET=ci leaves out what only `make soak` needs. tests/tools/recipes.py lists the programs.
+tools:
+	@exec "$${PYTHON:-python3}" -m tests.tools "$${SET:-all}"
+
 # Run this by hand. uv resolves for all supported Pythons and platforms at once.
 lock: $(BIN)/python
 	@$(PIP_INSTALL) uv
@@ -94,6 +99,7 @@ lock: $(BIN)/python
 	$(BIN)/uv pip compile pyproject.toml --extra build --extra notifications --extra cosi --extra postgres --extra test "$${options[@]}" -o requirements/test.txt
 	$(BIN)/uv pip compile pyproject.toml --extra build --extra notifications --extra cosi --extra postgres "$${options[@]}" -c requirements/test.txt -o requirements/all.txt
 	$(BIN)/uv pip compile pyproject.toml --extra build "$${options[@]}" -c requirements/test.txt -o requirements/run.txt
+	$(BIN)/uv pip compile <(echo 'patroni[etcd3,psycopg2-binary]') "$${options[@]}" -o tests/tools/patroni.txt
 
 clean:
 	@rm -rf $(VENV) build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache gateway/s3/*.so

@@ -15,7 +15,9 @@ from hypothesis.internal.conjecture import providers
 
 pytest.register_assert_rewrite("tests.support")
 
-from tests.support import compiled_sources, resumed_runs, time_limits  # noqa: E402
+from tests.support import compiled_sources, programs, resumed_runs, skips, time_limits  # noqa: E402
+
+os.environ["PATH"] = programs.search_path()
 
 for name, examples in (("ostraka", 25), ("soak", 500)):
     settings.register_profile(
@@ -87,9 +89,10 @@ def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the plugins for hard time limits and precompilation."""
+    """Register the plugins for hard time limits, precompilation and skips."""
     config.pluginmanager.register(time_limits)
     config.pluginmanager.register(compiled_sources)
+    config.pluginmanager.register(skips)
     if config.option.markexpr == "soak":
         settings.load_profile("soak")
     else:

@@ -1,13 +1,8 @@
-"""Starts real message brokers, if they are installed, on free loopback ports.
-
-Redis, RabbitMQ, Mosquitto and NATS are found on the PATH or in /usr/sbin. The variable NATS_SERVER
-can also name the NATS program. Kafka is run with java from the directory of jars in KAFKA_LIBS.
-"""
+"""Starts real message brokers, if they are installed, on free loopback ports."""
 
 import asyncio
 import json
 import os
-import shutil
 import signal
 import socket
 import subprocess
@@ -18,19 +13,13 @@ from typing import Any
 import pytest
 
 from tests.support.local_cluster import free_ports
+from tests.support.skips import require_program
 from tests.support.store_process import CLEAN_ENVIRONMENT
+from tests.tools.recipes import KAFKA
 
 START_SECONDS = 90.0
 QUEUE_NAME = "events"
 """The name used for every broker's topic, subject, queue or list."""
-
-
-def program(name: str, variable: str = "") -> str:
-    """Return the path of a program, or skip the test if it is not installed."""
-    path = os.environ.get(variable) or shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin")
-    if path is None:
-        pytest.skip(f"{name} is not installed")
-    return path
 
 
 class BrokerServer:
@@ -114,7 +103,7 @@ async def until_ready(call: Callable[[], Awaitable[Any]], *failures: type[Except
 class RedisServer(BrokerServer):
     def command(self) -> list[str]:
         return [
-            *(program("redis-server"), "--port", str(self.port), "--bind", "127.0.0.1"),
+            *(require_program("redis-server"), "--port", str(self.port), "--bind", "127.0.0.1"),
             *("--appendonly", "yes", "--dir", str(self.folder), "--requirepass", "olive"),
         ]
 
@@ -134,7 +123,7 @@ class RedisServer(BrokerServer):
 class NatsServer(BrokerServer):
     def command(self) -> list[str]:
         return [
-            *(program("nats-server", "NATS_SERVER"), "-a", "127.0.0.1", "-p", str(self.port)),
+            *(require_program("nats-server"), "-a", "127.0.0.1", "-p", str(self.port)),
             *("-js", "-sd", str(self.folder / "store"), "--user", "ann", "--pass", "olive"),
         ]
 
@@ -171,7 +160,7 @@ class MosquittoServer(BrokerServer):
         self._received: list[bytes] = []
 
     def command(self) -> list[str]:
-        return [program("mosquitto"), "-c", str(self.folder / "conf")]
+        return [require_program("mosquitto"), "-c", str(self.folder / "conf")]
 
     @property
     def url(self) -> str:
@@ -212,7 +201,7 @@ class RabbitServer(BrokerServer):
         )
 
     def command(self) -> list[str]:
-        wrapper = program("rabbitmq-server")
+        wrapper = require_program("rabbitmq-server")
         plain = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")  # Debian's wrapper changes the user
         return [str(plain) if plain.exists() else wrapper]
 
@@ -221,7 +210,7 @@ class RabbitServer(BrokerServer):
         # Erlang's port mapper is a daemon and would keep running.
         mapper = str(self.more_ports[1])
         subprocess.run(
-            [program("epmd"), "-port", mapper, "-kill"], capture_output=True, check=False
+            [require_program("epmd"), "-port", mapper, "-kill"], capture_output=True, check=False
         )
 
     def environment(self) -> dict[str, str]:
@@ -269,8 +258,8 @@ class RabbitServer(BrokerServer):
 
 class KafkaServer(BrokerServer):
     def prepare(self) -> None:
-        if "KAFKA_LIBS" not in os.environ:
-            pytest.skip("KAFKA_LIBS does not name a directory with Kafka's jars")
+        if not KAFKA.is_installed():
+            pytest.skip("Kafka is not installed")
         controller = self.more_ports[0]
         settings = self.folder / "server.properties"
         settings.write_text(
@@ -295,7 +284,7 @@ group.initial.rebalance.delay.ms=0
         )
 
     def _java(self, main: str) -> list[str]:
-        return [program("java"), "-Xmx512m", "-cp", f"{os.environ['KAFKA_LIBS']}/*", main]
+        return [require_program("java"), "-Xmx512m", "-cp", f"{KAFKA.folder}/libs/*", main]
 
     def command(self) -> list[str]:
         return [*self._java("kafka.Kafka"), str(self.folder / "server.properties")]

@@ -84,8 +84,7 @@ def console(store: StoreProcess) -> Iterator[str]:
 def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
     """A running browser."""
     if None in (CHROMIUM, CHROMEDRIVER):
-        skip_or_fail = pytest.fail if os.environ.get("CI") else pytest.skip
-        skip_or_fail("Install chromium and chromedriver to run the browser tests.")
+        pytest.skip("Install chromium and chromedriver to run the browser tests.")
     with Browser(tmp_path_factory.mktemp("chromium")) as browser:
         browser.size(1100, 800)
         yield browser

@@ -25,7 +25,7 @@ from tests.support.local_cluster import OSTRAKA, LocalCluster
 from tests.support.small_disks import fill, run
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
 from tests.support.waiting import eventually
-from tests.truth.prometheus import Prometheus, PrometheusMissing, binary
+from tests.truth.prometheus import Prometheus, binary
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 soak = pytest.mark.soak
@@ -309,10 +309,7 @@ def test_a_silent_node_is_not_critical_and_is_not_given_up(cluster):
 @pytest.mark.timeout(600)
 def test_restarting_one_machine_of_three_pages_nobody(cluster, tmp_path):
     """A real Prometheus evaluates the rules with their real waiting times."""
-    try:
-        binary("prometheus")
-    except PrometheusMissing as reason:
-        pytest.skip(str(reason))
+    binary("prometheus")
     running = cluster(etcd_members=3)
     s3 = running.client()
     put_objects(s3, 20)

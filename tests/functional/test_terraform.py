@@ -1,12 +1,7 @@
-"""The real Terraform with its AWS provider creates, changes and destroys buckets and IAM entities.
-
-The test needs `terraform`, and the provider in the directory named by TERRAFORM_PLUGINS, in the
-layout of `terraform providers mirror`. Nothing is downloaded.
-"""
+"""The real Terraform with its AWS provider creates, changes and destroys buckets and IAM entities."""
 
 import json
 import os
-import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -17,17 +12,14 @@ import pytest
 from tests.functional.conftest import error_of
 from tests.support.iam_clients import client_of, policy, trust
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
+from tests.tools.recipes import TERRAFORM
 
-PLUGINS = Path(os.environ.get("TERRAFORM_PLUGINS", "/usr/local/share/terraform/plugins"))
-_IS_THERE = (PLUGINS / "registry.terraform.io/hashicorp/aws").is_dir()
 pytestmark = [
-    pytest.mark.slow,
+    pytest.mark.soak,
     pytest.mark.timeout(600),
-    pytest.mark.skipif(
-        shutil.which("terraform") is None or not _IS_THERE,
-        reason="needs terraform and the AWS provider in TERRAFORM_PLUGINS",
-    ),
+    pytest.mark.skipif(not TERRAFORM.is_installed(), reason="Terraform is not installed"),
 ]
+PLUGINS = TERRAFORM.folder / "share/terraform/plugins"
 NO_CHANGES, CHANGES = 0, 2
 """Exit codes of `plan -detailed-exitcode`."""
 Terraform = Callable[..., int]

@@ -1,7 +1,6 @@
 """Installs, upgrades and uninstalls the chart on a live API server.
 
-Optional: it runs where the variable KUBE_APISERVER names the program, built from k8s.io/kubernetes with
-its version stamped in (`-ldflags "-X k8s.io/component-base/version.gitVersion=v1.36.3"`): Helm asks for it.
+The server is that of the private cluster in tests/kube, unless the variable KUBE_APISERVER names another.
 """
 
 import json
@@ -17,14 +16,10 @@ from tests.helm import generate
 from tests.helm.api_server import ApiServer
 from tests.helm.toolbox import run_live, toolbox_or_skip
 from tests.helm.value_sets import ACCEPTED
+from tests.kube.programs import TOOLS, install_kubernetes
 from tests.support.chart_values import POD_KINDS, pod_of
 
-BINARY = os.environ.get("KUBE_APISERVER", "")
-pytestmark = [
-    pytest.mark.soak,
-    pytest.mark.skipif(not BINARY, reason="KUBE_APISERVER names no kube-apiserver"),
-    pytest.mark.timeout(900),
-]
+pytestmark = [pytest.mark.kube, pytest.mark.timeout(900)]
 SCHEMAS = Path(__file__).parent / "schemas"
 PLURALS = {
     "Certificate": "certificates", "Issuer": "issuers", "HTTPRoute": "httproutes",
@@ -90,7 +85,10 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
     to.
     """
     toolbox_or_skip()
-    running = ApiServer(BINARY, tmp_path_factory.mktemp("kubernetes"))
+    if not (binary := os.environ.get("KUBE_APISERVER")):
+        install_kubernetes()
+        binary = str(TOOLS / "bin/kube-apiserver")
+    running = ApiServer(binary, tmp_path_factory.mktemp("kubernetes"))
     try:
         running.start()
         crds = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"

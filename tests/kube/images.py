@@ -22,13 +22,13 @@ from tests.kube.programs import (
     CommandFailed,
     Unavailable,
     cache_lock,
-    etcd_version,
-    find_etcd,
     log,
+    require_etcd,
     run,
 )
-from tests.support.local_cluster import etcd_binary
-from tests.truth import prometheus
+from tests.support.programs import etcd_version
+from tests.tools.cache import InstallFailed
+from tests.tools.recipes import PROMETHEUS
 
 PREVIOUS_RELEASE = "5d71307a"
 ARCHIVES = CACHE / "images"
@@ -171,16 +171,16 @@ class OfflineBuilder(Builder):
         return super().ostraka(source)
 
     def etcd(self) -> Image:
-        etcd = find_etcd()
-        # The chart reads etcd's version from the tag. An older etcdctl works with a newer server.
-        image = Image("localhost/etcd", f"v{etcd_version(etcd)}")
-        etcdctl = Path(etcd_binary()).with_name("etcdctl")
+        etcd = require_etcd()
+        # The chart reads etcd's version from the tag.
+        image = Image("localhost/etcd", f"v{etcd_version(str(etcd))}")
+        etcdctl = etcd.with_name("etcdctl")
         return self.package(image, etcd, *([etcdctl] if etcdctl.exists() else []))
 
     def prometheus(self) -> Image:
         try:
-            program = Path(prometheus.binary("prometheus"))
-        except prometheus.PrometheusMissing as error:
+            program = PROMETHEUS.install() / "usr/bin/prometheus"
+        except InstallFailed as error:
             raise Unavailable(str(error)) from error
         return self.package(Image("localhost/prometheus", "debian"), program)
 

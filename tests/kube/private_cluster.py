@@ -19,9 +19,9 @@ from tests.kube.programs import (
     CommandFailed,
     Unavailable,
     cache_lock,
-    find_etcd,
     install_kubernetes,
     log,
+    require_etcd,
     require_root_and_debian_packages,
     run,
 )
@@ -44,7 +44,7 @@ def prepare() -> None:
         run("unshare", "--mount", "--net", "--pid", "--cgroup", "--fork", "true")
     except CommandFailed as error:
         raise Unavailable(f"The private cluster needs to create namespaces: {error}") from error
-    find_etcd()
+    require_etcd()
     install_kubernetes()
 
 

@@ -10,6 +10,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.support.programs import etcd_version, find_etcd
+
 REPOSITORY = Path(__file__).parents[2]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ostraka-kube"
 TOOLS = CACHE / "tools"
@@ -121,21 +123,9 @@ def install_kubernetes() -> None:
         stamp.write_text(wanted)
 
 
-def find_etcd() -> Path:
-    """Return etcd 3.6 from `$ETCD`, the cache or PATH, and keep a copy in the cache.
-
-    The chart needs a newer etcd than Debian, conda-forge and the test requirements provide.
-    """
-    cached = CACHE / "etcd"
-    found = os.environ.get("ETCD") or shutil.which(cached) or shutil.which("etcd")
-    if not found or not shutil.which(found) or not etcd_version(found).startswith("3.6."):
-        raise Unavailable("etcd 3.6 was not found. Set the variable ETCD to its path.")
-    with cache_lock("tools"):
-        if not cached.exists() or etcd_version(cached) != etcd_version(found):
-            cached.unlink(missing_ok=True)
-            shutil.copy(shutil.which(found) or found, cached)
-    return cached
-
-
-def etcd_version(binary: str | Path) -> str:
-    return run(binary, "--version").partition("etcd Version: ")[2].partition("\n")[0]
+def require_etcd() -> Path:
+    """Return the path of etcd 3.6, which the chart needs. Raises Unavailable."""
+    found = find_etcd()
+    if not found or not etcd_version(found).startswith("3.6."):
+        raise Unavailable("etcd 3.6 was not found. Run `make tools`.")
+    return Path(found).resolve()

@@ -20,7 +20,7 @@ from tests.kube.programs import CACHE, REPOSITORY, Unavailable, run
 from tests.kube.release import CHART, FULL_NAME, LAYOUTS, Release, chart_values, image_values
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.kube, pytest.mark.timeout(3600)]
 
 WAIT_SECONDS = 300
 PRELUDE = """

@@ -1,4 +1,4 @@
-"""Runs the Kubernetes scenarios in `make soak`, and checks that they touch no unnamed cluster."""
+"""Runs the Kubernetes scenarios in `make kube-test`, and checks that they touch no unnamed cluster."""
 
 import os
 import subprocess
@@ -13,7 +13,7 @@ from tests.kube.programs import REPOSITORY, Unavailable
 from tests.kube.release import LAYOUTS
 
 
-@pytest.mark.soak
+@pytest.mark.kube
 @pytest.mark.timeout(2 * 3600)
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_the_chart_passes_every_scenario(layout: str) -> None:

@@ -32,6 +32,7 @@ from tests.support.postgres_process import (
     spawn,
     unprivileged,
 )
+from tests.support.programs import find_program
 
 CLIENTS = 0
 ETCD = 4
@@ -51,8 +52,8 @@ _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def patroni_binary() -> str | None:
-    """Return `$PATRONI`, or the program on the PATH. The user `nobody` must be able to run it."""
-    return os.environ.get("PATRONI") or shutil.which("patroni")
+    """Return the path of Patroni, which the user `nobody` must be able to run."""
+    return find_program("patroni")
 
 
 class PatroniMachine:

@@ -1,10 +1,7 @@
-"""Installs and runs a real Prometheus for tests."""
+"""Runs a real Prometheus for tests."""
 
-import fcntl
 import json
 import math
-import os
-import shutil
 import subprocess
 import time
 import urllib.parse
@@ -16,54 +13,14 @@ from typing import Any
 import yaml  # type: ignore[import-untyped]
 
 from tests.support.local_cluster import free_ports
-
-FETCH_SECONDS_MAX = 120
-
-
-class PrometheusMissing(Exception):
-    """No binary, and none could be fetched; the message says why."""
+from tests.support.programs import find_program
+from tests.support.skips import require_tool
+from tests.tools.recipes import PROMETHEUS
 
 
 def binary(name: str) -> str:
-    """`prometheus` or `promtool`: on the PATH, or from Debian's package, unpacked in a cache.
-
-    Raises PrometheusMissing.
-    """
-    if found := shutil.which(name):
-        return found
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ostraka-prometheus"
-    path = cache / "usr" / "bin" / name
-    try:
-        cache.mkdir(parents=True, exist_ok=True)
-        with (cache / "lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            if not path.exists():
-                _fetch(cache)
-    except (OSError, subprocess.SubprocessError) as error:
-        lines = str(getattr(error, "stderr", "") or error).strip().splitlines()
-        raise PrometheusMissing(f"no {name} here, and apt cannot fetch it: {lines[-1]}") from error
-    return str(path)
-
-
-def _fetch(cache: Path) -> None:
-    def run(*command: str) -> None:
-        subprocess.run(
-            command,
-            cwd=cache,
-            check=True,
-            capture_output=True,
-            text=True,
-            timeout=FETCH_SECONDS_MAX,
-        )
-
-    try:
-        run("apt-get", "download", "prometheus")
-    except subprocess.CalledProcessError:
-        run("apt-get", "update", "--quiet")
-        run("apt-get", "download", "prometheus")
-    (package,) = cache.glob("prometheus_*.deb")
-    run("dpkg-deb", "--extract", str(package), str(cache))
-    package.unlink()
+    """Return the path of `prometheus` or `promtool`, or skip the test if it cannot be installed."""
+    return find_program(name) or str(require_tool(PROMETHEUS) / "usr/bin" / name)
 
 
 @dataclass

@@ -9,17 +9,14 @@ import yaml  # type: ignore[import-untyped]
 
 from ops.dashboards.pages import ALERTS
 from tests.truth.expressions import rules
-from tests.truth.prometheus import PrometheusMissing, binary
+from tests.truth.prometheus import binary
 
 TESTS = ALERTS.with_name("tests.yaml")
 
 
 @pytest.fixture(scope="module")
 def promtool() -> str:
-    try:
-        return binary("promtool")
-    except PrometheusMissing as reason:
-        pytest.skip(str(reason))
+    return binary("promtool")
 
 
 def test_the_rules_are_valid(promtool: str) -> None:

@@ -16,12 +16,12 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from ops.dashboards.pages import ALERTS
 from tests.support.aws_session import SESSION
-from tests.support.local_cluster import ClusterFailed, LocalCluster, etcd_binary
+from tests.support.local_cluster import ClusterFailed, LocalCluster
 from tests.support.replicated_buckets import SOURCE, replicate
 from tests.support.waiting import eventually
 from tests.support.webhook_server import WebhookServer, notify
 from tests.truth.expressions import hastened, panel_expressions, rules, without_thresholds
-from tests.truth.prometheus import Prometheus, PrometheusMissing, binary, values
+from tests.truth.prometheus import Prometheus, binary, values
 from tests.truth.table import table
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(240)]
@@ -77,11 +77,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """One etcd member, three nodes with two drives each, a gateway, and a keeper that marks no
     drive out.
     """
-    try:
-        binary("prometheus")
-        etcd_binary()
-    except (PrometheusMissing, ClusterFailed) as reason:
-        pytest.skip(str(reason))
+    binary("prometheus")
     running = LocalCluster(
         tmp_path_factory.mktemp("cluster"),
         etcd_members=1,

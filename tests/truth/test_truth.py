@@ -27,7 +27,7 @@ from tests.support.store_process import StoreProcess
 from tests.support.webhook_server import WebhookServer, notify
 from tests.truth.expressions import hastened, panel_expressions, rules, without_thresholds
 from tests.truth.picture import draw
-from tests.truth.prometheus import Prometheus, PrometheusMissing, binary, values
+from tests.truth.prometheus import Prometheus, binary, values
 from tests.truth.table import table
 
 ETCD_QUOTA_BYTES = 36 << 20
@@ -112,10 +112,7 @@ def write_to_etcd(url: str, stop: threading.Event) -> None:
 @pytest.fixture(scope="module")
 def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     """Everything running; the load has been on for a while when the first test begins."""
-    try:
-        binary("prometheus")
-    except PrometheusMissing as reason:
-        pytest.skip(str(reason))
+    binary("prometheus")
     folder = tmp_path_factory.mktemp("truth")
     quick = folder / "rules.yml"
     quick.write_text(yaml.safe_dump(hastened(yaml.safe_load(ALERTS.read_text()))))

@@ -28,6 +28,7 @@ from storage_node.io.flush import AioFlusher, FlushGroup, ThreadFlusher, open_fl
 from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.node_calls import put_shards
+from tests.support.skips import MachineLimit
 from tests.support.storage.faulty_nodes import (
     FAILED,
     FULL,
@@ -443,7 +444,7 @@ def test_flushes_that_aio_does_not_take_are_done_by_threads(tmp_path: Path) -> N
         files = FaultyFiles()
         flusher = open_flusher(files)
         if not isinstance(flusher, AioFlusher):
-            pytest.skip("no Linux AIO on this machine")
+            pytest.skip(MachineLimit.NO_AIO)
         submit = flusher._context.submit
 
         class Reluctant:

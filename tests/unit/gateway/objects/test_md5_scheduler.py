@@ -13,6 +13,7 @@ from gateway.s3.checksums import HAS_NATIVE_SHA256, Digests, Md5Lane
 from gateway.s3.errors import S3Error
 from gateway.s3.signature import STREAMING_SIGNED
 from tests.support.doubles.chunked_bodies import encode, payload_of
+from tests.support.skips import MachineLimit
 
 DATA = random.Random(0).randbytes(1 << 20)
 
@@ -36,7 +37,7 @@ def test_interleaved_bodies_get_their_own_digests() -> None:
         assert queue.digests.md5 == md5.digest()
 
 
-@pytest.mark.skipif(not HAS_NATIVE_SHA256, reason="there is no native SHA-256")
+@pytest.mark.skipif(not HAS_NATIVE_SHA256, reason=MachineLimit.NO_SHA_INSTRUCTIONS)
 @pytest.mark.parametrize("forged", [0, 1])
 def test_wrong_signature_fails_only_one_body_of_a_pair(
     forged: int, monkeypatch: pytest.MonkeyPatch

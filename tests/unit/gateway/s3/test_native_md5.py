@@ -3,7 +3,6 @@
 import asyncio
 import hashlib
 import itertools
-import os
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -15,12 +14,19 @@ from gateway.s3.checksums import HAS_NATIVE_MD5, HAS_NATIVE_SHA256, ChecksumAlgo
 from gateway.s3.errors import S3Error
 from gateway.s3.signature import STREAMING_SIGNED, STREAMING_SIGNED_TRAILER
 from tests.support.doubles.chunked_bodies import encode, payload_of
+from tests.support.skips import MachineLimit
 
 if HAS_NATIVE_MD5:
     from gateway.s3.native_md5 import Hasher, update_pair
 
-needs_md5 = pytest.mark.skipif(not HAS_NATIVE_MD5, reason="the native module is not built")
-needs_sha256 = pytest.mark.skipif(not HAS_NATIVE_SHA256, reason="there is no native SHA-256")
+needs_md5 = pytest.mark.skipif(
+    not HAS_NATIVE_MD5, reason="the native module is not built; `pip install -v -e .` shows why"
+)
+needs_sha256 = (
+    pytest.mark.skipif(not HAS_NATIVE_SHA256, reason=MachineLimit.NO_SHA_INSTRUCTIONS)
+    if HAS_NATIVE_MD5
+    else needs_md5
+)
 with_and_without_sha256 = pytest.mark.parametrize(
     "sha256", [pytest.param(False, marks=needs_md5), pytest.param(True, marks=needs_sha256)]
 )
@@ -34,11 +40,6 @@ def each_implementation(request: pytest.FixtureRequest, monkeypatch: pytest.Monk
         monkeypatch.setattr(checksums, "HAS_NATIVE_MD5", False)
         monkeypatch.setattr(checksums, "HAS_NATIVE_SHA256", False)
         monkeypatch.setattr(payload, "HAS_NATIVE_SHA256", False)
-
-
-@pytest.mark.skipif(not os.environ.get("CI"), reason="only CI must have a compiler")
-def test_native_module_is_built_in_ci() -> None:
-    assert HAS_NATIVE_MD5, "the build failed; `pip install -v -e .` shows why"
 
 
 class CheckedHasher:

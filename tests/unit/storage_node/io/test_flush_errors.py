@@ -11,6 +11,7 @@ import pytest
 
 from storage_node.io.files import OsFileLayer
 from storage_node.io.flush import AioFlusher, ThreadFlusher, flush_error
+from tests.support.skips import MachineLimit
 
 
 def test_only_zero_is_success() -> None:
@@ -32,7 +33,7 @@ def test_an_error_from_the_kernel_fails_the_flush(tmp_path: Path) -> None:
         try:
             flusher = AioFlusher(asyncio.get_running_loop(), ThreadFlusher(OsFileLayer()))
         except (OSError, ImportError):
-            pytest.skip("no AIO on this machine")
+            pytest.skip(MachineLimit.NO_AIO)
         operation = flusher._operation
         failing: Any = SimpleNamespace(fdsync=lambda fd: operation.write(b"x", fd, 1 << 62))
         flusher._operation = failing

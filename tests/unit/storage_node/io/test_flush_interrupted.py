@@ -9,6 +9,7 @@ import pytest
 
 from storage_node.io.files import OsFileLayer
 from storage_node.io.flush import AioFlusher, ThreadFlusher
+from tests.support.skips import MachineLimit
 
 
 class Interrupted:
@@ -35,7 +36,7 @@ def test_interrupted_system_call_is_retried(tmp_path: Path) -> None:
         try:
             flusher = AioFlusher(loop, ThreadFlusher(OsFileLayer()))
         except (OSError, ImportError):
-            pytest.skip("no AIO on this machine")
+            pytest.skip(MachineLimit.NO_AIO)
         context = Interrupted(flusher._context, times=2)
         flusher._context = context
         fd = os.open(tmp_path / "file", os.O_RDWR | os.O_CREAT)

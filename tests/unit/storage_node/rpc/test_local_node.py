@@ -39,6 +39,7 @@ from storage_node.rpc.client import NodeClient
 from storage_node.rpc.direct_read_notices import DirectReadNotices
 from storage_node.rpc.local_node import DirectReadStats, LocalNodeClient, _LocalDrive
 from tests.support.open_files import open_files
+from tests.support.skips import MachineLimit
 from tests.support.waiting import eventually_async
 
 ENVELOPE = b"the story of a shard"
@@ -216,7 +217,7 @@ def test_uncached_data_is_read_in_a_thread(
     assert client.get_now([whole(1, len(payload))]) == (payload,)
     evict(directory.path(1))
     if client.get_now([whole(1, len(payload))]) != (None,):
-        pytest.skip("this filesystem does not tell what is in memory")
+        pytest.skip(MachineLimit.NO_UNCACHED_READS)
     monkeypatch.setattr(os, "preadv", note)
     assert asyncio.run(client.get([whole(1, len(payload)), whole(2)])) == (payload, OWNER)
     assert readers

@@ -27,6 +27,7 @@ from placement.runtime.tls import server_context
 from tests.support.doubles.certificates import certificate_for_loopback
 from tests.support.doubles.metadata_doubles import TestClock
 from tests.support.doubles.tcp_listener import Listener, Serve
+from tests.support.skips import MachineLimit
 from tests.support.waiting import eventually_async
 
 ADDRESSES = {
@@ -99,7 +100,7 @@ def test_a_server_is_reached_at_an_ipv6_address(system):
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
-        pytest.skip("this machine has no IPv6 loopback address")
+        pytest.skip(MachineLimit.NO_IPV6)
 
     async def scenario():
         listener = Listener(silent, host="::1")
