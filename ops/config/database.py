@@ -4,7 +4,7 @@ import importlib.util
 import os
 import re
 import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Annotated, Final
 from urllib.parse import quote, unquote
@@ -134,10 +134,18 @@ def database_address(url: str, password: str, ca_file: str) -> DatabaseAddress:
         address = parse_database_url(url, password)
     except ValueError as error:
         raise ConfigError(f"--metadata: {error}") from None
-    if ca_file and (mode := dict(address.tls)["sslmode"]) in ("disable", "prefer"):
-        raise ConfigError(f"--metadata-ca requires TLS, but the URL has sslmode={mode}. Remove it")
+    if ca_file:
+        address = _with_host_name_check(address)
     if importlib.util.find_spec("asyncpg") is None:
         raise ConfigError(
             f"--metadata needs the PostgreSQL driver: {sys.executable} -m pip install '{REQUIREMENT}'"
         )
     return address
+
+
+def _with_host_name_check(address: DatabaseAddress) -> DatabaseAddress:
+    """Override the URL's sslmode. A provider's CA also signs its other customers' servers."""
+    parameters = dict(address.tls)
+    if (mode := parameters["sslmode"]) in ("disable", "prefer"):
+        raise ConfigError(f"--metadata-ca requires TLS, but the URL has sslmode={mode}. Remove it")
+    return replace(address, tls=tuple((parameters | {"sslmode": "verify-full"}).items()))

@@ -111,3 +111,14 @@ def test_up_remembers_the_database_without_its_files(tmp_path, password_file):
 
     forget = SettingChanges(database=DatabaseOptions(metadata=""))
     assert apply_changes(stored, forget).database is None
+
+
+@pytest.mark.parametrize("mode", ["require", "verify-ca", "verify-full"])
+def test_ca_checks_the_host_name_whatever_the_url_says(tmp_path, mode):
+    ca, _ = certificate_for_loopback(tmp_path)
+    options = DatabaseOptions(metadata=f"{URL}?sslmode={mode}", metadata_ca=ca)
+    directory, settings = first_machine(tmp_path / "machine")
+    stored = apply_changes(settings, SettingChanges(database=options)).database
+    for address in (options.address(), directory.cluster_settings_with(stored).database):
+        assert address is not None
+        assert dict(address.tls)["sslmode"] == "verify-full"
