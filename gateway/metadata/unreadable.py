@@ -4,11 +4,15 @@ Writes and deletes get a placeholder record and replace it like any other. Its b
 cannot be queued as garbage, so the sweep finds them once the record is gone. Reads fail
 (`require_readable`). Listings show the key without size or date, so that a tool that mirrors the
 bucket does not treat the object as deleted.
+
+In a versioned bucket, a write keeps a damaged current record as a noncurrent version. Its order and
+id are unknown, so it gets new ones (`with_version_order`).
 """
 
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
+import msgspec
 import xxhash
 
 from gateway.domain.versions import RANDOM_SIZE_BYTES, make_version_id
@@ -53,6 +57,15 @@ def record_or_placeholder(record_key: bytes, value: bytes) -> ObjectRecord:
         return decode(ObjectRecord, value)
     except RecordError:
         return _placeholder(record_key, value)
+
+
+def with_version_order(record: ObjectRecord, order: int) -> ObjectRecord:
+    """Return a record with the order and the id that a damaged version of this order is listed with."""
+    return msgspec.structs.replace(record, order=order, version_id=_version_id_of(order))
+
+
+def _version_id_of(order: int) -> bytes:
+    return make_version_id(order, bytes(RANDOM_SIZE_BYTES))
 
 
 def require_readable(entry: ObjectEntry) -> None:
@@ -115,7 +128,7 @@ def _placeholder_fields(record_key: bytes, value: bytes) -> ObjectRecord:
     order, version_id = 0, b""
     if record_key.startswith(keys.VERSIONS):
         order = keys.order_of_version(record_key)
-        version_id = make_version_id(order, bytes(RANDOM_SIZE_BYTES))
+        version_id = _version_id_of(order)
     digest = xxhash.xxh3_128_digest(value)
     at = value.find(_GROUP_HEAD)
     group = value[at + 2 : at + 2 + _GROUP_SIZE_BYTES] if at >= 0 else b""

@@ -116,19 +116,20 @@ def _changes_of_versions(
 ) -> Iterator[DerivedChange]:
     """Yield the changes to one key of a versioned bucket.
 
-    A version's order identifies it, so one that only moves between records does not count as changed.
+    A version that only moves between records does not count as changed.
     """
     old = [before[key] for key in writes if key in before]
     new = {
         key: record_or_placeholder(key, value) for key, value in writes.items() if value is not None
     }
-    old_orders = {version.record.order for version in old}
-    new_orders = {record.order for record in new.values()}
+    old_identities = {_identity_of(version.record) for version in old}
+    new_identities = set(map(_identity_of, new.values()))
     for version in old:
-        if version.record.order not in new_orders:
+        if _identity_of(version.record) not in new_identities:
             yield DerivedChange(ChangeKind.DELETE_VERSION, object_key, version.record, version)
     for key, record in new.items():
-        if key.startswith(keys.VERSIONS) and (key in before or record.order not in old_orders):
+        is_moved = key not in before and _identity_of(record) in old_identities
+        if key.startswith(keys.VERSIONS) and not is_moved:
             yield DerivedChange(ChangeKind.PUT_VERSION, object_key, record, None)
     marker_key = keys.marker(object_key)
     if object_key in writes or marker_key in writes:
@@ -141,10 +142,17 @@ def _changes_of_versions(
             yield change
 
 
+def _identity_of(record: ObjectRecord) -> int | bytes:
+    """Identify a version by its order, or by its bytes if it is damaged and its order unknown."""
+    return record.stored if isinstance(record, UnreadableRecord) else record.order
+
+
 def _change_of_current(
     object_key: bytes, old: ObjectEntry | None, new: ObjectRecord | None
 ) -> DerivedChange | None:
     if new == (None if old is None else old.record):
+        return None
+    if isinstance(new, UnreadableRecord) and old and _identity_of(old.record) == new.stored:
         return None
     if new is None or new.delete_marker:
         kind = _DELETE

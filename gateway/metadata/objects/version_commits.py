@@ -38,6 +38,7 @@ from gateway.metadata.errors import (
     contention_error,
 )
 from gateway.metadata.objects import versions
+from gateway.metadata.objects.damaged_versions import place_damaged_version
 from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED, queue_event
 from gateway.metadata.objects.imported_versions import (
     as_imported,
@@ -265,6 +266,8 @@ class VersionCommits:
             null,
             reencode is not None,
         )
+        if state.is_damaged and entry.record.versioning:
+            state = await place_damaged_version(self._metastore, state)
         return entry, state
 
     # Writing

@@ -21,7 +21,7 @@ import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
-from gateway.metadata.records import ObjectRecord, encode
+from gateway.metadata.records import ObjectRecord, UnreadableRecord, encode
 from gateway.metadata.transactions import blob_groups
 from placement.metastore.interface import (
     Compare,
@@ -57,6 +57,11 @@ class KeyState(NamedTuple):
     def order(self) -> int:
         """The order of the current version, or -1 if there is none."""
         return -1 if self.present is None else self.present.record.order
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether the current version's record cannot be decoded."""
+        return self.present is not None and type(self.present.record) is UnreadableRecord
 
     @property
     def compares(self) -> tuple[Compare, Compare]:
@@ -212,6 +217,7 @@ def promote(
 def _make_noncurrent(
     writes: WriteSet, state: KeyState, present: ObjectEntry, *, new_group: bytes
 ) -> None:
+    assert present.record.version_id or not state.is_damaged, "see place_damaged_version"
     target = keys.version(state.object_key, present.record.order)
     _add_version_move_writes(writes, present, target)
     if not present.record.version_id:

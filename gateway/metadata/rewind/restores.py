@@ -21,6 +21,7 @@ from gateway.metadata.errors import (
     QuotaExceeded,
     TooMuchContention,
 )
+from gateway.metadata.objects.damaged_versions import place_damaged_version
 from gateway.metadata.objects.version_commits import RACES_MAX
 from gateway.metadata.objects.versions import KeyState
 from gateway.metadata.records import ObjectRecord
@@ -161,18 +162,24 @@ class RestorePlanner:
         ranges = [self._first_change_range(key) for key in sources]
         later = filter(None, map(self.later_changes, sources))
         ranges += (Range(start, end, limit=1, keys_only=True) for start, end in later)
-        results = await self._metadata.metastore.read(ranges)
+        metastore = self._metadata.metastore
+        results = await metastore.read(ranges)
         found = []
         for at, item in enumerate(items):
             was_written = bool(self._generation and results[len(items) + at].kvs)
             state = _key_state(targets[at], records)
+            if state.is_damaged and entry.record.versioning:
+                # Stay above the versions that existed at the instant, which may be put back.
+                instant_ns = (self._scope.point.instant.time_us + 1) * 1000
+                state = await place_damaged_version(metastore, state, above=instant_ns)
             is_relevant, past = self._past_state(item, results[at], state, records.get(sources[at]))
             if not is_relevant:
                 continue
             if past is not None and self._scope.is_in_place:
                 past = without_blocked_acl(entry, past)
             has_null_version = keys.null_version_pointer_key(targets[at]) in records or (
-                state.present is not None and not state.present.record.version_id
+                state.present is not None
+                and (state.is_damaged or not state.present.record.version_id)
             )
             context = KeyContext(past, state, has_null_version, was_written)
             if not item.deleted_version:

@@ -27,6 +27,7 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.snapshots import SnapshotPart, decode_changes
+from gateway.metadata.unreadable import with_version_order
 from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
 from placement.errors import PeerUnavailable
@@ -153,6 +154,8 @@ class DamagedRecordRepair:
                 owner_key, record = recovered
         if record is None:
             return False
+        if kv.key.startswith(keys.VERSIONS) and isinstance(record, ObjectRecord):
+            record = await self._fit_to_version_key(kv.key, record)
         writes: list[Operation] = []
         if owner_key and isinstance(record, ObjectRecord) and owner_key != kv.key:
             # The object was moved or copied since, so it uses the group through a reference.
@@ -163,6 +166,19 @@ class DamagedRecordRepair:
             Txn((key_unchanged_condition(kv.key, kv.mod_revision),), tuple(writes))
         )
         return done.succeeded
+
+    async def _fit_to_version_key(self, key: bytes, record: ObjectRecord) -> ObjectRecord:
+        """Return a recovered version with an id by which it can be found at `key`.
+
+        A record that became noncurrent while it was damaged is not stored under its own order.
+        """
+        order = keys.order_of_version(key)
+        is_in_place = record.order == order
+        if is_in_place and not record.version_id:
+            pointer_key = keys.null_version_pointer_key(keys.current_key_of_version(key))
+            (pointer,) = await self.metastore.get_many([pointer_key])
+            is_in_place = pointer is not None and int.from_bytes(pointer.value, "big") == order
+        return record if is_in_place else with_version_order(record, order)
 
     async def _read_from_snapshots(self, found: Sequence[KeyValue]) -> dict[bytes, Record]:
         """Return the newest matching record in the metadata snapshots for each damaged key."""

@@ -9,9 +9,10 @@ from gateway.domain.conditions import WriteConditions
 from gateway.domain.notifications import EventCause
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
-from gateway.metadata.records import BucketRecord, ObjectRecord, decode, encode
+from gateway.metadata.records import BucketRecord, ObjectRecord, UnreadableRecord, decode, encode
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions import blob_groups
+from gateway.metadata.unreadable import record_or_placeholder
 from placement.metastore.interface import (
     KeyValue,
     Put,
@@ -134,6 +135,21 @@ async def reencode(rig: Rig, record_key: bytes) -> tuple[ObjectRecord, ObjectRec
         (Put(record_key, encode(new)), *blob_groups.release_blob_group_writes(record_key, old, 1)),
     )
     return (old, new) if (await rig.faulty.txn(txn)).succeeded else None
+
+
+async def damage_current(rig: Rig, key: str = "k") -> None:
+    """Truncate the record of a key's current version or delete marker."""
+    object_key = (await rig.metadata.bucket("bucket", OWNER)).object_key(key)
+    (found,) = filter(None, await rig.memory.get_many([object_key, keys.marker(object_key)]))
+    await rig.memory.txn(Txn((), (Put(found.key, found.value[:-9]),)))
+
+
+async def delete_damaged_version(rig: Rig) -> None:
+    """Delete the only damaged noncurrent version, by the id that listings show for it."""
+    found = await rig.memory.range(Range(keys.VERSIONS, prefix_end(keys.VERSIONS)))
+    listed = (record_or_placeholder(kv.key, kv.value) for kv in found.kvs)
+    (damaged,) = (each for each in listed if isinstance(each, UnreadableRecord))
+    assert await delete_version(rig, damaged.version_id) is not None
 
 
 async def read_key_space(rig: Rig) -> dict[bytes, KeyValue]:

@@ -48,7 +48,9 @@ from tests.support.doubles.versioned_bucket import (
     SUSPENDED,
     check_invariants,
     copy,
+    damage_current,
     delete,
+    delete_damaged_version,
     delete_version,
     put,
     reencode,
@@ -548,3 +550,28 @@ async def test_old_rewinds_are_forgotten_with_their_snapshots(monkeypatch):
     await store.rewinder().forget_old_rewinds()
     assert [one.name for one in await history.list_snapshots(entry)] == ["before-rewind-2"]
     assert await store.service.rewinds("bucket") == []
+
+
+@pytest.mark.parametrize("target", ["null", "named", "deleted"])
+@in_event_loop
+async def test_a_rewind_over_a_damaged_record_keeps_each_older_version_once(target):
+    store = await Store().open()
+    written, times = {}, {}
+    for name in ("null", "named", "deleted"):
+        written[name] = await store.write("k")
+        times[name] = store.now_us()
+        await set_state(store.metadata, ENABLED)
+    await store.write("k")
+    await delete_version(store, written["deleted"].version_id)
+    await damage_current(store)
+
+    await store.rewind(time_us=times[target])
+
+    await delete_damaged_version(store)
+    current, *older = await versions_of(store)
+    assert current.etag == written[target].etag
+    if target != "deleted":
+        del written["deleted"]
+    assert [each.version_id for each in older] == [each.version_id for each in written.values()][
+        ::-1
+    ]

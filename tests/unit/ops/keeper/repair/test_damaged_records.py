@@ -6,14 +6,15 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.multipart.uploads import read_parts
-from gateway.metadata.records import BlobRef, RecordError
+from gateway.metadata.records import BlobRef, ObjectRecord, RecordError, decode
+from gateway.metadata.unreadable import record_or_placeholder
 from gateway.operations.error_map import to_s3_error
 from ops.keeper.gc.garbage import GRACE_SECONDS as GARBAGE_SECONDS
 from ops.keeper.gc.garbage import GarbageCollector
 from ops.keeper.gc.sweep import GRACE_SECONDS
 from ops.keeper.repair.shard_scan import locate_blobs
 from placement.ids import BucketId, UploadId
-from placement.metastore.interface import Metastore, Put, Txn
+from placement.metastore.interface import DeleteRange, Metastore, Put, Txn
 from tests.support.doubles import multipart_service
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.multipart_service import texts_of, uploaded
@@ -90,6 +91,27 @@ def test_repair_continues_past_a_damaged_record_and_restores_it_from_shards() ->
         assert not cluster.repair.progress.pending_shard_count(cluster.live)
         for blob in await locate_blobs(cluster.refs, {"local": cluster.node}):
             assert blob.missing == ()
+
+    run_repair(scenario)
+
+
+def test_record_that_was_overwritten_while_damaged_is_repaired_under_its_listed_id() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        key = keys.current_object_key(BucketId(bytes(8)), b"6")
+        original = decode(ObjectRecord, await flip(cluster.metastore, key))
+        (damaged,) = await cluster.metastore.get_many([key])
+        assert damaged is not None
+        noncurrent = keys.version(key, 5)
+        listed = record_or_placeholder(noncurrent, damaged.value)
+        reference = Put(keys.reference(original.group, noncurrent), b"")
+        moved = (DeleteRange(key), Put(noncurrent, damaged.value), reference)
+        await cluster.metastore.txn(Txn((), moved))
+        await cluster.repair.work()
+        (found,) = await cluster.metastore.get_many([noncurrent])
+        assert found is not None
+        record = decode(ObjectRecord, found.value)
+        assert (record.data, record.order) == (original.data, 5)
+        assert record.version_id == listed.version_id
 
     run_repair(scenario)
 

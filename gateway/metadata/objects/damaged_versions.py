@@ -1,0 +1,25 @@
+"""Gives a damaged current record a place among the versions of its key."""
+
+import msgspec
+
+from gateway.metadata import keys
+from gateway.metadata.objects.versions import KeyState
+from gateway.metadata.unreadable import with_version_order
+from placement.metastore.interface import Metastore, Range, prefix_end
+
+
+async def place_damaged_version(
+    metastore: Metastore, state: KeyState, *, above: int = 0
+) -> KeyState:
+    """Return a damaged key's state, with the current version above all others and above `above`.
+
+    Its placeholder otherwise looks like the null version with order 0, and would overwrite that
+    version when it becomes noncurrent. The result is valid while `state.compares` hold, because
+    every transaction that adds a version also writes the current record.
+    """
+    assert state.present is not None
+    prefix = keys.noncurrent_versions_prefix(state.object_key)
+    newest = await metastore.range(Range(prefix, prefix_end(prefix), limit=1, keys_only=True))
+    order = max((above, *(keys.order_of_version(kv.key) for kv in newest.kvs))) + 1
+    record = with_version_order(state.present.record, order)
+    return state._replace(present=msgspec.structs.replace(state.present, record=record))
