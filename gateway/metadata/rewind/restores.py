@@ -184,7 +184,7 @@ class RestorePlanner:
             context = KeyContext(past, state, has_null_version, was_written)
             if not item.deleted_version:
                 found.append(_Item(item, context, None, state.present))
-            elif (version := _deleted_version(item, context, records)) is not None:
+            elif (version := _deleted_version(entry, item, context, records)) is not None:
                 found.append(version)
         return found
 
@@ -239,12 +239,13 @@ def _key_state(object_key: bytes, records: dict[bytes, KeyValue]) -> KeyState:
 
 
 def _deleted_version(
-    item: RestoreItem, context: KeyContext, records: dict[bytes, KeyValue]
+    entry: BucketEntry, item: RestoreItem, context: KeyContext, records: dict[bytes, KeyValue]
 ) -> _Item | None:
     retained = records.get(item.deleted_version)
     deleted = None if retained is None else decode_retained(retained)
     if deleted is None:
         return None
+    deleted = without_blocked_acl(entry, deleted)
     order = keys.order_of_version(item.deleted_version)
     version_key = keys.version(context.state.object_key, order)
     successor = entry_or_placeholder(version_key, records.get(version_key))

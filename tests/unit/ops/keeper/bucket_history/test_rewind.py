@@ -496,6 +496,21 @@ async def test_a_public_acl_is_not_restored_into_a_bucket_that_blocks_them():
     assert (await store.objects())["a"].acl is None
 
 
+@pytest.mark.parametrize("is_blocked", [False, True])
+@in_event_loop
+async def test_no_version_comes_back_public_into_a_bucket_that_blocks_public_acls(is_blocked):
+    store, public = await Store().open(ENABLED), ((ALL_USERS, "READ"),)
+    written = [await store.write("a", acl=public) for _ in range(3)]
+    then = store.now_us()
+    for version in written:
+        await delete_version(store, version.version_id, "a")
+    await store.change(public_access_block=(is_blocked, False, False, False))
+    await store.rewind(time_us=then)
+    assert [each.acl for each in await versions_of(store, "a")] == [
+        None if is_blocked else public
+    ] * 3
+
+
 @in_event_loop
 async def test_a_restored_object_of_reduced_width_is_queued_for_re_encoding():
     store = await Store().open()
