@@ -7,15 +7,19 @@ import pytest
 from botocore.config import Config
 
 from ops.config.environment import SNAPSHOT_SECONDS
+from tests.functional.conftest import error_of
 from tests.functional.store_states import copy_part
+from tests.probe.faults import start_again
 from tests.support.aws_session import SESSION
+from tests.support.cluster_clients import admin, await_metric, client_of, shard_files
 from tests.support.health_oracle import check_health
 from tests.support.local_cluster import ClusterFailed, LocalCluster
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.faults, pytest.mark.timeout(400)]
 
 NODES = ("node1", "node2", "node3")
+OLD, NEW = b"old" * 500_000, b"new" * 500_000
 
 
 def copied_until_ms(cluster, file):
@@ -38,7 +42,8 @@ def test_restored_drives_pause_deletion_and_allow_a_rollback(tmp_path):
         nodes=len(NODES),
         drives_per_node=2,
         gateways=1,
-        environment={SNAPSHOT_SECONDS: "10"},
+        environment={SNAPSHOT_SECONDS: "4"},
+        etcd_options=("--unsafe-no-fsync",),
     )
 
     def restart(names, meanwhile):
@@ -47,8 +52,9 @@ def test_restored_drives_pause_deletion_and_allow_a_rollback(tmp_path):
             meanwhile(name)
         for name in names:
             cluster.members[name].start()
+        for name in names:
             cluster.members[name].await_output("ready")
-        eventually(lambda: {d["condition"] for d in cluster.admin("drive", "list")} == {"up"}, 60)
+        eventually(lambda: {d["condition"] for d in admin(cluster, "drive", "list")} == {"up"}, 60)
 
     def take_snapshot(name):
         copy_part(cluster.directory / name, tmp_path / name)
@@ -71,23 +77,33 @@ def test_restored_drives_pause_deletion_and_allow_a_rollback(tmp_path):
             config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 8}),
         )
         s3.create_bucket(Bucket="pots")
-        s3.put_object(Bucket="pots", Key="key", Body=b"old" * 20_000)
+        s3.put_object(Bucket="pots", Key="key", Body=OLD)
         keeper = next(member for member in cluster.members.values() if member.kind == "keeper")
         written_ms = time.time() * 1000
         eventually(lambda: copied_until_ms(cluster, tmp_path / "backup") > written_ms, 90)
         keeper.stop()
         restart(NODES, take_snapshot)
-        s3.put_object(Bucket="pots", Key="key", Body=b"new" * 20_000)
+        s3.put_object(Bucket="pots", Key="key", Body=NEW)
 
         restart(NODES[:1], restore)
         assert "as after restoring a snapshot" in cluster.members["node1"].output
         assert not is_held(), "scheme 4+2 tolerates losing one machine's two drives"
         restart(NODES[1:], restore)
         assert is_held()
+        files = shard_files(cluster)
+        start_again(cluster, keeper)
+        await_metric(cluster, "ostraka_metadata_behind", 1)
+        assert error_of(client_of(cluster).get_object, Bucket="pots", Key="key")[1] == 503
+        assert shard_files(cluster) >= files != set()
 
+        stopped = (cluster.members["gateway1"], keeper)
+        for member in stopped:
+            member.stop()
         drive = str(cluster.directory / "node1" / "drive1")
         cluster.admin("rebuild", "cluster", "--drive", drive, "--drives", "6")
-        assert s3.get_object(Bucket="pots", Key="key")["Body"].read() == b"old" * 20_000
+        for member in stopped:
+            start_again(cluster, member)
+        assert s3.get_object(Bucket="pots", Key="key")["Body"].read() == OLD
         cluster.admin("rebuild", "confirm")
         check_health(cluster)
     finally:
