@@ -20,7 +20,7 @@ import msgspec
 from gateway.metadata import keys
 from ops.config.process_settings import DriveEntry, drive_entries
 from ops.errors import OperationFailed
-from ops.store.directory import StoreDirectory
+from ops.store.directory import StoreDirectory, cluster_key_recovery_advice
 from ops.store.drive_probe import run_on_drives
 from ops.store.history_choice import describe_dispute, read_choice
 from placement.errors import MetastoreUnavailable
@@ -113,7 +113,8 @@ def survey_store(
         paths[own] = str(directory)
     try:
         if not any(one.records for one in found.values()):
-            _reject_wrong_given_key(directory, cluster_key, list(found))
+            is_disputed = isinstance(reconcile_copies(list(paths), redundancy), HistoryDispute)
+            _reject_wrong_key(directory, cluster_key, list(found), is_disputed=is_disputed)
         agreement, is_chosen = _resolve_history(directory, paths, redundancy)
     except OperationFailed:
         files.release()
@@ -158,10 +159,13 @@ def survey_directory(directory: StoreDirectory) -> StoreSurvey:
     return survey
 
 
-def _reject_wrong_given_key(directory: Path, cluster_key: bytes, drives: Sequence[str]) -> None:
-    """Raise OperationFailed if the key comes from outside DIR and did not write the drives' log.
+def _reject_wrong_key(
+    directory: Path, cluster_key: bytes, drives: Sequence[str], *, is_disputed: bool
+) -> None:
+    """Raise OperationFailed if the key did not write the drives' log.
 
-    With a wrong key the log is invisible, and the drives would look outdated or empty.
+    With a wrong key the log is invisible, and the drives would look outdated or empty. DIR's own key
+    is checked here only if the history is disputed, because opening the metadata checks it exactly.
     """
 
     def has_foreign_log(path: str) -> bool:
@@ -170,13 +174,18 @@ def _reject_wrong_given_key(directory: Path, cluster_key: bytes, drives: Sequenc
         except OSError:  # opening the drive reports it
             return False
 
-    if not (directory / "cluster.key").exists() and any(
-        run_on_drives(has_foreign_log, drives).values()
-    ):
+    key_file = directory / "cluster.key"
+    is_given = not key_file.exists()
+    if not (is_given or is_disputed) or not any(run_on_drives(has_foreign_log, drives).values()):
+        return
+    if is_given:
         raise OperationFailed(
             "the given cluster key is not the key of the store on these drives: give the store's "
             "original key"
         )
+    raise OperationFailed(
+        f"{key_file} is damaged or belongs to another store: {cluster_key_recovery_advice(directory)}"
+    )
 
 
 def _resolve_history(

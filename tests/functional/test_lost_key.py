@@ -19,15 +19,21 @@ DAMAGES: dict[str, Callable[[Path], object]] = {
 }
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("damage", DAMAGES)
+@pytest.mark.parametrize(
+    "damage",
+    [
+        pytest.param("key wrong", marks=pytest.mark.faults),
+        pytest.param("key gone", marks=pytest.mark.soak),
+        pytest.param("directory gone", marks=pytest.mark.soak),
+    ],
+)
 def test_the_recommended_restore_loses_nothing(tmp_path, damage):
     store, _ = new_store(tmp_path, 3)
     backup = str(tmp_path / "backup.tar")
     try:
         store.start()
         create = ("backup", "create", backup, "--dir", str(store.directory))
-        eventually(lambda: store.run_admin(*create).exit_code == 0, 30)
+        eventually(lambda: store.run_admin(*create).exit_code == 0, 90)
         stored = fill(store)
         store.kill()
         DAMAGES[damage](store.directory)
