@@ -21,7 +21,7 @@ from ops.config.process_settings import (
     ProcessSettings,
     process_settings,
 )
-from ops.keeper.gc.history_compaction import HistoryCompaction
+from ops.keeper.gc import history_compaction
 from ops.keeper.job_status import OfflineDrivesStatus
 from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import FINISH_SECONDS
@@ -136,7 +136,7 @@ class ClusterJobs:
         self.duties.departures_status = lambda: msgspec.convert(
             self.departures.status(), OfflineDrivesStatus
         )
-        self.history = HistoryCompaction(clients.membership, clients.clock)
+        self.history = history_compaction.HistoryCompaction(clients.membership, clients.clock)
 
     def keeper(self) -> Keeper:
         jobs = [
@@ -145,7 +145,7 @@ class ClusterJobs:
         ]
         # Every keeper compacts. A full etcd grants no leases, so a restarted keeper could not
         # become the leader just when compaction is needed.
-        history = Job("history", self.history.work, every_seconds=30.0)
+        history = Job("history", self.history.work, every_seconds=history_compaction.EVERY_SECONDS)
         # Every keeper tracks offline drives, so that a new leader does not restart the grace
         # period.
         departures = Job("departures", self._run_offline_drives_job, every_seconds=1.0)

@@ -13,17 +13,18 @@ from placement.metastore.interface import Metastore, Range
 from placement.runtime.clock import Clock
 
 KEPT_SECONDS = 300.0
+EVERY_SECONDS = 30.0
 
 
 class HistoryCompaction:
     """The background job that compacts old revisions of the metadata store."""
 
     def __init__(
-        self, metastore: Metastore, clock: Clock, *, kept_seconds: float = KEPT_SECONDS
+        self, metastore: Metastore, clock: Clock, *, kept_seconds: float | None = None
     ) -> None:
         self._metastore = metastore
         self._clock = clock
-        self._kept_seconds = kept_seconds
+        self._kept_seconds = KEPT_SECONDS if kept_seconds is None else kept_seconds
         self._seen: deque[tuple[float, int]] = deque()
         self._compacted = 0
 
