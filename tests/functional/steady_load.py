@@ -1,15 +1,19 @@
-"""A program that writes and reads objects until a file appears, then reads them all again.
+"""Writes and reads objects until it is stopped, then reads them all again.
 
-`python -m tests.functional.steady_load STOP_FILE ACCESS_KEY_FILE URL…` prints a JSON summary. Like
-a load balancer, it retries a request on another gateway after a connection error. Any other error
-counts as a failure.
+Like a load balancer, the load retries a request on another gateway after a connection error. Any
+other error counts as a failure. Use `under_load`, or from another network namespace run
+`python -m tests.functional.steady_load STOP_FILE ACCESS_KEY_FILE URL…`, which prints a JSON summary.
 """
 
+import contextlib
 import hashlib
 import json
 import random
 import sys
+import threading
 import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -19,16 +23,19 @@ from botocore.exceptions import BotoCoreError, ClientError
 from tests.support.aws_session import SESSION
 
 BUCKET = "steady-load"
-KEYS = 400
+KEYS = 30
+SIZES = (100, 100, 20_000, 20_000, 300_000, 1_200_000)
+PAUSE_SECONDS = 0.2
 
 
-def main(stop: Path, credentials: Path, urls: list[str]) -> dict[str, Any]:
+def _connect(credentials: Path, urls: Sequence[str]) -> list[Any]:
+    """Create the bucket, and return a client for each gateway."""
     content = json.loads(credentials.read_text())
     config = Config(
         s3={"addressing_style": "path"},
         retries={"total_max_attempts": 1},
         connect_timeout=2,
-        read_timeout=30,
+        read_timeout=60,
     )
     clients = [
         SESSION.client(
@@ -42,6 +49,10 @@ def main(stop: Path, credentials: Path, urls: list[str]) -> dict[str, Any]:
         for url in urls
     ]
     clients[0].create_bucket(Bucket=BUCKET)
+    return clients
+
+
+def _run(clients: list[Any], should_stop: Callable[[], bool]) -> dict[str, Any]:
     digests: dict[str, str] = {}
     failures: list[str] = []
     requests = repeated = 0
@@ -73,15 +84,15 @@ def main(stop: Path, credentials: Path, urls: list[str]) -> dict[str, Any]:
         if body is not None and hashlib.sha256(body).hexdigest() != digests[key]:
             failures.append(f"{time.strftime('%T')} {key} has other bytes")
 
-    while not stop.exists():
+    while not should_stop():
         key = str(random.randrange(KEYS))
         if key in digests and random.random() < 0.5:
             check(key)
         else:
-            body = random.randbytes(random.choice((100, 20_000, 300_000)))
+            body = random.randbytes(random.choice(SIZES))
             if send("put_object", Key=key, Body=body) is not None:
                 digests[key] = hashlib.sha256(body).hexdigest()
-        time.sleep(0.01)
+        time.sleep(PAUSE_SECONDS)
     for key in digests:
         check(key)
     return {
@@ -93,5 +104,20 @@ def main(stop: Path, credentials: Path, urls: list[str]) -> dict[str, Any]:
     }
 
 
+@contextlib.contextmanager
+def under_load(credentials: Path, urls: Sequence[str]) -> Iterator[None]:
+    """Run the load during the block, and assert that no request failed and no object was lost."""
+    stop = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        load = pool.submit(_run, _connect(credentials, urls), stop.is_set)
+        try:
+            yield
+        finally:
+            stop.set()
+    summary = load.result()
+    assert summary["failures"] == []
+    assert summary["objects"]
+
+
 if __name__ == "__main__":
-    print(json.dumps(main(Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3:])))
+    print(json.dumps(_run(_connect(Path(sys.argv[2]), sys.argv[3:]), Path(sys.argv[1]).exists)))

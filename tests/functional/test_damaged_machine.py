@@ -76,6 +76,7 @@ def test_a_machine_without_any_settings_joins_again(cluster):
     cluster.await_healthy()
 
 
+@pytest.mark.faults
 def test_a_single_machine_heals_its_files_and_each_file_has_a_row(tmp_path):
     with killed_at_the_end(new_machines(tmp_path, 1)) as (machine,):
         machine.up("--machines", "1").await_output("ready http://")
@@ -85,9 +86,21 @@ def test_a_single_machine_heals_its_files_and_each_file_has_a_row(tmp_path):
         machine.invite()
         machine_files(machine.state)
 
-        key = (machine.state / "cluster.key").read_bytes()
-        zero_fill(machine.state / "cluster.key")
-        eventually(lambda: (machine.state / "cluster.key").read_bytes() == key, 20)
+        def read_during_repair(name):
+            """Damage a file, and read the object until the file has its former content."""
+            path = machine.state / name
+            before = path.read_bytes()
+            zero_fill(path)
+
+            def is_repaired():
+                assert client.get_object(Bucket="kept", Key="key")["Body"].read() == b"object"
+                return path.read_bytes() == before
+
+            eventually(is_repaired, 60)
+
+        for name in ("cluster.key", "machine.json", "tls/ca.crt"):
+            read_during_repair(name)
+        assert "starting it again" not in machine.output
 
         machine.kill()
         for name in ("machine.json", "state.json", "etcd.members", "tls/ca.crt", "tls/tls.key"):

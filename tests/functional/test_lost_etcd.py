@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import random
 import shutil
 import subprocess
 import time
@@ -21,6 +22,7 @@ from ops.store.cluster_settings import open_cluster_store
 from placement.membership.records import join_cluster
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import SystemClock, SystemRandomness
+from tests.functional.etcd_faults import await_in_database
 from tests.support import warm_start
 from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import etcd_binary
@@ -28,7 +30,8 @@ from tests.support.machines import PORT, Machine, killed_at_the_end, new_machine
 from tests.support.store_process import CLEAN_ENVIRONMENT
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+LARGE = random.Random(1).randbytes(1_200_000)
 
 
 @pytest.fixture
@@ -41,7 +44,10 @@ def machines(tmp_path: Path) -> Iterator[list[Machine]]:
         yield made
 
 
-@pytest.mark.parametrize("file", ["backup", pytest.param("key", marks=pytest.mark.soak)])
+@pytest.mark.parametrize(
+    "file",
+    [pytest.param("backup", marks=pytest.mark.faults), pytest.param("key", marks=pytest.mark.soak)],
+)
 def test_cluster_is_restored_from_a_backup_or_its_key(
     file: str, machines: list[Machine], tmp_path: Path
 ) -> None:
@@ -50,8 +56,8 @@ def test_cluster_is_restored_from_a_backup_or_its_key(
     credentials = Path(shutil.copy(first.state / "credentials.json", tmp_path))
     s3 = second.client(credentials)
     s3.create_bucket(Bucket="kept")
-    s3.put_object(Bucket="kept", Key="key", Body=b"object" * 1000)
-    put_ms, copies = time.time() * 1000, [tmp_path / f"backup{number}" for number in range(100)]
+    s3.put_object(Bucket="kept", Key="key", Body=LARGE)
+    put_ms, copies = time.time() * 1000, [tmp_path / f"backup{number}" for number in range(300)]
 
     def is_copied() -> bool:
         try:
@@ -62,7 +68,7 @@ def test_cluster_is_restored_from_a_backup_or_its_key(
             raise
         return bool(result["as_of_ms"] > put_ms)
 
-    eventually(is_copied, 60)
+    eventually(is_copied, 120)
     kept = {"backup": max(tmp_path.glob("backup*"), key=lambda path: path.stat().st_mtime)}
     kept["key"] = Path(shutil.copy(first.state / "cluster.key", tmp_path))
     first.kill()
@@ -96,7 +102,7 @@ def test_cluster_is_restored_from_a_backup_or_its_key(
         second.up("--join", first.invite()).await_output("ready http://")
         first.await_output("ready http://")
     read = second.client(credentials).get_object(Bucket="kept", Key="key")["Body"].read()
-    assert read == b"object" * 1000
+    assert read == LARGE
     assert first.admin("rebuild", "confirm") == {"incarnation": 2}
     HealthOracle.of_machine(second, credentials).check()
 
@@ -201,14 +207,14 @@ def test_up_alone_checks_for_live_peers_and_leaves_their_cluster_intact(
         members.stop()
 
 
-@pytest.mark.soak
+@pytest.mark.faults
 def test_one_machine_of_three_continues_alone(machines: list[Machine]) -> None:
     first, second, third = machines
     start_cluster(machines, "--scheme", "2+2")
     s3 = first.client(first.state / "credentials.json")
     s3.create_bucket(Bucket="kept")
-    s3.put_object(Bucket="kept", Key="key", Body=b"object" * 1000)
-    time.sleep(3)  # a lone member may lack its latest writes, which happen every two seconds
+    s3.put_object(Bucket="kept", Key="early-object", Body=LARGE)
+    await_in_database(first, b"early-object")  # a lone member may lack its latest writes
     first.kill()
     # The other machines are running but unreachable.
     folder = MachineDirectory(first.state)
@@ -218,7 +224,7 @@ def test_one_machine_of_three_continues_alone(machines: list[Machine]) -> None:
 
     def is_read() -> bool:
         with contextlib.suppress(BotoCoreError, ClientError):
-            return bool(s3.get_object(Bucket="kept", Key="key")["Body"].read() == b"object" * 1000)
+            return bool(s3.get_object(Bucket="kept", Key="early-object")["Body"].read() == LARGE)
         return False
 
     def is_put() -> bool:
@@ -227,8 +233,8 @@ def test_one_machine_of_three_continues_alone(machines: list[Machine]) -> None:
             return True
         return False
 
-    eventually(is_read, 60)
-    eventually(is_put, 60)
+    eventually(is_read, 120)
+    eventually(is_put, 120)
     with pytest.raises(ClientError, match="NoSuchKey"):
         s3.get_object(Bucket="kept", Key="of others")
 

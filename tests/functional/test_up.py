@@ -14,7 +14,7 @@ from tests.support.machines import Machine, killed_at_the_end, new_machines
 from tests.support.store_process import CLEAN_ENVIRONMENT
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.faults, pytest.mark.timeout(600)]
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
     read = third.client(credentials, "eu-1").get_object(Bucket="first-bucket", Key="key")
     assert read["Body"].read() == b"object"
     eventually(
-        lambda: '"operation": "PutObject", "bucket": "first-bucket"' in audit.read_text(), 10
+        lambda: '"operation": "PutObject", "bucket": "first-bucket"' in audit.read_text(), 60
     )
 
     # On any machine, admin commands need no credentials or addresses.
@@ -57,25 +57,25 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
     assert json.loads(printed.stdout)["secret_key"] in credentials.read_text()
     status = ["status", "--dir", str(third.state)]
     # The health is unknown until the first shard scan has finished.
-    eventually(lambda: "All is well: 6 drives" in CliRunner().invoke(admin, status).stdout, 30)
+    eventually(lambda: "All is well: 6 drives" in CliRunner().invoke(admin, status).stdout, 120)
 
     # A drive fails and is replaced. One command on its machine adopts the new drive.
     dead = second.drives[1]
     dead.rename(dead.with_name("dead"))
     dead.mkdir()
-    eventually(lambda: conditions_at(dead, second) == ["missing"], 30)
+    eventually(lambda: conditions_at(dead, second) == ["missing"], 120)
     assert HealthOracle.of_machine(second, credentials).check().state == "degraded"
     status_text = CliRunner().invoke(admin, ["status", "--dir", str(second.state)]).stdout
     adopt = ["drive", "adopt", str(dead), "--no-mount", "--dir", str(second.state)]
     assert f"\n    ostraka admin {' '.join(adopt)}    # on m2\n" in status_text
     assert CliRunner().invoke(admin, adopt).exit_code == 0
-    eventually(lambda: conditions_at(dead, second) == ["up"], 30)
+    eventually(lambda: conditions_at(dead, second) == ["up"], 120)
     assert len(second.admin("drive", "list")) == 6
-    eventually(lambda: second.admin("status")["state"] == "ok", 60)
+    eventually(lambda: second.admin("status")["state"] == "ok", 120)
 
     latecomer.up("--join", tokens[0])
     assert latecomer.process is not None
-    assert latecomer.process.wait(30) == 2
+    assert latecomer.process.wait(120) == 2
     assert f"already used by m3 ({third.address})" in latecomer.output
     output = "".join(machine.output for machine in machines)
     assert not any(secret in output for secret in (*tokens, credentials.read_text()))

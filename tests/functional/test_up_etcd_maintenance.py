@@ -1,7 +1,4 @@
-"""`ostraka up` manages its etcd's space, versions and ports.
-
-The upgrade test needs NEWER_ETCD: an etcd that is one minor version newer than the one the other tests use.
-"""
+"""`ostraka up` manages its etcd's space, versions and ports."""
 
 import json
 import os
@@ -19,15 +16,28 @@ import pytest
 
 from ops.machine.etcd.program import read_etcd_version
 from placement.metastore.etcd.versions import parse_major_minor
-from tests.functional.etcd_faults import ETCD_PORT, await_success, etcdctl, status_of, voter_ids
+from tests.functional.etcd_faults import (
+    ETCD_PORT,
+    await_success,
+    etcdctl,
+    etcdctl_binary,
+    packaged_etcd,
+    status_of,
+    voter_ids,
+)
 from tests.support.doubles.machine_commands import fake_etcd
 from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import etcd_binary
-from tests.support.machines import killed_at_the_end, new_machines, start_cluster
+from tests.support.machines import etcd_options, killed_at_the_end, new_machines, start_cluster
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 PAGE = Path(__file__).parents[2] / "ops" / "docs" / "etcd.md"
+ONE_OR_THREE = [pytest.param(1, marks=pytest.mark.faults), pytest.param(3, marks=pytest.mark.soak)]
+SHORT_HISTORY = {
+    "ops.keeper.gc.history_compaction.KEPT_SECONDS": 10,
+    "ops.keeper.gc.history_compaction.EVERY_SECONDS": 2,
+}
 PADDING = {"padding": "x" * 1900}
 
 
@@ -45,11 +55,10 @@ def check_status(machines):
     HealthOracle.of_machine(machines[0], machines[0].state / "credentials.json").check()
 
 
-def restart(machine, *options):
-    machine.process.terminate()
-    machine.process.wait(120)
+def restart(machines, machine, *options):
+    machine.stop()
     machine.up(*options).await_output("ready http://")
-    eventually(lambda: len(voter_ids(machine)) == 3, 120)
+    eventually(lambda: len(voter_ids(machine)) == len(machines), 120)
 
 
 def alarms(machine):
@@ -96,7 +105,7 @@ def test_ports_tools_and_the_version_check_of_a_first_machine(machines, tmp_path
         r"```sh\n(.*?)```", PAGE.read_text().partition("## Use etcdctl")[2], re.S
     )[:2]
     environment = {
-        "PATH": f"{Path(etcd_binary()).parent}:{os.defpath}",
+        "PATH": f"{Path(etcdctl_binary()).parent}:{os.defpath}",
         "OSTRAKA_DIR": str(first.state),
     }
     result = subprocess.run(
@@ -111,9 +120,19 @@ def test_ports_tools_and_the_version_check_of_a_first_machine(machines, tmp_path
     assert second.address not in result.stdout
 
 
-@pytest.mark.soak
-def test_an_etcd_full_of_live_objects_allows_reads_deletes_and_restarts(machines):
-    start_cluster(machines, "--scheme", "2+2", "--etcd-quota", "4MiB")
+def start_with_small_quota(machines, constants):
+    scheme = "2+2" if len(machines) > 1 else "1+1"
+    for machine in machines:
+        machine.constants = constants
+    start_cluster(
+        machines, "--machines", str(len(machines)), "--scheme", scheme, "--etcd-quota", "4MiB"
+    )
+
+
+@pytest.mark.parametrize("size", ONE_OR_THREE)
+def test_an_etcd_full_of_live_objects_allows_reads_deletes_and_restarts(machines, size):
+    machines = machines[:size]
+    start_with_small_quota(machines, SHORT_HISTORY)
     s3 = client(machines)
     s3.create_bucket(Bucket="full")
 
@@ -128,11 +147,11 @@ def test_an_etcd_full_of_live_objects_allows_reads_deletes_and_restarts(machines
         elif "nearly at its quota" in machines[0].output:
             break
     for machine in machines:
-        restart(machine)
-    for number, key in enumerate(stored[:3]):
+        restart(machines, machine)
+    for number, key in enumerate(stored[:size]):
         gateway = client(machines, number)
-        await_success(gateway.get_object, 20, Bucket="full", Key=f"{key}")
-        await_success(gateway.delete_object, 20, Bucket="full", Key=f"{key}")
+        await_success(gateway.get_object, 60, Bucket="full", Key=f"{key}")
+        await_success(gateway.delete_object, 60, Bucket="full", Key=f"{key}")
     assert not alarms(machines[0])
 
     # Deleting makes room, without any command.
@@ -143,14 +162,12 @@ def test_an_etcd_full_of_live_objects_allows_reads_deletes_and_restarts(machines
     check_status(machines)
 
 
-@pytest.mark.soak
-def test_the_space_alarm_is_cleared_even_after_all_machines_restart(machines):
-    first, *others = machines
-    idle = {"ops.machine.etcd.maintenance.CHECK_SECONDS": 3600}  # no maintenance until the restart
-    first.up("--scheme", "2+2", "--etcd-quota", "4MiB", constants=idle)
-    for machine in others:
-        machine.up("--join", first.invite(), constants=idle)
-    first.await_output("ready http://")
+@pytest.mark.parametrize("size", ONE_OR_THREE)
+def test_the_space_alarm_is_cleared_even_after_all_machines_restart(machines, size):
+    machines = machines[:size]
+    first = machines[0]
+    # No maintenance runs until the restart.
+    start_with_small_quota(machines, {"ops.machine.etcd.maintenance.CHECK_SECONDS": 3600})
     await_success(client(machines).create_bucket, 60, Bucket="kept")
     # Another client fills etcd with history, past the write limit.
     while etcdctl(first, "put", "filler", "x" * 120_000) or not alarms(first):
@@ -158,6 +175,7 @@ def test_the_space_alarm_is_cleared_even_after_all_machines_restart(machines):
     for machine in machines:
         machine.kill()
     for machine in machines:
+        machine.constants = {}
         machine.up()
     eventually(lambda: any("NOSPACE alarm is cleared" in m.output for m in machines), 120)
     s3 = client(machines)
@@ -166,12 +184,17 @@ def test_the_space_alarm_is_cleared_even_after_all_machines_restart(machines):
 
 
 @pytest.mark.soak
-@pytest.mark.skipif("NEWER_ETCD" not in os.environ, reason="NEWER_ETCD is not set")
 def test_etcd_is_upgraded_one_machine_at_a_time(machines):
+    older, newer = packaged_etcd(), etcd_binary()
+    if parse_major_minor(read_etcd_version(newer)) != (3, 6):
+        pytest.skip("needs etcd 3.6, to which the packaged 3.5 can be upgraded")
+    for machine in machines:
+        machine.etcd_program = older
     start_cluster(machines, "--scheme", "2+2")
     client(machines).create_bucket(Bucket="kept")
     for number, machine in enumerate(machines):
-        restart(machine, "--etcd-program", os.environ["NEWER_ETCD"], "--accept-faulty-etcd")
+        restart(machines, machine, *etcd_options(newer))
+        eventually(lambda: machines[0].admin("status")["state"] == "ok", 120)
         s3 = client(machines, number)
         await_success(s3.put_object, 60, Bucket="kept", Key=machine.name)
     assert [one["Key"] for one in s3.list_objects_v2(Bucket="kept")["Contents"]] == [
@@ -188,7 +211,7 @@ def test_etcd_is_upgraded_one_machine_at_a_time(machines):
             connection.request("GET", "/version")
             versions = json.load(connection.getresponse())
         return parse_major_minor(versions["etcdcluster"]) == parse_major_minor(
-            read_etcd_version(os.environ["NEWER_ETCD"])
+            read_etcd_version(newer)
         )
 
     eventually(lambda: all(map(has_upgraded, machines)), 60)
@@ -196,5 +219,5 @@ def test_etcd_is_upgraded_one_machine_at_a_time(machines):
     # A machine that goes back to the old version is told what to install, and keeps its data.
     last, ids = machines[2], voter_ids(machines[0])
     last.kill()
-    last.up("--etcd-program", etcd_binary()).await_output("cannot join a cluster that runs")
+    last.up(*etcd_options(older)).await_output("cannot join a cluster that runs")
     assert voter_ids(machines[0]) == ids

@@ -2,40 +2,51 @@
 
 import socket
 from base64 import b64decode
+from contextlib import closing
 from functools import partial
 
 import pytest
 
 from tests.functional.etcd_faults import (
     ETCD_PORT,
+    await_in_database,
     await_replacement,
     await_success,
-    database_of,
     etcdctl,
     flip_key,
     flip_page_header,
     status_of,
     voter_ids,
 )
+from tests.functional.up_cluster import BUCKET, SharedCluster
 from tests.support.health_oracle import HealthOracle
-from tests.support.machines import killed_at_the_end, new_machines, start_cluster
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(600)
 KEY = "precious-object"
-OBJECT = {"Bucket": "kept", "Key": KEY}
+OBJECT = {"Bucket": BUCKET, "Key": KEY}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    constants = {"ops.machine.etcd.maintenance.REPORT_AFTER_SECONDS": 1}
+    with closing(SharedCluster(tmp_path_factory, constants)) as shared:
+        yield shared
 
 
 @pytest.fixture
-def machines(tmp_path):
-    """A running cluster with one object, which every member has written to its database file."""
-    with killed_at_the_end(new_machines(tmp_path, 3)) as made:
-        start_cluster(made, "--scheme", "2+2")
-        s3 = clients(made)[0]
-        s3.create_bucket(Bucket="kept")
-        s3.put_object(**OBJECT, Body=b"first")
-        eventually(lambda: all(KEY.encode() in database_of(m).read_bytes() for m in made), 30)
-        yield made
+def lent(cluster, request):
+    yield from cluster.lend(request)
+
+
+@pytest.fixture
+def machines(lent):
+    """A running cluster with the object, which every member has written to its database file."""
+    await_success(clients(lent)[0].put_object, 120, **OBJECT, Body=b"first")
+    for machine in lent:
+        await_in_database(machine, KEY.encode())
+    eventually(lambda: all(len(voter_ids(machine)) == 3 for machine in lent), 120)
+    return lent
 
 
 def clients(machines):
@@ -44,9 +55,12 @@ def clients(machines):
 
 def compact(machine):
     """Compact as a keeper does every 30 seconds. etcd's initial check skips members with other compactions."""
-    eventually(lambda: etcdctl(machine, "put", "any", "value"), 30)
-    revision = etcdctl(machine, "get", "any")["header"]["revision"]
-    etcdctl(machine, "compact", str(revision))
+
+    def is_compacted():
+        found = etcdctl(machine, "put", "any", "value")
+        return found and etcdctl(machine, "compact", str(found["header"]["revision"])) is not None
+
+    eventually(is_compacted, 120)
 
 
 def watch_replacement(machines, victim, former_ids):
@@ -77,10 +91,13 @@ def assert_overwrites_last(machines):
     assert not etcdctl(machines[0], "alarm", "list").get("alarms")
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("is_compacted", [False, True])
-def test_a_member_with_a_flipped_key_never_serves_and_is_replaced(machines, is_compacted):
+@pytest.mark.parametrize(
+    "is_compacted",
+    [pytest.param(False, marks=pytest.mark.soak), pytest.param(True, marks=pytest.mark.faults)],
+)
+def test_a_member_with_a_flipped_key_never_serves_and_is_replaced(cluster, machines, is_compacted):
     victim, ids = machines[2], voter_ids(machines[0])
+    marks = [len(machine.output) for machine in machines]
     victim.kill()
     flip_key(victim, KEY.encode())
     if is_compacted:
@@ -90,11 +107,12 @@ def test_a_member_with_a_flipped_key_never_serves_and_is_replaced(machines, is_c
     assert "replacing etcd member m3" in victim.output
     assert len(list((victim.state / "etcd").glob("removed-*"))) == 1
     assert_overwrites_last(machines)
-    assert "stacktrace" not in machines[0].output + machines[1].output
+    cluster.objects.check([victim])
+    assert "stacktrace" not in machines[0].output[marks[0] :] + machines[1].output[marks[1] :]
     assert "failed to update storage version" not in victim.output
 
 
-@pytest.mark.soak
+@pytest.mark.faults
 def test_a_damaged_member_that_starts_first_does_not_lock_the_others_out(machines):
     victim, ids = machines[0], voter_ids(machines[0])
     compact(victim)
@@ -143,9 +161,10 @@ def test_damage_under_a_running_leader_is_repaired_and_the_alarm_cleared(machine
 @pytest.mark.soak
 def test_a_member_whose_port_is_taken_keeps_its_data(machines):
     victim, ids = machines[2], voter_ids(machines[0])
+    archived = list((victim.state / "etcd").glob("removed-*"))
     victim.kill()
     with socket.create_server((victim.address, ETCD_PORT + 1)):
         victim.up()
         eventually(lambda: victim.output.count("etcd ended with status") >= 6, 90)
     eventually(lambda: voter_ids(victim) == ids, 60)
-    assert not list((victim.state / "etcd").glob("removed-*"))
+    assert list((victim.state / "etcd").glob("removed-*")) == archived

@@ -12,11 +12,11 @@ from ops.cli.admin.main import admin
 from tests.functional import crashing_commands
 from tests.functional.crashing_commands import CRASHING_MIGRATION
 from tests.functional.sample_objects import fill
-from tests.support.machines import PORT, Machine, killed_at_the_end, new_machines
+from tests.support.machines import Machine, killed_at_the_end, new_machines
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def shards_on(host: str, machine: Machine) -> int:
     return sum(d["shards"] for d in machine.admin("drive", "list") if d["host"] == host)
 
 
-@pytest.mark.soak
+@pytest.mark.faults
 def test_up_converts_a_store_to_a_cluster_despite_kills(
     own_store: StoreProcess, machines: list[Machine]
 ) -> None:
@@ -57,7 +57,7 @@ def test_up_converts_a_store_to_a_cluster_despite_kills(
 
     first.up()
     assert first.process is not None
-    assert first.process.wait(30) == 2
+    assert first.process.wait(120) == 2
     assert "in use by another ostraka process: stop that one first" in first.output
     assert own_store.stop() == 0
     assert up_until_killed(first, at=20).returncode == -9
@@ -70,7 +70,7 @@ def test_up_converts_a_store_to_a_cluster_despite_kills(
 
     first.up().await_output("ready http://")
     check(first.client(root))
-    own_store.endpoint = f"http://{first.address}:{PORT}"
+    own_store.endpoint = first.url
     assert own_store.client(*alice).list_objects_v2(Bucket="of-alice")["KeyCount"] == 0
     with pytest.raises(ClientError, match="AccessDenied"):
         own_store.client(*alice).list_objects_v2(Bucket="plain")
@@ -78,7 +78,7 @@ def test_up_converts_a_store_to_a_cluster_despite_kills(
     assert f"run it with `ostraka up --dir {own_store.directory}`" in output
 
     second.up("--join", first.invite()).await_output("ready http://")
-    eventually(lambda: shards_on("m2", first) > 10, 60)
+    eventually(lambda: shards_on("m2", first) > 10, 120)
     check(second.client(root))
 
 

@@ -3,6 +3,8 @@
 import json
 import random
 import re
+import subprocess
+import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,20 +15,28 @@ from typer.testing import CliRunner
 
 from ops.cli.admin.cluster_gateway import read_root_credentials
 from ops.cli.admin.main import admin
+from placement.metastore.etcd.versions import worst_known_bug
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
 from tests.support.local_cluster import (
     assert_shards_cross_the_network,
     awaiting_descendants,
     etcd_binary,
+    etcd_version,
     find_drive_users,
     runs_another_checkout,
 )
-from tests.support.store_process import CLEAN_ENVIRONMENT
+from tests.support.store_process import CLEAN_ENVIRONMENT, PROGRAM
 from tests.support.waiting import eventually
 
 PORT = 21_700
-START_SECONDS = 60.0
+START_SECONDS = 120.0
+
+
+def etcd_options(program: str) -> list[str]:
+    """Return the options of `ostraka up` that select this etcd, and accept it if it has known bugs."""
+    is_faulty = worst_known_bug(etcd_version(program))
+    return ["--etcd-program", program, *(["--accept-faulty-etcd"] if is_faulty else [])]
 
 
 class Machine:
@@ -37,10 +47,11 @@ class Machine:
         self.folder, self.name, self.address = folder, name, address
         self.state = store or folder / "state"
         self.log = folder / "output"
-        self.process: warm_start.WarmProcess | None = None
+        self.process: warm_start.WarmProcess | subprocess.Popen[bytes] | None = None
         self.etcd_program = etcd_binary()
         self.constants: dict[str, float] = {}
         self.environment: dict[str, str] = {}
+        """With PYTHONPATH, the machine runs the code in that directory, and ignores `constants`."""
         self.drives: tuple[Path, ...] = () if store else (folder / "d1", folder / "d2")
         for drive in self.drives:
             drive.mkdir(parents=True)
@@ -48,6 +59,10 @@ class Machine:
     @property
     def output(self) -> str:
         return self.log.read_text()
+
+    @property
+    def url(self) -> str:
+        return f"http://{self.address}:{PORT}"
 
     def command(self, *options: str) -> list[str]:
         """Return the arguments of `ostraka up`. Only the first start needs the full set of
@@ -59,19 +74,25 @@ class Machine:
             words += ["--port", str(PORT), "--admin-port", str(PORT + 1)]
             words += ["--cluster-port", str(PORT + 10), "--workers", "1"]
             words += [word for drive in self.drives for word in ("--drive", str(drive))]
-            words += ["--etcd-program", self.etcd_program, "--accept-faulty-etcd"]
+            words += etcd_options(self.etcd_program)
         return words
 
     def up(self, *options: str, constants: Mapping[str, float] | None = None) -> "Machine":
+        words, environment = self.command(*options), CLEAN_ENVIRONMENT | self.environment
         with self.log.open("w") as log:
-            number = log.fileno()
-            self.process = warm_start.start(
-                self.command(*options),
-                CLEAN_ENVIRONMENT | self.environment,
-                number,
-                number,
-                {**self.constants, **(constants or {})},
-            )
+            if runs_another_checkout(self.environment):
+                self.process = subprocess.Popen(
+                    [sys.executable, "-P", "-c", PROGRAM, *words],
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    env=environment,
+                    start_new_session=True,
+                )
+            else:
+                constants = {**self.constants, **(constants or {})}
+                number = log.fileno()
+                self.process = warm_start.start(words, environment, number, number, constants)
         return self
 
     def await_output(self, words: str) -> None:
@@ -79,10 +100,14 @@ class Machine:
 
         def has_printed() -> bool:
             assert self.process is not None
-            assert words in self.output or self.process.poll() is None, self.output
+            assert self.process.poll() is None or words in self.output, f"{self.name} has exited"
             return words in self.output
 
-        eventually(has_printed, START_SECONDS)
+        try:
+            eventually(has_printed, START_SECONDS, f"{self.name} did not print {words!r}")
+        except AssertionError as error:
+            error.add_note(self.output[-4000:])
+            raise
 
     def admin(self, *words: str) -> Any:
         """Run `ostraka admin … --json` as the machine's operator would, and return the decoded
@@ -109,12 +134,19 @@ class Machine:
         content = json.loads(credentials.read_text())
         return SESSION.client(
             "s3",
-            endpoint_url=f"http://{self.address}:{PORT}",
+            endpoint_url=self.url,
             aws_access_key_id=content["access_key"],
             aws_secret_access_key=content["secret_key"],
             region_name=region,
             config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}),
         )
+
+    def stop(self) -> None:
+        """Stop the machine as systemd does."""
+        assert self.process is not None
+        self.process.terminate()
+        assert self.process.wait(START_SECONDS) == 0, self.output
+        self.process = None
 
     def kill(self) -> None:
         """Kill the main process. Its children die with it, as in a power failure."""

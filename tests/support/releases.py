@@ -8,9 +8,14 @@ import pytest
 ROOT = Path(__file__).parents[2]
 
 
-def extract_release(commit: str, directory: Path) -> Path:
-    """Write a commit's files into a new directory and return it. Skip the test if the commit is missing."""
-    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=False)
+def extract_release(commit: str, directory: Path, *paths: str) -> Path:
+    """Write a commit's files, or only those under `paths`, into a new directory and return it.
+
+    Skip the test if the commit is missing.
+    """
+    archive = subprocess.run(
+        ["git", "archive", commit, *paths], cwd=ROOT, capture_output=True, check=False
+    )
     if archive.returncode:
         pytest.skip(f"the commit {commit} is not in this checkout's history")
     directory.mkdir()

@@ -1,0 +1,123 @@
+"""Three machines of `ostraka up` keep serving while one is killed or moves, and recover from losing two."""
+
+import os
+import random
+import shutil
+import sysconfig
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from ops.health.result import State
+from tests.functional.aws_cli import run_aws
+from tests.functional.etcd_faults import members_at, status_of
+from tests.functional.moved_machines import await_moved, move, next_address
+from tests.functional.up_cluster import BUCKET, SharedCluster
+from tests.support.store_process import CLEAN_ENVIRONMENT
+from tests.support.waiting import eventually
+
+pytestmark = [pytest.mark.faults, pytest.mark.timeout(600)]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with closing(SharedCluster(tmp_path_factory, {})) as shared:
+        yield shared
+
+
+@pytest.fixture
+def machines(cluster, request):
+    yield from cluster.lend(request)
+
+
+def create_tree(root):
+    """Copy two packages of the standard library, and add an empty file and two large ones."""
+    for package in ("email", "asyncio"):
+        source = Path(sysconfig.get_path("stdlib"), package)
+        shutil.copytree(source, root / package, ignore=shutil.ignore_patterns("__pycache__"))
+    for name, size in (("empty", 0), ("one part", 1_500_000), ("two parts", 9_000_000)):
+        (root / name).write_bytes(random.Random(size).randbytes(size))
+    return root
+
+
+def contents_of(root):
+    return {path.relative_to(root): path.read_bytes() for path in root.rglob("*") if path.is_file()}
+
+
+def sync(oracle, source, target):
+    """Run `aws s3 sync` against the oracle's gateway, with the CLI's default retries."""
+    access_key, secret_key = oracle.credentials
+    environment = CLEAN_ENVIRONMENT | {
+        "AWS_ACCESS_KEY_ID": access_key,
+        "AWS_SECRET_ACCESS_KEY": secret_key,
+        "AWS_DEFAULT_REGION": "us-east-1",
+        "AWS_ENDPOINT_URL": oracle.endpoint,
+        "AWS_CONFIG_FILE": os.devnull,
+        "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
+    }
+    result = run_aws(["s3", "sync", str(source), str(target), "--no-progress"], environment, 300)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
+def test_a_tree_round_trips_with_aws_s3_sync_while_a_machine_is_killed(cluster, machines, tmp_path):
+    victim, second, third = machines  # the first machine runs etcd's leader
+    objects, tree = cluster.objects, create_tree(tmp_path / "tree")
+    s3 = second.client(objects.credentials)
+    s3.create_bucket(Bucket="tree")
+    with ThreadPoolExecutor(1) as pool:
+        upload = pool.submit(sync, objects.oracle(second), tree, "s3://tree")
+        eventually(lambda: upload.done() or s3.list_objects_v2(Bucket="tree")["KeyCount"], 120)
+        victim.kill()
+        upload.result()
+    sync(objects.oracle(third), "s3://tree", tmp_path / "back")
+    assert contents_of(tmp_path / "back") == contents_of(tree)
+    objects.read_all(third)
+    objects.oracle(third).check(lambda health: health.state is State.DEGRADED, seconds=120)
+
+    victim.up().await_output("ready http://")
+    objects.await_ok(victim)
+
+
+def test_a_machine_moves_to_a_new_address_while_the_others_serve(cluster, machines):
+    *others, moved = machines
+    member_ids = {member.id for member in members_at(others[0])}
+    drives = {drive["id"] for drive in moved.admin("drive", "list")}
+    moved.kill()
+    cluster.objects.check(others)
+    move(moved, next_address(moved))
+    await_moved(machines)
+    cluster.objects.await_ok(moved)
+    assert {member.id for member in members_at(moved)} == member_ids
+    assert {drive["id"] for drive in moved.admin("drive", "list")} == drives
+    # Without the first machine, every request needs the moved etcd member and the moved drives.
+    machines[0].kill()
+    cluster.objects.check(machines[1:])
+    machines[0].up()
+
+
+def test_requests_fail_without_an_etcd_quorum_and_work_when_it_returns(cluster, machines):
+    survivor, *others = machines
+    objects = cluster.objects
+    objects.check([survivor])
+    for machine in others:
+        machine.kill()
+    s3, key = survivor.client(objects.credentials), next(iter(objects.bodies))
+    with ThreadPoolExecutor(4) as pool:  # each request waits for its timeout
+        requests = [
+            pool.submit(status_of, s3.get_object, Bucket=BUCKET, Key=key),
+            pool.submit(status_of, s3.head_object, Bucket=BUCKET, Key=key),
+            pool.submit(status_of, s3.list_objects_v2, Bucket=BUCKET),
+            pool.submit(status_of, s3.put_object, Bucket=BUCKET, Key="refused", Body=b""),
+        ]
+        health = objects.oracle(survivor).check(lambda now: now.has("etcd_no_quorum"), seconds=120)
+    assert [request.result() for request in requests] == [503] * 4
+    assert health.state is State.UNAVAILABLE
+    (problem,) = [problem for problem in health.problems if problem.code == "etcd_no_quorum"]
+    assert "m2, m3" in problem.message
+
+    for machine in others:
+        machine.up()
+    objects.check(machines)
+    objects.await_ok(survivor)

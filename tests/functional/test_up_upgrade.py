@@ -1,0 +1,42 @@
+"""Machines of `ostraka up` are upgraded from the last release, one at a time and under load."""
+
+import pytest
+
+from tests.functional.steady_load import under_load
+from tests.functional.up_cluster import Objects, print_logs
+from tests.support.compiled_sources import PACKAGES
+from tests.support.machines import killed_at_the_end, new_machines, start_cluster
+from tests.support.releases import extract_release
+
+pytestmark = [pytest.mark.faults, pytest.mark.timeout(600)]
+LAST_RELEASE = "3b6c4af5"
+
+
+@pytest.fixture
+def machines(tmp_path):
+    """Three machines that run the last release."""
+    release = extract_release(LAST_RELEASE, tmp_path / "release", *PACKAGES)
+    with killed_at_the_end(new_machines(tmp_path, 3)) as made:
+        for machine in made:
+            machine.environment = {"PYTHONPATH": str(release)}
+        start_cluster(made)
+        yield made
+        print_logs(made)
+
+
+def test_a_rolling_upgrade_fails_no_request_and_loses_no_object(machines):
+    objects = Objects(machines[0])
+    objects.await_ok(machines[0])
+    with under_load(objects.credentials, [machine.url for machine in machines]):
+        for machine in machines:
+            machine.stop()
+            machine.environment = {}
+            machine.up().await_output("ready http://")
+            objects.await_ok(machine)
+            if machine is machines[0]:
+                objects.oracle(machine).check(lambda now: now.has("mixed_versions"), seconds=120)
+            for gateway in machines:
+                objects.read_all(gateway)
+    objects.oracle(machines[0]).check(lambda now: not now.has("mixed_versions"), seconds=120)
+    objects.check(machines)
+    assert not any("Traceback" in machine.output for machine in machines)
