@@ -8,7 +8,7 @@ from gateway.metadata.records import BlobRef
 from gateway.objects.errors import BlobDamaged, BlobUnavailable
 from gateway.objects.topology import Topology
 from placement.errors import PeerUnavailable
-from placement.ids import BlobId
+from placement.ids import BlobId, DriveId
 from storage_node.interface import NodeInterface, ShardInfo
 
 BLOBS_PER_CALL = 128
@@ -39,6 +39,10 @@ class _ShardSearch:
         self._topology = topology
         self._incomplete = refs
         self._found: dict[bytes, set[int]] = {ref.blob: set() for ref in refs}
+        self._offline: set[DriveId] = set()
+        """The drives that were offline at any time during the search. Even if they are back at its
+        end, their shards may not have been counted.
+        """
 
     async def run(self) -> None:
         """Raise `BlobDamaged` unless k shards of every blob in the batch are found."""
@@ -48,14 +52,18 @@ class _ShardSearch:
             if not self._incomplete:
                 return
         topology = self._topology
+        self._note_offline_drives()
         for ref in self._incomplete:
             good = len(self._found[ref.blob])
             if good + len(topology.recovering) >= ref.k:
                 continue  # recovering drives do not know all their shards yet
             text = f"only {good} of the {ref.k} required shards are left"
-            if good + len(topology.offline) >= ref.k:
-                raise BlobUnavailable(f"{text}; offline drives: {len(topology.offline)}")
+            if good + len(self._offline) >= ref.k:
+                raise BlobUnavailable(f"{text}; offline drives: {len(self._offline)}")
             raise BlobDamaged(text)
+
+    def _note_offline_drives(self) -> None:
+        self._offline |= self._topology.offline
 
     def _expected_nodes(self) -> set[str]:
         """Return the nodes that a write would choose for the shards, given drive health."""
@@ -71,6 +79,7 @@ class _ShardSearch:
         """Query the nodes concurrently, and stop once every blob has enough shards."""
         refs = self._incomplete
         blobs = [BlobId(ref.blob) for ref in refs]
+        self._note_offline_drives()
         unusable = self._topology.offline - self._topology.recovering
         tasks = [asyncio.create_task(self._locate_shards_on_node(name, blobs)) for name in names]
         try:
@@ -94,4 +103,5 @@ class _ShardSearch:
                 return await self._nodes[name].locate(blobs)
         except (PeerUnavailable, TimeoutError):
             self._topology.record_unreachable(name)
+            self._note_offline_drives()
             return ()

@@ -198,6 +198,10 @@ PROMISES = (
         ("garbage_does_not_wait", "long_reads_take_no_lease"),
     ),
     Promise("a GET that finds no shards reads its record again", ("records_are_not_read_again",)),
+    Promise(
+        "a blob is reported lost only if the search has covered its drives",
+        ("returned_drives_count_as_searched",),
+    ),
     # Restore and rebuild
     Promise(
         "drives store the cluster's ID and incarnation, and a restore increments the incarnation",

@@ -25,6 +25,7 @@ import storage_node.drive.reader
 from gateway.metadata import keys
 from gateway.metadata.objects.commits import Commits
 from gateway.metadata.objects.read_leases import LongReads
+from gateway.objects.shard_presence import _ShardSearch
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from ops.keeper.blob_usage import BlobUsage
@@ -377,3 +378,13 @@ def ages_by_the_wall_clock(world: World) -> None:
         begin(self, metastore, objects, nodes, Wall(clock), *more)
 
     GarbageCollector.__init__ = begun
+
+
+@mutation("a blob is reported lost only if the search has covered its drives", "power")
+def returned_drives_count_as_searched(world: World) -> None:
+    """Consider only the drives that are still offline at the end of a search for shards."""
+
+    def forget_earlier(self: _ShardSearch) -> None:
+        self._offline = set(self._topology.offline)
+
+    _ShardSearch._note_offline_drives = forget_earlier

@@ -1,7 +1,11 @@
 """Scenarios: reads during other changes."""
 
+from unittest import mock
+
 from ops.keeper.gc.sweep import GRACE_SECONDS
+from storage_node.rpc.wire import NodeVerb
 from tests.sim.model import InvariantViolation
+from tests.sim.network import DelayedCall
 from tests.sim.scenarios.context import ScenarioContext, scenario
 from tests.sim.workload import LONG_KEY
 
@@ -92,3 +96,36 @@ async def shard_names_a_nonexistent_owner(context: ScenarioContext) -> None:
     await context.corrupt_owner(ref, 1)
     await context.sleep(GRACE_SECONDS + 10.0)
     await client.get("k0")
+
+
+@scenario("returned_drives_count_as_searched", keepers=0)
+async def drives_return_while_a_copy_looks_for_shards(context: ScenarioContext) -> None:
+    """The search ignored the drives while they were offline. It must not call the source lost."""
+    client, gateway = context.client(0), context.gateway(0).clients
+    assert gateway is not None
+    client.sizes = (40_000,)
+    await client.put(key="k0")
+    topology, nodes = gateway.topology, context.world.nodes
+    # The search makes two passes over all nodes. The drives return during the second.
+    calls = [context.delay_call(NodeVerb.LOCATE, "gateway0") for _ in range(2 * len(nodes))]
+    first_pass, second_pass = calls[: len(nodes)], calls[len(nodes) :]
+    with mock.patch.object(topology, "_poll_node", mock.AsyncMock()):
+        for host in nodes:
+            topology.record_unreachable(host)
+        copying = context.start(client.copy_of("k0", "k1"))
+        await _wait_until_sent(context, first_pass)
+        _deliver(first_pass)
+        await _wait_until_sent(context, second_pass)
+    await topology.poll()
+    _deliver(second_pass)
+    await copying
+
+
+async def _wait_until_sent(context: ScenarioContext, calls: list[DelayedCall]) -> None:
+    await context.wait_until("the calls are sent", lambda: all(call.arrive for call in calls))
+
+
+def _deliver(calls: list[DelayedCall]) -> None:
+    for call in calls:
+        assert call.arrive is not None
+        call.arrive()
