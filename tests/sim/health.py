@@ -8,11 +8,12 @@ shards that are really on the drives.
 import asyncio
 from typing import TYPE_CHECKING
 
+from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
 from ops.admin.drives.views import cluster_drive_reports
 from ops.canary.canary import Canary
 from ops.health import assess
-from ops.health.inputs import HealthInputs, ObservedEtcdState
+from ops.health.inputs import HealthInputs, ObservedDatabase, ObservedEtcdState
 from ops.health.keeper_findings import keeper_findings_of
 from ops.health.result import Health, State
 from ops.keeper.job_status import read_job_statuses
@@ -129,7 +130,11 @@ async def _observe(clients: Clients, canary: Canary) -> HealthInputs:
     try:
         jobs = await read_job_statuses(clients.membership)
     except MetastoreUnavailable:
-        return HealthInputs(metadata=ObservedEtcdState(responds=False), canary=canary.result())
+        return HealthInputs(
+            metadata=ObservedEtcdState(responds=False),
+            database=await _observe_database(clients),
+            canary=canary.result(),
+        )
     reports = await cluster_drive_reports(clients)
     return HealthInputs(
         metadata=ObservedEtcdState(),
@@ -140,6 +145,17 @@ async def _observe(clients: Clients, canary: Canary) -> HealthInputs:
         registered_nodes=frozenset(clients.member.view.nodes),
         canary=canary.result(),
     )
+
+
+async def _observe_database(clients: Clients) -> ObservedDatabase:
+    """Collect what the admin backend knows of a separate store of records while etcd is down."""
+    if clients.shares_store:
+        return ObservedDatabase()
+    try:
+        await clients.metastore.get_many([keys.MAP_CURRENT])
+    except MetastoreUnavailable:
+        return ObservedDatabase(holds_records=True, responds=False)
+    return ObservedDatabase(holds_records=True)
 
 
 def real_tolerance(world: "World") -> int | None:
