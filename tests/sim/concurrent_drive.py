@@ -499,14 +499,17 @@ def run_concurrent_seed(seed: int) -> list[str]:
         return simulation.problems
 
 
-def main(first: int, count: int) -> None:
-    """Print the violations of `count` seeds. This disables the GC, so use a separate process."""
+def run_concurrent_seeds(first: int, count: int) -> list[str]:
+    """Return the violations of `count` seeds. This disables the GC, so use a separate process."""
     logging.disable(logging.CRITICAL)
     gc.disable()
-    for seed in range(first, first + count):
-        for problem in run_concurrent_seed(seed):
-            print(f"seed {seed}: {problem}")
+    return [
+        f"seed {seed}: {problem}"
+        for seed in range(first, first + count)
+        for problem in run_concurrent_seed(seed)
+    ]
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), int(sys.argv[2]))
+    for line in run_concurrent_seeds(int(sys.argv[1]), int(sys.argv[2])):
+        print(line)

@@ -96,6 +96,11 @@ def run_mutated_seed(mutation: str, seed: int) -> RunResult:
     return run_seed(seed, mutate=broken.apply)
 
 
+def seed_step(mutation: str) -> int:
+    """Return the distance between the seeds that suit a mutation."""
+    return 1 if MUTATIONS[mutation].profile in (SINGLE_DRIVE, POSTGRES) else len(PROFILES)
+
+
 def run_mutations(
     workers: int, mutations: Collection[str], *, by_seeds: bool
 ) -> Iterator[MutationResult]:
@@ -118,22 +123,22 @@ def run_mutations(
         if r in mutations and (by_seeds or r not in scripted)
     }
     with context.Pool(workers, maxtasksperchild=1) as pool:
-        yield from pool.imap(_run_one, works, chunksize=1)
+        yield from pool.imap(run_work, works, chunksize=1)
         for _ in range(TRIES):
-            for row in pool.imap(_run_one, [(r, "", s) for r, s in left.items()], chunksize=1):
+            for row in pool.imap(run_work, [(r, "", s) for r, s in left.items()], chunksize=1):
                 if row.is_detected:
                     del left[row.mutation]
                     yield row
                 else:
-                    has_own_seeds = MUTATIONS[row.mutation].profile in (SINGLE_DRIVE, POSTGRES)
-                    left[row.mutation] += 1 if has_own_seeds else len(PROFILES)
+                    left[row.mutation] += seed_step(row.mutation)
         yield from (
             MutationResult(mutation, f"seed {seed}", False, 0, 0.0, "")
             for mutation, seed in left.items()
         )
 
 
-def _run_one(work: Work) -> MutationResult:
+def run_work(work: Work) -> MutationResult:
+    """Run one scenario or seed with its mutation. The caller must use a separate process."""
     mutation, script, seed = work
     began = time.process_time()
     if script:

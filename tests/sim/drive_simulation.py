@@ -401,3 +401,12 @@ def run_drive_simulation(
     harsh = seed % 3 == 2 if harsh is None else harsh
     asyncio.run(world.run(40, harsh=harsh, vanishes=not skipped and seed % 2 == 1))
     return world
+
+
+FLUSH_SEEDS = range(40)
+"""The seeds of `run_flush_seed` that together depend on every required flush."""
+
+
+def run_flush_seed(directory: Path, seed: int, skipped: str = "") -> None:
+    """Run one seed without the flush labeled `skipped`. Every second seed is harsh."""
+    run_drive_simulation(directory, seed, skipped=skipped, harsh=seed % 2 == 1)

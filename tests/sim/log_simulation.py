@@ -457,6 +457,10 @@ def run_upgrade_seed(directory: Path, seed: int, operations: int) -> None:
     asyncio.run(run())
 
 
+FIXED_SEEDS = range(1000, 1010)
+"""The seeds of `run_log_seed` that together detect every mutation of the log."""
+
+
 def run_log_seed(directory: Path, seed: int, steps: int = 25, **faults: bool) -> None:
     """Run one seed. `faults` enables the optional faults of `LogSimulation`."""
     shutil.rmtree(directory, ignore_errors=True)

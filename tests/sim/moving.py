@@ -126,7 +126,8 @@ MUTATIONS: dict[str, Callable[[World], None]] = {
 }
 
 
-def _run_one(work: tuple[int, int, str]) -> tuple[RunResult, int]:
+def run_moving_seed(work: tuple[int, int, str]) -> tuple[RunResult, int]:
+    """Run a (seed, operations, rule), and also return the number of moves. Use a separate process."""
     seed, operations, rule = work
     whole = rule == objects_move.__name__
     return run_seed(seed, operations, MUTATIONS[rule], patient=whole), move_count[0]
@@ -147,7 +148,7 @@ def main() -> int:
     with multiprocessing.get_context("fork").Pool(2, maxtasksperchild=1) as pool:
         seeds = range(options.seed, options.seed + options.seeds)
         work = [(seed, options.operations, options.rule) for seed in seeds]
-        for result, count in pool.imap(_run_one, work, chunksize=1):
+        for result, count in pool.imap(run_moving_seed, work, chunksize=1):
             print_result(result, journal=False)
             print(f"  {count} moves", flush=True)
             failed += bool(result.error)

@@ -26,7 +26,7 @@ from tests.sim.quotas import check_limits
 from tests.sim.scenarios import SCENARIOS
 from tests.sim.scenarios.context import Scenario, ScenarioContext
 from tests.sim.workload import Client
-from tests.sim.world import World, prepare
+from tests.sim.world import FAULTS_MIN, World, prepare
 
 OPERATIONS = 520
 """The default minimum number of client requests per seed."""
@@ -78,6 +78,13 @@ def run_seed(
         if mutate is not None:
             mutate(world)
         return _run_to_result(world, _run_random_workload(world, checks_health=mutate is None))
+
+
+def require_passed(result: RunResult) -> None:
+    """Assert that a full-length cluster seed passed, and that it had enough requests and faults."""
+    assert not result.error, f"{result.error}\nto repeat: make sim SEEDS=1 SEED={result.seed}"
+    assert result.operations >= OPERATIONS, f"seed {result.seed}: {result.operations} requests"
+    assert result.faults >= FAULTS_MIN, f"seed {result.seed}: {result.faults} faults"
 
 
 def run_scenario(name: str, mutate: Callable[[World], None] | None = None) -> RunResult:

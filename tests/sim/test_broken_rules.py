@@ -3,37 +3,35 @@
 import ast
 import importlib
 import operator
-import os
-import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.sim.broken import MUTATIONS
 from tests.sim.broken.promises import PROMISES
-from tests.sim.detection import DETECTING_SEEDS
+from tests.sim.detection import DETECTING_SEEDS, TRIES, run_work, seed_step
 from tests.sim.scenarios import SCENARIOS
+from tests.sim.worker import TIMEOUT_SECONDS, Worker
 
 ROOT = Path(__file__).parents[2]
+SCRIPTED = [(mutation, name) for name, script in SCENARIOS.items() for mutation in script.mutations]
+UNSCRIPTED = sorted(MUTATIONS.keys() - {mutation for mutation, _ in SCRIPTED})
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(1200)
-def test_scenarios_pass_and_detect_their_mutations() -> None:
-    done = subprocess.run(
-        [sys.executable, "-m", "tests.sim", "--rules"],
-        cwd=ROOT,
-        env={**os.environ, "PYTHONHASHSEED": "0"},
-        capture_output=True,
-        text=True,
-        timeout=1200,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    detected = set(re.findall(r"^(\w+): detected by ", done.stdout, re.MULTILINE))
-    assert detected == set(MUTATIONS), done.stdout
+@pytest.mark.timeout(TIMEOUT_SECONDS)
+@pytest.mark.parametrize(("mutation", "scenario"), SCRIPTED)
+def test_scenario_detects_its_mutation(worker: Worker, mutation: str, scenario: str) -> None:
+    result = worker.run(run_work, (mutation, scenario, 0))
+    assert result.is_detected, result.error
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(TIMEOUT_SECONDS)
+@pytest.mark.parametrize("mutation", UNSCRIPTED)
+def test_seed_detects_a_mutation_without_a_scenario(worker: Worker, mutation: str) -> None:
+    seeds = [DETECTING_SEEDS[mutation] + step * seed_step(mutation) for step in range(TRIES)]
+    assert any(worker.run(run_work, (mutation, "", seed)).is_detected for seed in seeds)
 
 
 @pytest.mark.parametrize(
@@ -54,4 +52,4 @@ def test_every_rule_and_scenario_names_existing_mutations() -> None:
     for script in SCENARIOS.values():
         assert script.mutations, script.name
         assert set(script.mutations) <= MUTATIONS.keys(), script.name
-    assert DETECTING_SEEDS.keys() <= MUTATIONS.keys()
+    assert set(UNSCRIPTED) <= DETECTING_SEEDS.keys() <= MUTATIONS.keys()

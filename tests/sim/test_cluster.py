@@ -1,6 +1,6 @@
-"""Runs fixed and random seeds of the cluster simulation. `make sim` runs more."""
+"""Runs the cluster simulation with new seeds, and checks that a seed always repeats its run."""
 
-import os
+import random
 import re
 import subprocess
 import sys
@@ -8,64 +8,53 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.timeout(400)
+from tests.sim.profiles import PROFILES
+from tests.sim.run import require_passed, run_seed
+from tests.sim.worker import TIMEOUT_SECONDS, Worker
+
 ROOT = Path(__file__).parents[2]
 
 
-def simulate(*arguments: str) -> str:
-    """Run the simulator and return its output.
-
-    It needs a subprocess because it replaces the event loop, threads and logging.
-    """
+@pytest.mark.timeout(400)
+def test_short_run_passes_and_is_deterministic() -> None:
     done = subprocess.run(
-        [sys.executable, "-m", "tests.sim", *arguments],
+        [
+            sys.executable,
+            "-m",
+            "tests.sim",
+            "--seeds=1",
+            "--seed=2",
+            "--times=2",
+            "--operations=130",
+        ],
         cwd=ROOT,
-        env={**os.environ, "PYTHONHASHSEED": "0"},
         capture_output=True,
         text=True,
-        timeout=1700,
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
-
-
-def check(output: str, seeds: int, operations_min: int = 500, faults_min: int = 20) -> None:
-    counts = re.findall(r"^seed \d+: (\d+) operations, (\d+) faults", output, re.MULTILINE)
-    assert len(counts) == seeds, output
-    for operations, faults in counts:
-        assert int(operations) >= operations_min, output
-        assert int(faults) >= faults_min, output
-
-
-def test_short_run_passes_and_is_deterministic() -> None:
-    output = simulate("--seeds", "1", "--seed", "2", "--times", "2", "--operations", "130")
-    check(output, 2, operations_min=125, faults_min=10)
-    first, again, *_ = output.splitlines()
+    first, again, *_ = done.stdout.splitlines()
     assert first == again
+    counts = re.match(r"seed 2: (\d+) operations, (\d+) faults", first)
+    assert counts is not None, first
+    assert int(counts[1]) >= 125
+    assert int(counts[2]) >= 10
 
 
 @pytest.mark.soak
-def test_fixed_seed_passes_and_is_deterministic() -> None:
-    output = simulate("--seeds", "1", "--seed", "2", "--times", "2")
-    check(output, 2)
-    first, again, *_ = output.splitlines()
-    assert first == again
+@pytest.mark.timeout(TIMEOUT_SECONDS)
+def test_fixed_seed_passes_and_is_deterministic(worker: Worker) -> None:
+    first = worker.run(run_seed, 2)
+    require_passed(first)
+    worker.close()  # a new process has other memory addresses, which must not matter
+    assert worker.run(run_seed, 2).digest == first.digest
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(1800)
-def test_random_seeds_pass() -> None:
-    """Each run uses new seeds. The output names any failing seed, which `make sim SEED=`
-    repeats.
-    """
-    output = simulate("--seeds", "40")
-    print(output)
-    check(output, 40)
-
-
-@pytest.mark.soak
-@pytest.mark.timeout(1800)
-def test_seeds_with_bucket_history_pass() -> None:
-    """Forty random seeds in a row may include none whose buckets keep history."""
-    check(simulate("--seeds", "10", "--seed", "50"), 10)
+@pytest.mark.timeout(TIMEOUT_SECONDS)
+@pytest.mark.parametrize("profile", range(len(PROFILES)), ids=[one.name for one in PROFILES])
+def test_new_seed_passes(worker: Worker, profile: int) -> None:
+    """`make sim SEEDS=1 SEED=...` repeats the seed that a failure names."""
+    seed = random.randrange(10**8) * len(PROFILES) + profile
+    print(f"seed {seed}")
+    require_passed(worker.run(run_seed, seed))

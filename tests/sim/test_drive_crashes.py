@@ -5,9 +5,6 @@ To show that the simulation is sensitive enough, skipping any required flush mus
 
 import asyncio
 import errno
-import os
-import subprocess
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -24,13 +21,17 @@ from storage_node.interface import (
     ShardInfo,
     ShardOutcome,
 )
+from tests.sim.concurrent_drive import run_concurrent_seeds
 from tests.sim.drive_simulation import (
+    FLUSH_SEEDS,
     DataLoss,
     DriveSimulation,
     envelope_of,
     lose_indexes,
     run_drive_simulation,
+    run_flush_seed,
 )
+from tests.sim.worker import TIMEOUT_SECONDS, Worker
 from tests.support.node_calls import put_shards
 
 
@@ -41,16 +42,14 @@ def test_nothing_acknowledged_is_lost(tmp_path: Path, seed: int) -> None:
 
 @pytest.mark.parametrize(
     ("first", "count"),
-    [(1, 6), pytest.param(7, 60, marks=[pytest.mark.soak, pytest.mark.timeout(600)])],
+    [pytest.param(1, 6, marks=pytest.mark.faults), pytest.param(7, 60, marks=pytest.mark.soak)],
 )
-def test_concurrent_operations_lose_no_shard_and_leak_no_file(first: int, count: int) -> None:
+@pytest.mark.timeout(TIMEOUT_SECONDS)
+def test_concurrent_operations_lose_no_shard_and_leak_no_file(
+    worker: Worker, first: int, count: int
+) -> None:
     """Disk threads are slow, and the process can die between their system calls."""
-    command = [sys.executable, "-m", "tests.sim.concurrent_drive", str(first), str(count)]
-    root, names = Path(__file__).parents[2], {**os.environ, "PYTHONHASHSEED": "0"}
-    done = subprocess.run(
-        command, cwd=root, env=names, capture_output=True, text=True, timeout=500, check=False
-    )
-    assert (done.returncode, done.stdout) == (0, ""), done.stdout + done.stderr
+    assert worker.run(run_concurrent_seeds, first, count) == []
 
 
 REQUIRED_FLUSHES = {
@@ -97,23 +96,29 @@ FIRST_DETECTING_SEED = {
 SLOW_TO_DETECT = {*FIRST_DETECTING_SEED, "_create_or_adopt fsync drive"}
 
 
-@pytest.mark.parametrize(
-    "label",
-    [
-        pytest.param(label, marks=[pytest.mark.soak] if label in SLOW_TO_DETECT else [])
-        for label in sorted(REQUIRED_FLUSHES)
-    ],
-)
-def test_skipping_any_required_flush_loses_data(tmp_path: Path, label: str) -> None:
+def is_needed(directory: Path, label: str) -> bool:
+    """Return whether one of the seeds that `make faults` runs loses data without a flush."""
     first = FIRST_DETECTING_SEED.get(label, 0)
-    for seed in [*range(first, 80), *range(first)]:
+    for seed in [*FLUSH_SEEDS[first:], *FLUSH_SEEDS[:first]]:
         try:
-            run_drive_simulation(
-                tmp_path / f"sqlite{seed}", seed, skipped=label, harsh=seed % 2 == 1
-            )
+            run_flush_seed(directory / f"sqlite{seed}", seed, label)
         except (DataLoss, DriveRejected):
-            return
-    pytest.fail(f"the flush {label!r} is not needed, or the simulation is too mild")
+            return True
+    return False
+
+
+@pytest.mark.parametrize("label", sorted(REQUIRED_FLUSHES - SLOW_TO_DETECT))
+def test_skipping_any_required_flush_loses_data(tmp_path: Path, label: str) -> None:
+    assert is_needed(tmp_path, label), "the flush is not needed, or the simulation is too mild"
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(TIMEOUT_SECONDS)
+@pytest.mark.parametrize("label", sorted(SLOW_TO_DETECT))
+def test_skipping_a_rarely_needed_flush_loses_data(
+    worker: Worker, tmp_path: Path, label: str
+) -> None:
+    assert worker.run(is_needed, tmp_path, label)
 
 
 def test_every_flush_in_the_code_is_classified(tmp_path: Path) -> None:

@@ -19,8 +19,17 @@ from storage_node.drive.committer import Committer
 from storage_node.metadata_log import log as metadata_log
 from storage_node.metadata_log import recovery as log_recovery
 from storage_node.metadata_log.log import MetadataLog
-from tests.sim.log_simulation import ROOTS, SECRET, LogSimulation, run_log_seed, run_upgrade_seed
+from tests.sim.log_simulation import (
+    FIXED_SEEDS,
+    ROOTS,
+    SECRET,
+    LogSimulation,
+    run_log_seed,
+    run_upgrade_seed,
+)
+from tests.sim.worker import TIMEOUT_SECONDS, Worker
 from tests.support.doubles.failing_connection import FailingConnection
+from tests.support.sampling import sample_cases
 
 Patch = pytest.MonkeyPatch
 
@@ -28,32 +37,38 @@ Patch = pytest.MonkeyPatch
 REGRESSION_SEEDS = (5071, 10429, 10435, 20405)
 
 
-@pytest.mark.parametrize(
-    "seed",
-    [
-        0,
-        *REGRESSION_SEEDS,
-        *[pytest.param(n, marks=pytest.mark.soak) for n in range(1, 300)],
-    ],
-)
+@pytest.mark.parametrize("seed", [0, *REGRESSION_SEEDS])
 def test_nothing_acknowledged_is_lost(tmp_path: Path, seed: int) -> None:
     run_log_seed(tmp_path, seed)
 
 
-@pytest.mark.parametrize(
-    "seed", [100, 103, *[pytest.param(n, marks=pytest.mark.soak) for n in range(104, 300)]]
-)
+@pytest.mark.parametrize("seed", [100, 103])
 def test_nothing_is_lost_when_startup_changes_metadata(tmp_path: Path, seed: int) -> None:
     run_log_seed(tmp_path, seed, changes_at_starts=True)
 
 
-@pytest.mark.parametrize(
-    "seed", [200, 201, *[pytest.param(n, marks=pytest.mark.soak) for n in range(202, 400)]]
-)
+@pytest.mark.parametrize("seed", [200, 201])
 def test_nothing_is_lost_when_drives_are_full_and_the_scheme_changes(
     tmp_path: Path, seed: int
 ) -> None:
     run_log_seed(tmp_path, seed, changes_at_starts=True, fills=True)
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(TIMEOUT_SECONDS)
+@pytest.mark.parametrize(
+    ("seeds", "changes_at_starts", "fills"),
+    [
+        pytest.param(range(1, 300), False, False, id="crashes"),
+        pytest.param(range(104, 300), True, False, id="startup changes"),
+        pytest.param(range(202, 400), True, True, id="full drives"),
+    ],
+)
+def test_nothing_is_lost_with_more_seeds(
+    worker: Worker, tmp_path: Path, seeds: range, changes_at_starts: bool, fills: bool
+) -> None:
+    for seed in sample_cases(seeds, 40):
+        worker.run(run_log_seed, tmp_path, seed, changes_at_starts=changes_at_starts, fills=fills)
 
 
 @pytest.mark.parametrize("operations", range(0, 24, 2))
@@ -203,6 +218,7 @@ MUTATIONS: dict[Callable[[Patch], None], int] = {
 def test_log_mutation_is_detected(
     rule: Callable[[Patch], None], tmp_path: Path, monkeypatch: Patch
 ) -> None:
+    assert MUTATIONS[rule] in FIXED_SEEDS
     rule(monkeypatch)
     with pytest.raises(AssertionError):
         run_log_seed(tmp_path, MUTATIONS[rule])

@@ -50,7 +50,7 @@ class Worker:
             self.close()
             raise
         if error:
-            raise SimulationFailed(error)
+            raise SimulationFailed(f"{function.__name__}{args}: {error}")
         return result
 
     def close(self) -> None:

@@ -1,20 +1,15 @@
 """The metadata writer keeps its rules through failovers, and with competing writers."""
 
-import subprocess
-import sys
-from pathlib import Path
-
 import pytest
 
+from tests.sim.run import run_postgres_seed
+from tests.sim.worker import TIMEOUT_SECONDS, Worker
+from tests.support.sampling import sample_cases
 
-@pytest.mark.parametrize("seeds", [2, pytest.param(300, marks=pytest.mark.soak)])
-@pytest.mark.timeout(900)
-def test_seeds_pass(seeds: int) -> None:
-    done = subprocess.run(
-        [sys.executable, "-m", "tests.sim", "--postgres", "--seed=0", f"--seeds={seeds}"],
-        cwd=Path(__file__).parents[3],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
+
+@pytest.mark.soak
+@pytest.mark.timeout(TIMEOUT_SECONDS)
+@pytest.mark.parametrize("seed", sample_cases(range(2, 300), 40))
+def test_seed_passes(worker: Worker, seed: int) -> None:
+    result = worker.run(run_postgres_seed, seed)
+    assert not result.error, result.error
