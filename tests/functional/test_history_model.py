@@ -1,24 +1,22 @@
 """Compares bucket history with a model, under seeded random operations on the S3 and admin ports."""
 
 import asyncio
-import sqlite3
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from gateway.metadata import keys
 from placement.metastore.interface import Range, prefix_end
-from storage_node.formats.layout import INDEX_NAME
-from storage_node.interface import SNAPSHOT_ID_SUFFIX
 from tests.functional.history_model import BucketModel
 from tests.support.change_feed import FeedClient, receive
 from tests.support.local_cluster import LocalCluster
 from tests.support.postgres_process import PostgresCluster, require_postgres
 from tests.support.store_metadata import metadata_of
 from tests.support.store_process import StoreProcess, served
+from tests.support.stored_shards import shard_keys
 from tests.support.waiting import eventually
 
 FAST_KEEPER = {
@@ -46,16 +44,10 @@ def leftovers(store: StoreProcess) -> list[bytes]:
             ranges = [Range(family, prefix_end(family)) for family in HISTORY_FAMILIES]
             return [kv.key for found in await metastore.read(ranges) for kv in found.kvs]
 
-    found = asyncio.run(read_keys())
-    indexes = list(store.directory.glob(f"drive*/{INDEX_NAME}"))
-    assert indexes
-    for index in indexes:
-        with closing(sqlite3.connect(f"{index.as_uri()}?mode=ro", uri=True)) as file:
-            shards = file.execute("SELECT key FROM shards").fetchall()
-        found += [key for (key,) in shards if not key[:-1].endswith(SNAPSHOT_ID_SUFFIX)]
-    return found
+    return [*asyncio.run(read_keys()), *shard_keys(store)]
 
 
+@pytest.mark.faults
 def test_snapshots_rewinds_and_the_feed_match_the_model(quick_store: StoreProcess) -> None:
     model = BucketModel(quick_store, "bucket", seed=1)
     model.run(38)

@@ -17,7 +17,7 @@ from tests.support.machines import START_SECONDS, killed_at_the_end, new_machine
 from tests.support.store_process import StoreProcess, processes_of
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 OPTIONS = ("--workers", "1", "--drives", "3")
 SHORT_HUNG_TIMEOUT = {HUNG_SECONDS: "3"}
@@ -33,6 +33,7 @@ def is_replaced(store: StoreProcess, role: str, stopped: int) -> bool:
     return stopped not in found and bool(found)
 
 
+@pytest.mark.faults
 def test_hung_worker_and_keeper_are_replaced(tmp_path: Path) -> None:
     store = StoreProcess(tmp_path / "data", OPTIONS, SHORT_HUNG_TIMEOUT, constants=FAST_SUPERVISOR)
     try:
@@ -66,6 +67,7 @@ def test_hung_worker_and_keeper_are_replaced(tmp_path: Path) -> None:
         store.kill()
 
 
+@pytest.mark.faults
 def test_hung_storage_process_is_killed_before_it_is_replaced(
     tmp_path: Path,
 ) -> None:
@@ -97,6 +99,7 @@ def test_hung_storage_process_is_killed_before_it_is_replaced(
         store.kill()
 
 
+@pytest.mark.faults
 def test_no_connection_waits_for_a_hung_worker(tmp_path: Path) -> None:
     """The other worker accepts the connection long before the hung worker is replaced."""
     options = ("--workers", "2", "--drives", "3")

@@ -4,10 +4,14 @@ import asyncio
 import json
 import os
 
+import pytest
+
 from gateway.metadata import keys
+from ops.config.environment import CANARY_SECONDS
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
 from tests.support.store_metadata import metadata_of
 from tests.support.store_process import served
+from tests.support.stored_shards import shard_keys
 from tests.support.waiting import eventually
 
 FAST_SWEEP = {
@@ -70,8 +74,9 @@ def read_all(store) -> dict[str, bytes]:
     return {o["Key"]: s3.get_object(Bucket="pots", Key=o["Key"])["Body"].read() for o in listed}
 
 
+@pytest.mark.faults
 def test_orphans_can_be_restored_until_their_retention_ends(tmp_path):
-    with served(tmp_path / "store", constants=FAST_SWEEP) as store:
+    with served(tmp_path / "store", (), {CANARY_SECONDS: "0"}, FAST_SWEEP) as store:
         bodies = fill(store, 3)
         records = lose_records(store, b"lost-")
         eventually(lambda: sweep_status(store)["set_aside_blobs"] == 3, 30)
@@ -88,8 +93,10 @@ def test_orphans_can_be_restored_until_their_retention_ends(tmp_path):
 
         assert store.admin("settings", "show")["orphan_retention_hours"] == 72
         assert "between 0 and" in store.refused("settings", "set", "--orphan-retention-hours=-1")
+        eventually(lambda: len(shard_keys(store)) == 3 + 6 + 6, 30)
         store.admin("settings", "set", "--orphan-retention-hours", "0")
         eventually(lambda: orphans(store, "list") == [], 30)
+        eventually(lambda: len(shard_keys(store)) == 6 + 6, 30)  # lost-0 had three copies
         assert read_all(store) == bodies
 
 

@@ -15,7 +15,6 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -148,6 +147,7 @@ def test_store_starts_and_reports_missing_and_foreign_drives(
         stopped.kill()
 
 
+@pytest.mark.faults
 def test_too_many_missing_drives_block_startup_and_the_advice_works(
     stopped: StoreProcess,
 ) -> None:
@@ -385,32 +385,6 @@ def test_an_account_is_deleted_only_without_buckets(store: StoreProcess) -> None
 
     eventually(is_refused, 20)
     assert codes == ["InvalidAccessKeyId"]
-
-
-def test_a_killed_worker_and_a_killed_storage_process_are_replaced(directory: Path) -> None:
-    store = StoreProcess(directory)
-    try:
-        store.start()
-        s3 = store.client(retries={"total_max_attempts": 12, "mode": "standard"})
-        s3.create_bucket(Bucket="bucket")
-        for role in ("worker", "storage", "keeper"):
-            (pid, *_) = processes_of(store, role)
-            os.kill(pid, signal.SIGKILL)
-            s3.put_object(Bucket="bucket", Key=role, Body=role.encode() * 1000)
-            got = s3.get_object(Bucket="bucket", Key=role)["Body"].read()
-            assert got == role.encode() * 1000
-        eventually(
-            partial(has_printed, store, "worker 0 ended with status -9; starting it again"), 30
-        )
-        assert store.stop() == 0
-    finally:
-        store.kill()
-
-
-def has_printed(store: StoreProcess, text: str) -> bool:
-    """Return whether the store's output contains a text."""
-    store.read(0)
-    return text in store.output
 
 
 @pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
