@@ -1,10 +1,14 @@
-"""`kill -9` of the whole store under load loses no acknowledged object."""
+"""`kill -9` of the whole store, or a power failure, under load loses no acknowledged object.
+
+KILLS sets the number of rounds of the soak tests.
+"""
 
 import hashlib
 import os
 import random
 import threading
-import time
+from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -12,11 +16,23 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.support.health_oracle import check_health
+from tests.support.mounted_stores import options
+from tests.support.sampling import sample_cases
 from tests.support.store_process import StoreProcess
+from tests.support.volatile_disk import VolatileDisk
+from tests.support.waiting import eventually
 
 WRITERS = 64
-KILLS = int(os.environ.get("KILLS", "10"))
+ACKNOWLEDGED_MIN = 60
+KILLS = int(os.environ.get("KILLS", len(sample_cases(range(10), 4))))
 SIZES = (0, 1, 1000, 16_384, 16_385, 65_536, 300_000, 1_048_576, 3_000_001)
+ROUNDS = [pytest.param(1, marks=pytest.mark.faults), pytest.param(KILLS, marks=pytest.mark.soak)]
+FAST_SWEEP = {
+    "ops.keeper.gc.sweep.FIRST_AFTER_SECONDS": 0.2,
+    "ops.keeper.gc.sweep.EVERY_SECONDS": 0.5,
+    "ops.keeper.gc.sweep.GRACE_SECONDS": 0.0,
+    "ops.keeper.gc.orphan_rules.RETENTION_HOURS": 0.0,
+}
 
 
 class Load:
@@ -27,24 +43,24 @@ class Load:
         self._bucket = bucket
         self._round = round_number
         self._stop = threading.Event()
-        self._s3 = store.client(read_timeout=20)
+        self._s3 = store.client()
         self._lock = threading.Lock()
         self.acknowledged: dict[str, str] = {}
         self.attempted: dict[str, set[str]] = {}
 
-    def run_until_killed(self, seconds: float) -> None:
-        """Start the writers, kill the store after a while, and wait for the writers."""
-        threads = [threading.Thread(target=self._write, args=(n,)) for n in range(WRITERS)]
+    def run_until_killed(self, writers: int) -> None:
+        """Start the writers, kill the store while they write, and wait for them."""
+        threads = [threading.Thread(target=self._write, args=(n,)) for n in range(writers)]
         for thread in threads:
             thread.start()
-        end = time.monotonic() + 30
-        while not self.acknowledged and time.monotonic() < end:
-            time.sleep(0.05)
-        time.sleep(seconds)
-        self._store.kill()
-        self._stop.set()
-        for thread in threads:
-            thread.join()
+        goal = ACKNOWLEDGED_MIN + 20 * (self._round % 5)
+        try:
+            eventually(lambda: len(self.acknowledged) >= goal, 120)
+        finally:
+            self._store.kill()
+            self._stop.set()
+            for thread in threads:
+                thread.join()
 
     def _write(self, number: int) -> None:
         chance = random.Random(self._round * 1000 + number)
@@ -66,33 +82,56 @@ class Load:
             turn += 1
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600 + 90 * KILLS)
-@pytest.mark.parametrize("kills", [1, pytest.param(KILLS, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("kills", ROUNDS)
 def test_acknowledged_objects_survive_kills_of_the_process_group(
     kills: int, tmp_path: Path
 ) -> None:
     store = StoreProcess(tmp_path / "data")
-    expected: dict[str, str] = {}
-    possible: dict[str, set[str]] = {}
     try:
-        store.start()
-        store.client().create_bucket(Bucket="kill")
-        for round_number in range(kills):
-            load = Load(store, "kill", round_number)
-            load.run_until_killed(1.0 + 0.3 * (round_number % 5))
-            assert load.acknowledged, store.output
-            expected |= load.acknowledged
-            for key, digests in load.attempted.items():
-                possible[key] = digests | ({expected[key]} if key in expected else set())
-            store.start()
-            _check(store, expected, possible)
-            check_health(store)
-            store.stop()
-            store.start()
-        _check_no_orphans(store)
+        _crash_under_load(store, kills, WRITERS, lambda: None)
     finally:
         store.kill()
+
+
+@pytest.mark.timeout(600 + 90 * KILLS)
+@pytest.mark.parametrize("failures", ROUNDS)
+def test_acknowledged_objects_survive_power_failures(failures: int, tmp_path: Path) -> None:
+    def cut_power() -> None:
+        for disk in disks:
+            disk.cut_power()
+
+    with ExitStack() as stack:
+        # With a filesystem for each, no flush of one drive can stand in for that of another.
+        disks = [stack.enter_context(VolatileDisk(tmp_path / f"disk{n}")) for n in range(4)]
+        own, *drives = (disk.mount for disk in disks)
+        store = StoreProcess(own / "data", options(drives))
+        stack.callback(store.kill)
+        _crash_under_load(store, failures, 8, cut_power)
+
+
+def _crash_under_load(
+    store: StoreProcess, rounds: int, writers: int, after_kill: Callable[[], None]
+) -> None:
+    expected: dict[str, str] = {}
+    possible: dict[str, set[str]] = {}
+    store.start().client().create_bucket(Bucket="kill")
+    for round_number in range(rounds):
+        load = Load(store, "kill", round_number)
+        load.run_until_killed(writers)
+        after_kill()
+        expected |= load.acknowledged
+        for key, digests in load.attempted.items():
+            is_replaced = key in load.acknowledged
+            possible[key] = digests if is_replaced else digests | possible.get(key, set())
+        store.start()
+        _check(store, expected, possible)
+        check_health(store)
+        store.stop()
+        store.constants = FAST_SWEEP if round_number == rounds - 1 else {}
+        store.start()
+    _await_sweep(store)
+    _check(store, expected, possible)
 
 
 def _check(store: StoreProcess, expected: dict[str, str], possible: dict[str, set[str]]) -> None:
@@ -114,13 +153,13 @@ def _check(store: StoreProcess, expected: dict[str, str], possible: dict[str, se
         possible[key] = {digest}
 
 
-def _check_no_orphans(store: StoreProcess) -> None:
-    """After the grace times the sweep has nothing left."""
-    end = time.monotonic() + 240
-    while True:
+def _await_sweep(store: StoreProcess) -> None:
+    """Wait until the sweep has deleted the shards of the interrupted writes, and repair is done."""
+
+    def is_clean() -> bool:
         status: dict[str, Any] = store.admin("status")
-        if status["orphan_shards"] == 0 and status["repairs_pending"] == 0:
-            break
-        assert time.monotonic() < end, status
-        time.sleep(2)
-    assert status["state"] == "ok"
+        sweep = status["duties"]["sweep"]
+        left = status["orphan_shards"] + status["repairs_pending"] + sweep["set_aside_blobs"]
+        return bool(sweep["passes"] >= 2 and not left and status["state"] == "ok")
+
+    eventually(is_clean, 240)
