@@ -12,7 +12,7 @@ from tests.support import warm_start
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.faults, pytest.mark.timeout(600)]
 
 FAST_COLLECTION = {
     "ops.keeper.gc.garbage.GRACE_SECONDS": 0.0,

@@ -3,6 +3,7 @@ damaged.
 """
 
 import itertools
+import os
 import random
 import shutil
 import threading
@@ -18,6 +19,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from ops.config.environment import SNAPSHOT_SECONDS
 from tests.support.health_oracle import check_health
 from tests.support.iam_clients import client_of
+from tests.support.sampling import sample_cases
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
@@ -26,6 +28,8 @@ pytestmark = pytest.mark.timeout(900)
 DRIVES = 6
 OBJECTS = 8
 """The number of objects per writer. Each writer also has a tagged bucket and a user."""
+WHOLE_VERIFICATION = {"ops.processes.storage.metadata_opening.VERIFY_SECONDS": 60.0}
+"""On a busy machine, a start would otherwise serve before it has verified even small metadata."""
 
 Known = dict[str, set[str]]
 """The possible values for each name. There are several if the last change has an unknown
@@ -40,12 +44,12 @@ def missing() -> set[str]:
 class Writer(threading.Thread):
     """A thread that changes its own objects, bucket and user until the store is killed."""
 
-    def __init__(self, s3: Any, iam: Any, number: int, known: Known) -> None:
+    def __init__(self, s3: Any, iam: Any, number: int, known: Known, seed: int) -> None:
         super().__init__(daemon=True)
         self._s3, self._iam = s3, iam
         self._number = number
         self._known = known
-        self._random = random.Random(number + time.monotonic_ns())
+        self._random = random.Random(seed)
         self.acknowledged = 0
 
     def run(self) -> None:
@@ -141,7 +145,8 @@ def found_in(store: StoreProcess) -> dict[str, str]:
     return found
 
 
-Damage = Callable[[Path, Path], None]
+Damage = Callable[[Path, Path, random.Random], None]
+"""Damages DIR, given a backup of its metadata."""
 
 
 def files_of(directory: Path) -> Iterator[Path]:
@@ -151,34 +156,40 @@ def files_of(directory: Path) -> Iterator[Path]:
             yield file
 
 
-def delete(directory: Path, backup: Path) -> None:
+def delete(directory: Path, backup: Path, chance: random.Random) -> None:
     shutil.rmtree(directory)
 
 
-def cut(directory: Path, backup: Path) -> None:
+def delete_metadata(directory: Path, backup: Path, chance: random.Random) -> None:
+    shutil.rmtree(directory / "metadata")
+
+
+def cut(directory: Path, backup: Path, chance: random.Random) -> None:
     for file in files_of(directory):
         with file.open("r+b") as opened:
-            opened.truncate(random.randrange(file.stat().st_size))
+            opened.truncate(chance.randrange(file.stat().st_size))
 
 
-def flip(directory: Path, backup: Path) -> None:
+def flip(directory: Path, backup: Path, chance: random.Random) -> None:
     for file in files_of(directory):
         with file.open("r+b") as opened:
             for _ in range(5):
-                at = random.randrange(file.stat().st_size)
+                at = chance.randrange(file.stat().st_size)
                 opened.seek(at)
                 (byte,) = opened.read(1)
                 opened.seek(at)
-                opened.write(bytes([byte ^ 1 << random.randrange(8)]))
+                opened.write(bytes([byte ^ 1 << chance.randrange(8)]))
 
 
-def restore_backup(directory: Path, backup: Path) -> None:
+def restore_backup(directory: Path, backup: Path, chance: random.Random) -> None:
     """Restore the metadata from the backup taken before the first write."""
     shutil.rmtree(directory / "metadata")
     shutil.copytree(backup, directory / "metadata")
 
 
-DAMAGES: list[Damage] = [delete, cut, flip, restore_backup]
+DAMAGES: list[Damage] = [delete, delete_metadata, cut, flip, restore_backup]
+ROUNDS = len(sample_cases(range(20), 3))
+"""How often a soak test applies its damage."""
 PAIRS = list(itertools.combinations(range(DRIVES), 2))
 
 
@@ -190,7 +201,10 @@ class CrashingStore:
         for drive in self.drives:
             drive.mkdir()
         options = [word for drive in self.drives for word in ("--drive", str(drive))]
-        self.store = StoreProcess(folder / "data", (*options, "--key-on-drives"))
+        self.store = StoreProcess(
+            folder / "data", (*options, "--key-on-drives"), constants=WHOLE_VERIFICATION
+        )
+        self.chance = random.Random(os.environ.get("CASES_SEED", "0"))
         self.backup = folder / "backup"
         self._known: Known = {}
         self._rounds = self._acknowledged = 0
@@ -203,13 +217,17 @@ class CrashingStore:
         shutil.copytree(self.store.directory / "metadata", self.backup)
         self.store.start()
 
-    def write_until_killed(self, writers: int, seconds: float) -> None:
-        """Run writers for a random time of at most `seconds`, then kill the store."""
+    def write_until_killed(self, writers: int, changes: int) -> None:
+        """Kill the store once writers have made a random number of changes, up to `changes`."""
         s3, iam = self.store.client(), client_of(self.store, "iam", *self.store.credentials)
-        threads = [Writer(s3, iam, number, self._known) for number in range(writers)]
+        threads = [
+            Writer(s3, iam, number, self._known, self.chance.getrandbits(64))
+            for number in range(writers)
+        ]
         for thread in threads:
             thread.start()
-        time.sleep(random.uniform(0.3, seconds))
+        goal = self.chance.randint(changes // 3, changes)
+        eventually(lambda: sum(thread.acknowledged for thread in threads) >= goal, 120)
         self.store.kill()
         for thread in threads:
             thread.join()
@@ -221,7 +239,7 @@ class CrashingStore:
         the value found becomes the expected value.
         """
         # Either the keeper takes frequent snapshots, or the log holds every change since the start.
-        self.store.environment = random.choice(({}, {SNAPSHOT_SECONDS: "10"}))
+        self.store.environment = self.chance.choice(({}, {SNAPSHOT_SECONDS: "10"}))
         began = time.monotonic()
         self.store.start()
         self._ready_seconds = max(self._ready_seconds, time.monotonic() - began)
@@ -272,39 +290,39 @@ def crashing(tmp_path: Path) -> Iterator[CrashingStore]:
 
 
 @pytest.mark.parametrize(
-    ("damages", "writers", "seconds"),
+    ("damages", "writers", "changes"),
     [
-        pytest.param(DAMAGES, 4, 0.8, id="each"),
+        pytest.param(DAMAGES, 4, 60, id="each", marks=pytest.mark.faults),
         *[
-            pytest.param([damage] * 20, 64, 3.0, id=damage.__name__, marks=pytest.mark.soak)
+            pytest.param([damage] * ROUNDS, 64, 300, id=damage.__name__, marks=pytest.mark.soak)
             for damage in DAMAGES
         ],
     ],
 )
 def test_acknowledged_writes_survive_metadata_loss(
-    crashing: CrashingStore, damages: list[Damage], writers: int, seconds: float
+    crashing: CrashingStore, damages: list[Damage], writers: int, changes: int
 ) -> None:
     for damage in damages:
-        crashing.write_until_killed(writers, seconds)
-        damage(crashing.store.directory, crashing.backup)
+        crashing.write_until_killed(writers, changes)
+        damage(crashing.store.directory, crashing.backup, crashing.chance)
         crashing.start()
         crashing.heal()
     crashing.print_summary()
 
 
 @pytest.mark.parametrize(
-    ("pairs", "writers", "seconds"),
+    ("pairs", "writers", "changes"),
     [
-        pytest.param([random.choice(PAIRS)], 4, 0.8, id="some"),
-        pytest.param(PAIRS, 64, 3.0, id="all", marks=pytest.mark.soak),
+        pytest.param([(1, 4)], 4, 60, id="some", marks=pytest.mark.faults),
+        pytest.param(sample_cases(PAIRS, 4), 64, 300, id="all", marks=pytest.mark.soak),
     ],
 )
 def test_acknowledged_writes_survive_loss_of_dir_and_two_drives(
-    crashing: CrashingStore, pairs: list[tuple[int, int]], writers: int, seconds: float
+    crashing: CrashingStore, pairs: list[tuple[int, int]], writers: int, changes: int
 ) -> None:
     for pair in pairs:
-        crashing.write_until_killed(writers, seconds)
-        delete(crashing.store.directory, crashing.backup)
+        crashing.write_until_killed(writers, changes)
+        delete(crashing.store.directory, crashing.backup, crashing.chance)
         lost = [crashing.drives[number] for number in pair]
         for drive in lost:
             shutil.rmtree(drive)

@@ -66,6 +66,7 @@ def await_snapshot(read: Callable[[], dict[str, float]]) -> None:
     eventually(is_current, 120)
 
 
+@pytest.mark.faults
 def test_lost_metadata_is_rebuilt_from_the_drives(store: StoreProcess) -> None:
     check = fill(store.client())
     account = store.admin("account", "create", "alice")
@@ -236,6 +237,7 @@ def client_of(cluster: LocalCluster) -> Any:
     )
 
 
+@pytest.mark.faults
 def test_a_cluster_whose_etcd_is_lost_is_rebuilt_from_its_drives(cluster: LocalCluster) -> None:
     check = fill(client_of(cluster))
     keepers = [member for member in cluster.members.values() if member.kind == "keeper"]
