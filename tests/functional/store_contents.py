@@ -7,8 +7,10 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
+from gateway.s3.history_names import history_bucket_name
 from tests.functional import sample_objects
 from tests.functional.sample_objects import MIB, bytes_of
+from tests.support.change_feed import FeedClient
 from tests.support.iam_clients import client_of, policy, trust
 from tests.support.store_process import StoreProcess
 
@@ -21,6 +23,7 @@ SETTINGS = (
     "tagging", "versioning", "website",
 )  # fmt: skip
 IGNORED_FIELDS = ("ResponseMetadata", "Body", "LastModified", "Date", "AcceptRanges")
+SNAPSHOT = "before"
 UNTIL = "2099-01-01T00:00:00Z"
 
 
@@ -100,6 +103,48 @@ def _fill_identities(iam: Any) -> tuple[str, str]:
         RoleName="guest", AssumeRolePolicyDocument=trust(f"arn:aws:iam::{account}:user/ann")
     )
     return key["AccessKeyId"], key["SecretAccessKey"]
+
+
+def fill_history(store: StoreProcess) -> dict[str, str]:
+    """Turn history on for the buckets of `fill`, take snapshots, and then change their objects.
+
+    Return a cursor from before the changes for each bucket.
+    """
+    s3, cursors = store.client(), {}
+    for bucket in ("plain", "versions"):
+        store.admin("bucket", "history", bucket, "--keep", "3650d")
+        cursors[bucket] = FeedClient(store.endpoint, store.credentials, bucket).page()["cursor"]
+        s3.put_object(Bucket=bucket, Key="brief", Body=bytes_of("brief", 50_000))
+        store.admin("bucket", "snapshot", "create", bucket, SNAPSHOT)
+    s3.put_object(Bucket="plain", Key=f"size/{3 * MIB + 7}", Body=b"overwritten")
+    s3.delete_object_tagging(Bucket="plain", Key="size/1")
+    s3.put_object(Bucket="plain", Key="added", Body=b"added")
+    for key in ("brief", "parts", "sealed"):
+        s3.delete_object(Bucket="plain", Key=key)
+    version = s3.head_object(Bucket="versions", Key="brief")["VersionId"]
+    s3.delete_object(Bucket="versions", Key="brief", VersionId=version)
+    return cursors
+
+
+def history_contents(store: StoreProcess, cursors: dict[str, str]) -> dict[str, Any]:
+    """Return the changes after each of the cursors, and the objects in the snapshots."""
+    found: dict[str, Any] = {}
+    for bucket, cursor in cursors.items():
+        feed = FeedClient(store.endpoint, store.credentials, bucket)
+        found[f"{bucket} changes"] = feed.read_all(cursor)[0]
+        found[f"{bucket} snapshot"] = digests(store, history_bucket_name(bucket, SNAPSHOT))
+    return found
+
+
+def digests(store: StoreProcess, bucket: str) -> list[list[Any]]:
+    """Return the key, SHA-256 digest and tags of each current object."""
+    s3, found = store.client(), []
+    for listed in s3.list_objects_v2(Bucket=bucket).get("Contents", []):
+        name = {"Bucket": bucket, "Key": listed["Key"]}
+        key = CUSTOMER_KEY if listed["Key"].startswith(CUSTOMER_PREFIX) else {}
+        digest = hashlib.sha256(s3.get_object(**name, **key)["Body"].read()).hexdigest()
+        found.append([listed["Key"], digest, s3.get_object_tagging(**name)["TagSet"]])
+    return found
 
 
 def contents(store: StoreProcess) -> dict[str, Any]:
