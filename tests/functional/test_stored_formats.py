@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -9,16 +10,28 @@ from typing import Any
 import pytest
 
 from tests.functional.killed_starts import StepKiller
-from tests.functional.store_contents import contents, differences
-from tests.functional.stored_format import ENDINGS, EXPECTED_FILE, STORES, unpack
+from tests.functional.store_contents import (
+    SNAPSHOT,
+    contents,
+    differences,
+    digests,
+    history_contents,
+)
+from tests.functional.stored_cluster import DATABASE_DUMP, StoredCluster
+from tests.functional.stored_format import CLUSTERS, ENDINGS, EXPECTED_FILE, STORES, unpack
+from tests.support.health_oracle import HealthOracle
+from tests.support.postgres_process import PostgresCluster, require_postgres
 from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.timeout(400)
 
 FAST_SWEEP = {
     "ops.keeper.gc.sweep.FIRST_AFTER_SECONDS": 0.2,
     "ops.keeper.gc.sweep.EVERY_SECONDS": 1.0,
     "ops.keeper.gc.sweep.GRACE_SECONDS": 0.0,
     "ops.keeper.gc.orphan_rules.RETENTION_HOURS": 0.0,
+    "ops.keeper.gc.garbage.GRACE_SECONDS": 0.0,
 }
 
 
@@ -31,17 +44,59 @@ def is_fully_scanned(store: StoreProcess) -> bool:
     )
 
 
-@pytest.mark.parametrize("archive", sorted(STORES.iterdir()), ids=lambda path: path.stem)
+def check_contents(store: StoreProcess, expected: dict[str, Any]) -> None:
+    """Check the store after its own jobs have had the chance to delete what they misread."""
+    eventually(partial(is_fully_scanned, store), 120)
+    assert store.admin("status")["tolerance"] == 2
+    assert differences(expected["contents"], contents(store)) == []
+    buckets = store.client(*expected["user"]).list_buckets()["Buckets"]
+    assert [bucket["Name"] for bucket in buckets] == ["locked", "plain", "versions"]
+    if "history" in expected:
+        history = expected["history"]
+        assert history_contents(store, expected["cursors"]) == history
+        for bucket in expected["cursors"]:
+            store.admin("bucket", "rewind", bucket, "--to", SNAPSHOT)
+            assert digests(store, bucket) == history[f"{bucket} snapshot"]
+    assert HealthOracle.of_store(store).check().writes_work
+
+
+def archives_in(folder: Path) -> list[Any]:
+    return [pytest.param(path, id=path.name[:-7]) for path in sorted(folder.glob("*.tar.xz"))]
+
+
+@pytest.mark.faults
+@pytest.mark.parametrize("archive", archives_in(STORES))
 def test_store_of_an_earlier_version_opens_without_loss(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     for ending in ENDINGS:
         expected = json.loads((tmp_path / ending / EXPECTED_FILE).read_text())
         with served(tmp_path / ending, constants=FAST_SWEEP) as store:
-            eventually(partial(is_fully_scanned, store), 60)
-            assert store.admin("status")["tolerance"] == 2
-            assert differences(expected["contents"], contents(store)) == []
-            buckets = store.client(*expected["user"]).list_buckets()["Buckets"]
-            assert [bucket["Name"] for bucket in buckets] == ["locked", "plain", "versions"]
+            check_contents(store, expected)
+
+
+@pytest.mark.parametrize(
+    "ending",
+    [
+        pytest.param("killed", marks=pytest.mark.faults),
+        pytest.param("stopped", marks=pytest.mark.soak),
+    ],
+)
+@pytest.mark.parametrize("archive", archives_in(CLUSTERS))
+def test_cluster_of_an_earlier_version_opens_without_loss(
+    archive: Path, ending: str, tmp_path: Path
+) -> None:
+    unpack(archive, tmp_path)
+    folder = tmp_path / ending
+    with ExitStack() as stack:
+        postgres = None
+        if (folder / DATABASE_DUMP).exists():
+            require_postgres()
+            postgres = stack.enter_context(PostgresCluster())
+        cluster = StoredCluster(folder, postgres)
+        cluster.constants |= FAST_SWEEP
+        stack.callback(cluster.stop)
+        cluster.start()
+        check_contents(cluster.as_store(), json.loads((folder / EXPECTED_FILE).read_text()))
 
 
 PIECES = 6
