@@ -104,6 +104,7 @@ def test_migration_goes_straight_to_postgresql(store: StoreProcess, cluster: Loc
         cluster.stop()
 
 
+@pytest.mark.faults
 def test_migration_resumes_after_kills(store: StoreProcess, cluster: LocalCluster) -> None:
     s3 = store.client()
     check = fill(s3)

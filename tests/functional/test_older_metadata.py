@@ -1,8 +1,8 @@
 """A store whose metadata is damaged or older than its drives."""
 
+import asyncio
 import shutil
 import sqlite3
-import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -12,11 +12,14 @@ import pytest
 from botocore.exceptions import ClientError
 
 from ops.config.environment import SNAPSHOT_SECONDS
+from placement.metastore.interface import Range
+from storage_node.formats.metadata_mark import MARK_NAME, decode_marks
 from tests.functional.damaged_store import status_of
+from tests.support.store_metadata import metadata_of
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.faults, pytest.mark.timeout(300)]
 
 RARE_SNAPSHOTS = {SNAPSHOT_SECONDS: str(366 * 86_400)}
 """With this setting, metadata changes reach the drives only on a clean stop."""
@@ -29,6 +32,17 @@ def store(tmp_path: Path) -> Iterator[StoreProcess]:
         yield running.start()
     finally:
         running.kill()
+
+
+async def current_revision(store: StoreProcess) -> int:
+    async with metadata_of(store) as metastore:
+        return (await metastore.range(Range(b"none"))).revision
+
+
+def marked_revision(store: StoreProcess) -> int:
+    """Return the newest revision of the metadata that a drive remembers."""
+    files = store.directory.glob(f"drive*/{MARK_NAME}")
+    return max(mark.revision for path in files for mark in decode_marks(path.read_bytes()))
 
 
 def test_restoring_old_metadata_loses_nothing(store: StoreProcess) -> None:
@@ -48,7 +62,8 @@ def test_restoring_old_metadata_loses_nothing(store: StoreProcess) -> None:
     put(store.start().client(), "since", "b", "d", "e")
     store.stop()  # the snapshot on the drives now includes these
     put(store.start().client(), "at last", "c", "e", "f")
-    time.sleep(2.5)  # the drives are marked once a second
+    revision = asyncio.run(current_revision(store))
+    eventually(lambda: marked_revision(store) >= revision, 60, "the drives are not marked")
     store.kill()
     shutil.rmtree(metadata)
     backup.rename(metadata)

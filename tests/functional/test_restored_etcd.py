@@ -29,7 +29,7 @@ from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import LocalCluster, Member
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.faults, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 
 GARBAGE_GRACE_SECONDS = 0.5
 OBSERVE_SECONDS = 5
@@ -92,6 +92,7 @@ def confirm(cluster: LocalCluster) -> None:
         await_metric(cluster, name, 0)
 
 
+@pytest.mark.faults
 def test_old_snapshot_deletes_nothing_until_later_objects_are_put_back_and_confirmed(
     cluster: LocalCluster,
 ) -> None:
@@ -115,6 +116,7 @@ def test_old_snapshot_deletes_nothing_until_later_objects_are_put_back_and_confi
     check_all(s3, older | newer)
 
 
+@pytest.mark.soak
 def test_old_snapshot_is_brought_up_to_date_by_a_rebuild(cluster: LocalCluster) -> None:
     older, newer = restore_old_snapshot(cluster)
     stopped = [cluster.members[name] for name in ("gateway1", "keeper")]
@@ -130,6 +132,7 @@ def test_old_snapshot_is_brought_up_to_date_by_a_rebuild(cluster: LocalCluster) 
     confirm(cluster)
 
 
+@pytest.mark.faults
 def test_nodes_do_not_join_a_different_etcd_and_nothing_is_deleted(cluster: LocalCluster) -> None:
     s3, etcd, nodes = client_of(cluster), cluster.members["etcd1"], nodes_of(cluster)
     data, own = cluster.directory / "etcd1", cluster.directory / "own etcd"

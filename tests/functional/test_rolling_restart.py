@@ -8,7 +8,15 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import pytest
 
-from tests.support.cluster_clients import BUCKET, Clients, check, client_of, fetch, is_responding
+from tests.support.cluster_clients import (
+    BUCKET,
+    Clients,
+    check,
+    client_of,
+    fetch,
+    is_responding,
+    put_all_sizes,
+)
 from tests.support.local_cluster import LocalCluster
 from tests.support.waiting import eventually
 
@@ -28,7 +36,7 @@ def cluster(tmp_path_factory):
         scheme="4+2",
         etcd_options=("--unsafe-no-fsync",),
         node_options=(
-            *("--wire-only", "--stop-wait", "2m"),
+            *("--stop-wait", "2m"),
             *("--advertise", "node.invalid", "--advertise-ip", "127.0.0.1"),
         ),
         gateway_options=("--leave-wait", "1"),
@@ -55,6 +63,7 @@ def slow_put(s3, key, megabytes, on_half):
         return response.status
 
 
+@pytest.mark.faults
 def test_nodes_that_are_stopped_together_take_turns(cluster):
     s3, nodes = client_of(cluster), [cluster.members[f"node{n}"] for n in (1, 2)]
     quarantined = set()
@@ -68,6 +77,7 @@ def test_nodes_that_are_stopped_together_take_turns(cluster):
         node.await_output("ready ")
 
     with Clients(s3, "turns") as clients, ThreadPoolExecutor() as pool:
+        clients.acknowledged |= put_all_sizes(s3, "turns/before")
         clients.await_progress()
         restarts = [pool.submit(restart, node) for node in nodes]
         while not all(one.done() for one in restarts):
@@ -119,6 +129,7 @@ def test_stopping_node_lets_a_running_upload_finish(cluster):
     node.start()
 
 
+@pytest.mark.faults
 def test_leaving_gateway_closes_connections_after_responses(cluster):
     gateway = cluster.members["gateway1"]
     with httpx.Client(base_url=cluster.endpoints[0]) as client:

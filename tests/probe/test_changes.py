@@ -56,7 +56,6 @@ def six(tmp_path: Path) -> Iterator[LocalCluster]:
         scheme="4+2",
         grace_seconds=5,
         etcd_options=("--unsafe-no-fsync",),
-        node_options=("--wire-only",),
     )
     try:
         yield running.start()

@@ -22,22 +22,20 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
+from ops.health.problems import Code
 from tests.probe.faults import start_again
 from tests.support.aws_session import SESSION
-from tests.support.health_oracle import check_health
+from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import LocalCluster
 from tests.support.waiting import eventually
 
-KILLS = int(os.environ.get("LEADER_KILLS", "2"))
+KILLS = int(os.environ.get("LEADER_KILLS", "3"))
 IS_TIMED = "LEADER_KILLS" in os.environ
 GAP_SECONDS_MAX = 5.0
 WRITERS = 6
 BUCKET = "leader"
 
-pytestmark = [
-    pytest.mark.soak,
-    pytest.mark.timeout(300 + 60 * KILLS),
-]
+pytestmark = pytest.mark.timeout(300 + 60 * KILLS)
 
 
 @pytest.fixture
@@ -111,7 +109,8 @@ class Writers:
                 return
             # Nobody else writes these keys: what was acknowledged last is what must be there.
             key = f"same/{number}" if turn % 4 == 0 else f"new/{next(self._numbers)}"
-            body = chance.randbytes(chance.choice((100, 4_000, 40_000)))
+            is_large = number == 0 and turn % 8 < 2
+            body = chance.randbytes(1_200_000 if is_large else chance.choice((100, 4_000, 40_000)))
             digest = hashlib.sha256(body).hexdigest()
             with self._lock:
                 self.possible.setdefault(key, {"absent"}).add(digest)
@@ -124,6 +123,11 @@ class Writers:
             with self._lock:
                 self.possible[key] = {digest}
                 self.acknowledged_at.append(time.monotonic())
+            time.sleep(0.2)  # limits the number of objects that are read back
+
+    def await_progress(self) -> None:
+        wanted = len(self.acknowledged_at) + 20
+        eventually(lambda: len(self.acknowledged_at) > wanted, 60)
 
     def gap_seconds(self, since: float) -> float:
         """The longest time without a success from then to the last one."""
@@ -142,33 +146,38 @@ class Writers:
         return hashlib.sha256(body).hexdigest()
 
 
-def test_killing_the_etcd_leader_loses_no_write(
-    cluster: LocalCluster,
-) -> None:
+@pytest.mark.parametrize(
+    "kills",
+    [
+        pytest.param(1, marks=pytest.mark.faults, id="once"),
+        pytest.param(KILLS, marks=pytest.mark.soak, id="repeatedly"),
+    ],
+)
+def test_killing_the_etcd_leader_loses_no_write(cluster: LocalCluster, kills: int) -> None:
     writers = Writers(cluster)
     writers.s3[0].create_bucket(Bucket=BUCKET)
     gaps = []
     with writers:
-        for _ in range(KILLS):
-            eventually(lambda: leader_of(cluster) is not None, 30)
-            leader = leader_of(cluster)
-            assert leader is not None
+        for _ in range(kills):
+            writers.await_progress()
+            while (leader := leader_of(cluster)) is None:
+                writers.await_progress()
             member = cluster.members[leader]
-            written = len(writers.acknowledged_at)
-            eventually(lambda at=written: len(writers.acknowledged_at) > at + 20, 60)  # type: ignore[misc]
             killed_at = time.monotonic()
             member.kill()
-            written = len(writers.acknowledged_at)
-            eventually(lambda at=written: len(writers.acknowledged_at) > at + 20, 60)  # type: ignore[misc]
+            writers.await_progress()
             gaps.append(writers.gap_seconds(killed_at))
-            assert check_health(cluster).state == "degraded"
+            HealthOracle.of_cluster(cluster).check(
+                lambda health: health.state == "degraded" and health.has(Code.ETCD_MEMBER_DOWN),
+                seconds=90,
+            )
             start_again(cluster, member)
     lost = writers.lost()
     print(
-        f"\n{KILLS} leaders killed; longest times without a successful write:"
+        f"\n{kills} leaders killed; longest times without a successful write:"
         f" {', '.join(f'{gap:.2f}' for gap in gaps)} s; {len(writers.acknowledged_at)} writes"
         f" acknowledged, {writers.refused} refused, {len(lost)} lost"
     )
     assert lost == []
-    # Not where others run beside us: what is timed then is the machine.
+    # The time is checked only on request, because it depends on the machine's load.
     assert not IS_TIMED or max(gaps) < GAP_SECONDS_MAX
