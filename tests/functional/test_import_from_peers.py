@@ -3,6 +3,7 @@
 import base64
 import io
 import itertools
+import json
 import os
 import random
 import threading
@@ -16,6 +17,7 @@ from typing import Any
 import httpx
 import pytest
 from boto3.s3.transfer import TransferConfig
+from botocore.exceptions import ClientError
 
 from tests.functional.aws_cli import run_aws
 from tests.functional.bucket_comparison import assert_same_objects, assert_same_settings
@@ -25,7 +27,7 @@ from tests.support.garage_process import garage_server, needs_garage
 from tests.support.minio_process import Mc, MinioProcess, minio_server, needs_minio, url_with_keys
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 MIB = 1 << 20
 KEYS = ("a b+c%20d&e=f?g#h", "ü/€/\U0001f600", "folder/", "folder/x", "folder-", "~!*'()", "c\x01")
@@ -40,6 +42,12 @@ HEADERS = {
 }
 PARTS = TransferConfig(multipart_threshold=5 * MIB, multipart_chunksize=5 * MIB)
 KMS_KEY = "team-key"
+SECRET = "a long/secret+key"
+ACCESS = {
+    "writer": {"read versions", "write versions"},
+    "service": {"read versions", "write versions"},
+    "reader": {"read encrypted", "read versions"},
+}
 
 
 @pytest.fixture
@@ -76,10 +84,17 @@ def upload_parts(s3: Any, bucket: str, key: str, sizes: dict[int, int]) -> None:
     s3.complete_multipart_upload(**target, MultipartUpload={"Parts": parts})
 
 
-def fill_minio(minio: MinioProcess, mc: Mc, directory: Path) -> None:
+def fill_minio(minio: MinioProcess, mc: Mc, directory: Path, versions: int) -> None:
     s3, plain = minio.client(), minio.client(request_checksum_calculation="when_required")
     mc("mb", "old/plain", "old/versions", "old/suspended", "old/encrypted", "old/empty")
     mc("mb", "--with-lock", "old/locked")
+    s3.put_object(Bucket="locked", Key="free", Body=b"written before the default")
+    soon = datetime.now(UTC) + timedelta(seconds=15)  # has expired at the end of this function
+    for mode, until in (("COMPLIANCE", soon), ("GOVERNANCE", soon + timedelta(days=9))):
+        s3.put_object(
+            Bucket="locked", Key=mode, ObjectLockMode=mode, ObjectLockRetainUntilDate=until
+        )
+
     large = directory / "large"
     large.write_bytes(os.urandom(17 * MIB))
     environment = {
@@ -105,7 +120,7 @@ def fill_minio(minio: MinioProcess, mc: Mc, directory: Path) -> None:
         s3.upload_fileobj(io.BytesIO(os.urandom(6 * MIB)), "versions", "sums", extra, Config=PARTS)
     upload_parts(plain, "versions", "uneven", {2: 6 * MIB, 5: 5 * MIB + 1, 9: 7})
     upload_parts(plain, "versions", "one part", {1: 100})
-    for number in range(1050):  # more than one page
+    for number in range(versions):
         if number % 10:
             plain.put_object(Bucket="versions", Key=KEYS[0], Body=b"%d" % number)
         else:
@@ -127,12 +142,6 @@ def fill_minio(minio: MinioProcess, mc: Mc, directory: Path) -> None:
         stream = io.BytesIO(os.urandom(6 * MIB))
         s3.upload_fileobj(stream, "encrypted", f"parts{len(extra)}", extra, Config=PARTS)
 
-    s3.put_object(Bucket="locked", Key="free", Body=b"written before the default")
-    soon = datetime.now(UTC) + timedelta(seconds=3)
-    for mode, until in (("COMPLIANCE", soon), ("GOVERNANCE", soon + timedelta(days=9))):
-        s3.put_object(
-            Bucket="locked", Key=mode, ObjectLockMode=mode, ObjectLockRetainUntilDate=until
-        )
     mc("retention", "set", "--default", "compliance", "30d", "old/locked")
     mc("cp", str(large), "old/locked/default")
     mc("legalhold", "set", "old/locked/default")
@@ -154,6 +163,43 @@ def fill_minio(minio: MinioProcess, mc: Mc, directory: Path) -> None:
     time.sleep(max(0, (soon - datetime.now(UTC)).total_seconds()))
 
 
+def add_identities(mc: Mc, directory: Path) -> None:
+    """Create the keys in `ACCESS`. They get their permissions from a user, a group and a parent."""
+    actions, resources = ["s3:GetObject", "s3:PutObject"], ["arn:aws:s3:::versions/*"]
+    statement = {"Effect": "Allow", "Action": actions, "Resource": resources}
+    document = directory / "policy.json"
+    document.write_text(json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+    mc("admin", "policy", "create", "old", "versions-only", str(document))
+    for user in ("writer", "reader"):
+        mc("admin", "user", "add", "old", user, SECRET)
+    mc("admin", "policy", "attach", "old", "versions-only", "--user", "writer")
+    mc("admin", "group", "add", "old", "readers", "reader")
+    mc("admin", "policy", "attach", "old", "readonly", "--group", "readers")
+    key = ("--access-key", "service", "--secret-key", SECRET)
+    mc("admin", "user", "svcacct", "add", "old", "writer", *key)
+
+
+def access_of(endpoint: str, access_key: str) -> set[str]:
+    """Return which of three requests a key may make. An allowed write adds a version."""
+    s3 = MinioProcess(endpoint, (access_key, SECRET)).client()
+    allowed = set()
+    for name, call, bucket, key in (
+        ("read encrypted", s3.get_object, "encrypted", "before"),
+        ("read versions", s3.get_object, "versions", "sums"),
+        ("write versions", s3.put_object, "versions", access_key),
+    ):
+        try:
+            response = call(Bucket=bucket, Key=key)
+        except ClientError as error:
+            if error.response["Error"]["Code"] != "AccessDenied":
+                raise
+        else:
+            allowed.add(name)
+            if "Body" in response:
+                response["Body"].read()
+    return allowed
+
+
 def assert_same_stores(minio: MinioProcess, store: StoreProcess) -> int:
     old, new = minio.client(), store.client()
     names = [each["Name"] for each in old.list_buckets()["Buckets"]]
@@ -165,10 +211,18 @@ def assert_same_stores(minio: MinioProcess, store: StoreProcess) -> int:
 
 
 @needs_minio
+@pytest.mark.parametrize(
+    "versions",
+    [
+        pytest.param(12, marks=pytest.mark.faults),
+        pytest.param(1050, marks=pytest.mark.soak),  # more than one page
+    ],
+)
 def test_one_command_copies_everything_from_minio(
-    minio: MinioProcess, mc: Mc, own_store: StoreProcess, tmp_path: Path
+    minio: MinioProcess, mc: Mc, own_store: StoreProcess, tmp_path: Path, versions: int
 ) -> None:
-    fill_minio(minio, mc, tmp_path)
+    fill_minio(minio, mc, tmp_path, versions)
+    add_identities(mc, tmp_path)
     run = ImportCommand(minio, own_store, tmp_path)
     plan = run("--dry-run")
     assert KMS_KEY in reasons(plan, "note")
@@ -190,6 +244,12 @@ def test_one_command_copies_everything_from_minio(
         assert new.status_code == old.status_code, path
     assert changes(run()) == 0
 
+    # The clients keep using MinIO, a last run copies their two writes, and then they switch.
+    assert {key: access_of(minio.endpoint, key) for key in ACCESS} == ACCESS
+    assert changes(run()) == 2
+    assert_same_objects(minio.client(), own_store.client(), "versions")
+    assert {key: access_of(own_store.endpoint, key) for key in ACCESS} == ACCESS
+
 
 def files_of(directory: Path) -> dict[Path, int]:
     """Return the modification time of every file in MinIO's buckets."""
@@ -197,6 +257,7 @@ def files_of(directory: Path) -> dict[Path, int]:
     return {path: path.stat().st_mtime_ns for path in files}
 
 
+@pytest.mark.soak
 @needs_minio
 def test_export_file_failures_and_hidden_keys(
     minio: MinioProcess,
@@ -288,6 +349,7 @@ def kill_after_changes(run: ImportCommand, count: int, delay_seconds: float) -> 
             process.wait()
 
 
+@pytest.mark.soak
 @needs_minio
 def test_twenty_kills_while_the_source_changes(
     minio: MinioProcess, mc: Mc, own_store: StoreProcess, tmp_path: Path
@@ -320,6 +382,7 @@ def test_twenty_kills_while_the_source_changes(
     assert changes(run()) == 0
 
 
+@pytest.mark.soak
 @needs_garage
 def test_objects_are_copied_from_garage(own_store: StoreProcess, tmp_path: Path) -> None:
     with garage_server(tmp_path / "garage") as garage:

@@ -13,7 +13,7 @@ from tests.support.aws_session import SESSION
 from tests.support.minio_process import Mc, minio_server, needs_minio
 from tests.support.store_process import StoreProcess
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(400), needs_minio]
+pytestmark = [pytest.mark.timeout(400), needs_minio]
 
 SCRIPT = """
 mc alias set local "$ENDPOINT" "$MINIO_ROOT_USER" "$MINIO_ROOT_PASSWORD"
@@ -83,6 +83,12 @@ mc rb --force local/scratch
 """
 RECORD_EXIT_CODES = 'mc() { echo "+ mc $*"; command mc "$@"; echo $? >> "$EXIT_CODES"; }\n'
 COMMANDS = [line for line in SCRIPT.splitlines() if line.startswith("mc ")]
+FAILING_AT_FIRST_START = [
+    "mc ls local/missing",
+    "mc admin user svcacct info local app-service",
+    "mc admin user info local nobody",
+]
+"""These commands ask for something that does not exist, and fail with MinIO too."""
 
 
 def policy(bucket: str, **fields: object) -> str:
@@ -130,6 +136,14 @@ def check_access(endpoint: str) -> None:
         assert error_of(s3.get_object, Bucket="archive", Key="logo.txt") == ("AccessDenied", 403)
 
 
+@pytest.mark.faults
+def test_the_script_sets_up_a_new_store(own_store: StoreProcess, tmp_path: Path) -> None:
+    results = run_script(tmp_path / "script", own_store.endpoint, own_store.credentials)
+    assert [command for command, code in results if code != "0"] == FAILING_AT_FIRST_START
+    check_access(own_store.endpoint)
+
+
+@pytest.mark.soak
 def test_every_command_exits_as_with_minio_at_the_first_and_second_start(
     own_store: StoreProcess, tmp_path: Path
 ) -> None:
@@ -139,11 +153,7 @@ def test_every_command_exits_as_with_minio_at_the_first_and_second_start(
             for start in range(2)
         ]
         check_access(minio.endpoint)
-    assert [command for command, code in control[0] if code != "0"] == [
-        "mc ls local/missing",
-        "mc admin user svcacct info local app-service",
-        "mc admin user info local nobody",
-    ]
+    assert [command for command, code in control[0] if code != "0"] == FAILING_AT_FIRST_START
     ours = [
         run_script(tmp_path / f"ours-{start}", own_store.endpoint, own_store.credentials)
         for start in range(2)

@@ -2,8 +2,10 @@
 
 import json
 import os
+import socketserver
 import subprocess
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -19,14 +21,34 @@ pytestmark = [
     pytest.mark.timeout(600),
     pytest.mark.skipif(not TERRAFORM.is_installed(), reason="Terraform is not installed"),
 ]
-PLUGINS = TERRAFORM.folder / "share/terraform/plugins"
+PLUGINS = TERRAFORM.folder / "plugins"
 NO_CHANGES, CHANGES = 0, 2
 """Exit codes of `plan -detailed-exitcode`."""
 Terraform = Callable[..., int]
 
 
 @pytest.fixture
-def terraform(store: StoreProcess, tmp_path: Path) -> Terraform:
+def proxy() -> Iterator[str]:
+    """The URL of a proxy that forwards nothing, and fails the test if it was asked to.
+
+    Terraform sends every request that is not for a loopback address to the proxy, so none reaches AWS.
+    """
+    requests: list[bytes] = []
+
+    class Refusing(socketserver.StreamRequestHandler):
+        def handle(self) -> None:
+            requests.append(self.rfile.readline())
+            self.wfile.write(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n")
+
+    with socketserver.TCPServer(("127.0.0.1", 0), Refusing) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_address[1]}"
+        server.shutdown()
+    assert requests == []
+
+
+@pytest.fixture
+def terraform(store: StoreProcess, tmp_path: Path, proxy: str) -> Terraform:
     """A function that runs terraform in a temporary directory and returns its exit code, which must
     be in `allowed`.
     """
@@ -34,7 +56,10 @@ def terraform(store: StoreProcess, tmp_path: Path) -> Terraform:
     settings = tmp_path / "terraform.rc"
     settings.write_text(f'provider_installation {{ filesystem_mirror {{ path = "{PLUGINS}" }} }}\n')
     environment = {
-        **CLEAN_ENVIRONMENT,
+        **{name: value for name, value in CLEAN_ENVIRONMENT.items() if "proxy" not in name.lower()},
+        "HTTP_PROXY": proxy,
+        "HTTPS_PROXY": proxy,
+        "AWS_EC2_METADATA_DISABLED": "true",
         "AWS_ACCESS_KEY_ID": access_key,
         "AWS_SECRET_ACCESS_KEY": secret_key,
         "AWS_CONFIG_FILE": os.devnull,
@@ -112,6 +137,7 @@ def configuration(endpoint: str, *, later: bool) -> dict[str, Any]:
         "region": "us-east-1",
         "skip_credentials_validation": True,
         "skip_metadata_api_check": True,
+        "max_retries": 1,
         "s3_use_path_style": True,
         "endpoints": dict.fromkeys(("s3", "iam", "sts"), endpoint),
     }

@@ -1,10 +1,11 @@
 """Generates HAProxy and nginx configurations for a set of gateways, from ops/load_balancing."""
 
-import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
+
+from tests.support.programs import find_program
 
 TEMPLATES = Path(__file__).parents[2] / "ops" / "load_balancing"
 
@@ -40,20 +41,24 @@ def nginx_configuration(port: int, endpoints: Sequence[str], run: Path) -> str:
 
 
 def balancer_of(
-    directory: Path, port: int, endpoints: Sequence[str], admin_urls: Sequence[str]
+    directory: Path,
+    port: int,
+    endpoints: Sequence[str],
+    admin_urls: Sequence[str],
+    names: Sequence[str] = ("haproxy", "nginx"),
 ) -> Balancer | None:
-    """Write a configuration for HAProxy or, failing that, nginx. Return None if neither is
-    installed.
-    """
+    """Write a configuration for the first of the named programs that is installed, if any is."""
     url = f"http://127.0.0.1:{port}"
-    if binary := shutil.which("haproxy"):
-        path = directory / "haproxy.cfg"
-        path.write_text(haproxy_configuration(port, endpoints, admin_urls))
-        return Balancer("haproxy", url, (binary, "-W", "-db", "-f", str(path)))
-    if binary := shutil.which("nginx"):
-        run = directory / "nginx"
-        run.mkdir(exist_ok=True)
-        path = directory / "nginx.conf"
-        path.write_text(nginx_configuration(port, endpoints, run))
-        return Balancer("nginx", url, (binary, "-c", str(path), "-p", str(run)))
+    for name in names:
+        binary = find_program(name)
+        if binary and name == "haproxy":
+            path = directory / "haproxy.cfg"
+            path.write_text(haproxy_configuration(port, endpoints, admin_urls))
+            return Balancer(name, url, (binary, "-W", "-db", "-f", str(path)))
+        if binary:
+            run = directory / "nginx"
+            run.mkdir(exist_ok=True)
+            path = directory / "nginx.conf"
+            path.write_text(nginx_configuration(port, endpoints, run))
+            return Balancer(name, url, (binary, "-c", str(path), "-p", str(run)))
     return None
