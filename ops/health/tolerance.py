@@ -29,7 +29,9 @@ def placement_margins(
     replaced = {drive.drive_id for one in maps for drive in one.drives} - known
     margins = weakest_margins([margins_of(one, frozenset(offline) | replaced) for one in maps])
     written_off = {d.drive_id for d in cluster.drives if d.slot in keeper.written_off_slots}
-    if not is_scan_current or written_off.isdisjoint(offline):
+    # A scan also writes off drives whose shards it could not rebuild.
+    is_rebuilt = not keeper.unreadable_blobs
+    if not (is_scan_current and is_rebuilt) or written_off.isdisjoint(offline):
         return margins
     # The shards of these drives are on spares now, and each other offline drive costs at most one shard.
     others = sum(d.drive_id in offline and d.drive_id not in written_off for d in cluster.drives)

@@ -194,6 +194,16 @@ def test_serve_tolerance_excludes_losses_that_would_prevent_a_restart():
     assert assess(cluster("xxxuuuuuuuuu", keeper=keeper)).tolerance.drives == 2
 
 
+def test_no_drive_is_given_up_while_written_off_drives_make_objects_unreadable():
+    for slots in ({0}, {0, 1, 2}):
+        keeper = KeeperFindings(
+            written_off_slots=frozenset(slots), counted_tolerance=-1, unreadable_blobs=1
+        )
+        inputs = machine("xxxuuuuuuuuu", keeper=keeper)
+        assert assess(inputs).problems[0].code == "too_many_drives_offline", slots
+        assert commands(inputs) == ["ostraka admin object lost"], slots
+
+
 def test_a_restart_is_not_critical_but_a_lasting_loss_is():
     def severity(layout, offline_seconds):
         seen = {drive_id(slot): LastKnownDriveState("/d", 1, 1000.0) for slot in (4, 5)}
