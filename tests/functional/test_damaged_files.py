@@ -78,6 +78,8 @@ def test_damage_to_an_unfinished_shard_does_not_lose_its_object(damaged: Damaged
         damaged.await_healthy()
 
 
+@pytest.mark.faults
+@pytest.mark.timeout(300)
 def test_damaged_files_on_two_drives_lose_no_data(tmp_path: Path) -> None:
     """Apply a sample of the damages, and check that every file has a row in `KINDS`."""
     damaged = DamagedStore(tmp_path)

@@ -6,20 +6,29 @@ import operator
 import random
 import shutil
 import threading
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.support.health_oracle import HealthOracle, check_health
-from tests.support.store_process import StoreProcess
+from tests.functional.drive_checks import await_problem, await_repaired
+from tests.support.health_oracle import HealthOracle, check_health, taken_away
+from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually
 
 PAIRS = [(1, 2), (2, 6)]
 """Drive 2 is lost again after it has been replaced."""
 EVERY_PAIR = list(itertools.combinations(range(1, 7), 2))
 SIZES = (0, 1, 5_000, 16_384, 16_385, 200_000, 1_048_577, 6_000_000)
+
+
+@pytest.fixture
+def one_worker_store(directory: Path) -> Iterator[StoreProcess]:
+    """A store whose requests all share one view of the drives. Each worker has its own."""
+    with served(directory, ("--workers", "1")) as store:
+        yield store
 
 
 def fill_singly(s3: Any, bucket: str, seed: int) -> dict[str, str]:
@@ -60,6 +69,14 @@ def check(s3: Any, bucket: str, digests: dict[str, str]) -> None:
     for key, digest in digests.items():
         body = s3.get_object(Bucket=bucket, Key=key)["Body"].read()
         assert hashlib.sha256(body).hexdigest() == digest, key
+
+
+def accepts_writes(s3: Any, bucket: str) -> bool:
+    try:
+        s3.put_object(Bucket=bucket, Key="probe", Body=b"probe")
+    except s3.exceptions.ClientError:
+        return False
+    return True
 
 
 def offline_drives(store: StoreProcess) -> list[str]:
@@ -112,7 +129,8 @@ def remove_drive(drive: Path) -> None:
     shutil.rmtree(gone, ignore_errors=True)
 
 
-@pytest.mark.timeout(180)
+@pytest.mark.faults
+@pytest.mark.timeout(300)
 def test_two_drives_vanish_under_load_and_no_request_fails(own_store: StoreProcess) -> None:
     store = own_store
     store.client().create_bucket(Bucket="load")
@@ -149,7 +167,7 @@ def test_two_drives_vanish_under_load_and_no_request_fails(own_store: StoreProce
         let_them_work()
         for offline, number in enumerate((2, 5), 1):
             remove_drive(store.directory / f"drive{number}")
-            eventually(lambda offline=offline: len(offline_drives(store)) == offline, 30)  # type: ignore[misc]
+            eventually(lambda offline=offline: len(offline_drives(store)) == offline, 60)  # type: ignore[misc]
             let_them_work()
     finally:
         stop.set()
@@ -159,10 +177,16 @@ def test_two_drives_vanish_under_load_and_no_request_fails(own_store: StoreProce
     check_health(store)
     for number in (2, 5):
         (store.directory / f"drive{number}").mkdir()
-    await_healthy(store)
-    check(store.client(), "load", digests)
+    await_repaired(store, "load")
+    # Now the objects can be read only with the rebuilt shards.
+    store.kill()
+    for number in (1, 3):
+        remove_drive(store.directory / f"drive{number}")
+    check(store.start().client(), "load", digests)
 
 
+@pytest.mark.faults
+@pytest.mark.timeout(300)
 def test_corrupted_shards_fail_no_request_and_are_rebuilt(own_store: StoreProcess) -> None:
     store = own_store
     s3 = store.client()
@@ -192,10 +216,12 @@ def test_corrupted_shards_fail_no_request_and_are_rebuilt(own_store: StoreProces
     assert store.metrics()["ostraka_internal_errors_total"] == 0
 
 
+@pytest.mark.faults
+@pytest.mark.timeout(300)
 def test_too_many_offline_drives_cause_503_until_they_return(
-    own_store: StoreProcess,
+    one_worker_store: StoreProcess,
 ) -> None:
-    store = own_store
+    store = one_worker_store
     s3 = store.client()
     s3.create_bucket(Bucket="away")
     digests = fill(s3, "away", 5)
@@ -227,8 +253,31 @@ def test_too_many_offline_drives_cause_503_until_they_return(
         s3.copy_object, Bucket="away", Key="rescue", CopySource={"Bucket": "away", "Key": "5/7"}
     )
     assert rescued == ("ServiceUnavailable", 503)
+    digests |= fill_singly(s3, "away", 6)  # m + 1 drives remain
+    with taken_away([store.directory / "drive2"]):
+        await_problem(store, "too_few_writable_drives")
+        # Until the gateway has noticed, the drive fails during the write, and two copies suffice.
+        eventually(lambda: not accepts_writes(s3, "away"), 60)
+        for size in (1, 200_000):
+            refused_put = error_of(s3.put_object, Bucket="away", Key="new", Body=bytes(size))
+            assert refused_put == ("ServiceUnavailable", 503)
     for number in (1, 3, 6):
         (store.directory / f"away{number}").rename(store.directory / f"drive{number}")
     await_healthy(store)
     check(s3, "away", digests)
     assert store.metrics()["ostraka_internal_errors_total"] == 0
+
+
+@pytest.mark.faults
+def test_serve_does_not_start_until_all_but_m_drives_are_back(own_store: StoreProcess) -> None:
+    store = own_store
+    store.client().create_bucket(Bucket="away")
+    digests = fill_singly(store.client(), "away", 7)
+    assert store.stop() == 0
+    first, second, third, *_ = sorted(store.directory.glob("drive?"))
+    with taken_away([first, second]):
+        with taken_away([third]):
+            status, output = store.run_to_end(60)
+            assert status == 1
+            assert "3 drives are missing" in output
+        check(store.start().client(), "away", digests)

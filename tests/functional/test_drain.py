@@ -13,7 +13,20 @@ import pytest
 from ops.store.directory import load_directory, write_marker
 from ops.store.drive_list import without_drives
 from placement.ids import Slot
+from tests.functional.drive_checks import (
+    FAST_REOPEN,
+    IN_FILES,
+    WAIT_SECONDS,
+    assert_contents,
+    await_problem,
+    await_repaired,
+    drives_holding,
+    put_objects,
+)
+from tests.functional.faulty_disk import HANG, FaultyDisk
 from tests.support.bucket_contents import contents, settle
+from tests.support.health_oracle import taken_away
+from tests.support.mounted_stores import new_store
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
@@ -140,5 +153,76 @@ def test_drive_is_drained_and_removed_despite_kills(tmp_path: Path, kills: int) 
         store.start()
         assert len(store.admin("drive", "list")) == 6
         assert contents(store.client()) == stored
+    finally:
+        store.kill()
+
+
+@pytest.mark.faults
+@pytest.mark.timeout(400)
+def test_a_move_is_resumed_after_a_kill(tmp_path: Path) -> None:
+    store, drives = new_store(tmp_path, 6)
+    disk, added = FaultyDisk(tmp_path), tmp_path / "d7"
+    store.environment |= disk.environment
+    store.constants = FAST_DRAIN
+    added.mkdir()
+
+    def kill_during_move(*command: str) -> None:
+        """Kill the store while a moved shard is on its way to a drive, and start it again."""
+        before = disk.count_faults()
+        with disk.rule("flush", HANG, tmp_path / "d?" / "tmp" / "[0-9a-f]*"):
+            store.admin("drive", *command)
+            eventually(lambda: disk.count_faults() > before, WAIT_SECONDS, "no shard is moved")
+            assert store.admin("status")["moving"]
+            store.kill()
+        assert_contents(store.start(), stored)
+        settle(store)
+
+    try:
+        s3 = store.start().client()
+        stored = put_objects(store, "before")
+        # The added drive gets a shard of six objects in seven, so practically always of one of ten.
+        large = {f"large/{number}": os.urandom(1_100_000) for number in range(10)}
+        for key, body in large.items():
+            s3.put_object(Bucket="bucket", Key=key, Body=body)
+        stored |= large
+
+        kill_during_move("add", str(added))
+        assert any(added in drives_holding(store, key) for key in large)
+        kill_during_move("drain", str(drives[0]))
+        await_problem(store, "drives_removable", drives[0])
+        assert store.admin("drive", "remove", str(drives[0]))["done"]
+        await_repaired(store)
+        assert_contents(store, stored)
+    finally:
+        store.kill()
+
+
+@pytest.mark.faults
+@pytest.mark.timeout(400)
+def test_a_move_does_not_finish_while_another_drive_is_offline(tmp_path: Path) -> None:
+    store, _ = new_store(tmp_path, 7)
+    store.constants = FAST_DRAIN | FAST_REOPEN
+    try:
+        stored = put_objects(store.start(), "before")
+        leaving, offline, *_ = drives_holding(store, f"before/{IN_FILES}")
+        with taken_away([offline]):
+            await_problem(store, "drive_offline", offline)
+            epoch = store.admin("status")["duties"]["repair"]["epoch"]
+            store.admin("drive", "drain", str(leaving))
+
+            def has_scanned() -> bool:
+                repair = store.admin("status")["duties"]["repair"]
+                return bool(repair["epoch"] > epoch and not repair["due"])
+
+            eventually(has_scanned, WAIT_SECONDS)
+            stored |= put_objects(store, "during")
+            assert_contents(store, stored)
+            assert store.admin("status")["moving"]
+            await_problem(store, "drive_offline", offline)
+            store.refused("drive", "remove", str(leaving))
+        settle(store)
+        for key in stored:
+            assert leaving not in drives_holding(store, key)
+        assert_contents(store, stored)
     finally:
         store.kill()

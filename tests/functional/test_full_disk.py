@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 BUCKET = "full-disk"
 
 
-@pytest.fixture(params=[pytest.param("ext4", marks=pytest.mark.soak), "tmpfs"])
+@pytest.fixture
 def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
     """A small dedicated filesystem. Mounting it requires root."""
     mount = tmp_path / "disk"
@@ -39,6 +39,11 @@ def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
         run("umount", "-l", str(mount))
 
 
+@pytest.mark.parametrize(
+    "disk",
+    [pytest.param("ext4", marks=pytest.mark.soak), pytest.param("tmpfs", marks=pytest.mark.faults)],
+    indirect=True,
+)
 def test_a_store_on_a_disk_without_a_free_byte_starts_reads_and_deletes(disk: Path) -> None:
     store = StoreProcess(
         disk / "data",
@@ -100,6 +105,7 @@ def test_a_store_on_a_disk_without_a_free_byte_starts_reads_and_deletes(disk: Pa
 
 
 @pytest.mark.soak
+@pytest.mark.parametrize("disk", ["ext4", "tmpfs"], indirect=True)
 def test_history_is_kept_on_a_full_disk_until_an_operator_shortens_it(disk: Path) -> None:
     store = StoreProcess(
         disk / "data",

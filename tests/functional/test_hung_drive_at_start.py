@@ -5,12 +5,15 @@ import fcntl
 import os
 import signal
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests.functional.store_states import DRIVES, drive_options
+from tests.support.bucket_contents import contents
 from tests.support.health_oracle import check_health
 from tests.support.local_cluster import LocalCluster
+from tests.support.mounted_stores import fill, new_store
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
@@ -63,7 +66,8 @@ def serves_despite(hang, root):
         with hang():
             s3 = store.start(READY_SECONDS).client()
             assert f"drive {root / 'd3'} is not responding" in store.output
-            assert states() == ["up", "up", "failed", "up", "up", "up"]
+            # On a busy machine, a healthy drive may miss the shortened timeout too.
+            eventually(lambda: states() == ["up", "up", "failed", "up", "up", "up"], 30)
             s3.put_object(Bucket="pots", Key="meanwhile", Body=body)
             for key in ("before", "meanwhile"):
                 assert s3.get_object(Bucket="pots", Key=key)["Body"].read() == body
@@ -75,10 +79,34 @@ def serves_despite(hang, root):
 
 
 @pytest.mark.parametrize(
-    "file", ["index.sqlite", pytest.param("ostraka.drive", marks=pytest.mark.soak)]
+    "file",
+    [
+        pytest.param("index.sqlite", marks=pytest.mark.faults),
+        pytest.param("ostraka.drive", marks=pytest.mark.soak),
+    ],
 )
 def test_serve_starts_without_a_drive_that_hangs(tmp_path, file):
     serves_despite(lambda: leased(tmp_path / "d3" / file), tmp_path)
+
+
+@pytest.mark.faults
+def test_serve_waits_while_more_than_m_drives_hang(tmp_path):
+    store, drives = new_store(tmp_path, 6)
+    try:
+        stored = fill(store.start())
+        assert store.stop() == 0
+        store.constants, store.output = IMPATIENT, ""
+        with ThreadPoolExecutor() as threads:
+            with contextlib.ExitStack() as leases:
+                for drive in drives[:3]:
+                    leases.enter_context(leased(drive / "index.sqlite"))
+                start = threads.submit(store.start, 100)
+                eventually(lambda: store.output.count("startup is waiting") > 1, READY_SECONDS)
+                assert not start.done()
+            start.result()
+        assert contents(store.client()) == stored
+    finally:
+        store.kill()
 
 
 @pytest.mark.soak

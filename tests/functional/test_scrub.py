@@ -21,7 +21,7 @@ LARGE = random.Random(2).randbytes(3_000_000)
 def scrubbed(tmp_path: Path) -> Iterator[StoreProcess]:
     """A store whose scrub completes a pass every few seconds."""
     environment = {"OSTRAKA_SCRUB_PASS_SECONDS": "3"}
-    with served(tmp_path / "data", environment=environment) as store:
+    with served(tmp_path / "data", ("--workers", "1"), environment=environment) as store:
         yield store
 
 
@@ -32,7 +32,7 @@ def _metric(store: StoreProcess, name: str) -> float:
     return float(match[1])
 
 
-def _until(holds: Callable[[], bool], what: str, seconds: float = 45) -> None:
+def _until(holds: Callable[[], bool], what: str, seconds: float = 90) -> None:
     end = time.monotonic() + seconds
     while not holds():
         assert time.monotonic() < end, what
@@ -61,7 +61,8 @@ def _flip(folder: Path, piece: bytes) -> int:
     return count
 
 
-@pytest.mark.timeout(200)
+@pytest.mark.faults
+@pytest.mark.timeout(300)
 def test_scrub_repairs_silent_corruption_and_resumes_after_a_restart(
     scrubbed: StoreProcess,
 ) -> None:

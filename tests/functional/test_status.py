@@ -19,6 +19,8 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from ops.dashboards.pages import ALERTS
+from tests.functional.conftest import error_of
+from tests.functional.drive_checks import paused
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
 from tests.support.local_cluster import OSTRAKA, LocalCluster
@@ -110,13 +112,20 @@ def status_of(store):
     return lambda: store.run_admin("status").output
 
 
+@pytest.mark.faults
 def test_a_full_metadata_disk_is_reported(tmpfs, serve, tmp_path):
     store = serve(tmpfs / "data", [tmp_path / f"d{number}" for number in range(3)])
     s3 = store.client()
+    put_objects(s3, 2)
     wait_for(status_of(store), "All is well")
-    filler = fill(tmpfs)
+    with paused(store, "storage"):  # otherwise the filler could take the released reserve too
+        filler = fill(tmpfs)
     eventually(lambda: fails(s3.put_object, Key=os.urandom(400).hex(), Body=b"x"), 60)
     assert store.admin("status")["state"] == "read-only"
+    assert error_of(s3.put_object, Bucket="bucket", Key="new", Body=BODY)[1] == 503
+    assert s3.get_object(Bucket="bucket", Key="0")["Body"].read() == BODY
+    s3.delete_object(Bucket="bucket", Key="1")
+    assert error_of(s3.get_object, Bucket="bucket", Key="1") == ("NoSuchKey", 404)
     wait_for(status_of(store), "Writes fail", f"The disk of {store.directory}")
     doctor = store.run_admin("doctor").output
     assert "etcd is full" not in doctor

@@ -86,7 +86,8 @@ class WarmProcess:
 class _ForkServer:
     """The client of the fork server, which has all modules imported."""
 
-    def __init__(self) -> None:
+    def __init__(self, preload: str) -> None:
+        """Start the server. `preload` is its LD_PRELOAD, which a fork cannot change."""
         self._door, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
             number = theirs.fileno()
@@ -96,7 +97,7 @@ class _ForkServer:
                 pass_fds=[number],
                 start_new_session=True,
                 # numpy must not start threads in a process that forks.
-                env={**os.environ, "OPENBLAS_NUM_THREADS": "1"},
+                env={**os.environ, "OPENBLAS_NUM_THREADS": "1", "LD_PRELOAD": preload},
             )
         self._lock = threading.Lock()
         atexit.register(self.close)
@@ -142,7 +143,8 @@ def start(
     `constants` overrides module constants such as `ops.keeper.gc.garbage.GRACE_SECONDS`, to shorten
     waits.
     """
-    return _parent().start(arguments, environment, output, errors, constants or {})
+    server = _parent(environment.get("LD_PRELOAD", ""))
+    return server.start(arguments, environment, output, errors, constants or {})
 
 
 def run(
