@@ -13,8 +13,8 @@ from tests.functional.broker_servers import (
     RabbitServer,
     RedisServer,
     events_of,
-    program,
 )
+from tests.support.skips import require_program
 from tests.support.store_process import served
 from tests.support.waiting import eventually
 from tests.support.webhook_server import notify
@@ -52,7 +52,7 @@ class RestrictedJetStream(RestrictedBroker, NatsServer):
             "authorization {users = [{user: ann, password: olive},"
             f' {{user: writer, password: olive, permissions: {{publish: ["{subject}"]}}}}]}}\n'
         )
-        return [program("nats-server", "NATS_SERVER"), "-c", str(self.folder / "conf")]
+        return [require_program("nats-server"), "-c", str(self.folder / "conf")]
 
 
 class RestrictedNats(RestrictedJetStream):
@@ -70,7 +70,7 @@ class RestrictedMosquitto(RestrictedBroker, MosquittoServer):
         super().prepare()
         users = self.folder / "users"
         subprocess.run(
-            [program("mosquitto_passwd"), "-c", "-b", users, "writer", "olive"], check=True
+            [require_program("mosquitto_passwd"), "-c", "-b", users, "writer", "olive"], check=True
         )
         with (self.folder / "conf").open("a") as conf:
             conf.write(f"password_file {users}\nacl_file {self.folder}/acl\n")
