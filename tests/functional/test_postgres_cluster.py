@@ -3,7 +3,7 @@
 import asyncio
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
@@ -14,15 +14,19 @@ from ops.keeper.writer_reports import WriterReport, read_writer_reports
 from ops.store.cluster_settings import cluster_settings, join_etcd
 from placement.runtime.clock import SystemClock, SystemRandomness
 from tests.support.cluster_clients import BUCKET, Clients, admin, check, client_of
+from tests.support.cluster_on_postgres import SECONDS, SINGLE_SERVER, ClusterOnPostgres
 from tests.support.doubles.certificates import certificate_for_loopback, documented_certificates
 from tests.support.local_cluster import LocalCluster, Member, descendants, etcd_binary, free_ports
 from tests.support.machines import Machine, killed_at_the_end, new_machines, start_cluster
-from tests.support.postgres_process import PostgresCluster, require_postgres
+from tests.support.postgres_process import USER, PostgresCluster, require_postgres
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.slow
-soak = pytest.mark.soak
-SINGLE = "--metadata-single-server"
+pytestmark = pytest.mark.timeout(400)
+faults, soak = pytest.mark.faults, pytest.mark.soak
+PATIENT_REQUESTS = {"placement.metastore.postgres.store.WAIT_SECONDS": 45.0}
+"""Requests outlast a change of the writer even on a busy machine."""
+ENDLESS_LEASE = {"ops.processes.writer.election.LEASE_SECONDS": 3600}
+"""No writer is replaced merely because its lease expires, so a handover must be deliberate."""
 
 
 @pytest.fixture
@@ -38,33 +42,26 @@ def postgres(tmp_path: Path) -> Iterator[PostgresCluster]:
 
 
 @contextmanager
-def running_cluster(folder: Path, url: str, keepers: int) -> Iterator[tuple[LocalCluster, Any]]:
+def running_cluster(
+    folder: Path,
+    postgres: PostgresCluster,
+    keepers: int = 1,
+    constants: Mapping[str, float] | None = None,
+) -> Iterator[tuple[ClusterOnPostgres, Any]]:
     """Yield a cluster that uses TLS internally, and an S3 client that does not retry."""
-    cluster = LocalCluster(
-        folder / "cluster",
-        etcd_members=1,
-        nodes=1,
-        drives_per_node=3,
-        gateways=1,
-        etcd_options=("--unsafe-no-fsync",),
-        environment={
-            "OSTRAKA_NODE_CA": str(folder / "ca.pem"),
-            "OSTRAKA_NODE_CERT": str(folder / "server.pem"),
-            "OSTRAKA_NODE_KEY": str(folder / "server.key"),
-        },
-        database=url,
-        keepers=keepers,
-        keeper_options=[SINGLE],
+    environment = {
+        "OSTRAKA_NODE_CA": str(folder / "ca.pem"),
+        "OSTRAKA_NODE_CERT": str(folder / "server.pem"),
+        "OSTRAKA_NODE_KEY": str(folder / "server.key"),
+    }
+    cluster = ClusterOnPostgres(
+        folder / "cluster", postgres, environment=environment, keepers=keepers
     )
-    # A new cluster would wait out this period before it uses the database.
-    for module in ("ops.admin.records_move.move", "placement.membership.movable_records"):
-        cluster.constants[f"{module}.TRUST_SECONDS"] = 0.3
-    try:
-        with closing(client_of(cluster.start())) as s3:
-            s3.create_bucket(Bucket=BUCKET)
-            yield cluster, s3
-    finally:
-        cluster.stop()
+    with (
+        cluster.running({**PATIENT_REQUESTS, **(constants or {})}),
+        closing(client_of(cluster)) as s3,
+    ):
+        yield cluster, s3
 
 
 def writer_pid(owner: Member | Machine) -> int:
@@ -98,58 +95,100 @@ def count_rows_with(postgres: PostgresCluster, text: str) -> int:
     return int(postgres.primary.sql(query, "records1"))
 
 
+def check_load(cluster: ClusterOnPostgres, s3: Any, clients: Clients) -> None:
+    """Assert that no request has failed, and that every object is intact."""
+    assert clients.errors == []
+    for key, digest in clients.acknowledged.items():
+        check(s3, key, digest)
+    cluster.check_objects(except_under="load")
+
+
+def hand_over(keeper: Member, successor: Member) -> None:
+    """Stop the keeper of the active writer, and start it again once the other one has taken over."""
+    assert (terms_served(keeper), terms_served(successor)) == (1, 0)
+    keeper.stop()
+    eventually(lambda: terms_served(successor) == 1, SECONDS)
+    keeper.start()
+    keeper.await_output("ready ")
+
+
+@faults
 def test_new_cluster_keeps_its_records_in_postgres_and_survives_a_killed_writer(tmp_path, postgres):
-    with running_cluster(tmp_path, postgres.create_database(), keepers=1) as (cluster, s3):
-        s3.put_object(Bucket=BUCKET, Key="before-the-kill", Body=b"1")
-        assert count_rows_with(postgres, "before-the-kill") == 1
+    with running_cluster(tmp_path, postgres, constants=ENDLESS_LEASE) as (cluster, _):
+        assert count_rows_with(postgres, "first/large") == 1
 
         os.kill(writer_pid(cluster.members["keeper"]), signal.SIGKILL)
-        s3.put_object(Bucket=BUCKET, Key="later", Body=b"2")
-        assert s3.get_object(Bucket=BUCKET, Key="before-the-kill")["Body"].read() == b"1"
-        listed = s3.list_objects_v2(Bucket=BUCKET)["Contents"]
-        assert [entry["Key"] for entry in listed] == ["before-the-kill", "later"]
+        cluster.put("later")
+        cluster.check_objects()
+        assert terms_served(cluster.members["keeper"]) == 2
         # The command has no database, so it reads through the writer.
         assert [drive["condition"] for drive in admin(cluster, "drive", "list")] == ["up"] * 3
         assert not any(postgres.password in member.output for member in cluster.members.values())
 
 
-@soak
-def test_no_request_fails_while_keepers_restart_die_or_freeze(tmp_path, postgres):
-    with running_cluster(tmp_path, postgres.create_database(), keepers=2) as (cluster, s3):
+@pytest.mark.parametrize(
+    ("rounds", "threads"), [pytest.param(1, 3, marks=faults), pytest.param(3, 8, marks=soak)]
+)
+def test_no_request_fails_while_keepers_restart(tmp_path, postgres, rounds, threads):
+    with running_cluster(tmp_path, postgres, 2, ENDLESS_LEASE) as (cluster, s3):
         first, second = cluster.members["keeper"], cluster.members["keeper2"]
-        with Clients(s3, "load", threads=8) as clients:
-            for keeper in (first, second) * 2:
+        with Clients(s3, "load", threads) as clients:
+            for keeper, successor in ((first, second), (second, first)) * rounds:
                 clients.await_progress()
-                assert terms_served(keeper) == 1
-                keeper.stop()
-                keeper.start()
-                keeper.await_output("ready ")
-            assert clients.errors == []
+                hand_over(keeper, successor)
+            clients.await_progress()
+        check_load(cluster, s3, clients)
 
+
+@pytest.mark.parametrize("threads", [pytest.param(2, marks=faults), pytest.param(8, marks=soak)])
+def test_no_request_fails_while_keepers_die_or_freeze(tmp_path, postgres, threads):
+    with running_cluster(tmp_path, postgres, keepers=2) as (cluster, s3):
+        first, second = cluster.members["keeper"], cluster.members["keeper2"]
+        with Clients(s3, "load", threads) as clients:
+            clients.await_progress()
+            assert terms_served(second) == 0
             writer = writer_pid(first)
             assert first.process is not None
             first.process.kill()
-            eventually(lambda: terms_served(second) == 1, 10)
+            eventually(lambda: terms_served(second) == 1, SECONDS)
             assert not Path(f"/proc/{writer}/fd/0").exists(), "the writer dies with its keeper"
             first.start()
             first.await_output("ready ")
 
             second.signal(signal.SIGSTOP)
-            eventually(lambda: terms_served(first) == 1, 10)
+            eventually(lambda: terms_served(first) == 1, SECONDS)
             clients.await_progress()
             second.signal(signal.SIGCONT)
-            eventually(lambda: "stops serving" in second.output, 10)
+            cluster.await_log("keeper2", "stops serving")
             clients.await_progress()
-        assert clients.errors == []
-        for key, digest in clients.acknowledged.items():
-            check(s3, key, digest)
+        check_load(cluster, s3, clients)
+
+
+@faults
+def test_writer_that_cannot_use_the_database_resigns(tmp_path, postgres):
+    with running_cluster(tmp_path, postgres, constants=ENDLESS_LEASE) as (cluster, _):
+        # The second keeper has a role of its own, so that it alone can be locked out.
+        cluster.sql(f"CREATE ROLE second LOGIN PASSWORD '{postgres.password}' IN ROLE {USER}")
+        cluster.database = cluster.database.replace(f"//{USER}:", "//second:")
+        first, second = cluster.members["keeper"], cluster.add_keeper(2)
+        second.await_output("ready ")
+        hand_over(first, second)
+
+        cluster.sql(
+            "ALTER ROLE second NOLOGIN;"
+            "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = 'second'"
+        )
+        cluster.put("later")
+        assert terms_served(first) == 1
+        cluster.check_objects()
+        cluster.await_problem("metadata_writer_fails", "not permitted to log in")
 
 
 @soak
 def test_misconfigured_keepers_report_the_problem_and_are_not_elected(tmp_path, postgres):
-    url = postgres.create_database()
     other_ca, _ = certificate_for_loopback(tmp_path)
-    with running_cluster(tmp_path, url, keepers=1) as (cluster, s3):
+    with running_cluster(tmp_path, postgres) as (cluster, s3):
+        url = cluster.database
         cluster._keeper_options = ()
         mistakes = {
             "password authentication failed": url.replace(postgres.password, "wr0ng-one"),
@@ -160,13 +199,13 @@ def test_misconfigured_keepers_report_the_problem_and_are_not_elected(tmp_path, 
         for number, (message, database) in enumerate(mistakes.items(), 2):
             cluster.database = database
             keepers[message] = cluster.add_keeper(number)
-        eventually(lambda: all(text in keeper.output for text, keeper in keepers.items()), 30)
+        eventually(lambda: all(text in keeper.output for text, keeper in keepers.items()), SECONDS)
         assert not any("wr0ng-one" in keeper.output for keeper in keepers.values())
 
         def is_reported(message: str) -> bool:
             return any(message in report.problem for report in writer_reports(cluster))
 
-        eventually(lambda: all(map(is_reported, mistakes)), 10)
+        eventually(lambda: all(map(is_reported, mistakes)), SECONDS)
         good = cluster.members["keeper"]
         good.stop()
         good.start()
@@ -174,8 +213,10 @@ def test_misconfigured_keepers_report_the_problem_and_are_not_elected(tmp_path, 
         assert [name for name, m in cluster.members.items() if terms_served(m)] == ["keeper"]
 
         postgres.primary.configure(fsync="off")
-        eventually(lambda: "this keeper cannot write the metadata" in good.output, 20)
-        eventually(lambda: not any(report.is_elected for report in writer_reports(cluster)), 10)
+        eventually(lambda: "this keeper cannot write the metadata" in good.output, SECONDS)
+        eventually(
+            lambda: not any(report.is_elected for report in writer_reports(cluster)), SECONDS
+        )
         assert is_reported("set fsync = on")
         postgres.primary.configure(fsync="on")
         s3.put_object(Bucket=BUCKET, Key="b", Body=b"")
@@ -183,7 +224,7 @@ def test_misconfigured_keepers_report_the_problem_and_are_not_elected(tmp_path, 
 
 @soak
 def test_active_writer_outlasts_etcd_and_holds_deletion_after_a_restore(tmp_path, postgres):
-    with running_cluster(tmp_path, postgres.create_database(), keepers=1) as (cluster, s3):
+    with running_cluster(tmp_path, postgres) as (cluster, s3):
         keeper, etcd = cluster.members["keeper"], cluster.members["etcd1"]
         backup = postgres.primary.copy_data()
         s3.put_object(Bucket=BUCKET, Key="after-the-backup", Body=b"")
@@ -193,20 +234,20 @@ def test_active_writer_outlasts_etcd_and_holds_deletion_after_a_restore(tmp_path
 
         etcd.signal(signal.SIGSTOP)
         wanted = batches() + 16  # heartbeats for twice as long as the lease lasts
-        eventually(lambda: batches() >= wanted, 20)
+        eventually(lambda: batches() >= wanted, SECONDS)
         etcd.signal(signal.SIGCONT)
         s3.put_object(Bucket=BUCKET, Key="after-etcd-returned", Body=b"")
         assert terms_served(keeper) == 1
 
         assert count_rows_with(postgres, "m/rebuilt") == 0
         postgres.primary.restore_data(backup)
-        eventually(lambda: "the database has lost commits" in keeper.output, 20)
-        eventually(lambda: count_rows_with(postgres, "m/rebuilt") == 1, 10)
+        eventually(lambda: "the database has lost commits" in keeper.output, SECONDS)
+        eventually(lambda: count_rows_with(postgres, "m/rebuilt") == 1, SECONDS)
 
 
 @soak
 def test_writer_that_is_cut_off_from_etcd_yields_to_its_successor(tmp_path, postgres):
-    with running_cluster(tmp_path, postgres.create_database(), keepers=1) as (cluster, s3):
+    with running_cluster(tmp_path, postgres) as (cluster, s3):
         # The second keeper reaches etcd only through etcd's own TCP proxy.
         proxy_address = f"127.0.0.1:{free_ports(1)[0]}"
         command = [etcd_binary(), "gateway", "start", "--listen-addr", proxy_address]
@@ -215,14 +256,11 @@ def test_writer_that_is_cut_off_from_etcd_yields_to_its_successor(tmp_path, post
         cluster._environment["OSTRAKA_ETCD"] = f"http://{proxy_address}"
         first, second = cluster.members["keeper"], cluster.add_keeper(2)
         second.await_output("ready ")
-        first.stop()
-        first.start()
-        first.await_output("ready ")
-        assert (terms_served(first), terms_served(second)) == (0, 1)
+        hand_over(first, second)
 
         with Clients(s3, "load") as clients:
             proxy.signal(signal.SIGSTOP)
-            eventually(lambda: "another writer is active" in second.output, 20)
+            eventually(lambda: "another writer is active" in second.output, SECONDS)
             clients.await_progress()
         assert clients.errors == []
         assert terms_served(first) == 1
@@ -233,7 +271,7 @@ def test_machines_that_join_inherit_the_database(tmp_path, postgres):
     url = postgres.create_database(with_password=False).partition("?")[0]
     password = tmp_path / "password"
     password.write_text(postgres.password)
-    options = ["--metadata", url, "--metadata-password-file", str(password), SINGLE]
+    options = ["--metadata", url, "--metadata-password-file", str(password), SINGLE_SERVER]
     options += ["--metadata-ca", str(tmp_path / "ca.pem"), "--machines", "2", "--etcd-members", "1"]
     with killed_at_the_end(new_machines(tmp_path, 2)) as machines:
         first, second = machines

@@ -1,128 +1,133 @@
-"""Status, doctor, metrics and probes keep answering while PostgreSQL or etcd is down."""
+"""Status, doctor, metrics and probes name the cause while PostgreSQL or etcd is down."""
 
 import json
-import time
-from collections.abc import Iterator
-from pathlib import Path
-from typing import Any
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from functools import partial
 
 import pytest
+from botocore.exceptions import ClientError
 
-from tests.support import warm_start
-from tests.support.cluster_clients import BUCKET, client_of, fetch, is_responding
-from tests.support.local_cluster import LocalCluster
+from tests.support.cluster_clients import BUCKET, client_of, fetch
+from tests.support.cluster_on_postgres import SECONDS, ClusterOnPostgres
 from tests.support.postgres_process import PostgresCluster, require_postgres
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.faults, pytest.mark.timeout(400)]
+UNACKNOWLEDGED = "unacknowledged"
+"""The prefix of writes that failed, but may have taken effect."""
 
 
-@pytest.fixture
-def postgres() -> Iterator[PostgresCluster]:
+@pytest.fixture(scope="module")
+def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterOnPostgres]:
     require_postgres()
-    with PostgresCluster(standby=True, settings={"autovacuum": "off"}) as servers:
-        yield servers
+    with (
+        PostgresCluster(standby=True, settings={"autovacuum": "off"}) as postgres,
+        ClusterOnPostgres(tmp_path_factory.mktemp("cluster"), postgres).running() as cluster,
+    ):
+        yield cluster
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, postgres: PostgresCluster) -> Iterator[LocalCluster]:
-    cluster = LocalCluster(
-        tmp_path,
-        etcd_members=1,
-        nodes=1,
-        drives_per_node=3,
-        gateways=1,
-        database=postgres.create_database(),
-    ).start()
-    yield cluster
-    cluster.stop()
+def cluster(shared_cluster: ClusterOnPostgres) -> ClusterOnPostgres:
+    shared_cluster.await_healthy()
+    return shared_cluster
 
 
-def query(cluster: LocalCluster, command: str, *, through_gateway: bool = True) -> Any:
-    """Run a command, whatever its exit status. Without a gateway, it reads etcd itself."""
-    environment = cluster.members["node1"].environment
-    arguments = ["admin", command, "--json"]
-    if through_gateway:
-        names = ("OSTRAKA_ROOT_ACCESS_KEY", "OSTRAKA_ROOT_SECRET_KEY")
-        environment = {**environment, **dict(zip(names, cluster.credentials, strict=True))}
-        arguments += ["--url", cluster.admin_urls[0]]
-    done = warm_start.run(arguments, environment, timeout_seconds=60)
-    assert done.stdout, done.stderr
-    return json.loads(done.stdout)
-
-
-def problems(cluster: LocalCluster, **how: bool) -> dict[str, str]:
-    found = query(cluster, "status", **how)["health"]["problems"]
-    return {problem["code"]: problem["message"] for problem in found}
-
-
-def await_problem(cluster: LocalCluster, code: str, words: str) -> None:
-    eventually(lambda: words in problems(cluster).get(code, ""), 40, code)
-
-
-def await_ok(cluster: LocalCluster) -> None:
-    eventually(
-        lambda: query(cluster, "status")["state"] == "ok", 60, "the cluster does not recover"
-    )
-
-
-def metrics(cluster: LocalCluster) -> str:
+def metrics(cluster: ClusterOnPostgres) -> str:
     return fetch(f"{cluster.admin_urls[0]}/metrics")[1].decode()
 
 
-def test_an_outage_of_postgresql_is_named(cluster: LocalCluster, postgres: PostgresCluster) -> None:
-    await_ok(cluster)
-    eventually(lambda: query(cluster, "status")["records"]["estimated_count"], 30)
-    status = query(cluster, "status", through_gateway=False)
+def status_code_of(request: Callable[[], object]) -> int:
+    try:
+        request()
+    except ClientError as error:
+        return int(error.response["ResponseMetadata"]["HTTPStatusCode"])
+    return 200
+
+
+@contextmanager
+def failing_requests(cluster: ClusterOnPostgres) -> Iterator[None]:
+    """Send a read, a listing and a write during the block, and assert that each gets a 503."""
+    with closing(client_of(cluster)) as s3, ThreadPoolExecutor() as pool:
+        requests = (
+            partial(s3.head_object, Bucket=BUCKET, Key="first/large"),
+            partial(s3.list_objects_v2, Bucket=BUCKET),
+            partial(s3.put_object, Bucket=BUCKET, Key=f"{UNACKNOWLEDGED}/key", Body=b"body"),
+        )
+        status_codes = pool.map(status_code_of, requests)
+        yield
+        assert list(status_codes) == [503] * 3
+
+
+def check_recovery(cluster: ClusterOnPostgres, prefix: str) -> None:
+    cluster.await_healthy()
+    assert cluster.query("status")["state"] == "ok"
+    cluster.put(prefix)
+    cluster.check_objects(except_under=UNACKNOWLEDGED)
+
+
+def test_an_outage_of_postgresql_is_named(cluster: ClusterOnPostgres) -> None:
+    postgres = cluster.postgres
+    eventually(lambda: cluster.query("status")["records"]["estimated_count"], SECONDS)
+    status = cluster.query("status", through_gateway=False)
     assert (status["records"]["store"], status["records"]["standbys"]) == ("postgresql", 1)
     assert postgres.password not in json.dumps(status)
-    assert list(problems(cluster)) == ["postgres_last_standby"]
-    assert any("autovacuum" in finding["sentence"] for finding in query(cluster, "doctor"))
+    assert any("autovacuum" in finding["sentence"] for finding in cluster.query("doctor"))
     assert "\nostraka_postgres_in_use 1.0" in metrics(cluster)
     assert "\nostraka_metadata_objects_left " not in metrics(cluster)
 
-    time.sleep(10)  # root's keys are read this often
     postgres.primary.kill()
-    await_problem(cluster, "postgres_unavailable", "PostgreSQL at")
-    assert list(problems(cluster, through_gateway=False)) == ["postgres_unavailable"]
-    assert "PostgreSQL" in query(cluster, "doctor")[0]["sentence"]
-    assert 'problem="postgres_unavailable",severity="critical"} 1.0' in metrics(cluster)
-    probes = [f"{cluster.admin_urls[0]}/health/{name}" for name in ("live", "ready", "cluster")]
-    assert [fetch(url)[0] for url in probes] == [200, 200, 503]
+    with failing_requests(cluster):
+        cluster.await_problem("postgres_unavailable", "PostgreSQL at")
+        probes = [f"{cluster.admin_urls[0]}/health/{name}" for name in ("live", "ready", "cluster")]
+        assert [fetch(url)[0] for url in probes] == [200, 200, 503]
+        assert list(cluster.problems(through_gateway=False)) == ["postgres_unavailable"]
+        assert "PostgreSQL" in cluster.query("doctor")[0]["sentence"]
+        assert 'problem="postgres_unavailable",severity="critical"} 1.0' in metrics(cluster)
     cluster.members["node1"].stop()
     cluster.members["node1"].start()
     postgres.primary.start()
-    await_ok(cluster)
+    check_recovery(cluster, "after-the-outage")
 
 
-def test_each_cause_of_an_outage_is_named(cluster: LocalCluster, postgres: PostgresCluster) -> None:
-    assert postgres.standby is not None
-    time.sleep(10)  # root's keys are read this often
-    postgres.standby.stop()
-    await_problem(cluster, "postgres_no_standby", "Start a standby")
-    postgres.standby.start()
-    postgres.primary.configure(fsync="off")
-    await_problem(cluster, "postgres_unavailable", "set fsync = on")
+def test_requests_fail_until_a_synchronous_standby_returns(cluster: ClusterOnPostgres) -> None:
+    standby = cluster.postgres.standby
+    assert standby is not None
+    standby.stop()
+    cluster.await_problem("postgres_no_standby", "Start a standby")
+    with failing_requests(cluster):
+        pass
+    standby.start()
+    check_recovery(cluster, "after-the-standby")
+
+
+def test_requests_fail_until_a_keeper_runs(cluster: ClusterOnPostgres) -> None:
+    cluster.postgres.primary.configure(fsync="off")
+    cluster.await_problem("postgres_unavailable", "set fsync = on")
     cluster.members["keeper"].stop()
-    await_problem(cluster, "no_metadata_writer", "Start a keeper")
-    assert list(problems(cluster, through_gateway=False)) == ["no_metadata_writer"]
+    cluster.postgres.primary.configure(fsync="on")
+    cluster.await_problem("no_metadata_writer", "Start a keeper")
+    with failing_requests(cluster):
+        assert list(cluster.problems(through_gateway=False)) == ["no_metadata_writer"]
+    cluster.run("keeper")
+    check_recovery(cluster, "after-the-keeper")
 
 
-def test_requests_continue_without_etcd(cluster: LocalCluster) -> None:
+def test_requests_continue_without_etcd(cluster: ClusterOnPostgres) -> None:
+    """This test is the last, because it leaves the cluster without etcd."""
     gateway = cluster.members["gateway1"]
     gateway.stop()
     del gateway.environment["OSTRAKA_METADATA"]
     gateway.start()
-    eventually(lambda: is_responding(f"{cluster.admin_urls[0]}/health/ready"), 30)
-    await_problem(cluster, "metadata_option_missing", "without --metadata: gateway at 127.0.0.1.")
-    s3 = client_of(cluster)
-    s3.create_bucket(Bucket=BUCKET)
-    cluster.members["etcd1"].kill()
-    time.sleep(15)  # longer than any lease
-    health = query(cluster, "status")["health"]
-    codes = [problem["code"] for problem in health["problems"]]
-    assert codes == ["membership_unavailable", "metadata_option_missing"]
+    cluster.await_ready()
+    cluster.await_problem("metadata_option_missing", "without --metadata: gateway at 127.0.0.1.")
+    cluster.kill("etcd1")
+    cluster.await_commits_for(12)  # longer than any lease
+    cluster.await_only_problems("membership_unavailable", "metadata_option_missing")
+    health = cluster.query("status")["health"]
     assert (health["reads_work"], health["writes_work"]) == (True, True)
     assert fetch(f"{cluster.admin_urls[0]}/health/ready")[0] == 200
-    s3.put_object(Bucket=BUCKET, Key="key", Body=b"body")
-    assert s3.get_object(Bucket=BUCKET, Key="key")["Body"].read() == b"body"
+    cluster.put("without-etcd")
+    cluster.check_objects(except_under=UNACKNOWLEDGED)

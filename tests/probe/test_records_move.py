@@ -9,6 +9,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -18,6 +19,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from ops.admin.records_move.progress import read_progress
 from ops.config.process_settings import ClusterSettings
+from ops.keeper.writer_reports import read_writer_reports
 from ops.store.cluster_settings import open_cluster_store
 from placement.membership.location import MovePhase, read_location
 from placement.metastore.interface import Metastore, Put, Range, Txn, prefix_end
@@ -33,8 +35,9 @@ FILLER = b"~/"
 """A prefix that Ostraka does not use. Its keys make the copy last long enough to be interrupted."""
 FILLER_KEYS = 60_000
 STEP_SECONDS = 120
+LARGE_SIZE_BYTES = 1_500_000
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(600)
 
 
 class Writers:
@@ -74,8 +77,10 @@ class Writers:
             assert body in possible, key
 
     def _work(self, thread: int) -> None:
-        for number in itertools.takewhile(lambda _: not self._stop.wait(0.02), itertools.count()):
+        for number in itertools.takewhile(lambda _: not self._stop.wait(0.05), itertools.count()):
             key, body = f"{thread}/{number // 2}", None if number % 6 == 5 else b"%d" % number
+            if body is not None and number % 100 == 1:
+                body += bytes(LARGE_SIZE_BYTES)
             began = time.monotonic()
             try:
                 if body is None:
@@ -128,6 +133,7 @@ class MovingCluster(LocalCluster):
             member.start()
         self._await_ready(self.admin_urls[0])
         keeper.await_output("ready ")
+        self.await_in_etcd(read_writer_reports, lambda reports: reports)
 
     def run_in_background(self, *arguments: str) -> Member:
         member = self._member("command", "gateway", [*OSTRAKA, *arguments])
@@ -168,7 +174,12 @@ def started(
 ) -> Iterator[tuple[MovingCluster, PostgresCluster]]:
     require_postgres()
     cluster = MovingCluster(
-        directory, etcd_members=1, nodes=1, drives_per_node=3, gateways=gateways
+        directory,
+        etcd_members=1,
+        nodes=1,
+        drives_per_node=3,
+        gateways=gateways,
+        etcd_options=["--unsafe-no-fsync"],
     )
     cluster.release = release
     with PostgresCluster() as postgres:
@@ -176,20 +187,28 @@ def started(
             client_of(cluster.start()).create_bucket(Bucket=BUCKET)
             yield cluster, postgres
         finally:
-            cluster.stop()
+            cluster.stop(is_graceful=False)
 
 
-async def add_filler(etcd: Metastore) -> None:
-    for first in range(0, FILLER_KEYS, 100):
+async def add_filler(etcd: Metastore, count: int = FILLER_KEYS) -> None:
+    for first in range(0, count, 100):
         puts = tuple(Put(FILLER + b"%08d" % n, bytes(250)) for n in range(first, first + 100))
         await etcd.txn(Txn((), puts))
 
 
-def test_move_under_load_fails_no_request(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "filler_keys",
+    [
+        pytest.param(3000, marks=pytest.mark.faults),
+        pytest.param(FILLER_KEYS, marks=pytest.mark.soak),
+    ],
+)
+def test_move_under_load_fails_no_request(tmp_path: Path, filler_keys: int) -> None:
     with started(tmp_path) as (cluster, postgres):
         with pytest.raises(ClusterFailed, match="restart the keepers with --metadata"):
             cluster.admin("metadata", "move")
-        cluster.in_etcd(add_filler)
+        cluster.in_etcd(partial(add_filler, count=filler_keys))
+        cluster.constants["ops.admin.records_move.etcd_marks.DELETE_AFTER_SECONDS"] = 1.0
         cluster.give_database(postgres.create_database())
         with Writers(client_of(cluster)) as writers:
             began = time.monotonic()
@@ -201,14 +220,17 @@ def test_move_under_load_fails_no_request(tmp_path: Path) -> None:
             f"{max(writers.seconds):.2f} s"
         )
         assert writers.errors == []
-        writers.check_objects()
         with pytest.raises(ClusterFailed, match="cannot be undone"):
             cluster.admin("metadata", "move", "--cancel")
         left = Range(FILLER, prefix_end(FILLER), limit=1)
         cluster.await_in_etcd(lambda etcd: etcd.range(left), lambda found: not found.kvs)
         assert cluster.admin("map", "show")
+        writers.check_objects()
+        count = f"SELECT count(*) FROM ostraka.kv WHERE position('{FILLER.decode()}' in key) = 1"
+        assert int(postgres.primary.sql(count, "records1")) == filler_keys
 
 
+@pytest.mark.soak
 def test_move_survives_kills_and_a_frozen_gateway(tmp_path: Path) -> None:
     with started(tmp_path, gateways=2) as (cluster, postgres):
         cluster.in_etcd(add_filler)
@@ -259,6 +281,7 @@ def test_move_survives_kills_and_a_frozen_gateway(tmp_path: Path) -> None:
         assert count_copied() > FILLER_KEYS
 
 
+@pytest.mark.soak
 def test_running_cluster_continues_with_a_new_etcd(tmp_path: Path) -> None:
     with started(tmp_path) as (cluster, postgres):
         cluster.give_database(postgres.create_database())
@@ -277,6 +300,7 @@ def test_running_cluster_continues_with_a_new_etcd(tmp_path: Path) -> None:
         s3.put_object(Bucket=BUCKET, Key="later", Body=b"later")
 
 
+@pytest.mark.soak
 def test_earlier_release_holds_up_the_switch_and_is_locked_out_afterwards(
     tmp_path: Path, previous_release: Path
 ) -> None:

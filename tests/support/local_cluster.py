@@ -490,8 +490,8 @@ class LocalCluster:
         path.with_suffix(".new").write_text(json.dumps(document, indent=2) + "\n")
         path.with_suffix(".new").rename(path)
 
-    def stop(self) -> None:
-        """Stop all processes, dependents first, and assert that they used the network."""
+    def stop(self, *, is_graceful: bool = True) -> None:
+        """Stop or kill all processes, dependents first, and assert that they used the network."""
         drive_users = find_drive_users(
             {
                 name: member.process.pid
@@ -502,6 +502,8 @@ class LocalCluster:
         for kind in ("balancer", "gateway", "keeper", "node", "etcd"):
             group = [member for member in self.members.values() if member.kind == kind]
             for member in group:
+                if not is_graceful:
+                    member.kill()
                 member.signal(signal.SIGCONT)
                 if member.process is not None and member.process.poll() is None:
                     member.process.terminate()

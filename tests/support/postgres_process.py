@@ -284,6 +284,7 @@ class PostgresCluster:
         try:
             self._start_primary()
             if standby:
+                self.standby = PostgresServer("standby", self.folder, self.primary.settings)
                 self._start_standby()
         except BaseException:
             self.close()
@@ -313,20 +314,28 @@ class PostgresCluster:
 
     def _start_standby(self) -> None:
         primary = self.primary
+        assert self.standby is not None
         source = f"host={self.folder} port={primary.port} user=postgres"
-        self.standby = PostgresServer(
-            "standby", self.folder, {**primary.settings, "primary_conninfo": source}
-        )
+        self.standby.settings["primary_conninfo"] = source
         backup = [str(postgres_programs() / "pg_basebackup"), "--checkpoint=fast", "--no-sync"]
         _run(unprivileged([*backup, "--no-manifest", "-d", source, "-D", self.standby.data]))
         (self.standby.data / "standby.signal").touch()
-        primary.configure(synchronous_standby_names="standby")
+        primary.configure(synchronous_standby_names=self.standby.data.name)
         self.standby.start()
         until = time.monotonic() + START_SECONDS
         while primary.sql("SELECT sync_state FROM pg_stat_replication") != "sync":
             if time.monotonic() > until:
                 raise local_cluster.ClusterFailed("The standby did not become synchronous.")
             time.sleep(0.02)
+
+    def fail_over(self) -> None:
+        """Promote the standby after the primary was killed, and rebuild the latter as its standby."""
+        assert self.standby is not None
+        self.primary, self.standby = self.standby, self.primary
+        self.primary.configure(synchronous_standby_names=self.standby.data.name)
+        self.primary.promote()
+        shutil.rmtree(self.standby.data)
+        self._start_standby()
 
     @property
     def servers(self) -> list[PostgresServer]:
