@@ -2,12 +2,11 @@
 
 import importlib.util
 import os
-import re
 import sys
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Annotated, Final
-from urllib.parse import quote, unquote
+from urllib.parse import quote
 
 import typer
 
@@ -22,13 +21,13 @@ from placement.metastore.postgres.address import (
     TLS_FILE_PARAMETERS,
     DatabaseAddress,
     parse_database_url,
+    split_password,
 )
 from placement.runtime.tls import TlsFiles, client_context
 from placement.runtime.user_files import UserFileError, read_pem_file, read_secret_file
 
 REQUIREMENT: Final = "asyncpg>=0.32"
 """The pip requirement of the driver. A test compares it with pyproject.toml's extra."""
-_PASSWORD_IN_URL: Final = re.compile(r"^(\w+://[^:/@]*):(.*)(@[^@]*)$", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,15 +75,15 @@ class DatabaseOptions:
 
         Raises ConfigError.
         """
-        url = (self.metadata or "").strip()
+        url, url_password = split_password((self.metadata or "").strip())
         passwords = {}
-        if found := _PASSWORD_IN_URL.match(url):
+        if url_password is not None:
             if self.metadata != os.environ.get(METADATA):
                 raise ConfigError(
                     "--metadata must not contain a password, because other users can see command "
                     f"lines. Use --metadata-password-file, or put the URL into {METADATA}"
                 )
-            url, passwords[METADATA] = found[1] + found[3], unquote(found[2])
+            passwords[METADATA] = url_password
         if os.environ.get(METADATA_PASSWORD):
             passwords[METADATA_PASSWORD] = os.environ[METADATA_PASSWORD].rstrip("\r\n")
         if self.metadata_password_file is not None:

@@ -1,5 +1,6 @@
 """Parses the URL of a PostgreSQL database."""
 
+import re
 from dataclasses import dataclass, field
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 
@@ -7,6 +8,9 @@ DEFAULT_PORT = 5432
 SSL_MODES = ("disable", "prefer", "require", "verify-ca", "verify-full")
 TLS_FILE_PARAMETERS = ("sslrootcert", "sslcert", "sslkey")
 _EXAMPLE = "postgresql://USER@HOST:5432/DATABASE"
+_SERVERS = r"(?:\[[^]]*]|:\d|[^@/?:[])*"
+_QUERY_START = re.compile(rf"@{_SERVERS}/[^@?]*\?(?=[a-z_]+=)|\?(?=ssl[a-z]+=)")
+"""Ends at the "?" before the parameters. A password may contain an unescaped "@", "/" or "?" too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +36,21 @@ def format_server(server: tuple[str, int]) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def split_password(url: str) -> tuple[str, str | None]:
+    """Return a URL without its password, and the decoded password, or None if it has none."""
+    scheme, _, rest = url.partition("://")
+    login, location = _split_login(rest)
+    user, colon, password = login.partition(":")
+    return (f"{scheme}://{user}@{location}", unquote(password)) if colon else (url, None)
+
+
+def _split_login(text: str) -> tuple[str, str]:
+    """Split what follows a URL's scheme at the last "@" before the parameters."""
+    query = _QUERY_START.search(text)
+    at = text.rfind("@", 0, query.end() if query else None)
+    return text[: max(at, 0)], text[at + 1 :]
+
+
 def parse_database_url(url: str, password: str = "") -> DatabaseAddress:
     """Parse a URL in libpq's format. `password`, if given, replaces the one in the URL.
 
@@ -40,7 +59,7 @@ def parse_database_url(url: str, password: str = "") -> DatabaseAddress:
     scheme, _, rest = url.strip().partition("://")
     if scheme.lower() not in ("postgresql", "postgres"):
         raise ValueError(f"the database's URL must have the form {_EXAMPLE}")
-    login, _, location = rest.rpartition("@")
+    login, location = _split_login(rest)
     user, _, url_password = login.partition(":")
     if not user:
         raise ValueError(f"the database's URL names no user: use the form {_EXAMPLE}")

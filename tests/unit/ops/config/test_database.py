@@ -122,3 +122,10 @@ def test_ca_checks_the_host_name_whatever_the_url_says(tmp_path, mode):
     for address in (options.address(), directory.cluster_settings_with(stored).database):
         assert address is not None
         assert dict(address.tls)["sslmode"] == "verify-full"
+
+
+def test_password_is_taken_from_a_url_with_an_at_sign_in_its_query(monkeypatch):
+    query = "?sslrootcert=/run/credentials/ostraka@1.service/ca.pem"
+    monkeypatch.setenv("OSTRAKA_METADATA", URL_WITH_PASSWORD + query)
+    options = DatabaseOptions(metadata=URL_WITH_PASSWORD + query)
+    assert options.read_url_and_password() == (URL + query, "s3cr/t")

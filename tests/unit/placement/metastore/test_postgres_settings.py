@@ -23,12 +23,25 @@ def test_a_url_names_several_servers_and_hides_its_password() -> None:
     assert parse_database_url(str(address), address.password) == address
 
 
+@pytest.mark.parametrize("password", ["", "a", "p@ss/w@rd", "what?", "a/b?c=d", "a@b/c?d"])
+def test_an_at_sign_in_the_query_does_not_end_the_login(password: str) -> None:
+    ca = "/run/credentials/ostraka@1.service/ca.pem"
+    login = f"app@team:{password}" if password else "app@team"
+    for query in ("", f"?sslrootcert={ca}", f"?target_session_attrs=primary&sslrootcert={ca}"):
+        address = parse_database_url(f"postgresql://{login}@db:6432/records{query}")
+        assert (address.user, address.password) == ("app@team", password), query
+        assert (address.servers, address.database) == ((("db", 6432),), "records"), query
+        assert dict(address.tls).get("sslrootcert") == (ca if query else None)
+
+
 @pytest.mark.parametrize(
     ("url", "hint"),
     [
         ("mysql://app:secret@db/records", "must have the form"),
         ("host=db password=secret", "must have the form"),
         ("postgresql://db/records", "names no user"),
+        ("postgresql://db/records?sslrootcert=/a@1/ca.pem", "names no user"),
+        ("postgresql://app@db/records?password=a@secret/b", "has the parameter password"),
         ("postgresql://app:secret@db", "names no database"),
         ("postgresql://app:secret@db:port/records", "HOST:PORT"),
         ("postgresql://app:secret@db,/records", "HOST:PORT"),
