@@ -84,3 +84,9 @@ def test_every_page_that_a_message_names_is_found_in_an_installation(
     for source in (*files_below(ROOT / "helm"), *files_below(ROOT / "ops" / "alerts")):
         for path in re.findall(r"ops/(?:docs|runbooks)/[\w-]+\.md", source.read_text()):
             assert (prefix / "share/ostraka" / path).is_file(), source
+
+
+@pytest.mark.parametrize("unit", ["ostraka", "ostraka-gateway", "ostraka-keeper"])
+def test_a_unit_with_child_processes_survives_the_oom_kill_of_one(unit: str) -> None:
+    lines = (ROOT / f"ops/docs/systemd/{unit}.service").read_text().splitlines()
+    assert "OOMPolicy=continue" in lines
