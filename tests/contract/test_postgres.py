@@ -1,9 +1,12 @@
 """Tests the guarantees of the metastore on a real PostgreSQL that go beyond the contract."""
 
 import asyncio
+import math
+import os
 import random
+import signal
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing, closing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -32,10 +35,11 @@ from placement.metastore.interface import (
     prefix_empty_condition,
 )
 from placement.metastore.memory import MemoryMetastore
-from placement.metastore.postgres import batch, writer
+from placement.metastore.postgres import batch, reader, writer
 from placement.metastore.postgres.address import parse_database_url
 from placement.metastore.postgres.server import PostgresDatabase
 from placement.runtime.clock import SystemClock
+from tests.support.local_cluster import ClusterFailed
 from tests.support.postgres_process import USER, PostgresCluster, require_postgres
 from tests.support.postgres_store import HOLD, postgres_store
 
@@ -305,4 +309,37 @@ def test_an_older_database_is_unreadable_until_deletion_is_on_hold(
             assert found.revision > lost
 
     server = shared_database[0].primary
+    run(scenario)
+
+
+def test_nothing_is_read_between_a_crash_recovery_and_the_next_commit(
+    shared_database: SharedDatabase, empty_database: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Recovery makes a commit visible that was still waiting for the standby."""
+    monkeypatch.setattr(reader, "TRUSTED_AGE_SECONDS", math.inf)
+
+    def find_launcher() -> str:
+        with suppress(ClusterFailed):
+            launcher = "backend_type = 'autovacuum launcher'"
+            return sql(shared_database, f"SELECT pid FROM pg_stat_activity WHERE {launcher}")
+        return ""
+
+    async def read() -> object:
+        with closing(PostgresDatabase(parse_database_url(empty_database))) as database:
+            return (await reader.DatabaseReader(database).get_many([b"k"]))[0]
+
+    async def scenario() -> None:
+        async with postgres_store(empty_database) as running:
+            await put(running.writer, b"k")
+        assert await read() is not None
+        crashed = find_launcher()
+        os.kill(int(crashed), signal.SIGKILL)  # The postmaster survives, and starts recovery.
+        while await asyncio.to_thread(find_launcher) in ("", crashed):  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+        with pytest.raises(MetastoreUnavailable, match="restarted"):
+            await read()
+        async with postgres_store(empty_database) as running:
+            await put(running.writer, b"other")
+            assert await read() is not None
+
     run(scenario)

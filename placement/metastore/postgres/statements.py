@@ -28,9 +28,17 @@ from placement.metastore.postgres.schema import INDEXED_SIZE_BYTES_MAX
 
 SETTINGS = ", ".join(f"current_setting('{name}')" for name in ServerSettings._fields)
 
+# When one of its processes crashes, PostgreSQL recovers under the same postmaster, but resets its
+# statistics. No server process outlives that, so each keeps the time in a setting: PostgreSQL 14 is
+# slow to read statistics, and PgBouncer can change the process behind a connection. A time in the
+# future, from a wrong clock, would stop all reads.
+_RECOVERED_AT = """to_timestamp(coalesce(
+    nullif(current_setting('ostraka.recovered_at', true), ''),
+    set_config('ostraka.recovered_at', extract(epoch FROM
+        least(pg_stat_get_bgwriter_stat_reset_time(), clock_timestamp()))::text, false))::float8)"""
 _HEAD = f"""number, token, revision, compacted_revision, timeline, {TIMELINE},
     date_part('epoch', clock_timestamp() - last_confirmed_at),
-    committed_at < pg_postmaster_start_time()"""
+    committed_at < greatest(pg_postmaster_start_time(), {_RECOVERED_AT})"""
 _VALUE = "coalesce(kv.value, (SELECT long_value FROM ostraka.kv whole WHERE whole.key = kv.key))"
 _ENTRY = f"kv.key, {_VALUE} AS value, kv.create_revision, kv.mod_revision, kv.version, kv.lease"
 # The type bytes are 0xdd for a long array, 0x96 for an array of six, 0xc6 for bytes and 0xd3 for an
