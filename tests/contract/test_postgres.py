@@ -37,6 +37,7 @@ from placement.metastore.interface import (
 from placement.metastore.memory import MemoryMetastore
 from placement.metastore.postgres import batch, reader, writer
 from placement.metastore.postgres.address import parse_database_url
+from placement.metastore.postgres.loading import DatabaseLoader
 from placement.metastore.postgres.server import PostgresDatabase
 from placement.runtime.clock import SystemClock
 from tests.support.local_cluster import ClusterFailed
@@ -341,5 +342,34 @@ def test_nothing_is_read_between_a_crash_recovery_and_the_next_commit(
         async with postgres_store(empty_database) as running:
             await put(running.writer, b"other")
             assert await read() is not None
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "ALTER DATABASE {name} SET standard_conforming_strings = off",
+        "CREATE PUBLICATION everything FOR ALL TABLES",
+    ],
+)
+def test_records_are_loaded_and_read_despite_an_administrators_settings(
+    shared_database: SharedDatabase, statement: str
+) -> None:
+    cluster = shared_database[0]
+    url = cluster.create_database()
+    sql((cluster, url), statement.format(name=url.rpartition("/")[2]))
+    loaded = KeyValue(b"k", b"v", 1, 1, 1)
+
+    async def scenario() -> None:
+        with closing(PostgresDatabase(parse_database_url(url))) as database:
+            await database.prepare()
+            loader = DatabaseLoader(database)
+            await loader.open()
+            await loader.write(b"begun", [loaded])
+        async with postgres_store(url) as running:
+            await put(running.writer, b"other")
+            assert await running.writer.get_many([b"k"]) == (loaded,)
+        assert sql((cluster, url), "SELECT version FROM ostraka.schema_version") == "1"
 
     run(scenario)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import KeyValue
 from placement.metastore.postgres.connections import Connection
-from placement.metastore.postgres.schema import INDEXED_SIZE_BYTES_MAX
+from placement.metastore.postgres.schema import INDEXED_SIZE_BYTES_MAX, ensure_replica_identity
 from placement.metastore.postgres.server import PostgresDatabase
 
 _SECONDS = 30.0
@@ -62,6 +62,7 @@ class DatabaseLoader:
         """Return the stored progress, which is empty at first."""
         async with self._database.connection() as connection:
             await connection.execute(_CREATE)
+            await ensure_replica_identity(connection, "ostraka.loading")
             ((self._progress,),) = await connection.fetch("SELECT progress FROM ostraka.loading")
         return self._progress
 

@@ -61,11 +61,22 @@ async def migrate_schema(connection: Connection) -> None:
         raise MetadataFormatTooNew(
             "the database was set up by a newer release of Ostraka: upgrade this one"
         )
+    if version < len(_MIGRATIONS):
+        await ensure_replica_identity(connection, "ostraka.schema_version")
     for number, statements in enumerate(_MIGRATIONS[version:], start=version + 1):
         await connection.execute(
             f"{statements}; UPDATE ostraka.schema_version SET version = {number}", _SECONDS
         )
     await connection.execute("COMMIT", _SECONDS)
+
+
+async def ensure_replica_identity(connection: Connection, table: str) -> None:
+    """Let a table without a primary key be updated even if a publication includes it."""
+    ((has_identity,),) = await connection.fetch(
+        "SELECT relreplident = 'f' FROM pg_class WHERE oid = to_regclass($1)", (table,)
+    )
+    if not has_identity:
+        await connection.execute(f"ALTER TABLE {table} REPLICA IDENTITY FULL")
 
 
 async def _read_version(connection: Connection) -> int:

@@ -42,11 +42,12 @@ _HEAD = f"""number, token, revision, compacted_revision, timeline, {TIMELINE},
 _VALUE = "coalesce(kv.value, (SELECT long_value FROM ostraka.kv whole WHERE whole.key = kv.key))"
 _ENTRY = f"kv.key, {_VALUE} AS value, kv.create_revision, kv.mod_revision, kv.version, kv.lease"
 # The type bytes are 0xdd for a long array, 0x96 for an array of six, 0xc6 for bytes and 0xd3 for an
-# integer. The parentheses keep the value from being copied for every part.
-_ENCODED_ENTRIES = r"""'\xdd' || int4send(count(*)::int) || coalesce(string_agg(
-    ('\x96c6' || int4send(length(key)) || key || '\xc6' || int4send(length(value))) || value
-    || ('\xd3' || int8send(create_revision) || '\xd3' || int8send(mod_revision)
-        || '\xd3' || int8send(version) || '\xd3' || int8send(lease)), ''), '')"""
+# integer. The parentheses keep the value from being copied for every part. E'' literals mean the
+# same whatever standard_conforming_strings is.
+_ENCODED_ENTRIES = r"""E'\\xdd' || int4send(count(*)::int) || coalesce(string_agg(
+    (E'\\x96c6' || int4send(length(key)) || key || E'\\xc6' || int4send(length(value))) || value
+    || (E'\\xd3' || int8send(create_revision) || E'\\xd3' || int8send(mod_revision)
+        || E'\\xd3' || int8send(version) || E'\\xd3' || int8send(lease)), ''), '')"""
 _IN_RANGE = "FROM ostraka.kv WHERE kv.key >= r.first AND kv.key < r.stop"
 
 _READ_KEYS = f"SELECT {_ENTRY} FROM ostraka.kv WHERE kv.key = ANY({{}}::bytea[])"
