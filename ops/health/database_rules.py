@@ -60,6 +60,8 @@ def _standby_problems(database: ObservedDatabase) -> Iterator[Problem]:
         return
     if not statistics.requires_standby:
         yield problem(Code.POSTGRES_SINGLE_SERVER)
+    elif statistics.archivers and not statistics.standbys:
+        yield problem(Code.POSTGRES_ONLY_ARCHIVER)
     elif statistics.standbys == 1:
         is_intended = len(parse_database_url(database.url).servers) == 2
         yield problem(Code.POSTGRES_LAST_STANDBY, severity=Severity.INFO if is_intended else None)

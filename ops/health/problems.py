@@ -46,6 +46,7 @@ class Code(StrEnum):
     MACHINE_NEEDED = auto()
     NO_REDUNDANCY_LEFT = auto()
     ETCD_MEMBER_DOWN = auto()
+    POSTGRES_ONLY_ARCHIVER = auto()
     POSTGRES_LAST_STANDBY = auto()
     METADATA_WRITER_FAILS = auto()
     SWEEP_HALTED = auto()
@@ -151,6 +152,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.MACHINE_NEEDED: ProblemKind(_INFO, _NONE, "drives", "OstrakaNodeDead"),
     Code.NO_REDUNDANCY_LEFT: ProblemKind(_CRITICAL, _DEGRADED, "drives", "OstrakaToleranceGone"),
     Code.ETCD_MEMBER_DOWN: ProblemKind(_WARNING, _DEGRADED, "etcd", "OstrakaEtcdMemberDown"),
+    Code.POSTGRES_ONLY_ARCHIVER: _POSTGRES_RISK,
     Code.POSTGRES_LAST_STANDBY: _POSTGRES_RISK,
     Code.METADATA_WRITER_FAILS: _POSTGRES_RISK,
     Code.SWEEP_HALTED: ProblemKind(_CRITICAL, _DEGRADED, "drives", "OstrakaSweepHalted"),

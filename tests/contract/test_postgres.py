@@ -6,7 +6,7 @@ import os
 import random
 import signal
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, aclosing, closing, suppress
+from contextlib import AsyncExitStack, ExitStack, aclosing, closing, suppress
 from functools import partial
 from pathlib import Path
 
@@ -41,8 +41,17 @@ from placement.metastore.postgres.loading import DatabaseLoader
 from placement.metastore.postgres.server import PostgresDatabase
 from placement.runtime.clock import SystemClock
 from tests.support.local_cluster import ClusterFailed
-from tests.support.postgres_process import USER, PostgresCluster, require_postgres
+from tests.support.postgres_process import (
+    USER,
+    PostgresCluster,
+    hand_over,
+    postgres_programs,
+    require_postgres,
+    spawn,
+    unprivileged,
+)
 from tests.support.postgres_store import HOLD, postgres_store
+from tests.support.waiting import eventually
 
 SharedDatabase = tuple[PostgresCluster, str]
 
@@ -373,3 +382,37 @@ def test_records_are_loaded_and_read_despite_an_administrators_settings(
         assert sql((cluster, url), "SELECT version FROM ostraka.schema_version") == "1"
 
     run(scenario)
+
+
+def test_wal_archivers_are_not_counted_as_standbys() -> None:
+    require_postgres()
+
+    def start_archiver(name: str) -> None:
+        folder = cluster.folder / name
+        folder.mkdir()
+        hand_over(folder)
+        source = f"host={cluster.folder} port={primary.port} user=postgres application_name={name}"
+        command: list[str | Path] = [
+            postgres_programs() / "pg_receivewal",
+            "--no-sync",
+            "-d",
+            source,
+            "-D",
+            folder,
+        ]
+        stack.callback(stack.enter_context(spawn(unprivileged(command), folder / "log")).kill)
+        listed = f"SELECT state FROM pg_stat_replication WHERE application_name = '{name}'"
+        eventually(lambda: primary.sql(listed) == "streaming", 60)
+
+    async def count() -> tuple[int, int]:
+        with closing(PostgresDatabase(parse_database_url(cluster.url("postgres")))) as database:
+            statistics = await database.read_statistics()
+        return statistics.standbys, statistics.archivers
+
+    with PostgresCluster(standby=True) as cluster, ExitStack() as stack:
+        primary = cluster.primary
+        start_archiver("barman_receive_wal")
+        assert asyncio.run(count()) == (1, 1)
+        start_archiver("any_name")
+        primary.sql(f"GRANT pg_read_all_stats TO {USER}")
+        assert asyncio.run(count()) == (1, 2)

@@ -264,7 +264,7 @@ groups:
           summary: "{{ $labels.job }}: the records in PostgreSQL are unavailable and requests are failing"
           runbook_url: ops/runbooks/OstrakaPostgresUnavailable.md
       - alert: OstrakaPostgresAtRisk
-        expr: max by (job) (ostraka_health_problems{problem=~"postgres_last_standby|metadata_writer_fails|metadata_option_missing",severity="warning"}) > 0
+        expr: max by (job) (ostraka_health_problems{problem=~"postgres_last_standby|postgres_only_archiver|metadata_writer_fails|metadata_option_missing",severity="warning"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -2,16 +2,24 @@
 
 import msgspec
 
+# A WAL archiver receives the log like a standby, but does not replay it. Only a member of
+# pg_read_all_stats can see that, and `state`. Other roles must go by the archivers' default names.
 READ_STATISTICS = """
+    WITH receivers AS (
+        SELECT CASE WHEN state IS NOT NULL THEN replay_lsn IS NOT NULL
+            ELSE application_name !~ '^(pg_receivewal|barman_(receive_wal|streaming_backup))$'
+            END AS is_standby
+        FROM pg_stat_replication
+        WHERE application_name <> 'pg_basebackup' AND pid NOT IN (
+            SELECT active_pid FROM pg_replication_slots WHERE slot_type = 'logical' AND active))
     SELECT
         (SELECT coalesce(sum(pg_total_relation_size(oid)), 0)::bigint FROM pg_class WHERE oid IN (
             to_regclass('ostraka.kv'), to_regclass('ostraka.log'), to_regclass('ostraka.lease'))
         ) AS size_bytes,
         greatest(0, (SELECT greatest(pg_stat_get_live_tuples(oid), reltuples::bigint)
             FROM pg_class WHERE oid = to_regclass('ostraka.kv'))) AS records,
-        (SELECT count(*) FROM pg_stat_replication WHERE application_name <> 'pg_basebackup'
-            AND pid NOT IN (SELECT active_pid FROM pg_replication_slots
-                WHERE slot_type = 'logical' AND active)) AS standbys,
+        (SELECT count(*) FROM receivers WHERE is_standby) AS standbys,
+        (SELECT count(*) FROM receivers WHERE NOT is_standby) AS archivers,
         trim(current_setting('synchronous_standby_names')) <> '' AS requires_standby,
         (SELECT sum(numbackends) FROM pg_stat_database) AS connections,
         current_setting('max_connections')::int AS connections_max,
@@ -36,3 +44,5 @@ class DatabaseStatistics(msgspec.Struct, frozen=True, kw_only=True):
     has_autovacuum: bool = True
     shared_buffers_bytes: int = 0
     max_wal_size_bytes: int = 0
+    archivers: int = 0
+    """The connected WAL archivers, which may confirm commits but cannot be promoted."""

@@ -68,6 +68,7 @@ def on_etcd(*writers, **more):
         (on_postgres(active(), writer("k2", problem="denied")), "ok", "warning metadata_writer_fails"),
         (on_postgres(active(standbys=1)), "ok", "warning postgres_last_standby"),
         (on_postgres(active(standbys=1, url="postgresql://u@a,b/d")), "ok", "info postgres_last_standby"),
+        (on_postgres(active(standbys=0, archivers=1)), "ok", "warning postgres_only_archiver"),
         (on_postgres(active(standbys=0, requires_standby=False)), "ok", "info postgres_single_server"),
         (on_postgres(active(), processes_without_url=["gateway at a"]), "ok", "info metadata_option_missing"),
         (on_postgres(active(), processes_without_url=["keeper at a"]), "ok", "warning metadata_option_missing"),
