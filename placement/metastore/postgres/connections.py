@@ -5,18 +5,17 @@ import math
 from collections.abc import AsyncIterator, Awaitable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
-from urllib.parse import urlencode
 
 import asyncpg
 
 from placement.errors import MetastoreDenied, MetastoreFull, MetastoreUnavailable
 from placement.metastore.postgres.address import DatabaseAddress, format_server
+from placement.metastore.postgres.driver import open_connection
 
 STATEMENT_SECONDS = 5.0
 TIMELINE = "CASE WHEN pg_is_in_recovery() THEN '' ELSE left(pg_walfile_name('0/1'), 8) END"
 """An SQL expression for the server's timeline in hexadecimal, or '' on a standby."""
 _VERSION_MIN = 14
-_CONNECT_SECONDS = 4.0
 _OTHER_SERVERS_SECONDS = 0.3
 """How long to wait for a primary on a newer timeline after one server has said that it is one."""
 _RECONNECT_SECONDS_MIN = 2.0
@@ -193,17 +192,7 @@ def _connected(attempts: Sequence["asyncio.Task[Connection]"]) -> list[Connectio
 async def _connect(address: DatabaseAddress, server: tuple[str, int]) -> Connection:
     """Connect to a server. Raises MetastoreUnavailable unless it considers itself the primary."""
     try:
-        raw = await asyncpg.connect(
-            f"postgresql://?{urlencode(address.tls)}",
-            host=server[0],
-            port=server[1],
-            user=address.user,
-            database=address.database,
-            password=address.password,
-            timeout=_CONNECT_SECONDS,
-            max_cached_statement_lifetime=0,
-            server_settings={"application_name": "ostraka"},
-        )
+        raw = await open_connection(address, server)
     except _FAILURES as error:
         raise _translate(error, server) from error
     connection = Connection(raw, server)

@@ -1,0 +1,76 @@
+"""Connections to a real PostgreSQL: TLS and the forms of the URL."""
+
+import asyncio
+import shutil
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from ops.config.database import DatabaseOptions
+from placement.errors import MetastoreUnavailable
+from placement.metastore.postgres.server import PostgresDatabase
+from tests.support.doubles.certificates import certificate_for_loopback
+from tests.support.postgres_process import USER, PostgresCluster, require_postgres
+
+UNUSABLE_HOME = "/" + "x" * 300
+"""Unlike a directory without permissions, this fails for root too."""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PostgresCluster]:
+    """A server that requires TLS, with a certificate for 127.0.0.1 that is its own CA."""
+    require_postgres()
+    folder = tmp_path_factory.mktemp("tls")
+    certificate, key = certificate_for_loopback(folder)
+    for source, name in ((certificate, "ca.pem"), (certificate, "server.pem"), (key, "server.key")):
+        shutil.copy(source, folder / name)
+    with PostgresCluster(tls=folder) as running:
+        yield running
+
+
+def connect(
+    cluster: PostgresCluster, query: str = "", host: str = "127.0.0.1", ca: Path | None = None
+) -> str:
+    """Connect as a process with these options does. Return "TLS", "plain" or the error."""
+    password_file = cluster.folder / "password"
+    password_file.write_text(cluster.password)
+    url = f"postgresql://{USER}@{host}:{cluster.primary.port}/postgres?{query}".rstrip("?")
+    options = DatabaseOptions(metadata=url, metadata_password_file=password_file, metadata_ca=ca)
+    address = options.address()
+    assert address is not None
+
+    async def describe() -> str:
+        with closing(PostgresDatabase(address)) as database:
+            async with database.connection() as connection:
+                own = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
+                return "TLS" if (await connection.fetch(own))[0][0] else "plain"
+
+    try:
+        return asyncio.run(describe())
+    except MetastoreUnavailable as error:
+        return str(error)
+
+
+@pytest.mark.parametrize("is_home_usable", [True, False])
+def test_each_mode_checks_what_it_promises_whatever_the_home_directory(
+    cluster: PostgresCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_home_usable: bool
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path) if is_home_usable else UNUSABLE_HOME)
+    ca, other_ca = cluster.folder / "ca.pem", certificate_for_loopback(tmp_path)[0]
+    assert connect(cluster) == connect(cluster, "sslmode=require", "localhost") == "TLS"
+    assert "no encryption" in connect(cluster, "sslmode=disable")
+    for mode in ("require", "verify-ca", "verify-full"):
+        assert connect(cluster, f"sslmode={mode}", ca=ca) == "TLS"
+        assert "mismatch" in connect(cluster, f"sslmode={mode}", "localhost", ca)
+        assert "verify failed" in connect(cluster, f"sslmode={mode}&sslrootcert={other_ca}")
+    assert connect(cluster, f"sslmode=verify-ca&sslrootcert={ca}", "localhost") == "TLS"
+
+
+def test_only_the_default_mode_accepts_a_server_without_tls(
+    shared_database: tuple[PostgresCluster, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HOME", UNUSABLE_HOME)
+    assert connect(shared_database[0]) == "plain"
+    assert "rejected SSL upgrade" in connect(shared_database[0], "sslmode=require")
