@@ -113,7 +113,7 @@ class DatabaseOptions:
 
 def require_tls_files(address: DatabaseAddress) -> None:
     """Raise ConfigError unless the certificates and the key that an address names can be used."""
-    files = TlsFiles(*(dict(address.tls).get(name, "") for name in TLS_FILE_PARAMETERS))
+    files = TlsFiles(*(address.tls_files.get(name, "") for name in TLS_FILE_PARAMETERS))
     try:
         if any(files):
             client_context(files)

@@ -24,7 +24,6 @@ from ops.config.option_types import duration_option
 from ops.config.port_options import S3Options
 from ops.config.quantities import parse_size
 from ops.machine.directory import MachineSettings, StoredDatabase
-from placement.metastore.postgres.address import TLS_FILE_PARAMETERS
 from placement.schemes import Scheme
 
 _ETCD_MEMBERS: Final = (1, 3, 5)
@@ -288,8 +287,8 @@ def _check_database(database: StoredDatabase) -> None:
         ca.write(database.ca)
         ca.flush()
         address = database_address(database.url, database.password, database.ca and ca.name)
-        for name, value in address.tls:
-            if name in TLS_FILE_PARAMETERS and not os.path.isabs(value):
+        for name, path in address.tls_files.items():
+            if not os.path.isabs(path):
                 raise ConfigError(f"--metadata: {name} must be an absolute path")
         require_tls_files(address)
 

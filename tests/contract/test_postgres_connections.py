@@ -5,6 +5,7 @@ import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 
@@ -74,3 +75,16 @@ def test_only_the_default_mode_accepts_a_server_without_tls(
     monkeypatch.setenv("HOME", UNUSABLE_HOME)
     assert connect(shared_database[0]) == "plain"
     assert "rejected SSL upgrade" in connect(shared_database[0], "sslmode=require")
+
+
+def test_the_systems_cas_can_verify_the_server(
+    cluster: PostgresCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert "verify failed" in connect(cluster, "sslrootcert=system")
+    monkeypatch.setenv("SSL_CERT_FILE", str(cluster.folder / "ca.pem"))
+    assert connect(cluster, "sslrootcert=system") == "TLS"
+    assert "mismatch" in connect(cluster, "sslrootcert=system", "localhost")
+
+
+def test_the_host_can_be_the_directory_of_a_socket(cluster: PostgresCluster) -> None:
+    assert connect(cluster, host=quote(str(cluster.folder), safe="")) == "plain"

@@ -7,6 +7,8 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 DEFAULT_PORT = 5432
 SSL_MODES = ("disable", "prefer", "require", "verify-ca", "verify-full")
 TLS_FILE_PARAMETERS = ("sslrootcert", "sslcert", "sslkey")
+SYSTEM_CAS = "system"
+"""The value of `sslrootcert` that stands for the operating system's CAs."""
 _EXAMPLE = "postgresql://USER@HOST:5432/DATABASE"
 _SERVERS = r"(?:\[[^]]*]|:\d|[^@/?:[])*"
 _QUERY_START = re.compile(rf"@{_SERVERS}/[^@?]*\?(?=[a-z_]+=)|\?(?=ssl[a-z]+=)")
@@ -24,6 +26,15 @@ class DatabaseAddress:
     """The URL's TLS parameters, with libpq's names."""
     password: str = field(default="", repr=False)
 
+    @property
+    def tls_files(self) -> dict[str, str]:
+        """The paths that the URL names, by parameter."""
+        return {
+            name: value
+            for name, value in self.tls
+            if name in TLS_FILE_PARAMETERS and (name, value) != ("sslrootcert", SYSTEM_CAS)
+        }
+
     def __str__(self) -> str:
         servers = ",".join(map(format_server, self.servers))
         query = f"?{urlencode(self.tls, safe='/')}" if self.tls else ""
@@ -33,6 +44,8 @@ class DatabaseAddress:
 
 def format_server(server: tuple[str, int]) -> str:
     host, port = server
+    if host.startswith("/"):
+        return f"{quote(host, safe='')}:{port}"
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -84,6 +97,8 @@ def _parse_server(text: str) -> tuple[str, int]:
         host = port = None
     if not host or port == 0:
         raise ValueError("each server in the database's URL must be HOST or HOST:PORT")
+    if text.lower().startswith("%2f"):  # the directory of a Unix socket
+        host = unquote(text.partition(":")[0])
     return host, port or DEFAULT_PORT
 
 
@@ -105,4 +120,6 @@ def _parse_tls_parameters(query: str) -> tuple[tuple[str, str], ...]:
         raise ValueError(f"sslmode in the database's URL must be one of {', '.join(SSL_MODES)}")
     if mode.startswith("verify") and "sslrootcert" not in parameters:
         raise ValueError(f"sslmode={mode} needs sslrootcert=FILE, the certificate of the CA")
+    if parameters.get("sslrootcert") == SYSTEM_CAS and mode != "verify-full":
+        raise ValueError("sslrootcert=system trusts public CAs, so it needs sslmode=verify-full")
     return tuple(parameters.items())

@@ -1,7 +1,8 @@
 """Opens asyncpg's connections, with the TLS that a database's URL asks for.
 
 asyncpg sets up TLS as libpq does, which includes looking for certificates in `~/.postgresql`. It
-fails if that directory is inaccessible, so it then gets a finished TLS context instead.
+fails if that directory is inaccessible, and does not know `sslrootcert=system`. In those cases it
+gets a finished TLS context instead.
 """
 
 import os
@@ -12,7 +13,7 @@ from urllib.parse import urlencode
 
 import asyncpg
 
-from placement.metastore.postgres.address import TLS_FILE_PARAMETERS, DatabaseAddress
+from placement.metastore.postgres.address import SYSTEM_CAS, TLS_FILE_PARAMETERS, DatabaseAddress
 from placement.runtime.tls import TlsFiles, client_context
 
 _CONNECT_SECONDS = 4.0
@@ -34,7 +35,7 @@ async def open_connection(
         max_cached_statement_lifetime=0,
         server_settings={"application_name": "ostraka"},
     )
-    if _is_home_accessible():
+    if ("sslrootcert", SYSTEM_CAS) not in address.tls and _is_home_accessible():
         return await connect(f"postgresql://?{urlencode(address.tls)}")
     # libpq's variables, such as PGSSLMODE, are the defaults.
     names = ("sslmode", *TLS_FILE_PARAMETERS)
@@ -44,6 +45,8 @@ async def open_connection(
     if mode == "disable":
         return await connect(ssl=False)
     files = TlsFiles(*(parameters[name] for name in TLS_FILE_PARAMETERS))
+    if files.ca_file == SYSTEM_CAS:
+        mode, files = "verify-full", files._replace(ca_file="")
     try:
         return await connect(ssl=_tls_context(mode, files))
     except (ConnectionError, ssl.SSLError, asyncpg.InvalidAuthorizationSpecificationError) as error:

@@ -129,3 +129,9 @@ def test_password_is_taken_from_a_url_with_an_at_sign_in_its_query(monkeypatch):
     monkeypatch.setenv("OSTRAKA_METADATA", URL_WITH_PASSWORD + query)
     options = DatabaseOptions(metadata=URL_WITH_PASSWORD + query)
     assert options.read_url_and_password() == (URL + query, "s3cr/t")
+
+
+def test_up_accepts_the_systems_cas(tmp_path):
+    options = DatabaseOptions(metadata=f"{URL}?sslrootcert=system")
+    changed = apply_changes(first_machine(tmp_path)[1], SettingChanges(database=options))
+    assert changed.database is not None

@@ -34,6 +34,12 @@ def test_an_at_sign_in_the_query_does_not_end_the_login(password: str) -> None:
         assert dict(address.tls).get("sslrootcert") == (ca if query else None)
 
 
+def test_a_socket_directory_survives_formatting() -> None:
+    address = parse_database_url("postgresql://app@%2FRun%2Fa%3Ab,%2ftmp:6432/records")
+    assert address.servers == (("/Run/a:b", 5432), ("/tmp", 6432))
+    assert parse_database_url(str(address)) == address
+
+
 @pytest.mark.parametrize(
     ("url", "hint"),
     [
@@ -42,6 +48,10 @@ def test_an_at_sign_in_the_query_does_not_end_the_login(password: str) -> None:
         ("postgresql://db/records", "names no user"),
         ("postgresql://db/records?sslrootcert=/a@1/ca.pem", "names no user"),
         ("postgresql://app@db/records?password=a@secret/b", "has the parameter password"),
+        (
+            "postgresql://app@db/records?sslrootcert=system&sslmode=verify-ca",
+            "needs sslmode=verify-full",
+        ),
         ("postgresql://app:secret@db", "names no database"),
         ("postgresql://app:secret@db:port/records", "HOST:PORT"),
         ("postgresql://app:secret@db,/records", "HOST:PORT"),
