@@ -43,6 +43,10 @@ class WaitingForLock(MetastoreUnavailable):
     """A statement had no effect, because an earlier commit has not finished."""
 
 
+class _NoResponse(MetastoreUnavailable):
+    """A server did not respond before the deadline."""
+
+
 class Connection:
     """One connection, whose methods raise `MetastoreUnavailable`.
 
@@ -202,7 +206,7 @@ async def _connect(address: DatabaseAddress, server: tuple[str, int]) -> Connect
             raise MetastoreDenied(
                 f"PostgreSQL at {name} has version {version}, but {_VERSION_MIN} or newer is needed"
             )
-        await connection.execute(_SESSION_SETTINGS)
+        await _configure_session(connection)
         ((connection.timeline,),) = await connection.fetch(f"SELECT {TIMELINE}")
         if not connection.timeline:
             raise MetastoreUnavailable(f"PostgreSQL at {name} is a standby")
@@ -212,11 +216,21 @@ async def _connect(address: DatabaseAddress, server: tuple[str, int]) -> Connect
     return connection
 
 
+async def _configure_session(connection: Connection) -> None:
+    """Send the first statement. PgBouncer holds it back while its pool has no free connection."""
+    try:
+        await connection.execute(_SESSION_SETTINGS, STATEMENT_SECONDS)
+    except _NoResponse as error:
+        raise MetastoreUnavailable(
+            f"{error} after the login: if it is behind PgBouncer, raise default_pool_size"
+        ) from error
+
+
 def _translate(error: Exception, server: tuple[str, int]) -> MetastoreUnavailable:
     name = f"PostgreSQL at {format_server(server)}"
     reason = str(error).partition("\n")[0] or type(error).__name__
     if isinstance(error, TimeoutError):
-        return MetastoreUnavailable(f"{name} did not respond in time")
+        return _NoResponse(f"{name} did not respond in time")
     if isinstance(error, asyncpg.LockNotAvailableError):
         return WaitingForLock(f"{name} has not finished an earlier commit: check its standbys")
     if isinstance(error, asyncpg.UndefinedTableError | asyncpg.InvalidSchemaNameError):
