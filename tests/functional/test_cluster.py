@@ -36,9 +36,10 @@ from tests.support.cluster_clients import (
     fetch,
     is_responding,
     metric,
+    put_all_sizes,
     read_cluster_state,
 )
-from tests.support.health_oracle import check_health
+from tests.support.health_oracle import HealthOracle, check_health
 from tests.support.local_cluster import ClusterFailed, LocalCluster, free_ports
 from tests.support.store_process import CLEAN_ENVIRONMENT
 from tests.support.waiting import eventually
@@ -57,8 +58,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
         gateways=1,
         scheme="4+2",
         etcd_options=("--unsafe-no-fsync",),
-        # Behave as if each node were on a separate machine.
-        node_options=("--wire-only",),
+        node_options=("--wire-only",),  # it has no effect here, but must still be accepted
     )
     try:
         yield running.start()
@@ -170,14 +170,15 @@ def test_node_is_live_but_not_ready_while_etcd_is_unreachable(tmp_path: Path) ->
         assert node.wait(20) == 0
 
 
+@pytest.mark.faults
 def test_killed_and_restarted_node_causes_no_client_errors(cluster: LocalCluster, s3: Any) -> None:
     node = cluster.members["node2"]
     with Clients(s3, "killed") as clients:
         clients.await_progress()
         node.kill()
-        time.sleep(3)
+        clients.acknowledged |= put_all_sizes(s3, "killed/meanwhile")
         clients.await_progress()
-        assert check_health(cluster).state == "degraded"
+        HealthOracle.of_cluster(cluster).check(lambda health: health.state == "degraded")
         node.start()
         node.await_output("ready ")
         clients.await_progress()
@@ -189,6 +190,7 @@ def test_killed_and_restarted_node_causes_no_client_errors(cluster: LocalCluster
     eventually(lambda: metric(cluster, "ostraka_repairs_pending") == 0, 60)
 
 
+@pytest.mark.faults
 def test_hung_node_causes_no_client_errors(cluster: LocalCluster, s3: Any) -> None:
     node = cluster.members["node3"]
     with Clients(s3, "stopped") as clients:
@@ -204,6 +206,7 @@ def test_hung_node_causes_no_client_errors(cluster: LocalCluster, s3: Any) -> No
         check(s3, key, digest)
 
 
+@pytest.mark.faults
 def test_etcd_outage_returns_503_and_evicts_no_node(
     cluster: LocalCluster, s3: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

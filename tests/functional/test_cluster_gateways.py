@@ -18,7 +18,6 @@ from botocore.credentials import Credentials
 
 from ops.health.problems import Code
 from tests.functional.conftest import error_of
-from tests.probe.faults import start_again
 from tests.support import shifted_clock
 from tests.support.cluster_clients import (
     BUCKET,
@@ -151,16 +150,17 @@ def test_machine_with_a_wrong_clock_is_named_and_its_gateway_is_not_ready(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:
     marker = tmp_path / "clock is wrong"
+    marker.touch()
     for name in ("node3", "gateway2"):
         member = cluster.members[name]
         member.stop()
         words = member.command[len(OSTRAKA) :]
         member.command = (sys.executable, "-P", shifted_clock.__file__, str(marker), *words)
-        start_again(cluster, member)
+        member.start()
+        member.await_output("ready ")
     right, wrong = client_of(cluster, 0), client_of(cluster, 1)
     oracle, ready_url = HealthOracle.of_cluster(cluster), f"{cluster.admin_urls[1]}/health/ready"
 
-    marker.touch()
     assert error_of(wrong.list_objects_v2, Bucket=BUCKET) == ("RequestTimeTooSkewed", 403)
     eventually(lambda: b"clock is more than 15 minutes off" in fetch(ready_url)[1], 90)
     assert fetch(ready_url)[0] == 503
