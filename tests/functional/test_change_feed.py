@@ -2,6 +2,7 @@
 
 import json
 import runpy
+import select
 import shutil
 import signal
 import subprocess
@@ -192,9 +193,11 @@ def test_waiters_are_limited_and_do_not_delay_a_shutdown(tmp_path: Path) -> None
         feed = FeedClient(store.endpoint, store.credentials, bucket)
         page = feed.page()
         assert feed.page(cursor=page["cursor"], wait=1) == page
-        waiting = [feed.send(cursor=page["cursor"], wait=30) for _ in range(2)]
-        time.sleep(1)
-        assert feed.error(cursor=page["cursor"], wait=30) == ("SlowDown", 503)
+        waiting = [feed.send(cursor=page["cursor"], wait=30) for _ in range(3)]
+        (answered,), _, _ = select.select([each.sock for each in waiting], [], [], 25)
+        (last,) = (each for each in waiting if each.sock is answered)
+        waiting.remove(last)
+        assert receive(last)["error"] == ("SlowDown", 503)
         assert feed.page(cursor=page["cursor"]) == page
         assert store.process is not None
         store.process.terminate()

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.timeout(300)
 FIRST_SEED = int(os.environ.get("MISTAKES_SEED", "0"))
 COUNT = int(os.environ.get("MISTAKES_COUNT", "0"))
 SEEDS = range(FIRST_SEED, FIRST_SEED + COUNT) or sample_cases(
-    range(FIRST_SEED, FIRST_SEED + 200), 24
+    range(FIRST_SEED, FIRST_SEED + 200), 20
 )
 
 

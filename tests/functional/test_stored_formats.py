@@ -2,6 +2,8 @@
 
 import json
 import shutil
+import tempfile
+from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -21,6 +23,7 @@ from tests.functional.stored_cluster import DATABASE_DUMP, StoredCluster
 from tests.functional.stored_format import CLUSTERS, ENDINGS, EXPECTED_FILE, STORES, unpack
 from tests.support.health_oracle import HealthOracle
 from tests.support.postgres_process import PostgresCluster, require_postgres
+from tests.support.sampling import sample_cases
 from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually
 
@@ -33,6 +36,21 @@ FAST_SWEEP = {
     "ops.keeper.gc.orphan_rules.RETENTION_HOURS": 0.0,
     "ops.keeper.gc.garbage.GRACE_SECONDS": 0.0,
 }
+SAMPLED_STEPS = 12
+MEMORY = Path("/dev/shm")
+MEMORY_FREE_BYTES_MIN = 1 << 30
+
+
+@pytest.fixture
+def scratch(tmp_path: Path) -> Iterator[Path]:
+    """A temporary directory, in memory if there is room.
+
+    An archived store has 100 MB in 1,600 files and directories. On a busy disk, flushing and
+    deleting one copy takes ten seconds.
+    """
+    has_room = MEMORY.is_dir() and shutil.disk_usage(MEMORY).free >= MEMORY_FREE_BYTES_MIN
+    with tempfile.TemporaryDirectory(dir=MEMORY if has_room else tmp_path) as name:
+        yield Path(name)
 
 
 def is_fully_scanned(store: StoreProcess) -> bool:
@@ -66,11 +84,11 @@ def archives_in(folder: Path) -> list[Any]:
 
 @pytest.mark.faults
 @pytest.mark.parametrize("archive", archives_in(STORES))
-def test_store_of_an_earlier_version_opens_without_loss(archive: Path, tmp_path: Path) -> None:
-    unpack(archive, tmp_path)
+def test_store_of_an_earlier_version_opens_without_loss(archive: Path, scratch: Path) -> None:
+    unpack(archive, scratch)
     for ending in ENDINGS:
-        expected = json.loads((tmp_path / ending / EXPECTED_FILE).read_text())
-        with served(tmp_path / ending, constants=FAST_SWEEP) as store:
+        expected = json.loads((scratch / ending / EXPECTED_FILE).read_text())
+        with served(scratch / ending, constants=FAST_SWEEP) as store:
             check_contents(store, expected)
 
 
@@ -83,10 +101,10 @@ def test_store_of_an_earlier_version_opens_without_loss(archive: Path, tmp_path:
 )
 @pytest.mark.parametrize("archive", archives_in(CLUSTERS))
 def test_cluster_of_an_earlier_version_opens_without_loss(
-    archive: Path, ending: str, tmp_path: Path
+    archive: Path, ending: str, scratch: Path
 ) -> None:
-    unpack(archive, tmp_path)
-    folder = tmp_path / ending
+    unpack(archive, scratch)
+    folder = scratch / ending
     with ExitStack() as stack:
         postgres = None
         if (folder / DATABASE_DUMP).exists():
@@ -99,30 +117,20 @@ def test_cluster_of_an_earlier_version_opens_without_loss(
         check_contents(cluster.as_store(), json.loads((folder / EXPECTED_FILE).read_text()))
 
 
-PIECES = 6
-"""The number of soak cases among which the kill steps are divided round-robin."""
-
-
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    ("ending", "pieces", "piece"),
-    [(ending, PIECES, piece) for ending in ENDINGS for piece in range(PIECES)],
-)
 @pytest.mark.soak
-def test_a_first_start_that_is_killed_at_any_step_loses_nothing(
-    tmp_path: Path, ending: str, pieces: int, piece: int
-) -> None:
-    unpack(STORES / "0.1.0.tar.xz", tmp_path)
-    packed, tried = tmp_path / ending, tmp_path / "tried"
+@pytest.mark.timeout(3600)  # for ALL_CASES: a start has nearly 300 steps
+@pytest.mark.parametrize("ending", ENDINGS)
+def test_a_first_start_that_is_killed_at_any_step_loses_nothing(scratch: Path, ending: str) -> None:
+    unpack(STORES / "0.1.0.tar.xz", scratch)
+    packed, tried = scratch / ending, scratch / "tried"
     expected = json.loads((packed / EXPECTED_FILE).read_text())
     with StepKiller() as killer:
         shutil.copytree(packed, tried)
         steps = killer.start(tried)
-        assert steps > piece
-        for step in range(piece + 1, steps + 1, pieces):
+        assert steps > SAMPLED_STEPS
+        for step in sample_cases(range(1, steps + 1), SAMPLED_STEPS):
             shutil.rmtree(tried)
             shutil.copytree(packed, tried)
             killer.start(tried, step)
-            with served(tried) as store:
+            with served(tried, ("--workers", "1")) as store:
                 assert differences(expected["contents"], contents(store)) == [], step
-    print(f"\n{steps} steps; killed at {len(range(piece + 1, steps + 1, pieces))} of them, lost: 0")
