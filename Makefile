@@ -4,7 +4,7 @@
 #   make cluster [DIR=./cluster] [ARGS="--nodes 6"]  run a whole cluster on loopback
 #   make test  [TESTS=tests/unit] [PYTEST_ARGS=-x] unit, contract and functional tests
 #   make faults [TESTS=tests/probe]                an end-to-end test of each promise
-#   make soak  [TESTS=tests/probe]                 long-running tests; required before a release
+#   make soak  [TESTS=tests/probe]                 matrices, mutations, new seeds and real peers
 #   make kube-test [CONTEXT=kind-ostraka] [LAYOUT=3x4] [SCENARIO=upgrade]  the chart on Kubernetes
 #   make flaky [TESTS=tests/unit] [RUNS=20]        repeat tests, print which failed
 #   make check                                     format, lint, types, layers, fast tests
@@ -60,9 +60,12 @@ faults: $(TEST_READY)
 soak: $(TEST_READY)
 	@$(BIN)/python -m pytest -m soak $(IN_PARALLEL) --resume -v --durations 10 $(TESTS) $(PYTEST_ARGS)
 
-# `make soak` runs this too, through tests/kube/test_scenarios.py.
+# With LAYOUT, SCENARIO or ARGS, this runs only scenarios, and not the other tests with the marker.
 kube-test: $(TEST_READY)
-	@exec $(BIN)/python -m tests.kube test --context "$${CONTEXT:-}" \
+	@if [ -z "$${LAYOUT:-}$${SCENARIO:-}$${ARGS:-}" ]; then
+	    exec $(BIN)/python -m pytest -m kube -v -s $(TESTS) $(PYTEST_ARGS)
+	fi
+	exec $(BIN)/python -m tests.kube test --context "$${CONTEXT:-}" \
 	    $${LAYOUT:+--layout $$LAYOUT} $${SCENARIO:+--scenario $$SCENARIO} $${ARGS:-}
 
 flaky: $(TEST_READY)
@@ -75,7 +78,7 @@ lint: $(TEST_READY)
 	$(BIN)/lint-imports
 
 check: lint
-	@$(BIN)/python -m pytest -q -m "not slow and not faults and not soak" $(FAST_TESTS) $(PYTEST_ARGS)
+	@$(BIN)/python -m pytest -q -m "not slow and not faults and not soak and not kube" $(FAST_TESTS) $(PYTEST_ARGS)
 
 # Without SEED the seeds are random. A failing seed is printed and can be replayed exactly.
 sim: $(TEST_READY)
