@@ -137,6 +137,8 @@ def configuration(endpoint: str, *, later: bool) -> dict[str, Any]:
         "region": "us-east-1",
         "skip_credentials_validation": True,
         "skip_metadata_api_check": True,
+        # With an account ID, the provider reads bucket tags from S3 Control at AWS.
+        "skip_requesting_account_id": True,
         "max_retries": 1,
         "s3_use_path_style": True,
         "endpoints": dict.fromkeys(("s3", "iam", "sts"), endpoint),
