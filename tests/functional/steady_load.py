@@ -2,7 +2,8 @@
 
 Like a load balancer, the load retries a request on another gateway after a connection error. Any
 other error counts as a failure. Use `under_load`, or from another network namespace run
-`python -m tests.functional.steady_load STOP_FILE ACCESS_KEY_FILE URL…`, which prints a JSON summary.
+`python -m tests.functional.steady_load STOP_FILE ACCESS_KEY_FILE URL…`. That program prints
+"started", runs a heavier load, and prints a JSON summary.
 """
 
 import contextlib
@@ -23,9 +24,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from tests.support.aws_session import SESSION
 
 BUCKET = "steady-load"
-KEYS = 30
 SIZES = (100, 100, 20_000, 20_000, 300_000, 1_200_000)
-PAUSE_SECONDS = 0.2
 
 
 def _connect(credentials: Path, urls: Sequence[str]) -> list[Any]:
@@ -52,7 +51,9 @@ def _connect(credentials: Path, urls: Sequence[str]) -> list[Any]:
     return clients
 
 
-def _run(clients: list[Any], should_stop: Callable[[], bool]) -> dict[str, Any]:
+def _run(
+    clients: list[Any], should_stop: Callable[[], bool], *, keys: int, pause_seconds: float
+) -> dict[str, Any]:
     digests: dict[str, str] = {}
     failures: list[str] = []
     requests = repeated = 0
@@ -85,14 +86,14 @@ def _run(clients: list[Any], should_stop: Callable[[], bool]) -> dict[str, Any]:
             failures.append(f"{time.strftime('%T')} {key} has other bytes")
 
     while not should_stop():
-        key = str(random.randrange(KEYS))
+        key = str(random.randrange(keys))
         if key in digests and random.random() < 0.5:
             check(key)
         else:
             body = random.randbytes(random.choice(SIZES))
             if send("put_object", Key=key, Body=body) is not None:
                 digests[key] = hashlib.sha256(body).hexdigest()
-        time.sleep(PAUSE_SECONDS)
+        time.sleep(pause_seconds)
     for key in digests:
         check(key)
     return {
@@ -106,10 +107,12 @@ def _run(clients: list[Any], should_stop: Callable[[], bool]) -> dict[str, Any]:
 
 @contextlib.contextmanager
 def under_load(credentials: Path, urls: Sequence[str]) -> Iterator[None]:
-    """Run the load during the block, and assert that no request failed and no object was lost."""
+    """Run a light load during the block, and assert that no request failed and no object was lost."""
     stop = threading.Event()
     with ThreadPoolExecutor(1) as pool:
-        load = pool.submit(_run, _connect(credentials, urls), stop.is_set)
+        load = pool.submit(
+            _run, _connect(credentials, urls), stop.is_set, keys=30, pause_seconds=0.2
+        )
         try:
             yield
         finally:
@@ -120,4 +123,6 @@ def under_load(credentials: Path, urls: Sequence[str]) -> Iterator[None]:
 
 
 if __name__ == "__main__":
-    print(json.dumps(_run(_connect(Path(sys.argv[2]), sys.argv[3:]), Path(sys.argv[1]).exists)))
+    gateways = _connect(Path(sys.argv[2]), sys.argv[3:])
+    print("started", flush=True)
+    print(json.dumps(_run(gateways, Path(sys.argv[1]).exists, keys=400, pause_seconds=0.01)))

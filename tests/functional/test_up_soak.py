@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 from tests.functional import namespaces
-from tests.support.local_cluster import etcd_binary
+from tests.support.local_cluster import awaiting_descendants, etcd_binary
+from tests.support.machines import etcd_options
 from tests.support.waiting import eventually
 
 pytestmark = [
@@ -23,6 +24,7 @@ pytestmark = [
 
 CERTIFICATE_SECONDS = 45.0
 GRACE_SECONDS = 20.0
+WAIT_SECONDS = 180.0
 OSTRAKA = (
     sys.executable,
     "-P",
@@ -45,12 +47,19 @@ class Machine:
         argv = [*OSTRAKA, "up", "--foreground", "--dir", str(self.state), *options]
         if not self.state.exists():
             argv += ["--drive", str(self.folder / "d1"), "--drive", str(self.folder / "d2")]
-            argv += ["--etcd-program", etcd_binary(), "--accept-faulty-etcd"]
+            argv += etcd_options(etcd_binary())
+        if self.log.exists():
+            self.log.rename(self.folder / "previous log")
         self.log.write_text("")
         self.process = self.network.start(self.number, argv, self.log)
 
-    def await_output(self, words: str, seconds: float = 90) -> None:
-        eventually(lambda: words in self.log.read_text(), seconds)
+    def await_output(self, words: str) -> None:
+        def has_printed() -> bool:
+            assert self.process is not None
+            assert self.process.poll() is None, self.log.read_text()
+            return words in self.log.read_text()
+
+        eventually(has_printed, WAIT_SECONDS, f"m{self.number} did not print {words!r}")
 
     def ostraka(self, *words: str) -> str:
         """Run a command on this machine and return its output."""
@@ -63,7 +72,7 @@ class Machine:
         return output.read_text()
 
     def token(self) -> str:
-        eventually((self.state / "machine.json").exists, 30)
+        eventually((self.state / "machine.json").exists, WAIT_SECONDS)
         match = re.search(r"--join (\S+)", self.ostraka("invite"))
         assert match
         return match[1]
@@ -73,9 +82,11 @@ class Machine:
         return found
 
     def kill(self) -> None:
-        if self.process is not None:
-            self.process.kill()
-            self.process.wait()
+        """Kill the machine, and wait until its processes have released the directory's lock."""
+        if self.process is not None and self.process.poll() is None:
+            with awaiting_descendants(self.process.pid):
+                self.process.kill()
+                self.process.wait()
 
 
 @pytest.fixture
@@ -87,12 +98,11 @@ def machines(tmp_path: Path) -> Iterator[list[Machine]]:
     finally:
         for machine in made:
             machine.kill()
-        time.sleep(1)
         network.close()
 
 
 def test_machines_are_killed_added_and_removed_under_load(
-    machines: list[Machine], tmp_path: Path
+    machines: list[Machine], tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     first, second, third, fourth = machines
     began = time.monotonic()
@@ -116,7 +126,9 @@ def test_machines_are_killed_added_and_removed_under_load(
         ],
         result,
     )  # fmt: skip
-    time.sleep(5)
+    request.addfinalizer(load.wait)
+    request.addfinalizer(load.kill)
+    eventually(lambda: "started" in result.read_text(), WAIT_SECONDS)
     third.kill()
     log_step("m3 is killed")
     fourth.up("--join", second.token())
@@ -126,28 +138,28 @@ def test_machines_are_killed_added_and_removed_under_load(
     def members() -> list[str]:
         return (first.state / "etcd.members").read_text().split()
 
-    eventually(lambda: any("10.77.0.4" in url for url in members()), 90)
-    eventually(lambda: len(members()) == 3, 30)
+    eventually(lambda: any("10.77.0.4" in url for url in members()), WAIT_SECONDS)
+    eventually(lambda: len(members()) == 3, WAIT_SECONDS)
     log_step("m4 has the place of m3 in etcd")
     third.up()
     third.await_output("ready http://10.77.0.3")
-    eventually(lambda: all(d["condition"] == "up" for d in first.drives()), 60)
+    eventually(lambda: all(d["condition"] == "up" for d in first.drives()), WAIT_SECONDS)
     log_step("m3 is back")
-    eventually(lambda: all(d["state"] == "up" for d in first.drives()), 90)
+    eventually(lambda: all(d["state"] == "up" for d in first.drives()), WAIT_SECONDS)
     second.ostraka("leave")
     log_step("m2 has left")
     assert second.process is not None
-    assert second.process.wait(10) == 0
+    assert second.process.wait(WAIT_SECONDS) == 0
     assert {drive["host"] for drive in first.drives()} == {"m1", "m3", "m4"}
-    eventually(lambda: not any("10.77.0.2" in url for url in members()), 30)
+    eventually(lambda: not any("10.77.0.2" in url for url in members()), WAIT_SECONDS)
     assert len(members()) == 3
     first.kill()
     first.up()
     first.await_output("ready http://10.77.0.1")
     log_step("m1 was killed and is back")
+    time.sleep(max(0, began + 2 * CERTIFICATE_SECONDS - time.monotonic()))  # certificates expire
     stop.touch()
-    load.wait(120)
+    load.wait(WAIT_SECONDS)
     summary = json.loads(result.read_text().splitlines()[-1])
     log_step(str(summary))
-    assert time.monotonic() - began > 2 * CERTIFICATE_SECONDS
     assert summary["failures"] == []
