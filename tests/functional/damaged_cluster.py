@@ -61,21 +61,25 @@ class DamagedCluster:
         self._clients = [machine.client(self.credentials) for machine in self.machines]
         self._clients[0].create_bucket(Bucket=BUCKET)
         shutil.copytree(self.victim.state, self._older, ignore=shutil.ignore_patterns("*.tmp"))
-        for size_bytes in (0, 900, 40_000, 700_000):
+        for size_bytes in (0, 900, 40_000, 1_200_000):
             self._put(self._clients[0], size_bytes)
 
     def stop(self):
         with killed_at_the_end(self.machines):
             pass
 
-    def strike(self, kind, when, done):
-        """Apply the next damage that is not in `done`. Return its name and outcome, or None if none is left."""
+    def damage_names(self, kind):
+        """Return the names of the damages that apply to the victim's file of this kind."""
+        self._prepare(kind)
+        return list(damages(kind, self._file_of(kind), self.victim.state, self._older))
+
+    def strike(self, kind, name, when):
+        """Apply one damage and return its outcome, or None if it no longer applies to the file."""
         victim = self.victim
         self._prepare(kind)
         path = self._file_of(kind)
         names = damages(kind, path, victim.state, self._older)
-        name = next((name for name in names if name not in done), None)
-        if name is None:
+        if name not in names:
             return None
         began, mark = time.monotonic(), len(victim.output)
         self._put(self._clients[0], 100)
@@ -105,14 +109,14 @@ class DamagedCluster:
             failure = f"{error}\n{victim.output[-3000:]}"
             self.start()  # the following cells need a healthy cluster
         reports = re.findall(r".*(?:is damaged|is missing|replacing).*", output)
-        return name, Outcome("".join(reports[:1]), time.monotonic() - began, failure)
+        return Outcome("".join(reports[:1]), time.monotonic() - began, failure)
 
     def await_healthy(self):
         """Wait until the victim has healed and every gateway returns every object. No response may be wrong."""
         deadline = time.monotonic() + HEAL_SECONDS
         while problem := self._find_problem():
             assert time.monotonic() < deadline, problem
-            time.sleep(1)
+            time.sleep(0.5)
 
     def _find_problem(self):
         process = self.victim.process

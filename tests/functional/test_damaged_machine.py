@@ -1,22 +1,26 @@
 """Damages one file of a machine in a three-machine cluster. The machine must repair the file, or
 exit with advice that works.
 
-`make soak TESTS=tests/functional/test_damaged_machine.py` applies every damage to every kind of
-file, while the machine runs and after it was killed, and prints the outcome of each.
+etcd's kinds of files, and a sample of the others, each get one damage, while the machine runs or
+after it was killed. To apply every damage to every kind at both times, which takes over an hour:
+
+    ALL_CASES=1 .venv/bin/pytest -m soak -s tests/functional/test_damaged_machine.py
 """
 
+import random
 import shutil
 
 import pytest
 
 from tests.functional.damaged_cluster import DamagedCluster
 from tests.functional.damaged_store import KILLED, RUNNING
-from tests.functional.machine_files import MACHINE_KINDS, machine_files
+from tests.functional.machine_files import ETCD_KINDS, OWN_KINDS, machine_files
 from tests.functional.stored_files import cut, delete, zero_fill
 from tests.support.machines import START_SECONDS, killed_at_the_end, new_machines
+from tests.support.sampling import sample_cases
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
@@ -31,18 +35,20 @@ def cluster(tmp_path_factory):
 
 @pytest.mark.soak
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("kind", MACHINE_KINDS, ids=lambda kind: kind.name.replace(" ", "-"))
+@pytest.mark.parametrize(
+    "kind", [*sample_cases(OWN_KINDS, 6), *ETCD_KINDS], ids=lambda kind: kind.name.replace(" ", "-")
+)
 def test_a_machine_heals_every_damage_to_a_file(cluster, kind):
+    cells = [(name, when) for when in (RUNNING, KILLED) for name in cluster.damage_names(kind)]
+    random.Random(kind.name).shuffle(cells)  # so that the sample differs between the kinds
     failures = []
-    for when in (RUNNING, KILLED):
-        done: list[str] = []
-        while (struck := cluster.strike(kind, when, done)) is not None:
-            name, outcome = struck
-            done.append(name)
-            result = f"FAILED: {outcome.failure}" if outcome.failure else outcome.message
-            print(f"{kind.name}, {name}, {when}: {outcome.seconds:.1f} s, {result}")
-            if outcome.failure:
-                failures.append(f"{name}, {when}")
+    for name, when in sample_cases(cells, 1):
+        if (outcome := cluster.strike(kind, name, when)) is None:
+            continue
+        result = f"FAILED: {outcome.failure}" if outcome.failure else outcome.message
+        print(f"{kind.name}, {name}, {when}: {outcome.seconds:.1f} s, {result}")
+        if outcome.failure:
+            failures.append(f"{name}, {when}")
     assert not failures
     eventually(lambda: cluster.victim.admin("status")["state"] == "ok", 120)
 

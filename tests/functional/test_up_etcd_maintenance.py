@@ -21,7 +21,6 @@ from tests.functional.etcd_faults import (
     await_success,
     etcdctl,
     etcdctl_binary,
-    packaged_etcd,
     status_of,
     voter_ids,
 )
@@ -29,6 +28,7 @@ from tests.support.doubles.machine_commands import fake_etcd
 from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import etcd_binary
 from tests.support.machines import etcd_options, killed_at_the_end, new_machines, start_cluster
+from tests.support.programs import packaged_etcd
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
