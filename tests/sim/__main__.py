@@ -7,7 +7,7 @@ invariants during the run, and `checks` afterwards. `run` ties these together.
 
 `scenarios` scripts the interleavings that seeds rarely reach. `broken` holds mutations, which
 disable one correctness rule each to prove that the checks can fail. `postgres` is a separate, smaller
-simulation of the metadata writer.
+simulation of the metadata writer. `worker` runs simulations for `make faults` and `make soak`.
 """
 
 import argparse

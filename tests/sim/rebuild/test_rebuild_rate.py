@@ -4,10 +4,12 @@ import pytest
 
 from tests.sim.rebuild.__main__ import simulate
 from tests.sim.rebuild.cluster import Setup
+from tests.sim.worker import TIMEOUT_SECONDS, Worker
 
 
 @pytest.mark.soak
-def test_four_times_the_disks_rebuild_a_drive_in_less_than_half_the_time() -> None:
+@pytest.mark.timeout(TIMEOUT_SECONDS)
+def test_four_times_the_disks_rebuild_a_drive_in_less_than_half_the_time(worker: Worker) -> None:
     setups = [
         Setup(
             machines=12,
@@ -20,5 +22,5 @@ def test_four_times_the_disks_rebuild_a_drive_in_less_than_half_the_time() -> No
         )
         for disks in (1, 4)
     ]
-    few, many = map(simulate, setups)
+    few, many = (worker.run(simulate, setup) for setup in setups)
     assert many.seconds < few.seconds / 2
