@@ -284,7 +284,9 @@ group.initial.rebalance.delay.ms=0
         )
 
     def _java(self, main: str) -> list[str]:
-        return [require_program("java"), "-Xmx512m", "-cp", f"{KAFKA.folder}/libs/*", main]
+        # The optimizing compiler costs more CPU time than it saves in a short run.
+        options = ("-Xmx512m", "-XX:TieredStopAtLevel=1")
+        return [require_program("java"), *options, "-cp", f"{KAFKA.folder}/libs/*", main]
 
     def command(self) -> list[str]:
         return [*self._java("kafka.Kafka"), str(self.folder / "server.properties")]
