@@ -33,10 +33,11 @@ def run_failovers(*options: str) -> list[dict[str, Any]]:
     return lines
 
 
-def test_every_kind_of_failover_is_linearizable_and_loses_nothing() -> None:
-    *failovers, result = run_failovers()
+@pytest.mark.parametrize("faults", [list(FAULTS)[:3], list(FAULTS)[3:]], ids="-".join)
+def test_every_kind_of_failover_is_linearizable_and_loses_nothing(faults: list[str]) -> None:
+    *failovers, result = run_failovers("--count", str(len(faults)), "--faults", *faults)
     assert result["violations"] == []
-    assert len({failover["timeline"] for failover in failovers}) == len(FAULTS)
+    assert len({failover["timeline"] for failover in failovers}) == len(faults)
 
 
 def test_the_checks_notice_what_asynchronous_standbys_lose() -> None:
