@@ -17,8 +17,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from ops.admin.drives.views import cluster_drive_reports
-from ops.admin.object_locate import ShardLocator
 from ops.keeper.job_status import RepairStatus, read_job_statuses
 from ops.store.clients import Clients as ClusterClients
 from tests.support.cluster_clients import (
@@ -26,6 +24,7 @@ from tests.support.cluster_clients import (
     Clients,
     check,
     client_of,
+    locate_all,
     metric,
     read_cluster_state,
     run_as_member,
@@ -74,18 +73,11 @@ def fill(s3: Any) -> list[str]:
 
 def whole(cluster: LocalCluster, keys: Sequence[str]) -> bool:
     """Return whether every shard of these objects is healthy and on its preferred drive."""
-
-    async def work(clients: ClusterClients) -> bool:
-        shards = ShardLocator(clients, lambda: cluster_drive_reports(clients))
-        pages = [await shards.page(BUCKET, key) for key in keys]
-        assert not any(page.after for page in pages)
-        places = [place for page in pages for place in page.blobs]
-        return all(
-            place.tolerance == 2 and all(s.health == "whole" and s.home for s in place.shards)
-            for place in places
-        )
-
-    return asyncio.run(run_as_member(cluster, work))
+    return all(
+        blob.tolerance == 2 and all(s.health == "whole" and s.home for s in blob.shards)
+        for blobs in locate_all(cluster, keys).values()
+        for blob in blobs
+    )
 
 
 def settled(cluster: LocalCluster) -> bool:
@@ -139,7 +131,7 @@ def test_a_node_is_lost_replaced_added_and_drained(six: LocalCluster) -> None:
     some = keys[:: max(len(keys) // 60, 1)]
 
     began = time.monotonic()
-    with Clients(s3, "lost", threads=1) as lost:
+    with Clients(s3, "lost", threads=1, pause_seconds=0.3) as lost:
         six.members["node3"].kill()
         eventually(lambda: states_of(six)["host3"] == Counter(out=2), 60)
         out_after = time.monotonic() - began
@@ -181,7 +173,7 @@ def test_a_node_is_lost_replaced_added_and_drained(six: LocalCluster) -> None:
     assert whole(six, some)
 
     leaving = [d.drive.hex() for d in read_cluster_state(six)[1] if d.host == "host1"]
-    with Clients(s3, "drained", threads=1) as drained:
+    with Clients(s3, "drained", threads=1, pause_seconds=0.3) as drained:
         keeper = six.members["keeper"]
         keeper.signal(signal.SIGSTOP)  # so that nothing has moved yet
         try:
@@ -234,7 +226,7 @@ def test_three_hosts_survive_a_failed_mount_a_dead_drive_and_the_loss_of_a_host(
 ) -> None:
     s3 = client_of(three)
     s3.create_bucket(Bucket=BUCKET)
-    body = random.Random(3).randbytes(300_000)
+    body = random.Random(3).randbytes(1_300_000)
     s3.put_object(Bucket=BUCKET, Key="before", Body=body)
     node = three.members["node2"]
     mount = three.directory / "node2" / "drive2"

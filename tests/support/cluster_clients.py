@@ -8,7 +8,7 @@ import random
 import threading
 import time
 import urllib.request
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -16,7 +16,8 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 from typer.testing import CliRunner
 
-from ops.admin.drives.views import DriveView, cluster_drives
+from ops.admin.drives.views import DriveView, cluster_drive_reports, cluster_drives
+from ops.admin.object_locate import LocatedBlob, ShardLocator
 from ops.cli.admin.main import admin as admin_commands
 from ops.store.clients import Clients as ClusterClients
 from ops.store.cluster_settings import cluster_settings
@@ -65,8 +66,9 @@ def admin(cluster: LocalCluster, *arguments: str) -> Any:
 class Clients:
     """Background threads that write and read objects, and record the acknowledged writes."""
 
-    def __init__(self, s3: Any, prefix: str, threads: int = 3) -> None:
+    def __init__(self, s3: Any, prefix: str, threads: int = 3, pause_seconds: float = 0.1) -> None:
         self._s3 = s3
+        self._pause_seconds = pause_seconds
         self._prefix = prefix
         self._stop = threading.Event()
         self._numbers = itertools.count()
@@ -95,7 +97,7 @@ class Clients:
             key = f"{self._prefix}/{next(self._numbers)}"
             # Prefer small objects, because everything written here is later moved and read again.
             body = rng.randbytes(rng.choice((*SIZES[:-1], *SIZES[:-1], *SIZES)))
-            time.sleep(0.1)
+            time.sleep(self._pause_seconds)
             try:
                 self._s3.put_object(Bucket=BUCKET, Key=key, Body=body)
                 self.acknowledged[key] = hashlib.sha256(body).hexdigest()
@@ -180,6 +182,18 @@ async def run_as_member(cluster: LocalCluster, work: Callable[[ClusterClients], 
     settings = cluster_settings(cluster.etcd_urls, None, None, None, cluster.key_file)
     async with cluster_session(settings) as clients:
         return await work(clients)
+
+
+def locate_all(cluster: LocalCluster, keys: Iterable[str]) -> dict[str, tuple[LocatedBlob, ...]]:
+    """Verify the shards of many objects. This is much cheaper than a command for each."""
+
+    async def work(clients: ClusterClients) -> dict[str, tuple[LocatedBlob, ...]]:
+        locator = ShardLocator(clients, lambda: cluster_drive_reports(clients))
+        pages = {key: await locator.page(BUCKET, key) for key in keys}
+        assert not any(page.after for page in pages.values())
+        return {key: page.blobs for key, page in pages.items()}
+
+    return asyncio.run(run_as_member(cluster, work))
 
 
 def read_cluster_state(cluster: LocalCluster) -> tuple[ClusterMap, list[DriveView]]:
