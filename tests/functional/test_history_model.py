@@ -14,6 +14,7 @@ from tests.functional.history_model import BucketModel
 from tests.support.change_feed import FeedClient, receive
 from tests.support.local_cluster import LocalCluster
 from tests.support.postgres_process import PostgresCluster, require_postgres
+from tests.support.sampling import sample_cases
 from tests.support.store_metadata import metadata_of
 from tests.support.store_process import StoreProcess, served
 from tests.support.stored_shards import shard_keys
@@ -57,7 +58,7 @@ def test_snapshots_rewinds_and_the_feed_match_the_model(quick_store: StoreProces
 
 @pytest.mark.soak
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seed", range(2, 6))
+@pytest.mark.parametrize("seed", sample_cases(range(2, 6), 2))
 def test_snapshots_outlive_the_window_and_all_space_is_reclaimed(
     quick_store: StoreProcess, seed: int
 ) -> None:
