@@ -50,8 +50,11 @@ class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The CA of the nodes' TLS certificates. If empty, the system's CAs are used."""
     machine_directory: str = ""
     """The directory of `ostraka up`. Processes that share it reach their node without TLS."""
-    own_node: str = ""
-    """The name of the node that the same `ostraka up` runs. Only its drives are used directly."""
+    own_node_address: str = ""
+    """The address of the node that the same `ostraka up` runs. Only its drives are used directly.
+
+    The name would not identify it, because a replacement can take a lost machine's name.
+    """
     database: DatabaseAddress | None = None
     """The database of `--metadata`. Without it, records in PostgreSQL are read through the writer."""
 

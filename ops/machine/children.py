@@ -45,7 +45,7 @@ from ops.processes.supervisor import ChildProcessSpec, Supervisor, SupervisorLin
 from ops.processes.systemd import STOPPING, notify
 from ops.processes.writer.options import WriterSettings
 from ops.processes.writer.supervision import run_keeper_and_writer
-from placement.membership.records import node_name
+from placement.rpc.handshake import format_address
 
 STARTING_POLL_SECONDS: Final = 0.1
 POLL_SECONDS: Final = 0.5
@@ -182,8 +182,8 @@ class Machine:
         """Return how the gateway and the keeper reach the cluster. Raises ConfigError."""
         settings = self._settings
         cluster = self._directory.cluster_settings_with(settings.database)
-        own_node = node_name(settings.name, settings.internal_port("node"))
-        return msgspec.structs.replace(cluster, own_node=own_node)
+        address = format_address(settings.address, settings.internal_port("node"))
+        return msgspec.structs.replace(cluster, own_node_address=address)
 
     def _run_gateway(self, _: SupervisorLink) -> int:
         """Run a gateway. It has no heartbeat, because it only supervises its own workers."""

@@ -208,7 +208,7 @@ async def connect_cluster(
             randomness,
             background=background,
             machine_directory=settings.machine_directory,
-            own_node=settings.own_node,
+            own_node_address=settings.own_node_address,
         ),
     )
     topology = Topology(nodes, metastore, clock, view=view)
@@ -296,19 +296,19 @@ def node_client_factory(
     *,
     background: bool = False,
     machine_directory: str = "",
-    own_node: str = "",
+    own_node_address: str = "",
 ) -> Callable[[NodeRecord], NodeInterface]:
     """Return a factory for node clients.
 
-    The drives of `own_node` are used directly. All other shards cross the network, even if their
-    node runs on the same host.
+    The drives of the node at `own_node_address` are used directly. All other shards cross the
+    network, even if their node runs on the same host.
     """
     from ops.store.cluster_settings import node_endpoint  # `serve` does not need the etcd client
 
     name = process_name_for_nodes(name)
 
     def dial(node: NodeRecord) -> NodeInterface:
-        is_own = node.name == own_node
+        is_own = node.address == own_node_address
         local = local_socket_name(machine_directory, node.address) if is_own else ""
         endpoint = node_endpoint(node, cluster_key, tls, local)
         rpc = RpcClient.dial(endpoint, name=name, randomness=randomness)
