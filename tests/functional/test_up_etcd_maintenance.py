@@ -142,10 +142,11 @@ def test_an_etcd_full_of_live_objects_allows_reads_deletes_and_restarts(machines
     stored = []
     for number in count():
         assert number < 5000
-        if put(number) == 200:
+        if (status := put(number)) == 200:
             stored.append(number)
         elif "nearly at its quota" in machines[0].output:
             break
+    assert status == 503
     for machine in machines:
         restart(machines, machine)
     for number, key in enumerate(stored[:size]):
@@ -186,6 +187,7 @@ def test_the_space_alarm_is_cleared_even_after_all_machines_restart(machines, si
 @pytest.mark.soak
 def test_etcd_is_upgraded_one_machine_at_a_time(machines):
     older, newer = packaged_etcd(), etcd_binary()
+    assert older is not None
     if parse_major_minor(read_etcd_version(newer)) != (3, 6):
         pytest.skip("needs etcd 3.6, to which the packaged 3.5 can be upgraded")
     for machine in machines:

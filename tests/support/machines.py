@@ -22,10 +22,10 @@ from tests.support.local_cluster import (
     assert_shards_cross_the_network,
     awaiting_descendants,
     etcd_binary,
-    etcd_version,
     find_drive_users,
     runs_another_checkout,
 )
+from tests.support.programs import etcd_version
 from tests.support.store_process import CLEAN_ENVIRONMENT, PROGRAM
 from tests.support.waiting import eventually
 
