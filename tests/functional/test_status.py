@@ -2,6 +2,7 @@
 behave.
 """
 
+import asyncio
 import json
 import os
 import re
@@ -19,12 +20,15 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from ops.dashboards.pages import ALERTS
+from ops.keeper.repair.drive_last_seen import read_last_seen
 from tests.functional.conftest import error_of
-from tests.functional.drive_checks import paused
+from tests.functional.drive_checks import await_drive_state, paused
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
 from tests.support.local_cluster import OSTRAKA, LocalCluster
+from tests.support.mounted_stores import new_store
 from tests.support.small_disks import fill, run
+from tests.support.store_metadata import metadata_of
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
 from tests.support.waiting import eventually
 from tests.truth.prometheus import Prometheus, binary
@@ -148,8 +152,13 @@ def test_objects_that_lost_their_shards_are_reported_while_all_drives_are_online
         (shard,) = [p for p in drive.rglob("*") if 1 << 20 <= p.stat().st_size < 1.1 * (1 << 20)]
         shard.unlink()
     store.start()
-    assert fails(store.client().get_object, Key="large")
-    wait_for(status_of(store), "Some objects cannot be read", "state unavailable", seconds=20)
+
+    def status_after_a_read():
+        """Failures count only after the store has first sampled its counters, soon after a start."""
+        assert fails(store.client().get_object, Key="large")
+        return status_of(store)()
+
+    wait_for(status_after_a_read, "Some objects cannot be read", "state unavailable", seconds=20)
     # Later the scrub finds the loss, and the keeper knows of it without a failed read.
     status = wait_for(status_of(store), "too few shards", seconds=180)
     listed = warm_start.run(printed_command(status, "ostraka")[1:], CLEAN_ENVIRONMENT, 60)
@@ -171,6 +180,30 @@ def test_a_rebuilt_drive_is_removed_as_status_recommends(serve, tmp_path):
     removed = warm_start.run(printed_command(status, "ostraka")[1:], CLEAN_ENVIRONMENT, 60)
     assert removed.returncode == 0, removed.stderr
     assert " remove" not in wait_for(status_of(store), "All is well: 6 drives")
+
+
+def test_a_new_drive_that_is_emptied_is_not_taken_for_a_failed_mount(tmp_path):
+    """Status has shown the drive online, but the keeper's periodic poll has not seen it yet."""
+    store, _ = new_store(tmp_path, 3)
+    store.constants = {"ops.keeper.jobs.SIGHTING_SECONDS": 3600.0}
+    added = tmp_path / "added"
+    added.mkdir()
+
+    async def is_first_poll_saved():
+        async with metadata_of(store) as metastore:
+            return bool(await read_last_seen(metastore))
+
+    try:
+        store.start()
+        eventually(lambda: asyncio.run(is_first_poll_saved()), 60)
+        store.admin("drive", "add", str(added))
+        await_drive_state(store, added, "up")
+        wait_for(status_of(store), "4 drives")
+        added.rename(tmp_path / "dead")
+        added.mkdir()
+        wait_for(status_of(store), f"drive adopt {added} --no-mount", seconds=30)
+    finally:
+        store.kill()
 
 
 @soak
@@ -308,7 +341,8 @@ def test_a_silent_node_is_not_critical_and_is_not_given_up(cluster):
     put_objects(running.client(), 10)
     running.members["node3"].signal(signal.SIGSTOP)
     status = wait_for(running.status, "is offline", "network", "add another machine", seconds=40)
-    assert "drive out" not in status
+    # The advice for a permanent loss mentions the command, but only after a machine is added.
+    assert not re.search(r"^ +ostraka admin drive out", status, re.MULTILINE)
     assert "critical" not in status
     running.members["node3"].signal(signal.SIGCONT)
     wait_for(running.status, "All is well", "One whole machine can fail")

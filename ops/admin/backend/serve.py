@@ -70,6 +70,9 @@ class ServeDeployment:
             reports = await self.reports()
             space = (await self._storage_counts()).metadata
             has_marks = await self._jobs.repair.scan.has_damage_marks()
+            # A new drive may be lost before the keeper's next poll. With no record of its
+            # filesystem, an empty directory in its place would look like a failed mount.
+            await self._jobs.last_seen.poll()
             last_seen = await self._jobs.last_seen.known()
             is_draining = any(
                 drive.state is DriveState.DRAINING for drive in self._clients.topology.map.drives
