@@ -5,8 +5,9 @@ import io
 import json
 import re
 import shutil
+import sqlite3
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -18,7 +19,14 @@ from ops.cli.admin.main import admin
 from storage_node.formats.checked_fields import has_valid_checksum
 from tests.functional.sample_objects import MIB, bytes_of
 from tests.functional.store_contents import contents, differences, fill
-from tests.functional.stored_files import Kind, damages, fields_of, files_of, kind_of
+from tests.functional.stored_files import (
+    Kind,
+    damages,
+    fields_of,
+    files_of,
+    kind_of,
+    lasting_records,
+)
 from tests.support.health_oracle import check_health
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
@@ -151,9 +159,13 @@ class DamagedStore:
         shutil.copytree(self._pristine, self.directory)
         self.store.start()
 
-    def strike(self, kind: Kind, when: str, done: Collection[str]) -> tuple[str, Outcome] | None:
-        """Apply the next damage that is not in `done` to a file of this kind. Return its name and
-        outcome, or None if no damage is left or there is no such file.
+    def strike(
+        self, kind: Kind, when: str, choose: Callable[[list[str]], str | None]
+    ) -> tuple[str, Outcome] | None:
+        """Apply one damage to a file of this kind, and return its name and outcome.
+
+        `choose` gets the names of the possible damages, of which there are none without such a
+        file. If it returns None, so does this method.
         """
         match when:
             case "running":
@@ -166,11 +178,12 @@ class DamagedStore:
         began = time.monotonic()
         if when == KILLED and kind.create is not None and kind not in files_of(self.directory):
             kind.create(self.directory)
-        # All drives are alike, so pick the largest file, which has the most to damage.
-        paths = sorted(files_of(self.directory).get(kind, []), key=lambda path: path.stat().st_size)
+        if when == RUNNING and kind.name == "metadata":
+            _checkpoint(self.directory / "metadata" / "metadata.sqlite")
+        paths = sorted(files_of(self.directory).get(kind, []), key=_rank_for_damage)
         found = damages(kind, paths[-1], self.directory, self._older) if paths else {}
         self._before = repairs_in(status_of(self.store)) if when == RUNNING else RepairReport()
-        name = next((name for name in found if name not in done), None)
+        name = choose(list(found))
         if name is None:
             if when != RUNNING:
                 self.store.start()
@@ -330,6 +343,23 @@ class DamagedStore:
         """Confirm a metadata rebuild, as an operator would."""
         result = CliRunner().invoke(admin, ["rebuild", "confirm", "--dir", str(self.directory)])
         assert result.exit_code == 0, result.output
+
+
+def _rank_for_damage(path: Path) -> tuple[bool, int]:
+    """Rank the files of one kind. All drives are alike, and the largest has the most to damage."""
+    return path.suffix == ".seg" and bool(lasting_records(path)), path.stat().st_size
+
+
+def _checkpoint(database: Path) -> None:
+    """Move all pages from SQLite's log into the database file.
+
+    A small store soon has every page of its records in the log. The file is then not read at all,
+    and damage to it has no effect.
+    """
+    with contextlib.closing(sqlite3.connect(database)) as connection:
+        eventually(
+            lambda: not connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0], 60
+        )
 
 
 def _holds(path: Path, data: bytes) -> bool:

@@ -17,11 +17,19 @@ from pathlib import Path
 
 from storage_node.formats.checked_fields import with_checksum
 from storage_node.formats.layout import INDEX_NAME
-from storage_node.formats.segment_record import HEADER_SIZE_BYTES, RecordKind, scan_segment
+from storage_node.formats.segment_record import (
+    HEADER_SIZE_BYTES,
+    RecordKind,
+    ScannedRecord,
+    scan_segment,
+)
 from storage_node.formats.shard import decode_envelope, decode_footer, shard_size_bytes
 from storage_node.index.index import IndexDamaged, decode_entry
 from storage_node.interface import SNAPSHOT_ID_SUFFIX
 from storage_node.io.files import OsFileLayer
+
+LASTING_PREFIX = b"size/"
+"""The prefix of the sample objects that are never deleted."""
 
 Regions = Callable[[Path], Iterator[tuple[str, int, int]]]
 """A function that yields the name, start and end of each region of a file."""
@@ -68,23 +76,29 @@ def all_of(path: Path) -> Iterator[tuple[str, int, int]]:
     yield "all", 0, path.stat().st_size
 
 
-def records_of(path: Path) -> Iterator[tuple[str, int, int]]:
-    """Yield a segment's header and the regions of one live shard record. Shards of metadata
-    snapshots are skipped, because the next snapshot replaces them.
+def lasting_records(path: Path) -> list[ScannedRecord]:
+    """Return a segment's live shards of the objects under `LASTING_PREFIX`.
+
+    Other shards may belong to replaced snapshots or to objects that the canary or the health oracle
+    has deleted. Those are collected instead of rebuilt, so status need not report their damage.
     """
-    yield "header", 0, 64
-    used = _places_used(path.parent.parent / INDEX_NAME)
+    used, segment = _places_used(path.parent.parent / INDEX_NAME), int(path.stem, 16)
+    data = path.read_bytes()
     with path.open("rb") as file:
-        found = scan_segment(
-            OsFileLayer(), file.fileno(), int(path.stem, 16), 64, path.stat().st_size
-        )
-        puts = [
+        return [
             record
-            for record in found
+            for record in scan_segment(OsFileLayer(), file.fileno(), segment, 64, len(data))
             if record.kind == RecordKind.PUT
-            and (not used or (int(path.stem, 16), record.offset) in used)
+            and (not used or (segment, record.offset) in used)
             and not record.key[:-1].endswith(SNAPSHOT_ID_SUFFIX)
+            and LASTING_PREFIX in data[record.offset : record.offset + record.size_bytes]
         ]
+
+
+def records_of(path: Path) -> Iterator[tuple[str, int, int]]:
+    """Yield a segment's header and the regions of one shard that is in use."""
+    yield "header", 0, 64
+    puts = lasting_records(path)
     if not puts:
         return
     record = puts[len(puts) // 2]

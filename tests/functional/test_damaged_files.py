@@ -1,11 +1,13 @@
 """After damage to one file of a store, every object stays readable and the damage is repaired.
 
-`make soak TESTS=tests/functional/test_damaged_files.py` applies every damage to every kind of file,
-in a running and in a stopped store, and prints the outcome of each.
+`make soak` applies one damage to each kind of file, and CASES_SEED selects other damages. With
+ALL_CASES=1 it applies every damage to every kind of file, in a running and in a stopped store.
 """
 
 import contextlib
-from collections.abc import Iterator
+import os
+import random
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,6 +15,8 @@ import pytest
 
 from tests.functional.damaged_store import KILLED, RUNNING, STOPPED, DamagedStore
 from tests.functional.stored_files import KINDS, Kind, damages, files_of
+
+ALL_CASES = bool(os.environ.get("ALL_CASES"))
 
 
 @pytest.fixture(scope="module")
@@ -45,15 +49,32 @@ def test_damaged_keys_are_restored_from_copies_on_the_drives(tmp_path: Path) -> 
         damaged.store.kill()
 
 
+@pytest.mark.soak
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(("kind", "name"), [("metadata", "zeros"), ("segment", "bit in envelope")])
+def test_status_reports_damage_to_a_running_store(
+    damaged: DamagedStore, kind: str, name: str
+) -> None:
+    (found,) = [each for each in KINDS if each.name == kind]
+    struck = damaged.strike(found, RUNNING, lambda _: name)
+    assert struck is not None
+    assert struck[1].failure == ""
+
+
 def strike_all(damaged: DamagedStore, kind: Kind, *times: str) -> None:
-    """Apply every damage to a kind of file in each store state, and assert that none caused a
-    failure.
+    """Apply every damage to a kind of file in each store state, or a sample of one, and assert that
+    none caused a failure.
     """
     failures: list[str] = []
+    done: list[str] = []
     tried = 0
-    for when in times:
-        done: list[str] = []
-        while (struck := damaged.strike(kind, when, done)) is not None:
+
+    def choose(names: list[str]) -> str | None:
+        return next((name for name in in_order(names, kind) if name not in done), None)
+
+    for when in in_order(times, kind):
+        done.clear()
+        while (ALL_CASES or not tried) and (struck := damaged.strike(kind, when, choose)):
             name, outcome = struck
             assert len(done) < 99, f"the same damage keeps appearing under new names: {done}"
             done.append(name)
@@ -66,6 +87,12 @@ def strike_all(damaged: DamagedStore, kind: Kind, *times: str) -> None:
             break  # files that survive a clean stop are no different after a crash
     assert not failures, "\n".join(failures)
     assert tried, "there was no such file"
+
+
+def in_order(cases: Sequence[str], kind: Kind) -> Sequence[str]:
+    """Return the cases in the order of trying. For a sample, that differs for each kind of file."""
+    seed = f"{os.environ.get('CASES_SEED', '0')} {kind.name}"
+    return cases if ALL_CASES else random.Random(seed).sample(cases, len(cases))
 
 
 UPLOAD_DAMAGES = ("bit in all", "cut", "zeros", "empty", "gone")
