@@ -137,8 +137,8 @@ def test_a_damaged_or_missing_index_is_rebuilt_from_the_shards(
         zero_fill(drive / "index.sqlite")
     for drive in drives[2:]:
         (drive / "index.sqlite").unlink()
-    assert_contents(store.start(), stored)
-    await_repaired(store)
+    await_repaired(store.start())
+    assert_contents(store, stored)
     assert [drive_status(store, drive)["mended"] for drive in drives] == [INDEX_REBUILT] * 4
     assert store.stop() == 0
     store.start()

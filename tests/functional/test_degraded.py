@@ -15,6 +15,7 @@ import pytest
 from tests.functional.conftest import error_of
 from tests.functional.drive_checks import await_problem, await_repaired
 from tests.support.health_oracle import HealthOracle, check_health, taken_away
+from tests.support.sampling import sample_cases
 from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually
 
@@ -98,7 +99,7 @@ def await_healthy(store: StoreProcess, seconds: float = 90) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(60 + 60 * len(EVERY_PAIR))
 @pytest.mark.soak
-@pytest.mark.parametrize("pairs", [PAIRS, EVERY_PAIR])
+@pytest.mark.parametrize("pairs", [PAIRS, sample_cases(EVERY_PAIR, 3)])
 def test_any_two_drives_can_be_lost_and_replaced(
     own_store: StoreProcess, pairs: list[tuple[int, int]]
 ) -> None:

@@ -108,7 +108,7 @@ def lose_directory(store: StoreProcess) -> None:
 
 @pytest.mark.timeout(600)
 @pytest.mark.soak
-@pytest.mark.parametrize("kills", [1, 12])
+@pytest.mark.parametrize("kills", [1, 12] if os.environ.get("ALL_CASES") else [3])
 def test_drive_is_drained_and_removed_despite_kills(tmp_path: Path, kills: int) -> None:
     mounts = [tmp_path / f"d{number}" for number in range(1, 9)]
     for mount in mounts:

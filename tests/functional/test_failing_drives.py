@@ -93,9 +93,14 @@ def test_an_unreadable_sector_is_repaired_and_its_drive_stays_in_use(
 ) -> None:
     stored = put_objects(store.start(), "before")
     path = shard_file(store, LARGE, 0)
-    with disk.rule("read", errno.EIO, path):
+
+    def is_repaired_after_reads() -> bool:
+        """A read may skip the shard, if its drive has recently been slow."""
         assert_contents(store, stored)
-        eventually(lambda: store.metrics()["ostraka_repairs_total"] > 0, WAIT_SECONDS)
+        return store.metrics()["ostraka_repairs_total"] > 0
+
+    with disk.rule("read", errno.EIO, path):
+        eventually(is_repaired_after_reads, WAIT_SECONDS)
     await_repaired(store)
     assert "has failed" not in store.output
     assert_contents(store, stored)
@@ -127,8 +132,8 @@ def test_a_drive_that_is_busy_with_reads_stays_in_use(
         return bool(s3.get_object(Bucket="bucket", Key=LARGE)["Body"].read() == stored[LARGE])
 
     with disk.rule("read", DELAY, drive / "files" / "*"), ThreadPoolExecutor(8) as readers:
+        eventually(lambda: read_large() and disk.count_faults() > 0, WAIT_SECONDS)
         reads = [readers.submit(read_large) for _ in range(24)]
-        eventually(lambda: disk.count_faults() > 0, WAIT_SECONDS)
         put_objects(store, "during")
         assert all(read.result() for read in reads)
         assert drive_status(store, drive)["state"] == "up"
@@ -172,6 +177,7 @@ def test_a_full_drive_takes_no_shards_but_serves_reads_and_deletes(
         if limit == "space":
             with paused(store, "storage"):  # otherwise the file could take the released reserve
                 small_disks.fill(filesystem)
+            await_drive_state(store, drive, "full")  # only a write shows an exhausted quota
         stored |= put_objects(store, "during")
         await_drive_state(store, drive, "full")
         await_problem(store, "drives_full", drive)

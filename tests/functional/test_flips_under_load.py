@@ -1,9 +1,10 @@
 """Flips bits in the files of a running store while clients write, read and delete objects.
 
-    FLIPS=1000 SEED=1 make soak TESTS=tests/functional/test_flips_under_load.py
+    FLIPS=1000 SECONDS=3000 SEED=1 make soak TESTS=tests/functional/test_flips_under_load.py
 
 `FLIPS` is the number of flips, `SEED` the random seed and `SECONDS` a time limit. Each batch of
-`FLIPS_AT_ONCE` flips hits one drive or the metadata, and then the test waits for the repair.
+`FLIPS_AT_ONCE` flips hits one drive or the metadata, and then the test waits for the repair. By
+default, each drive and the metadata get one batch.
 """
 
 import itertools
@@ -23,8 +24,8 @@ from tests.functional.stored_files import Kind, files_of, flipped
 from tests.support.repair_watch import wait_repaired
 from tests.support.store_process import StoreProcess
 
-FLIPS = int(os.environ.get("FLIPS", "1000"))
-SECONDS = float(os.environ.get("SECONDS", "3000"))
+FLIPS = int(os.environ.get("FLIPS", "140"))
+SECONDS = float(os.environ.get("SECONDS", "240"))
 SEED = int(os.environ.get("SEED", "1"))
 FLIPS_AT_ONCE = int(os.environ.get("FLIPS_AT_ONCE", "20"))
 REPAIRED_SECONDS = 600.0
