@@ -313,4 +313,10 @@ def test_usage_is_not_counted_again_after_a_clean_restart(tmp_path: Path) -> Non
     with served(tmp_path / "data", ("--log-level", "info")) as second:
         second.client().put_object(Bucket="counted", Key="after", Body=b"x")
         eventually(lambda: has_usage(second, "counted", objects=2), NOTICED_SECONDS)
+
+        def has_logged_the_start() -> bool:
+            second.read(0)
+            return "continuing the usage counts" in second.output
+
+        eventually(has_logged_the_start, NOTICED_SECONDS)
     assert "continuing the usage counts of 1 of 1 buckets" in second.output

@@ -25,7 +25,7 @@ from tests.support.minio_admin import AdminApi, allow, deny, policy
 from tests.support.minio_process import Mc, MinioProcess, minio_server, needs_minio, url_with_keys
 from tests.support.store_process import StoreProcess, served
 
-pytestmark = [pytest.mark.soak, needs_minio]
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(600), needs_minio]
 
 SMALL = ("--drives", "1", "--workers", "1")
 SECRET = "a long/secret+key"
