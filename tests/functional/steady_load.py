@@ -118,7 +118,7 @@ def under_load(credentials: Path, urls: Sequence[str]) -> Iterator[None]:
         finally:
             stop.set()
     summary = load.result()
-    assert summary["failures"] == []
+    assert not summary["failures"], summary
     assert summary["objects"]
 
 

@@ -30,6 +30,7 @@ def test_a_rolling_upgrade_fails_no_request_and_loses_no_object(machines):
     with under_load(objects.credentials, [machine.url for machine in machines]):
         for machine in machines:
             machine.stop()
+            print_logs([machine])  # the next start overwrites the log
             machine.environment = {}
             machine.up().await_output("ready http://")
             objects.await_ok(machine)
