@@ -85,7 +85,8 @@ def _write_cluster(directory: Path, kind: str, *, is_killed: bool) -> dict[str, 
         postgres = stack.enter_context(PostgresCluster()) if kind == "postgres" else None
         cluster = StoredCluster(directory, postgres)
         stack.callback(cluster.stop)
-        store = cluster.start().as_store()
+        cluster.start()
+        store = cluster.as_store()
         expected = {"user": fill(store), "contents": contents(store)}
         for name in ("gateway1", "keeper", "node1"):
             cluster.members[name].kill() if is_killed else cluster.members[name].stop()
