@@ -384,9 +384,12 @@ def test_objects_unreadable_due_to_offline_nodes_are_listed_with_drives(
 
 
 def requests_on(page: str) -> int:
-    """Return the number of time slots with requests in the page's first graph."""
-    values = re.findall(r'data-values="([^"]*)"', page)[0].split("|")
-    return sum(value != "0/s" for value in values)
+    """Return the number of time slots with requests in the page's first graph.
+
+    The page has no graphs until a gateway has recorded its counts for the first time.
+    """
+    graph = re.search(r'data-values="([^"]*)"', page)
+    return sum(value != "0/s" for value in graph[1].split("|")) if graph else 0
 
 
 @pytest.mark.soak
