@@ -58,7 +58,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RelayedCluster
     )
     with contextlib.closing(running.relay):
         try:
-            yield running.start()
+            running.start()
+            yield running
         finally:
             running.stop()
 

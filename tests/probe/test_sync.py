@@ -6,6 +6,7 @@ The long form, of 2,000 files with both clients:
 """
 
 import os
+import random
 import shutil
 import subprocess
 import sys
@@ -18,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from tests.probe.faults import Killer, in_turn
-from tests.support.cluster_clients import client_of, fetch, is_responding
+from tests.support.cluster_clients import LARGE_SIZE_BYTES, client_of, fetch, is_responding
 from tests.support.load_balancers import balancer_of
 from tests.support.local_cluster import LocalCluster, Member, free_ports
 from tests.support.store_process import CLEAN_ENVIRONMENT
@@ -35,7 +36,7 @@ pytestmark = [
 
 
 def real_tree(root: Path, count: int) -> Path:
-    """Copy `count` files, sampled evenly from Python and its packages."""
+    """Copy `count` files, sampled evenly from Python and its packages, and add a large one."""
     folders = [Path(sysconfig.get_path(name)) for name in ("stdlib", "platlib")]
     found = sorted(
         (path, number)
@@ -47,6 +48,7 @@ def real_tree(root: Path, count: int) -> Path:
         target = root / str(number) / path.relative_to(folders[number])
         target.parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(path, target)
+    (root / "large").write_bytes(random.Random(0).randbytes(LARGE_SIZE_BYTES))
     return root
 
 
