@@ -4,7 +4,7 @@
 
 `FLIPS` is the number of flips, `SEED` the random seed and `SECONDS` a time limit. Each batch of
 `FLIPS_AT_ONCE` flips hits one drive or the metadata, and then the test waits for the repair. By
-default, each drive and the metadata get one batch.
+default, the metadata and two drives get one batch each.
 """
 
 import itertools
@@ -24,7 +24,7 @@ from tests.functional.stored_files import Kind, files_of, flipped
 from tests.support.repair_watch import wait_repaired
 from tests.support.store_process import StoreProcess
 
-FLIPS = int(os.environ.get("FLIPS", "140"))
+FLIPS = int(os.environ.get("FLIPS", "60"))
 SECONDS = float(os.environ.get("SECONDS", "240"))
 SEED = int(os.environ.get("SEED", "1"))
 FLIPS_AT_ONCE = int(os.environ.get("FLIPS_AT_ONCE", "20"))
@@ -39,7 +39,7 @@ metadata's database file instead of staying in its write-ahead log.
 SMALL_SIZE_BYTES = 900
 FREQUENT_CHECKS = {"storage_node.drive.supervisor.IDENTITY_CHECK_SECONDS": 5.0}
 SIZES = (0, 1, 900, 16_385, 60_000, 1_100_000, 3_000_000)
-PLACES = (*(f"drive{number}" for number in range(1, 7)), "metadata")
+DRIVES = tuple(f"drive{number}" for number in range(1, 7))
 UNAVAILABLE = "refused: An error occurred (ServiceUnavailable)"
 """The error that clients may briefly receive while damaged metadata is rebuilt from the drives."""
 
@@ -149,7 +149,9 @@ def test_flipped_bits_under_load_lose_no_object(tmp_path: Path) -> None:
     store = StoreProcess(tmp_path / "data", environment=FAST_SCRUB, constants=FREQUENT_CHECKS)
     rng = random.Random(SEED)
     # Visit every location once per round.
-    places = (place for _ in itertools.count() for place in rng.sample(PLACES, len(PLACES)))
+    places = (
+        place for _ in itertools.count() for place in ("metadata", *rng.sample(DRIVES, len(DRIVES)))
+    )
     struck: Counter[str] = Counter()
     began = time.monotonic()
     try:

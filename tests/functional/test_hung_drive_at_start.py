@@ -140,7 +140,7 @@ def test_a_node_starts_without_a_drive_that_hangs(tmp_path):
         with leased(tmp_path / "node1" / "drive2" / "index.sqlite"):
             node.start()
             node.await_output("ready", READY_SECONDS)
-            assert "drive2 does not respond" in node.output
+            assert "drive2 is not responding" in node.output
             eventually(lambda: states() == ["failed", *["up"] * 5], 20)
         eventually(lambda: states() == ["up"] * 6, 60)
     finally:
