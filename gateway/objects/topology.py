@@ -28,6 +28,7 @@ from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.errors import (
     MetadataFormatTooNew,
     MetastoreUnavailable,
+    OutcomeUnknown,
     PeerUnavailable,
     RevisionCompacted,
 )
@@ -58,6 +59,7 @@ RETRY_SECONDS = 0.5
 UPGRADE_REMINDER_SECONDS = 60.0
 """Interval between log messages saying that this program is too old for the cluster map."""
 MARKS_MAX = 1 << 16
+MARK_RETRIES = 2
 SLOW_SECONDS = 5.0
 """How long reads avoid a drive after a slow response."""
 
@@ -309,11 +311,23 @@ class Topology:
         marks = [keys.damage(partition, slot) for slot in slots]
         for mark in marks:
             if mark not in self._marks:
-                await self._metastore.txn(Txn((absent(mark),), (Put(mark, MARK),)))
+                await self._write_damage_mark(mark)
                 if len(self._marks) >= MARKS_MAX:
                     self._marks.clear()
                 self._marks.add(mark)
         return marks
+
+    async def _write_damage_mark(self, mark: bytes) -> None:
+        """Write a mark, again if the response is lost, because writing it twice does no harm.
+
+        Marks are needed when a machine stops, which is also when etcd may change its leader.
+        """
+        txn = Txn((absent(mark),), (Put(mark, MARK),))
+        for _ in range(MARK_RETRIES):
+            with contextlib.suppress(OutcomeUnknown):
+                await self._metastore.txn(txn)
+                return
+        await self._metastore.txn(txn)
 
     def evict_cached_damage_marks(self, marks: Sequence[bytes]) -> None:
         """Drop damage marks from the cache, so that `ensure_damage_marks` writes them again."""

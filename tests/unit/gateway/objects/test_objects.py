@@ -20,7 +20,9 @@ from gateway.objects.errors import (
 )
 from gateway.operations.error_map import to_s3_error
 from gateway.s3.checksums import ChecksumAlgorithm, Digests
+from placement.errors import OutcomeUnknown
 from placement.ids import Epoch
+from placement.metastore.interface import Txn, TxnResult
 from placement.schemes import Scheme
 from storage_node.formats.shard import decode_envelope
 from storage_node.interface import ShardId, ShardOutcome
@@ -334,6 +336,26 @@ def test_drive_replaced_by_a_spare_is_marked(tmp_path: Path) -> None:
         mark = keys.damage(f.topology.partition(blob), plan.targets[0].slot)
         assert mark in f.metastore.kvs
         assert mark in [compare.key for compare in stored.compares]
+
+    run(one_node(tmp_path), scenario)
+
+
+def test_write_succeeds_if_the_response_to_its_damage_mark_is_lost(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A stopping machine takes its drives away, and its etcd member drops requests just then."""
+
+    async def scenario(f: Fixture) -> None:
+        async def lose_once(_: Txn) -> TxnResult:
+            monkeypatch.undo()
+            raise OutcomeUnknown("etcd's response was lost")
+
+        staged = await f.store.stage_bytes(bytes(50_000))
+        f.fail(f.all_drives()[0])
+        monkeypatch.setattr(f.metastore, "txn", lose_once)
+        stored = await f.store.commit(staged, b"o/owner", b"record")
+        (mark,) = [c.key for c in stored.compares if c.key.startswith(keys.DAMAGE)]
+        assert mark in f.metastore.kvs
 
     run(one_node(tmp_path), scenario)
 
