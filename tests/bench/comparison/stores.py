@@ -141,7 +141,7 @@ class Store:
     def _isolation_command(self, machine: int) -> list[str]:
         """Return a command prefix that hides the other machines' files and sets a new boot id.
 
-        Without it, Ostraka would find all drives on its own host and bypass the network.
+        Without it, earlier releases would find all drives on their host and bypass the network.
         """
         boot_id = self.directory / f"boot_id{machine}"
         boot_id.write_text(f"{uuid.uuid4()}\n")
