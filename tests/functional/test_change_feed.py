@@ -194,8 +194,8 @@ def test_waiters_are_limited_and_do_not_delay_a_shutdown(tmp_path: Path) -> None
         page = feed.page()
         assert feed.page(cursor=page["cursor"], wait=1) == page
         waiting = [feed.send(cursor=page["cursor"], wait=30) for _ in range(3)]
-        (answered,), _, _ = select.select([each.sock for each in waiting], [], [], 25)
-        (last,) = (each for each in waiting if each.sock is answered)
+        (readable,), _, _ = select.select([each.sock for each in waiting], [], [], 25)
+        (last,) = (each for each in waiting if each.sock is readable)
         waiting.remove(last)
         assert receive(last)["error"] == ("SlowDown", 503)
         assert feed.page(cursor=page["cursor"]) == page

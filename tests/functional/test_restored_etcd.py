@@ -145,10 +145,10 @@ def test_nodes_do_not_join_a_different_etcd_and_nothing_is_deleted(cluster: Loca
     nodes[0].kill()
     nodes[0].start()
     eventually(lambda: "holds no cluster" in nodes[0].output, 90)
-    stranger = cluster.add_node(4, drives=3)
-    stranger.await_output("ready ")
+    new_node = cluster.add_node(4, drives=3)
+    new_node.await_output("ready ")
     init = ["admin", "init", "--drives", "3", "--scheme", "2+1"]
-    assert warm_start.run(init, stranger.environment, 120).returncode == 0
+    assert warm_start.run(init, new_node.environment, 120).returncode == 0
     assert nodes[0].process is not None
     assert nodes[0].process.wait(90) != 0
     assert "belongs to another cluster" in nodes[0].output
@@ -161,7 +161,7 @@ def test_nodes_do_not_join_a_different_etcd_and_nothing_is_deleted(cluster: Loca
 
     for member in cluster.members.values():
         member.kill()
-    del cluster.members[stranger.name]
+    del cluster.members[new_node.name]
     shutil.rmtree(data)
     own.rename(data)
     start_all(cluster)

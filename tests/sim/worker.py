@@ -77,7 +77,7 @@ def _start() -> tuple["subprocess.Popen[bytes]", Connection]:
 
 
 def _serve(connection: Connection) -> None:
-    """Answer each request from a new child process, until the tests close the connection."""
+    """Respond to each request from a new child process, until the tests close the connection."""
     importlib.import_module("tests.sim.detection")
     gc.freeze()
     while True:
@@ -87,14 +87,14 @@ def _serve(connection: Connection) -> None:
             return
         pickle.loads(request)  # imports the function's module once for all children
         if not (child := os.fork()):
-            _answer(connection, request)
+            _respond(connection, request)
         if status := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):
             is_stuck = status == -signal.SIGXCPU
             cause = f"used {CPU_SECONDS_MAX} s of CPU" if is_stuck else f"exited with {status}"
             connection.send((None, f"the simulation {cause}"))
 
 
-def _answer(connection: Connection, request: bytes) -> NoReturn:
+def _respond(connection: Connection, request: bytes) -> NoReturn:
     try:
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
         resource.setrlimit(resource.RLIMIT_CPU, (CPU_SECONDS_MAX, CPU_SECONDS_MAX + 5))

@@ -99,7 +99,7 @@ async def shard_names_a_nonexistent_owner(context: ScenarioContext) -> None:
 
 
 @scenario("returned_drives_count_as_searched", keepers=0)
-async def drives_return_while_a_copy_looks_for_shards(context: ScenarioContext) -> None:
+async def drives_return_while_a_copy_locates_shards(context: ScenarioContext) -> None:
     """The search ignored the drives while they were offline. It must not call the source lost."""
     client, gateway = context.client(0), context.gateway(0).clients
     assert gateway is not None

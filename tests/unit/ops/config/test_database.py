@@ -114,7 +114,7 @@ def test_up_remembers_the_database_without_its_files(tmp_path, password_file):
 
 
 @pytest.mark.parametrize("mode", ["require", "verify-ca", "verify-full"])
-def test_ca_checks_the_host_name_whatever_the_url_says(tmp_path, mode):
+def test_ca_checks_the_host_name_with_every_sslmode(tmp_path, mode):
     ca, _ = certificate_for_loopback(tmp_path)
     options = DatabaseOptions(metadata=f"{URL}?sslmode={mode}", metadata_ca=ca)
     directory, settings = first_machine(tmp_path / "machine")
