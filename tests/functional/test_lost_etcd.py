@@ -213,7 +213,9 @@ def test_one_machine_of_three_continues_alone(machines: list[Machine]) -> None:
     start_cluster(machines, "--scheme", "2+2")
     s3 = first.client(first.state / "credentials.json")
     s3.create_bucket(Bucket="kept")
-    s3.put_object(Bucket="kept", Key="early-object", Body=LARGE)
+    s3.put_object(Bucket="kept", Key="large", Body=LARGE)
+    copied = b"object" * 1000  # every machine has a copy, but may have only one shard of the other
+    s3.put_object(Bucket="kept", Key="early-object", Body=copied)
     await_in_database(first, b"early-object")  # a lone member may lack its latest writes
     first.kill()
     # The other machines are running but unreachable.
@@ -224,7 +226,7 @@ def test_one_machine_of_three_continues_alone(machines: list[Machine]) -> None:
 
     def is_read() -> bool:
         with contextlib.suppress(BotoCoreError, ClientError):
-            return bool(s3.get_object(Bucket="kept", Key="early-object")["Body"].read() == LARGE)
+            return bool(s3.get_object(Bucket="kept", Key="early-object")["Body"].read() == copied)
         return False
 
     def is_put() -> bool:
@@ -247,4 +249,5 @@ def test_one_machine_of_three_continues_alone(machines: list[Machine]) -> None:
     assert (put_back["key"], put_back["refused"]) == ("of others", "")
     read = s3.get_object(Bucket="kept", Key="of others")["Body"].read()
     assert read == b"of others" * 1000
+    assert s3.get_object(Bucket="kept", Key="large")["Body"].read() == LARGE
     assert first.admin("rebuild", "confirm") == {"incarnation": 2}
