@@ -247,8 +247,15 @@ class CaseRunner:
                 return before
             after = fingerprint(self.states.live)
             changed = {path for path, _ in before.items() ^ after.items()}
+            message = self.store.output.strip().splitlines()[-1]
+            if self.chosen is not None and "no complete, readable snapshot" in message:
+                # Small snapshots are three copies, which may all be on the other drives. The store
+                # opens the drives to find that out, but it must leave DIR's metadata alone.
+                assert len(self._drives_at(self.sources[self.chosen])) < DATA_SHARDS, message
+                metadata = str(self.paths[DIR] / "metadata")
+                changed = {path for path in changed if path.startswith(metadata)}
             assert not changed, f"the refusal changed {sorted(changed)}"
-            self._follow(self.store.output.strip().splitlines()[-1])
+            self._follow(message)
         raise AssertionError("the advice does not lead to a start")
 
     def _follow(self, message):

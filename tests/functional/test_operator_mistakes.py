@@ -52,8 +52,8 @@ def test_drives_older_than_dir_block_startup_and_both_remedies_work(states, choi
 @pytest.mark.parametrize(("parts", "choice"), [((DIR,), 0), (DRIVES[:3], 1)], ids=["DIR", "drives"])
 def test_dir_or_three_drives_from_a_started_clone_block_startup(states, parts, choice):
     case = Case("stopped", (Mistake("restore", parts, "hot clone"),), choice)
-    (step,) = run_case(states, case)
-    assert step.startswith("kept")
+    steps = run_case(states, case)
+    assert steps in (["kept DIR"], ["kept a drive"], ["kept a drive", "kept DIR"])
 
 
 @pytest.mark.faults

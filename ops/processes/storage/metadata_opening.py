@@ -29,6 +29,7 @@ from ops.processes.storage.metadata_recovery import (
 )
 from ops.processes.storage.store_drives import out_or_drained_slots
 from ops.store.directory import cluster_key_recovery_advice
+from ops.store.history_choice import format_keep_history_command
 from ops.store.metadata_age import hold_deletion_if_rolled_back, read_metadata_state
 from ops.store.survey import StoreSurvey
 from placement.cluster_map import ClusterMap
@@ -258,7 +259,8 @@ async def _restore_from_drives(
                 # left over from a first start that failed early
                 move_database(path, path + REPLACED_SUFFIX)
                 return
-            raise OperationFailed(f"the metadata {problem}, and {error}") from error
+            advice = _other_choice_advice(settings) if survey.discards_metadata else ""
+            raise OperationFailed(f"the metadata {problem}, and {error}{advice}") from error
         end = newest.plan.end
         since = LogPosition(end.last_revision, TermId(end.incarnation, 0))
         draft = MetadataDraft(path, settings.cluster_id)
@@ -283,6 +285,15 @@ async def _restore_from_drives(
         except BaseException:
             draft.drop()
             raise
+
+
+def _other_choice_advice(settings: ProcessSettings) -> str:
+    """Return what to do if an operator chose so few drives that they lack the metadata."""
+    command = format_keep_history_command(Path(settings.directory))
+    return (
+        ". Put back more drives with the chosen state, or continue from the state of DIR with "
+        f"`{command}`. Then start again"
+    )
 
 
 def _require_usable_snapshot(
