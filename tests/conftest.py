@@ -39,6 +39,33 @@ os.environ.setdefault("GOGC", "400")
 
 TESTS = Path(__file__).parent
 LONGEST_FIRST = (
+    # These files take longest in `make soak`.
+    "functional/test_dependency_ranges.py",
+    "probe/test_failover.py",
+    "functional/test_damaged_files.py",
+    "helm/test_dockerfile.py",
+    "functional/test_brokers.py",
+    "functional/test_up_soak.py",
+    "probe/test_background_kills.py",
+    # These take longest in `make faults`.
+    "probe/test_postgres_recovery.py",
+    "functional/test_up_outages.py",
+    "functional/test_cluster_upgrade.py",
+    "functional/test_lost_etcd.py",
+    "functional/test_stored_formats.py",
+    "functional/test_up_upgrade.py",
+    "probe/test_postgres_status.py",
+    "functional/test_up_resizing.py",
+    "sim/test_fixed_seeds.py",
+    "functional/test_up_etcd_repair.py",
+    "functional/test_postgres_cluster.py",
+    "probe/test_postgres_lost_etcd.py",
+    "sim/test_scenarios.py",
+    "functional/test_up_etcd_maintenance.py",
+    "functional/test_import_from_peers.py",
+    "functional/test_restored_etcd.py",
+    "functional/test_operator_mistakes.py",
+    # These take longest in `make test`.
     "functional/test_cluster.py",
     "functional/test_serve.py",
     "functional/test_console_journeys.py",
