@@ -322,6 +322,7 @@ def test_an_older_database_is_unreadable_until_deletion_is_on_hold(
     run(scenario)
 
 
+@pytest.mark.faults
 def test_nothing_is_read_between_a_crash_recovery_and_the_next_commit(
     shared_database: SharedDatabase, empty_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
