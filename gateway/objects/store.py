@@ -37,7 +37,7 @@ from gateway.objects.staging import (
     StagedBytes,
     StagedFiles,
 )
-from gateway.objects.topology import MARK, Topology
+from gateway.objects.topology import Topology
 from gateway.s3.message import DecodedBody, ResponseStream
 from placement.buffer import Buffer
 from placement.errors import PeerUnavailable
@@ -432,7 +432,7 @@ class ObjectStore:
         if slots and self._marks_damage:
             partition = self._topology.partition(BlobId(blob.ref.blob))
             if marks_in_commit:
-                puts = [Put(keys.damage(partition, slot), MARK) for slot in slots]
+                puts = [Put(keys.damage(partition, slot), keys.DAMAGE_MARK_VALUE) for slot in slots]
             else:
                 marks = await self._topology.ensure_damage_marks(partition, slots)
                 compares += map(exists, marks)

@@ -63,8 +63,6 @@ MARK_RETRIES = 2
 SLOW_SECONDS = 5.0
 """How long reads avoid a drive after a slow response."""
 
-MARK = b"\x01"
-"""The value of a damage mark. All information is in the key."""
 _MAPS = b"m/"
 _CURRENT = Range(keys.MAP_CURRENT)
 _WINDOWS = Range(keys.WINDOWS, prefix_end(keys.WINDOWS), keys_only=True)
@@ -322,7 +320,7 @@ class Topology:
 
         Marks are needed when a machine stops, which is also when etcd may change its leader.
         """
-        txn = Txn((absent(mark),), (Put(mark, MARK),))
+        txn = Txn((absent(mark),), (Put(mark, keys.DAMAGE_MARK_VALUE),))
         for _ in range(MARK_RETRIES):
             with contextlib.suppress(OutcomeUnknown):
                 await self._metastore.txn(txn)

@@ -19,7 +19,7 @@ from gateway.metadata.transactions.garbage_backlog import GarbageBacklog, count_
 from gateway.metadata.transactions.key_locks import KeyLocks
 from gateway.metadata.transactions.stored_blob import ShardCarrier, ShardsNotStored
 from placement.errors import MetastoreFull, MetastoreUnavailable, OutcomeUnknown
-from placement.metastore.interface import Metastore, Txn
+from placement.metastore.interface import Metastore, Put, Txn
 from placement.runtime.clock import Clock, Randomness
 
 UNKNOWN_TRIES = 5
@@ -163,6 +163,8 @@ class Transactions:
         tries = pauses = 0
         while tries < UNKNOWN_TRIES:
             try:
+                if unknown is not None:
+                    await self._write_required_damage_marks(txn)
                 if carrier is None or carrier.arrived:
                     result = await self._metastore.txn(txn)
                 else:
@@ -188,6 +190,18 @@ class Transactions:
         raise OutcomeUnknown(
             "the metadata store did not confirm whether the transaction was committed"
         ) from unknown
+
+    async def _write_required_damage_marks(self, txn: Txn) -> None:
+        """Write the damage marks that a transaction requires, before it is sent again.
+
+        The keeper may have removed a mark that the gateway remembers. The retry would then fail
+        without proving that the lost attempt cannot succeed, and the client would get an error.
+        """
+        marks = [each.key for each in txn.compares if each.key.startswith(keys.DAMAGE)]
+        if marks:
+            await self._metastore.txn(
+                Txn((), tuple(Put(mark, keys.DAMAGE_MARK_VALUE) for mark in marks))
+            )
 
     async def back_off(self, attempt: int, *, first_seconds: float) -> None:
         """Sleep after failed attempt `attempt` (from 0), with exponential backoff and jitter."""

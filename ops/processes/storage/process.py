@@ -11,7 +11,6 @@ from gateway.metadata import keys
 from gateway.metadata.errors import MetadataError
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
-from gateway.objects.topology import MARK
 from ops.config.process_settings import ProcessSettings
 from ops.errors import OperationFailed
 from ops.processes.recovery_setting import follow_recovery_speed
@@ -172,7 +171,9 @@ async def _request_repair(
     """Mark the blobs' partitions as damaged, so that the keeper checks them for missing shards."""
     partitions = sorted({partition_of(BlobId(blob), cluster_map.partition_count) for blob in blobs})
     marks = [
-        Put(keys.damage(p, drive.slot), MARK) for p in partitions for drive in cluster_map.drives
+        Put(keys.damage(p, drive.slot), keys.DAMAGE_MARK_VALUE)
+        for p in partitions
+        for drive in cluster_map.drives
     ]
     for start in range(0, len(marks), OPERATIONS_MAX):
         await owner.txn(Txn((), tuple(marks[start : start + OPERATIONS_MAX])))

@@ -13,11 +13,13 @@ from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from placement.errors import OutcomeUnknown
+from placement.ids import Partition, Slot
 from placement.metastore.interface import (
     DeleteRange,
     Put,
     Txn,
     TxnResult,
+    exists,
     key_unchanged_condition,
     prefix_end,
 )
@@ -202,5 +204,30 @@ def test_delayed_commit_is_recognized_after_a_map_change(versioning: str) -> Non
             )
         assert committed.commit_id == record.commit_id
         assert bool(committed.version_id) == bool(versioning)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("versioning", ["", ENABLED])
+def test_lost_commit_succeeds_although_its_damage_mark_was_removed(versioning: str) -> None:
+    async def main() -> None:
+        rig = Rig()
+        await rig.ready()
+        if versioning:
+            await set_versioning(rig, versioning)
+        record, mark = rig.record(), keys.damage(Partition(1), Slot(2))
+        relying = StoredBlob(stored(record).ref, (exists(mark),), (), reduced_width=False)
+        entry, _ = await rig.metadata.lookup("bucket", "k", OWNER)
+        await rig.memory.txn(Txn((), (Put(mark, b""),)))
+
+        async def lose_once(_: Txn) -> TxnResult:
+            patch.undo()
+            await rig.memory.txn(Txn((), (DeleteRange(mark),)))
+            raise OutcomeUnknown("etcd dropped the proposal")
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(rig.faulty, "txn", lose_once)
+            await rig.metadata.commits.commit(entry, entry.object_key("k"), record, stored=relying)
+        assert None not in await rig.memory.get_many([entry.object_key("k"), mark])
 
     asyncio.run(main())
