@@ -73,7 +73,8 @@ def _run(
                 if attempt == len(order):
                     failures.append(f"{time.strftime('%T')} {operation}: {error}")
             except ClientError as error:
-                failures.append(f"{time.strftime('%T')} {operation}: {error}")
+                where = f"at {client.meta.endpoint_url} after {time.monotonic() - began:.1f} s"
+                failures.append(f"{time.strftime('%T')} {operation} {where}: {error}")
                 break
             else:
                 slowest = max(slowest, time.monotonic() - began)

@@ -1,11 +1,14 @@
 """Machines of `ostraka up` are upgraded from the last release, one at a time and under load."""
 
+import urllib.request
+from collections.abc import Iterator
+
 import pytest
 
 from tests.functional.steady_load import under_load
 from tests.functional.up_cluster import Objects, print_logs
 from tests.support.compiled_sources import PACKAGES
-from tests.support.machines import killed_at_the_end, new_machines, start_cluster
+from tests.support.machines import PORT, Machine, killed_at_the_end, new_machines, start_cluster
 from tests.support.releases import extract_release
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(600)]
@@ -24,17 +27,30 @@ def machines(tmp_path):
         print_logs(made)
 
 
+def leads_etcd(machine: Machine) -> bool:
+    with urllib.request.urlopen(f"http://{machine.address}:{PORT + 16}/metrics") as metrics:
+        return b"\netcd_server_is_leader 1" in metrics.read()
+
+
+def etcd_leader_last(machines: list[Machine]) -> Iterator[Machine]:
+    """Yield the machines in the manual's order, asking again before each one."""
+    remaining = list(machines)
+    while remaining:
+        remaining.sort(key=leads_etcd)
+        yield remaining.pop(0)
+
+
 def test_a_rolling_upgrade_fails_no_request_and_loses_no_object(machines):
     objects = Objects(machines[0])
     objects.await_ok(machines[0])
     with under_load(objects.credentials, [machine.url for machine in machines]):
-        for machine in machines:
+        for upgraded, machine in enumerate(etcd_leader_last(machines)):
             machine.stop()
             print_logs([machine])  # the next start overwrites the log
             machine.environment = {}
             machine.up().await_output("ready http://")
             objects.await_ok(machine)
-            if machine is machines[0]:
+            if not upgraded:
                 objects.oracle(machine).check(lambda now: now.has("mixed_versions"), seconds=120)
             for gateway in machines:
                 objects.read_all(gateway)
