@@ -26,6 +26,14 @@ def leaving_drives(view: PlacementView) -> frozenset[DriveId]:
     return frozenset(drive.drive_id for drive in drives if drive.state is not DriveState.UP)
 
 
+def drained_drives(view: PlacementView) -> frozenset[DriveId]:
+    """Return the draining drives, once repair has moved all shards in use off them."""
+    cluster_map = view.placement.map
+    if cluster_map.open_epochs:
+        return frozenset()
+    return frozenset(d.drive_id for d in cluster_map.drives if d.state is DriveState.DRAINING)
+
+
 async def move_off_leaving_drives(
     orphan: BlobEnvelopes, view: PlacementView, nodes: Mapping[str, NodeInterface]
 ) -> None:

@@ -187,5 +187,6 @@ class Sweep:
             progress.set_aside_bytes = sum(orphan.size_bytes for orphan in kept)
             orphans = [*kept, *findings.new.values()]
             self._drives_with_orphans = {drive for orphan in orphans for drive in orphan.drives}
+            self._drives_with_orphans |= ended.drives_with_leftovers
         self._ended_state = ended.state
         self._ended_at = None if ended.is_followed_at_once else self._clock.monotonic()

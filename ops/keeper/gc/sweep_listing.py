@@ -1,6 +1,6 @@
 """Lists the blobs that a pass of the sweep checks, and chooses the envelopes to read."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from ops.keeper.gc import sweep_plan
@@ -14,6 +14,7 @@ from storage_node.interface import LOST, READABLE, SHARD_KEY, DriveReport, NodeI
 ARRIVALS_PER_READ = 1 << 16
 """The most shards that are read from the journals of all drives at a time."""
 ARRIVALS_PER_DRIVE_MAX = 1024
+LEFTOVERS_PER_DRIVE_MAX = 256
 REMEMBERED_BLOBS = 100_000
 """The number of blobs within which the other shards of a blob are recognized as checked."""
 
@@ -50,6 +51,19 @@ async def read_online_drives(nodes: Mapping[str, NodeInterface]) -> OnlineDrives
             for name, reports in zip(names, responses, strict=True)
         }
     )
+
+
+async def list_leftovers(
+    nodes: Mapping[str, NodeInterface], drives: OnlineDrives, drained: Collection[DriveId]
+) -> list[ListedShard]:
+    """List the first shards on each of the `drained` drives. Raises PeerUnavailable."""
+    return [
+        ListedShard(name, report.drive, info.shard)
+        for name, reports in drives.by_node.items()
+        for report in reports
+        if report.drive in drained and report.condition in READABLE
+        for info in await nodes[name].list(report.drive, None, LEFTOVERS_PER_DRIVE_MAX)
+    ]
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,9 +1,9 @@
 """One pass of the sweep, which runs in steps and saves its position after each.
 
 A pass first looks for orphans: among the shards that arrived since the previous pass, among the
-suspects and the ledger, and in the next part of the full scan. It halts if it finds more than failed
-writes explain. Only then does it update the ledger and delete the orphans whose retention time has
-expired.
+suspects and the ledger, on drained drives, and in the next part of the full scan. It halts if it finds
+more than failed writes explain. Only then does it update the ledger and delete the orphans whose
+retention time has expired.
 
 The full scan sees a fraction of a large store in one pass. Its orphans therefore remain suspects,
 which every pass counts again, until the scan is complete.
@@ -29,9 +29,9 @@ from ops.keeper.gc.orphan_ledger import (
     remove_entries,
     write_suspects,
 )
-from ops.keeper.gc.orphan_moves import leaving_drives, move_off_leaving_drives
+from ops.keeper.gc.orphan_moves import drained_drives, leaving_drives, move_off_leaving_drives
 from ops.keeper.gc.orphan_search import OrphanSearch
-from ops.keeper.gc.sweep_listing import ArrivalReader, OnlineDrives, read_scan_page
+from ops.keeper.gc.sweep_listing import ArrivalReader, OnlineDrives, list_leftovers, read_scan_page
 from ops.keeper.gc.sweep_plan import SweepPosition, Urgency
 from ops.keeper.repair.placement_view import PlacementView
 from placement.ids import BlobId
@@ -92,6 +92,8 @@ class SweepPass:
         self._arrivals_until = context.clock.monotonic() + ARRIVALS_SECONDS_MAX
         self._step_until = self._scan_seconds = 0.0
         self._leaving = leaving_drives(context.view())
+        self.drives_with_leftovers = drained_drives(context.view()) & drives.with_shards
+        """The drives whose drain waits for the sweep or for garbage collection."""
         self.search = search
         self.findings = findings
         self.state = state
@@ -100,7 +102,7 @@ class SweepPass:
         self._stages: deque[Callable[[], Awaitable[None]]] = deque([self._check_arrivals])
         self._stages += _in_batches(findings.review_suspects, list(ledger.suspects))
         self._stages += _in_batches(findings.review_quarantined, list(ledger.quarantined))
-        self._stages += [self._scan, self._update_ledger]
+        self._stages += [self._check_leftovers, self._scan, self._update_ledger]
         self.scanned_shards = 0
         self.has_halted = False
         self.has_updated_ledger = False
@@ -150,6 +152,12 @@ class SweepPass:
             self._position = sweep_plan.request_scan(self._position, Urgency.SOON)
         if page.has_more and not is_behind:
             self._stages.appendleft(self._check_arrivals)
+
+    async def _check_leftovers(self) -> None:
+        """Examine drained drives, whose shards the full scan may have seen as queued garbage."""
+        shards = await list_leftovers(self._context.nodes, self._drives, self.drives_with_leftovers)
+        record = SuspectRecord(checked_until_ms=self.state.checked_until_ms)
+        await self.findings.add_candidates(await self.search.find_candidates(shards), record)
 
     async def _scan(self) -> None:
         """Continue the full scan on all lanes, until the step or the pass has no time left."""

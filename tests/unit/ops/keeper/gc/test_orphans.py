@@ -12,6 +12,7 @@ from ops.errors import OperationFailed
 from ops.keeper.gc import orphan_rules
 from ops.keeper.gc.orphan_ledger import resume_sweep
 from ops.keeper.gc.sweep import EARLY_PASS_GAP_SECONDS, Sweep
+from ops.keeper.gc.sweep_listing import ScanPage
 from ops.keeper.repair.placement_view import PlacementView
 from placement.cluster_map import DriveState
 from placement.hashing import Placement
@@ -298,27 +299,59 @@ def test_an_orphan_moves_off_a_draining_drive():
     run(scenario)
 
 
+def drain_first_drive(cluster, epoch, open_epochs):
+    first, *others = cluster.placement.map.drives
+    drives = (dataclasses.replace(first, state=DriveState.DRAINING), *others)
+    cluster.placement = Placement(
+        dataclasses.replace(
+            cluster.placement.map, drives=drives, epoch=epoch, open_epochs=open_epochs
+        )
+    )
+    cluster.clock.seconds += EARLY_PASS_GAP_SECONDS
+
+
 def test_the_end_of_a_drain_triggers_one_pass_for_the_shards_that_are_left():
     async def scenario(cluster):
         sweep = start_sweep(cluster)
         await sweep.work()
         await lose_records(cluster, CODED)
 
-        def publish(epoch, open_epochs):
-            first, *others = cluster.placement.map.drives
-            drives = (dataclasses.replace(first, state=DriveState.DRAINING), *others)
-            cluster.placement = Placement(
-                dataclasses.replace(
-                    cluster.placement.map, drives=drives, epoch=epoch, open_epochs=open_epochs
-                )
-            )
-            cluster.clock.seconds += EARLY_PASS_GAP_SECONDS
-
-        publish(2, (1,))
+        drain_first_drive(cluster, 2, (1,))
         assert not await sweep.is_due(), "shards are still moving"
-        publish(3, ())
+        drain_first_drive(cluster, 3, ())
         assert await sweep.is_due()
         await sweep.work()
         assert sweep.progress.set_aside_blobs == 1
+
+    run(scenario)
+
+
+def test_a_drain_does_not_wait_for_a_full_scan_to_find_what_garbage_collection_missed(monkeypatch):
+    """Repair moved a shard just as its blob was deleted, and the garbage entry is still there."""
+
+    async def nothing_yet(nodes, start, end, turn):
+        return ScanPage([], 0, end)
+
+    async def scenario(cluster):
+        sweep, blob = start_sweep(cluster), cluster.refs[CODED].blob
+        await sweep.work()
+        draining = cluster.placement.map.drives[0].drive_id
+        for drive_id, drive in cluster.node.drives.items():
+            for shard in list(drive.shards):
+                if (shard.blob == blob) != (drive_id == draining):
+                    del drive.shards[shard]
+        await lose_records(cluster, CODED)
+        await cluster.metastore.txn(Txn((), (Put(keys.garbage(blob), b""),)))
+        drain_first_drive(cluster, 3, ())
+        await sweep.work()
+        assert holders(cluster, CODED) == [draining]
+
+        monkeypatch.setattr("ops.keeper.gc.sweep_pass.read_scan_page", nothing_yet)
+        await cluster.metastore.txn(Txn((), (DeleteRange(keys.garbage(blob)),)))
+        for is_due in (True, True, False):
+            cluster.clock.seconds += EARLY_PASS_GAP_SECONDS
+            assert await sweep.is_due() == is_due
+            await sweep.work()
+            assert holders(cluster, CODED) == []
 
     run(scenario)
