@@ -3,7 +3,7 @@
 Each outcome is appended to a record in pytest's cache. The next run leaves out the test files that
 passed completely, but only if the source and the selection of tests are still the same. Files are
 the unit, because the tests of one file may share a store. A run that passes deletes its record, so
-that the next run starts from the beginning.
+that the next run starts from the beginning. Failures are printed at once, not only at the end.
 """
 
 import hashlib
@@ -32,7 +32,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if worker_input := getattr(config, "workerinput", None):
         config.pluginmanager.register(_Selection(set(worker_input.get(_PASSED, ()))))
     elif name := _record_name(config):
-        progress = _Progress(config.cache.mkdir("resume") / name)
+        progress = _Progress(config, config.cache.mkdir("resume") / name)
         config.pluginmanager.register(progress)
         config.pluginmanager.register(_Selection(progress.passed_earlier))
 
@@ -75,7 +75,8 @@ class _Selection:
 class _Progress:
     """Records the outcome of each test. It runs in the main process, not in the workers."""
 
-    def __init__(self, record: Path) -> None:
+    def __init__(self, config: pytest.Config, record: Path) -> None:
+        self._config = config
         self._record = record
         self._failed: set[str] = set()
         lines = record.read_text().splitlines() if record.exists() else []
@@ -91,6 +92,12 @@ class _Progress:
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         if not report.passed:
             self._failed.add(report.nodeid)
+        if report.failed:
+            terminal = self._config.get_terminal_writer()
+            terminal.line()
+            terminal.sep("_", report.nodeid)
+            terminal.line(f"{report.longreprtext}\n{report.capstdout}")
+            terminal.flush()
         if not report.passed or (report.when == "teardown" and report.nodeid not in self._failed):
             with self._record.open("a") as record:
                 print(report.outcome, report.nodeid, file=record)
