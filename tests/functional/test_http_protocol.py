@@ -200,20 +200,20 @@ def test_slow_but_steady_reader_gets_the_whole_body() -> None:
             return S3Response(200, body=stream)
 
         async with serving(respond) as server:
-            client = socket.socket()
-            client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 * 1024)
-            client.connect(("127.0.0.1", server.port))
-            client.setblocking(False)
-            await loop.sock_sendall(client, GET)
-            received = 0
-            for _ in range(16):
-                received += len(await loop.sock_recv(client, 20_000))
-                await asyncio.sleep(0.2)
-            while received < stream.size_bytes:
-                piece = await loop.sock_recv(client, 1 << 20)
-                assert piece, "disconnected while still reading"
-                received += len(piece)
-            client.close()
+            with socket.socket() as client:
+                # Each read empties this small buffer. TCP reports no progress for less than that.
+                client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 * 1024)
+                client.connect(("127.0.0.1", server.port))
+                client.setblocking(False)
+                await loop.sock_sendall(client, GET)
+                received = 0
+                for _ in range(16):
+                    received += len(await loop.sock_recv(client, 1 << 20))
+                    await asyncio.sleep(0.2)
+                while received < stream.size_bytes:
+                    piece = await loop.sock_recv(client, 1 << 20)
+                    assert piece, "disconnected while still reading"
+                    received += len(piece)
 
     run(scenario())
 
