@@ -3,6 +3,7 @@
 import functools
 import gc
 import os
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,9 @@ pytest.register_assert_rewrite("tests.support")
 from tests.support import compiled_sources, programs, resumed_runs, skips, time_limits  # noqa: E402
 
 os.environ["PATH"] = programs.search_path()
+
+# A shell's background job ignores SIGINT, and so would the commands that the tests interrupt.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 for name, examples in (("ostraka", 25), ("soak", 500)):
     settings.register_profile(
