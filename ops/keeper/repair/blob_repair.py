@@ -14,6 +14,7 @@ from functools import partial
 
 import msgspec
 
+from gateway.metadata import keys
 from ops.keeper.blob_usage import BlobUsage, blob_ref_from_envelope, look_up_blob_usage
 from ops.keeper.repair.blob_envelopes import StoredShard, read_blob_envelopes, read_stored_shard
 from ops.keeper.repair.drive_listing import ShardLocations
@@ -187,6 +188,8 @@ class BlobRepair:
 
     async def rebuild_missing(self) -> bool:
         """Rebuild the shards that no drive holds, and return False if a retry is needed."""
+        if self._envelope is not None and self._envelope.owner_key.startswith(keys.CANARY):
+            return True  # a canary deletes its shards before its record
         for index in rebuildable_shards(self._view, self._blob):
             await self._attempt(self.rebuild(index))
         return not self._has_failed

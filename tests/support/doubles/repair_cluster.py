@@ -134,7 +134,7 @@ class Cluster:
             self.metastore, objects, {"local": self.node}, self.clock, self.view, roles
         )
 
-    async def store(self, number: int, k: int, size: int) -> None:
+    async def store(self, number: int, k: int, size: int, record_key: bytes = b"") -> None:
         """Store one object of `size` bytes with the scheme k+2."""
         chance = random.Random(number)
         ref = BlobRef(
@@ -145,7 +145,7 @@ class Cluster:
         for start in range(0, size, STRIPE):
             for index, piece in enumerate(codec_for(k, 2).encode(data[start : start + STRIPE])):
                 bodies[index] += checksum_bytes(piece) + bytes(piece)
-        key = keys.current_object_key(BucketId(bytes(8)), b"%d" % number)
+        key = record_key or keys.current_object_key(BucketId(bytes(8)), b"%d" % number)
         record = ObjectRecord(
             owner="1", group=ref.blob, size_bytes=size, etag=b"", modified_ms=0, commit_id=b"",
             data=ref,

@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
 from placement.ids import BlobId
 from placement.metastore.interface import DeleteRange, Put, Txn
@@ -149,3 +150,17 @@ def test_repair_does_not_copy_an_envelope_that_names_another_owner(wrong: int) -
         assert envelopes(cluster, ref)[2] == before[2]
 
     run(scenario)
+
+
+def test_repair_does_not_rebuild_the_shards_that_a_canary_is_deleting() -> None:
+    """A canary deletes its shards before its record, so rebuilt shards would become orphans."""
+
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.store(1, 1, 900)
+        await cluster.store(2, 1, 900, keys.CANARY + b"probe")
+        for drive in cluster.node.drives.values():
+            drive.shards = {shard: held for shard, held in drive.shards.items() if shard.index}
+        await cluster.repair.work()
+        assert [len(envelopes(cluster, ref)) for ref in cluster.refs] == [3, 2]
+
+    run(scenario, objects=0)
