@@ -67,7 +67,11 @@ class Machine:
         output.write_text("")
         environment = ["env", f"OSTRAKA_DIR={self.state}"]
         process = self.network.start(self.number, [*environment, *OSTRAKA, *words], output)
-        status = process.wait(300)
+        try:
+            status = process.wait(300)
+        finally:
+            process.kill()
+            process.wait()
         assert status == 0, output.read_text()
         return output.read_text()
 
