@@ -48,11 +48,15 @@ async def add_checksums(etcd: EtcdMetastore, report: Callable[[int], None]) -> i
     etcd.writes_checksums = True
     # The cluster's record goes first: it is what a starting process takes the format from.
     rewritten, _ = await _rewrite_page(etcd, Range(CLUSTER))
-    return rewritten + await _rewrite_all(etcd, report)
+    # A running process writes without checksums until it has read one, possibly behind the scan.
+    while (total := await _rewrite_all(etcd, rewritten, report)) > rewritten:
+        rewritten = total
+    return rewritten
 
 
-async def _rewrite_all(etcd: EtcdMetastore, report: Callable[[int], None]) -> int:
-    rewritten, last_key = 0, b""
+async def _rewrite_all(etcd: EtcdMetastore, rewritten: int, report: Callable[[int], None]) -> int:
+    """Scan all records once, and return `rewritten` plus the number that lacked a checksum."""
+    last_key = b""
     while True:
         for _ in range(PAGES_PER_CHECK):
             page = Range(last_key + b"\x00", EVERYTHING_AFTER, limit=PAGE_RECORDS)

@@ -160,9 +160,17 @@ def test_an_upgraded_cluster_gets_checksums_only_by_command(etcd_cluster, monkey
             assert len(before) == 10
 
             command = await open_cluster_store(settings, SystemClock(), SystemRandomness())
+            list_page, late = command.list_without_checksum, [Put(b"o/0 late", b"\x01")]
+
+            async def write_behind_the_scan(page):
+                if page.key > b"o/1" and late:  # this client has not seen a checksum yet
+                    await running.txn(Txn((), (late.pop(),)))
+                return await list_page(page)
+
+            monkeypatch.setattr(command, "list_without_checksum", write_behind_the_scan)
             rewritten = [await add_checksums(command, print) for _ in range(2)]
             await command.close()
-            assert rewritten == [10, 0]
+            assert rewritten == [11, 0]
             after = await running.get_many([kv.key for kv in before])
             assert [kv and kv.value for kv in after] == [kv.value for kv in before]
             await running.txn(Txn((), (Put(b"o/new", b"\x01new"),)))
