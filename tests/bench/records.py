@@ -16,9 +16,7 @@ to one 1 KiB object, so a GET costs little besides its lookup.
 import argparse
 import asyncio
 import json
-import os
 import random
-import signal
 import statistics
 import subprocess
 import tempfile
@@ -35,6 +33,7 @@ from tests.bench import _records as records
 from tests.bench import _watch as watch
 from tests.support.local_cluster import LocalCluster
 from tests.support.postgres_process import PostgresCluster
+from tests.support.signals import suspend
 
 FEW_KEYS = 100_000
 BUCKET = "/bench"
@@ -121,8 +120,7 @@ class Store:
     def suspend_jobs(self) -> None:
         """Suspend the keeper and its supervisor, whose first child is the metadata writer."""
         pids = watch.tree(self._roots["keeper"])
-        for pid in pids[:1] + pids[2:]:
-            os.kill(pid, signal.SIGSTOP)
+        suspend(pids[0], *pids[2:])
 
     def _send(self, operation: str, connection: HTTPConnection, signer: load.Signer) -> None:
         if operation == "PUT":

@@ -10,6 +10,7 @@ from typing import Any
 
 from tests.support.bucket_contents import contents
 from tests.support.health_oracle import check_health
+from tests.support.signals import suspend
 from tests.support.store_process import StoreProcess, processes_of
 from tests.support.waiting import eventually
 
@@ -23,7 +24,7 @@ FAST_REOPEN = {"storage_node.drive.supervisor.REOPEN_SECONDS_MAX": 1.0}
 def paused(store: StoreProcess, role: str) -> Iterator[None]:
     """Stop the store's process with this role for the duration of the block."""
     (pid,) = processes_of(store, role)
-    os.kill(pid, signal.SIGSTOP)
+    suspend(pid)
     try:
         yield
     finally:

@@ -18,9 +18,8 @@ from pathlib import Path
 
 import xxhash
 
-from tests.support.local_cluster import descendants
+from tests.support.signals import signal_group
 from tests.support.store_process import StoreProcess
-from tests.support.waiting import eventually
 
 DIR = "dir"
 DRIVES = tuple(f"d{number}" for number in range(1, 7))
@@ -72,15 +71,9 @@ def drive_options(paths):
 @contextlib.contextmanager
 def paused(store):
     """Stop all processes of a store, so that what happens to its directories happens at one instant."""
-
-    def is_stopped(pid):
-        tasks = Path(f"/proc/{pid}/task").glob("*/stat")
-        return all(task.read_text().rpartition(") ")[2][0] in "TZ" for task in tasks)
-
     group = store.process.pid
-    os.killpg(group, signal.SIGSTOP)
+    signal_group(group, signal.SIGSTOP)
     try:
-        eventually(lambda: all(map(is_stopped, [group, *descendants(group)])), 30)
         yield
     finally:
         os.killpg(group, signal.SIGCONT)

@@ -19,6 +19,7 @@ from ops.store.clients import connect
 from placement.metastore.interface import Range, prefix_end
 from placement.metastore.transactions import EVERYTHING_AFTER
 from tests.functional.conftest import error_of
+from tests.support.signals import signal_group
 from tests.support.store_metadata import metadata_of
 from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually_async
@@ -146,7 +147,7 @@ async def test_a_hung_store_fails_the_canary_until_it_responds_again(quiet_store
     monkeypatch.setattr(canary_module, "RETRY_SECONDS", 0.05)
     monkeypatch.setattr(canary_module, "CLEANUP_TIMEOUT_SECONDS", 0.3)
     async with canary_of(quiet_store) as (canary, clients):
-        os.killpg(quiet_store.process.pid, signal.SIGSTOP)
+        signal_group(quiet_store.process.pid, signal.SIGSTOP)
         try:
             canary.start()
             await eventually_async(lambda: "write" in canary.result().failures)

@@ -15,6 +15,7 @@ from placement.metastore.interface import Range, prefix_end
 from storage_node.formats.layout import FILES
 from tests.functional.conftest import error_of
 from tests.functional.sample_objects import MIB
+from tests.support.signals import suspend
 from tests.support.store_metadata import metadata_of
 from tests.support.store_process import StoreProcess, processes_of, served
 from tests.support.stored_shards import shard_keys
@@ -94,7 +95,7 @@ def test_overwrites_deletes_and_aborted_uploads_free_their_space_despite_a_kill(
     s3.put_object(Bucket="pots", Key="kept", Body=b"kept" * 10_000)
     kept = await_blobs(store, 1)
     (keeper,) = processes_of(store, "keeper")
-    os.kill(keeper, signal.SIGSTOP)
+    suspend(keeper)
     for size in (100, *SIZES):
         s3.put_object(Bucket="pots", Key="overwritten", Body=os.urandom(size))
     s3.delete_object(Bucket="pots", Key="overwritten")
@@ -171,7 +172,7 @@ def test_a_garbage_backlog_slows_and_then_rejects_only_overwrites_and_deletes(di
         s3.create_bucket(Bucket="pots")
         s3.put_object(Bucket="pots", Key="key", Body=b"first")
         (keeper,) = processes_of(store, "keeper")
-        os.kill(keeper, signal.SIGSTOP)
+        suspend(keeper)
         assert [overwrite() for _ in range(BACKLOG_MAX + 1)] == [True] * BACKLOG_MAX + [False]
         assert error_of(s3.delete_object, Bucket="pots", Key="key") == ("SlowDown", 503)
         s3.put_object(Bucket="pots", Key="new", Body=b"new")

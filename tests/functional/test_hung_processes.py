@@ -14,6 +14,7 @@ from ops.config.environment import HUNG_SECONDS
 from tests.support.health_oracle import check_health
 from tests.support.local_cluster import descendants
 from tests.support.machines import START_SECONDS, killed_at_the_end, new_machines
+from tests.support.signals import suspend
 from tests.support.store_process import StoreProcess, processes_of
 from tests.support.waiting import eventually
 
@@ -42,8 +43,7 @@ def test_hung_worker_and_keeper_are_replaced(tmp_path: Path) -> None:
         s3.create_bucket(Bucket="hung")
         s3.put_object(Bucket="hung", Key="before", Body=b"before")
         (worker,), (keeper,) = processes_of(store, "worker"), processes_of(store, "keeper")
-        for process in (worker, keeper):
-            os.kill(process, signal.SIGSTOP)
+        suspend(worker, keeper)
         for role, process in (("worker", worker), ("keeper", keeper)):
             eventually(partial(is_replaced, store, role, process), 120)
 
@@ -78,7 +78,7 @@ def test_hung_storage_process_is_killed_before_it_is_replaced(
         s3.create_bucket(Bucket="hung")
         s3.put_object(Bucket="hung", Key="before", Body=b"before")
         (storage,) = processes_of(store, "storage")
-        os.kill(storage, signal.SIGSTOP)
+        suspend(storage)
         eventually(partial(is_replaced, store, "storage", storage), 180)
         with pytest.raises(ProcessLookupError):
             os.kill(storage, signal.SIGCONT)  # it cannot resume and write alongside its replacement
@@ -108,7 +108,7 @@ def test_no_connection_waits_for_a_hung_worker(tmp_path: Path) -> None:
         store.start()
         stopped, other = processes_of(store, "worker")
         place = urlsplit(store.endpoint)
-        os.kill(stopped, signal.SIGSTOP)
+        suspend(stopped)
 
         def gets_response() -> bool:
             with socket.create_connection((place.hostname, place.port), 1) as connection:
@@ -120,7 +120,7 @@ def test_no_connection_waits_for_a_hung_worker(tmp_path: Path) -> None:
 
         eventually(lambda: all(gets_response() for _ in range(20)), 60)
         assert stopped in processes_of(store, "worker")
-        os.kill(other, signal.SIGSTOP)
+        suspend(other)
         assert store.admin("status")["state"] == "unavailable"
         for worker in (stopped, other):
             os.kill(worker, signal.SIGCONT)
@@ -145,8 +145,7 @@ def test_up_restarts_a_hung_node_keeper_and_agent(tmp_path: Path) -> None:
         processes = list(descendants(machine.process.pid))
         hung = [pid for pid in processes if Path(f"/proc/{pid}/comm").read_text() in titles]
         assert len(hung) == len(roles)
-        for pid in hung:
-            os.kill(pid, signal.SIGSTOP)
+        suspend(*hung)
         for role in roles:
             machine.await_output(f"{role} has not responded")
             machine.await_output(f"{role} ended with status -9; starting it again")

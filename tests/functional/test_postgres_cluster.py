@@ -19,6 +19,7 @@ from tests.support.doubles.certificates import certificate_for_loopback, documen
 from tests.support.local_cluster import LocalCluster, Member, descendants, etcd_binary, free_ports
 from tests.support.machines import Machine, killed_at_the_end, new_machines, start_cluster
 from tests.support.postgres_process import USER, PostgresCluster, require_postgres
+from tests.support.signals import suspend
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(400)
@@ -281,7 +282,7 @@ def test_machines_that_join_inherit_the_database(tmp_path, postgres):
             s3.put_object(Bucket=BUCKET, Key="through-up", Body=b"1")
             assert count_rows_with(postgres, "through-up") == 1
 
-            os.kill(writer_pid(first), signal.SIGSTOP)
+            suspend(writer_pid(first))
             second.await_output("serving the records")
 
             password.unlink()

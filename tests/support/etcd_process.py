@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.support.local_cluster import etcd_binary, free_ports
+from tests.support.signals import suspend
 
 START_SECONDS = 30.0
 
@@ -46,7 +47,7 @@ class EtcdMember:
     def pause(self) -> None:
         """Suspend the process with SIGSTOP, so that it stops responding."""
         assert self.process is not None
-        self.process.send_signal(signal.SIGSTOP)
+        suspend(self.process.pid)
 
     def resume(self) -> None:
         assert self.process is not None

@@ -33,6 +33,7 @@ from tests.support import warm_start
 from tests.support.load_balancers import Balancer, balancer_of
 from tests.support.open_files import files_of_process
 from tests.support.programs import etcd_version, find_etcd
+from tests.support.signals import signal_group
 
 START_SECONDS = 90.0
 STOP_SECONDS = 40.0
@@ -226,7 +227,7 @@ class Member:
     def signal(self, number: int) -> None:
         """Send a signal to the process group."""
         if self.process is not None and self.process.poll() is None:
-            os.killpg(self.process.pid, number)
+            signal_group(self.process.pid, number)
 
     def kill(self) -> None:
         """Kill the process group with SIGKILL."""

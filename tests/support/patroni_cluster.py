@@ -28,11 +28,11 @@ from tests.support.postgres_process import (
     USER,
     hand_over,
     postgres_programs,
-    signal_all,
     spawn,
     unprivileged,
 )
 from tests.support.programs import find_program
+from tests.support.signals import signal_all
 
 CLIENTS = 0
 ETCD = 4

@@ -17,7 +17,7 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Self
@@ -25,6 +25,7 @@ from typing import Self
 import pytest
 
 from tests.support import local_cluster
+from tests.support.signals import signal_all, suspend
 
 START_SECONDS = 60.0
 USER = "ostraka"
@@ -102,13 +103,6 @@ def spawn(
                 start_new_session=True,
             )
         ).result()
-
-
-def signal_all(pids: Iterable[int], number: signal.Signals) -> None:
-    """Send a signal to each of the processes that still exists."""
-    for pid in pids:
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, number)
 
 
 def _run(command: Sequence[str | Path], text: str = "") -> str:
@@ -202,7 +196,8 @@ class PostgresServer:
     def pause(self) -> None:
         """Suspend all of the server's processes with SIGSTOP."""
         assert self.process is not None
-        self.process.send_signal(signal.SIGSTOP)  # first, so that it forks no more
+        if self.process.poll() is None:
+            suspend(self.process.pid)  # first, so that it forks no more
         signal_all(self.pids(), signal.SIGSTOP)
 
     def resume(self) -> None:

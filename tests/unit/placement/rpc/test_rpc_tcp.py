@@ -45,6 +45,7 @@ from placement.rpc.server import Request, RpcServer
 from placement.rpc.sockets import local_socket_name
 from placement.runtime.tls import TlsFiles, client_context, server_context
 from tests.support.doubles.certificates import certificate_for_loopback
+from tests.support.signals import suspend
 from tests.support.waiting import eventually_async
 
 T = TypeVar("T")
@@ -445,7 +446,7 @@ def test_connection_to_a_hung_peer_is_closed(monkeypatch: pytest.MonkeyPatch) ->
         client = await RpcClient.connect(TcpEndpoint("127.0.0.1", port, KEY), name="g")
         await asyncio.sleep(0.8)
         assert client.connected
-        os.kill(peer.pid, signal.SIGSTOP)
+        suspend(peer.pid)
         with pytest.raises(ResponseLost, match="silent"):
             await client.call(ECHO, b"")
         os.kill(peer.pid, signal.SIGCONT)

@@ -21,6 +21,7 @@ from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.metastore.etcd.watch import WatchRange, watch
 from placement.metastore.interface import DeleteRange, Txn, TxnResult
 from placement.runtime.clock import SystemClock, SystemRandomness
+from tests.support.signals import suspend
 
 _SERVE = """
 import asyncio, itertools
@@ -95,7 +96,7 @@ def test_watch_detects_a_hung_member(peer: Peer, monkeypatch: pytest.MonkeyPatch
         reading = asyncio.create_task((await open_stream(client, b"idle")).read())
         await asyncio.sleep(0.8)
         assert not reading.done()
-        peer.process.send_signal(signal.SIGSTOP)
+        suspend(peer.process.pid)
         try:
             with pytest.raises(CallFailed, match="ping"):
                 await reading
