@@ -25,7 +25,11 @@ class Faults:
 
 
 class FaultyFiles(OsFileLayer):
-    """The real file system, with faults injected per directory."""
+    """The real file system, with faults injected per directory.
+
+    Flushes are recorded but do not reach the disk. The tests use short timeouts, which a real flush
+    can exceed while other tests write to the same disk.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -87,11 +91,11 @@ class FaultyFiles(OsFileLayer):
 
     def fdatasync(self, fd: int) -> None:
         self._inject("fdatasync", self._paths[fd])
-        super().fdatasync(fd)
+        os.fstat(fd)  # fails like a flush if the descriptor is closed
 
     def fsync(self, fd: int) -> None:
         self._inject("fsync", self._paths[fd])
-        super().fsync(fd)
+        os.fstat(fd)
 
     def rename(self, source: str, target: str) -> None:
         self._inject("rename", target)

@@ -57,10 +57,13 @@ def test_drive_with_a_stalled_flush_leaves_the_write_set_and_writes_continue(
         assert loop.time() - began < 3
         assert report_of(node, 1).condition is DriveCondition.FAILED
         assert "stalled" in report_of(node, 1).reason
-        began = loop.time()
+        files.calls.clear()
         _, outcomes = await put(node, drives)
         assert outcomes == (STORED, FAILED, STORED)
-        assert loop.time() - began < 0.3
+        assert {Path(path).relative_to(tmp_path).parts[0] for _, path in files.calls} == {
+            "drive1",
+            "drive3",
+        }, "the write does not wait for the stalled drive again"
         assert (await node.get([GetShardRequest(drives[0], ShardId(blob, 0), 0, 9)]))[0] == body_of(
             b"x"
         )

@@ -213,9 +213,9 @@ def test_a_variable_can_be_any_part_of_an_arn(account: str, matches: bool) -> No
 
 def test_pattern_with_many_wildcards_matches_quickly() -> None:
     pattern = Pattern("*a" * 500 + "b", variables=False)
-    started = time.monotonic()
+    started = time.thread_time()
     assert not pattern.matches("a" * 2000, lambda _: None)
-    assert time.monotonic() - started < 1
+    assert time.thread_time() - started < 1
 
 
 PUBLICITY = [

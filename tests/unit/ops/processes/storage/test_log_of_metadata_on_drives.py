@@ -3,7 +3,7 @@
 import asyncio
 import os
 import sqlite3
-import time
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -43,6 +43,7 @@ from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.node_calls import put_shards
 from tests.support.storage.nodes import body_of, copies
+from tests.support.waiting import eventually_async
 
 CLUSTER, KEY = b"c" * 16, b"k" * 32
 
@@ -361,10 +362,16 @@ def test_commits_are_not_blocked_while_the_log_backlog_is_trimmed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = Store(tmp_path, drives=2)
+    committing, released = threading.Event(), threading.Event()
+    were_released = []
+
+    def rest() -> None:
+        committing.set()
+        were_released.append(released.wait(10))
 
     def slowly(connection: sqlite3.Connection) -> None:
         """Simulate a slow disk under DIR."""
-        connection.create_function("rest", 0, lambda: time.sleep(0.5))
+        connection.create_function("rest", 0, rest)
         connection.execute("SELECT rest()").fetchone()
         connection.commit()
 
@@ -378,13 +385,13 @@ def test_commits_are_not_blocked_while_the_log_backlog_is_trimmed(
             with monkeypatch.context() as patch:
                 patch.setattr(sqlite_commits, "commit", slowly)
                 written = owner.submit(Txn((), (Put(b"k", b""),)))
-                await asyncio.sleep(0.1)
-                began = time.monotonic()
+                await eventually_async(committing.is_set)
                 trimming = asyncio.ensure_future(owner.trim_backlog(250))
                 await asyncio.sleep(0)
-                assert time.monotonic() - began < 0.2
+                released.set()
                 await written
                 await trimming
+                assert all(were_released), "the event loop was blocked during the commit"
             await owner.close()
 
     asyncio.run(scenario())
