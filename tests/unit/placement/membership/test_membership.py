@@ -38,6 +38,7 @@ from placement.metastore.interface import (
 )
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
+from tests.sim.loop import Process, VirtualLoop
 from tests.support.doubles.membership import DRIVE, drive, node
 from tests.support.waiting import eventually_async
 
@@ -182,6 +183,29 @@ def test_node_records_appear_on_registration_and_vanish_on_leave() -> None:
         await view.close()
 
     run(scenario())
+
+
+def test_leases_of_a_node_and_a_leader_are_renewed_without_a_gap() -> None:
+    async def scenario(clock: Process) -> None:
+        metastore = MemoryMetastore(clock)
+        registrar = NodeRegistrar(metastore, node(), clock, lease_seconds=10)
+        leadership = Leadership(metastore, "one", clock, lease_seconds=10)
+        await registrar.start([drive()])
+        leadership.start()
+        assert await leadership.leads("repair")
+        leased = [node_key(node().name), leader_key("repair")]
+        first = await metastore.get_many(leased)
+        assert all(first)
+        await clock.sleep(100)
+        # A key that had expired and been written again would have another revision.
+        assert await metastore.get_many(leased) == first
+        await leadership.close()
+        await registrar.close()
+        await metastore.close()
+
+    loop = VirtualLoop()
+    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        runner.run(scenario(Process(0, "node", loop)))
 
 
 def test_node_with_expired_lease_is_removed_and_can_register_again() -> None:

@@ -4,15 +4,23 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 
 import msgspec
+import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.objects.read_leases import READ_SECONDS_MAX, REGISTER_AFTER_SECONDS, LongReads
+from gateway.metadata.objects.read_leases import (
+    LEASE_SECONDS,
+    READ_SECONDS_MAX,
+    REGISTER_AFTER_SECONDS,
+    LongReads,
+)
 from gateway.metadata.transactions.blob_groups import garbage_write
 from gateway.objects.reader import BlobStream
 from gateway.s3.message import ResponseStream
 from ops.keeper.gc.garbage import GRACE_SECONDS
 from placement.buffer import Buffer
 from placement.metastore.interface import Range, Txn, prefix_end
+from placement.metastore.memory import MemoryMetastore
+from tests.sim.loop import Process, VirtualLoop
 from tests.support.doubles.garbage_collection import (
     GROUP,
     RECORD_KEY,
@@ -111,6 +119,30 @@ def test_registration_survives_a_lost_lease_and_expires_after_a_day() -> None:
         await harness.close()
 
     asyncio.run(run())
+
+
+@pytest.mark.faults
+def test_lease_is_renewed_without_a_gap_while_a_read_lasts() -> None:
+    async def opening() -> ResponseStream:
+        return BlobStream(4, (b"some",), more())
+
+    async def run(clock: Process) -> None:
+        metastore = MemoryMetastore(clock)
+        reads = LongReads(metastore, clock)
+        registrations = Range(keys.LONG_READS, prefix_end(keys.LONG_READS))
+        stream = await reads.protect(RECORD, opening)
+        await clock.sleep(2 * REGISTER_AFTER_SECONDS)
+        (first,) = (await metastore.range(registrations)).kvs
+        await clock.sleep(10 * LEASE_SECONDS)
+        # A key that had expired and been written again would have another revision.
+        assert (await metastore.range(registrations)).kvs == (first,)
+        assert stream
+        await reads.close()
+        await metastore.close()
+
+    loop = VirtualLoop()
+    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        runner.run(run(Process(0, "gateway", loop)))
 
 
 def test_exiting_process_releases_its_reads() -> None:
