@@ -15,6 +15,7 @@ from tests.functional.aws_cli import run_aws
 from tests.functional.etcd_faults import members_at, status_of
 from tests.functional.moved_machines import await_moved, move, next_address
 from tests.functional.up_cluster import BUCKET, SharedCluster
+from tests.support.holding_relay import HoldingRelay
 from tests.support.store_process import CLEAN_ENVIRONMENT
 from tests.support.waiting import eventually
 
@@ -46,17 +47,19 @@ def contents_of(root):
     return {path.relative_to(root): path.read_bytes() for path in root.rglob("*") if path.is_file()}
 
 
-def sync(oracle, source, target):
-    """Run `aws s3 sync` against the oracle's gateway, with the CLI's default retries."""
-    access_key, secret_key = oracle.credentials
+def sync(endpoint, credentials, source, target, *, may_retry):
+    """Run `aws s3 sync`, with the CLI's default retries or with none."""
+    access_key, secret_key = credentials
     environment = CLEAN_ENVIRONMENT | {
         "AWS_ACCESS_KEY_ID": access_key,
         "AWS_SECRET_ACCESS_KEY": secret_key,
         "AWS_DEFAULT_REGION": "us-east-1",
-        "AWS_ENDPOINT_URL": oracle.endpoint,
+        "AWS_ENDPOINT_URL": endpoint,
         "AWS_CONFIG_FILE": os.devnull,
         "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
     }
+    if not may_retry:
+        environment["AWS_MAX_ATTEMPTS"] = "1"
     result = run_aws(["s3", "sync", str(source), str(target), "--no-progress"], environment, 300)
     assert result.returncode == 0, result.stdout + result.stderr
 
@@ -66,12 +69,20 @@ def test_a_tree_round_trips_with_aws_s3_sync_while_a_machine_is_killed(cluster, 
     objects, tree = cluster.objects, create_tree(tmp_path / "tree")
     s3 = second.client(objects.credentials)
     s3.create_bucket(Bucket="tree")
-    with ThreadPoolExecutor(1) as pool:
-        upload = pool.submit(sync, objects.oracle(second), tree, "s3://tree")
-        eventually(lambda: upload.done() or s3.list_objects_v2(Bucket="tree")["KeyCount"], 120)
-        victim.kill()
+    oracle = objects.oracle(second)
+    with closing(HoldingRelay(oracle.endpoint)) as relay, ThreadPoolExecutor(1) as pool:
+        # The part of 8 MiB is then under way, because all other data is less than this.
+        with relay.holding(after_bytes=6_000_000):
+            # A request may get a 503 if the election of etcd's next leader outlasts its timeout.
+            upload = pool.submit(
+                sync, relay.url, oracle.credentials, tree, "s3://tree", may_retry=True
+            )
+            eventually(lambda: relay.is_holding or upload.done(), 120)
+            victim.kill()
+            assert not upload.done(), upload.exception()
         upload.result()
-    sync(objects.oracle(third), "s3://tree", tmp_path / "back")
+    endpoint = objects.oracle(third).endpoint
+    sync(endpoint, oracle.credentials, "s3://tree", tmp_path / "back", may_retry=False)
     assert contents_of(tmp_path / "back") == contents_of(tree)
     objects.read_all(third)
     objects.oracle(third).check(lambda health: health.state is State.DEGRADED, seconds=120)

@@ -85,6 +85,9 @@ class Killer:
         if error is None:
             check_health(self._cluster)
 
+    def await_first_kill(self) -> None:
+        eventually(lambda: bool(self.killed), READY_SECONDS)
+
     def _work(self) -> None:
         try:
             while not self._stop.is_set():

@@ -5,6 +5,7 @@ The long form, of 2,000 files with both clients:
     SYNC_FILES=2000 RCLONE=/path/to/rclone python -m pytest -m soak -s tests/probe/test_sync.py
 """
 
+import itertools
 import os
 import random
 import shutil
@@ -14,12 +15,15 @@ import sysconfig
 import time
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from tests.probe.faults import Killer, in_turn
 from tests.support.cluster_clients import LARGE_SIZE_BYTES, client_of, fetch, is_responding
+from tests.support.holding_relay import HoldingRelay
 from tests.support.load_balancers import balancer_of
 from tests.support.local_cluster import LocalCluster, Member, free_ports
 from tests.support.store_process import CLEAN_ENVIRONMENT
@@ -130,7 +134,7 @@ def differing(one: Path, other: Path) -> str:
 
 
 def run(command: list[str], environment: dict[str, str], seconds: float) -> None:
-    """It must succeed at the first try: its own retries are what a user would have."""
+    """Run a client once, with its default retries, which it needs when its gateway is killed."""
     done = subprocess.run(
         command, capture_output=True, text=True, env=environment, timeout=seconds, check=False
     )
@@ -147,25 +151,27 @@ def commands(client: str) -> list[str]:
 
 @pytest.mark.parametrize("client", ["aws", "rclone"])
 def test_a_tree_goes_up_and_comes_down_whole_while_processes_are_killed(
-    client: str, cluster: LocalCluster, tmp_path: Path
+    client: str, cluster: LocalCluster, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     if client == "rclone" and RCLONE is None:
         pytest.skip("there is no rclone")
     door = Door(cluster)
+    relay = HoldingRelay(door.url)
+    request.addfinalizer(relay.close)
     access_key, secret_key = cluster.credentials
     environment = {
         **CLEAN_ENVIRONMENT,
         "AWS_ACCESS_KEY_ID": access_key,
         "AWS_SECRET_ACCESS_KEY": secret_key,
         "AWS_DEFAULT_REGION": "us-east-1",
-        "AWS_ENDPOINT_URL": door.url,
+        "AWS_ENDPOINT_URL": relay.url,
         "AWS_CONFIG_FILE": os.devnull,
         "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
         "RCLONE_CONFIG": os.devnull,
         "RCLONE_CONFIG_S3_TYPE": "s3",
         "RCLONE_CONFIG_S3_PROVIDER": "Other",
         "RCLONE_CONFIG_S3_ENV_AUTH": "true",
-        "RCLONE_CONFIG_S3_ENDPOINT": door.url,
+        "RCLONE_CONFIG_S3_ENDPOINT": relay.url,
         "RCLONE_CONFIG_S3_REGION": "us-east-1",
         "HOME": str(tmp_path),
     }
@@ -177,15 +183,25 @@ def test_a_tree_goes_up_and_comes_down_whole_while_processes_are_killed(
     remote = "s3://tree/t" if client == "aws" else "s3:tree/t"
     sync = commands(client)
     began = time.monotonic()
-    with Killer(cluster, in_turn(cluster, door.spared)) as killer:
-        rounds = 0
-        # A quick machine is through before anything was killed: again then, in other folders.
-        while rounds == 0 or len(killer.killed) < 4:
-            down = tmp_path / f"down{rounds}"
-            run([*sync, str(tree), f"{remote}{rounds}"], environment, 200 + FILES)
+    victims = itertools.cycle(in_turn(cluster, door.spared))
+    killed: list[str] = []
+    rounds = 0
+    # Repeat in other directories until a process of each kind has been killed.
+    while len(killed) < 4:
+        down = tmp_path / f"down{rounds}"
+        with ThreadPoolExecutor(1) as pool, ExitStack() as stack:
+            with relay.holding(after_bytes=LARGE_SIZE_BYTES // 2):
+                command = [*sync, str(tree), f"{remote}{rounds}"]
+                upload = pool.submit(run, command, environment, 200 + FILES)
+                eventually(lambda: relay.is_holding, 120, "the upload did not start")
+                killer = stack.enter_context(Killer(cluster, victims))
+                killer.await_first_kill()
+                assert not upload.done(), upload.exception()
+            upload.result()
             run([*sync, f"{remote}{rounds}", str(down)], environment, 200 + FILES)
-            assert differing(tree, down) == ""
-            rounds += 1
+        assert differing(tree, down) == ""
+        killed += killer.killed
+        rounds += 1
     seconds = time.monotonic() - began
     listed = sum(
         page["KeyCount"] for page in s3.get_paginator("list_objects_v2").paginate(Bucket="tree")
@@ -195,7 +211,7 @@ def test_a_tree_goes_up_and_comes_down_whole_while_processes_are_killed(
     failures = sum(count for status, count in statuses.items() if status.startswith("5"))
     print(
         f"\n{client}: {rounds} x {len(files)} files, {size_bytes / 1e6:.0f} MB, up and down in"
-        f" {seconds:.0f} s; {len(killer.killed)} kills: {dict(Counter(killer.killed))}"
+        f" {seconds:.0f} s; {len(killed)} kills: {dict(Counter(killed))}"
         f"\nanswers that gateways logged: {dict(statuses.most_common())}; 5xx among them: {failures};"
         f" through the load balancer: {door.failures()}"
     )
