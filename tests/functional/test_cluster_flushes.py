@@ -12,7 +12,7 @@ import pytest
 
 from ops.config.environment import CANARY_SECONDS
 from tests.functional.conftest import error_of
-from tests.functional.faulty_disk import FaultyDisk
+from tests.functional.faulty_disk import OBSERVE, FaultyDisk
 from tests.support.cluster_clients import (
     BUCKET,
     LARGE_SIZE_BYTES,
@@ -112,6 +112,22 @@ def test_write_keeps_a_spare_shard_if_the_flushes_of_one_node_fail(
         s["drive"] for s in blob["shards"] if s["health"] == "whole" and s["host"] != "host1"
     }
     assert len(durable) > int(blob["scheme"].partition("+")[0]), blob
+
+
+def test_small_object_is_not_acknowledged_with_one_copy(
+    cluster: LocalCluster, disk: FaultyDisk, s3: Any
+) -> None:
+    """The gateway tries other drives for the copies that fail, so it finds the one that works."""
+    working, events_before = cluster.directory / "node1" / "drive1", len(disk.events())
+    with (
+        disk.rule("flush", errno.EIO, cluster.directory / "node*/drive*/segments/*.seg"),
+        disk.rule("flush", OBSERVE, working / "segments/*.seg"),
+    ):
+        failure = error_of(s3.put_object, Bucket=BUCKET, Key="one copy", Body=bytes(1_000))
+    assert failure == ("ServiceUnavailable", 503)
+    flushed = [event.path for event in disk.events()[events_before:] if event.name == "flushed"]
+    assert any(path.is_relative_to(working) for path in flushed), "no copy was stored"
+    assert error_of(s3.head_object, Bucket=BUCKET, Key="one copy")[1] == 404
 
 
 def test_earlier_objects_survive_the_failed_flushes(s3: Any, digests: dict[str, str]) -> None:
