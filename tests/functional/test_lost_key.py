@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import pytest
 from tests.support.bucket_contents import contents
 from tests.support.health_oracle import check_health
 from tests.support.mounted_stores import fill, new_store, options
+from tests.support.store_process import served
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(300)]
@@ -75,6 +77,41 @@ def test_the_recommended_restore_loses_nothing(store, tmp_path, damage):
     assert (store.directory / "cluster.key.replaced-1").exists() == (damage == "key wrong")
     assert contents(store.start().client(*credentials)) == stored
     check_health(store)
+
+
+def test_backup_replaces_the_metadata_of_its_own_store_only(store, tmp_path):
+    backup, metadata = tmp_path / "backup.tar", store.directory / "metadata" / "metadata.sqlite"
+    stored = fill_with_secrets(store.start())
+
+    def new_backup_has_the_last_object():
+        """Restore without the drives, which would make up for an empty backup."""
+        backup.unlink(missing_ok=True)
+        create_backup(store, backup)
+        empty = tempfile.mkdtemp(dir=tmp_path)
+        assert store.run_admin_offline("backup", "restore", str(backup), empty).exit_code == 0
+        return b"sealed" in Path(empty, "metadata", metadata.name).read_bytes()
+
+    eventually(new_backup_has_the_last_object, 120)
+    stored["later"] = b"newer than the backup"
+    store.client().put_object(Bucket="bucket", Key="later", Body=stored["later"])
+    store.stop()
+    assert backup.stat().st_mode & 0o777 == 0o600
+
+    other = tmp_path / "other"
+    with served(other, ("--workers", "1", "--drives", "3")):
+        other_key = (other / "cluster.key").read_bytes()
+    refusal = store.run_admin_offline("backup", "restore", str(backup), str(other))
+    assert refusal.exit_code == 1
+    assert "belongs to a different store" in refusal.output
+    assert (other / "cluster.key").read_bytes() == other_key
+
+    result = store.run_admin_offline("backup", "restore", str(backup), str(store.directory))
+    assert result.exit_code == 0, result.output
+    assert metadata.with_suffix(".sqlite.older").exists()
+    assert contents(store.start().client()) == stored
+
+    backup.write_bytes(backup.read_bytes()[:1000])
+    assert store.run_admin_offline("backup", "check", str(backup)).exit_code == 1
 
 
 def test_lost_key_is_needed_only_at_the_next_start_and_a_copy_replaces_it(store):

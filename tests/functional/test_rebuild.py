@@ -219,6 +219,8 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
         node_options=("--wire-only",),
         environment=RARE_SNAPSHOTS,
     )
+    # The tests need the snapshot that a stopping keeper writes, even on a busy machine.
+    running.constants["ops.keeper.metadata_snapshots.FINISH_SECONDS"] = 30.0
     try:
         yield running.start()
     finally:
@@ -281,7 +283,7 @@ def test_a_cluster_whose_etcd_is_lost_is_rebuilt_from_its_drives(cluster: LocalC
     await_snapshot(lambda: metrics_of(cluster.keeper_url))
 
 
-@pytest.mark.soak
+@pytest.mark.faults
 def test_cluster_whose_etcd_is_lost_is_restored_from_a_backup(cluster: LocalCluster) -> None:
     s3 = client_of(cluster)
     check = fill(s3)

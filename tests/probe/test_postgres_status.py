@@ -1,5 +1,6 @@
 """Status, doctor, metrics and probes name the cause while PostgreSQL or etcd is down."""
 
+import asyncio
 import json
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -9,7 +10,8 @@ from functools import partial
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.support.cluster_clients import BUCKET, client_of, fetch
+from ops.keeper.writer_reports import read_writer_reports
+from tests.support.cluster_clients import BUCKET, client_of, fetch, run_as_member
 from tests.support.cluster_on_postgres import SECONDS, ClusterOnPostgres
 from tests.support.postgres_process import PostgresCluster, require_postgres
 from tests.support.waiting import eventually
@@ -37,6 +39,11 @@ def cluster(shared_cluster: ClusterOnPostgres) -> ClusterOnPostgres:
 
 def metrics(cluster: ClusterOnPostgres) -> str:
     return fetch(f"{cluster.admin_urls[0]}/metrics")[1].decode()
+
+
+def count_writers(cluster: ClusterOnPostgres) -> int:
+    reports = run_as_member(cluster, lambda clients: read_writer_reports(clients.membership))
+    return len(asyncio.run(reports))
 
 
 def status_code_of(request: Callable[[], object]) -> int:
@@ -116,13 +123,15 @@ def test_requests_fail_until_a_keeper_runs(cluster: ClusterOnPostgres) -> None:
 
 
 def test_requests_continue_without_etcd(cluster: ClusterOnPostgres) -> None:
-    """This test is the last, because it leaves the cluster without etcd."""
+    """This test is the last, because it leaves the cluster with other processes and options."""
     gateway = cluster.members["gateway1"]
     gateway.stop()
     del gateway.environment["OSTRAKA_METADATA"]
     gateway.start()
     cluster.await_ready()
     cluster.await_problem("metadata_option_missing", "without --metadata: gateway at 127.0.0.1.")
+    cluster.add_keeper(2)
+    eventually(lambda: count_writers(cluster) == 2, SECONDS)
     cluster.kill("etcd1")
     cluster.await_commits_for(12)  # longer than any lease
     cluster.await_only_problems("membership_unavailable", "metadata_option_missing")
@@ -130,4 +139,14 @@ def test_requests_continue_without_etcd(cluster: ClusterOnPostgres) -> None:
     assert (health["reads_work"], health["writes_work"]) == (True, True)
     assert fetch(f"{cluster.admin_urls[0]}/health/ready")[0] == 200
     cluster.put("without-etcd")
+    cluster.check_objects(except_under=UNACKNOWLEDGED)
+
+    # The other keeper's writer takes over only when etcd is back.
+    is_second_active = "serving the records" in cluster.members["keeper2"].output
+    cluster.kill("keeper2" if is_second_active else "keeper")
+    with closing(client_of(cluster)) as s3:
+        write = partial(s3.put_object, Bucket=BUCKET, Key=f"{UNACKNOWLEDGED}/key", Body=b"body")
+        assert status_code_of(write) == 503
+        cluster.run("etcd1")
+        eventually(lambda: status_code_of(write) == 200, SECONDS)
     cluster.check_objects(except_under=UNACKNOWLEDGED)
