@@ -4,7 +4,6 @@ import functools
 import os
 import re
 import shlex
-import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,6 +14,7 @@ import pytest
 from ops.cli.main import build_cli_parser
 from ops.config.environment import KNOWN_VARIABLES
 from ops.reference.options import commands, describe_environment_variables
+from tests.support.skips import require_program
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "ops" / "docs"
@@ -25,7 +25,7 @@ PAGES = sorted(
         *(ROOT / "ops").glob("*/*.md"),
     ]
 )
-PATH = r"\b((?:placement|storage_node|gateway|ops|helm|tests)/[\w./-]*\w)"
+PATH = r"(?<!`unit/)\b((?:placement|storage_node|gateway|ops|helm|tests)/[\w./-]*\w)"
 COMMANDS = {
     command.name: functools.reduce(
         lambda group, name: group.commands[name],
@@ -85,7 +85,6 @@ def test_upgrades_of_the_chart_take_its_new_values() -> None:
     assert all("--reset-then-reuse-values" in line.split() for line in upgrades)
 
 
-@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="there is no systemd")
 def test_systemd_has_no_complaint_about_the_units(tmp_path: Path) -> None:
     """Only the path of the program is changed for the test."""
     program = tmp_path / "program"
@@ -97,7 +96,7 @@ def test_systemd_has_no_complaint_about_the_units(tmp_path: Path) -> None:
         )
         (tmp_path / unit.name).write_text(text)
     done = subprocess.run(
-        ["systemd-analyze", "verify", *sorted(map(str, tmp_path.glob("*.s*")))],
+        [require_program("systemd-analyze"), "verify", *sorted(map(str, tmp_path.glob("*.s*")))],
         capture_output=True,
         text=True,
         check=False,
@@ -119,9 +118,9 @@ def test_documented_commands_fill_in_every_load_balancer_placeholder(
     ).stdout
     assert wanted in made
     assert "@" not in made
-    if program == "haproxy" and shutil.which(program):
+    if program == "haproxy":
         (tmp_path / "made.cfg").write_text(re.sub(r"\bm\d:", "127.0.0.1:", made))
-        check = ["haproxy", "-c", "-f", str(tmp_path / "made.cfg")]
+        check = [require_program("haproxy"), "-c", "-f", str(tmp_path / "made.cfg")]
         done = subprocess.run(check, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
 

@@ -4,7 +4,6 @@ import asyncio
 import os
 import pwd
 import re
-import shutil
 import socket
 import subprocess
 from pathlib import Path
@@ -35,6 +34,7 @@ from storage_node.formats.identity import IDENTITY_NAME
 from tests.support.doubles.certificates import certificate_for_loopback
 from tests.support.doubles.machine_commands import error_of, fake_etcd
 from tests.support.doubles.machine_directories import first_machine
+from tests.support.skips import require_program
 
 
 def test_etcd_with_known_bugs_is_rejected_with_install_instructions(
@@ -166,21 +166,23 @@ def test_new_machine_requires_the_disk_of_its_directory_to_be_mounted(
     assert not state.exists()
 
 
+def test_systemd_accepts_the_service(tmp_path: Path) -> None:
+    settings = MachineSettings(name="m1", address="m1", drives=["/mnt/d1", "/mnt/d2"])
+    text = service.render_unit(MachineDirectory(Path("/var/lib/ostraka")), settings, "/bin/true")
+    unit = tmp_path / "ostraka-up.service"
+    unit.write_text(text)
+    command = [require_program("systemd-analyze"), "verify", str(unit)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert "ostraka-up" not in done.stderr
+
+
 def test_service_can_write_only_to_the_machines_directories(tmp_path: Path) -> None:
     settings = MachineSettings(name="m1", address="m1", drives=["/mnt/d1", "/mnt/d2"])
     text = service.render_unit(MachineDirectory(Path("/var/lib/ostraka")), settings, "/bin/true")
     assert "ReadWritePaths=/var/lib/ostraka -/mnt/d1 -/mnt/d2\n" in text
     assert "ExecReload=/bin/kill -HUP $MAINPID\n" in text
     assert "User=ostraka\n" in text
-    if shutil.which("systemd-analyze"):
-        (tmp_path / "ostraka-up.service").write_text(text)
-        done = subprocess.run(
-            ["systemd-analyze", "verify", str(tmp_path / "ostraka-up.service")],
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        assert "ostraka-up" not in done.stderr
     logging = msgspec.structs.replace(settings, s3=S3Options(audit_log="/srv/logs/audit"))
     text = service.render_unit(MachineDirectory(Path("/var/lib/ostraka")), logging, "/bin/true")
     assert "ReadWritePaths=/var/lib/ostraka -/mnt/d1 -/mnt/d2 -/srv/logs\n" in text
