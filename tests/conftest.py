@@ -16,7 +16,14 @@ from hypothesis.internal.conjecture import providers
 
 pytest.register_assert_rewrite("tests.support")
 
-from tests.support import compiled_sources, programs, resumed_runs, skips, time_limits  # noqa: E402
+from tests.support import (  # noqa: E402
+    compiled_sources,
+    programs,
+    promises,
+    resumed_runs,
+    skips,
+    time_limits,
+)
 
 os.environ["PATH"] = programs.search_path()
 
@@ -120,10 +127,11 @@ def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the plugins for hard time limits, precompilation and skips."""
+    """Register the plugins for hard time limits, precompilation, skips and promises."""
     config.pluginmanager.register(time_limits)
     config.pluginmanager.register(compiled_sources)
     config.pluginmanager.register(skips)
+    config.pluginmanager.register(promises)
     if config.option.markexpr == "soak":
         settings.load_profile("soak")
     else:

@@ -47,9 +47,12 @@ def require_tool(tool: Tool) -> Path:
         pytest.skip(f"{tool.name} cannot be installed: {error}")
 
 
+def is_ci() -> bool:
+    return os.environ.get("CI", "").lower() in ("true", "1")
+
+
 def _is_strict(config: pytest.Config) -> bool:
-    is_ci = os.environ.get("CI", "").lower() in ("true", "1")
-    return is_ci or _SELECTS_LONG_TESTS.search(config.option.markexpr) is not None
+    return is_ci() or _SELECTS_LONG_TESTS.search(config.option.markexpr) is not None
 
 
 def _find_etcd_problem() -> str:

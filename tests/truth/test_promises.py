@@ -1,30 +1,37 @@
 """Every promise of the manual is listed in contributing.md, with a test that `make faults` runs."""
 
+import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from tests.support.promises import find_missing_tests, listed_promises, section, table_rows
+from tests.support.skips import require_program
+
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "ops" / "docs"
 NOT_PROCEDURES = {"What you need", "Machines of `ostraka up`"}
 """The headings on the recovery pages that only introduce procedures."""
-
-
-def section(page: Path, heading: str) -> str:
-    """Return the text under a heading, up to the next heading of any level."""
-    _, found, rest = page.read_text().partition(f"# {heading}\n")
-    assert found, f"{page.name} has no section {heading}"
-    return re.split(r"^##+ ", rest, flags=re.MULTILINE)[0]
-
-
-def table_rows(text: str) -> list[list[str]]:
-    """Return the cells of every row of every table, without the header rows."""
-    tables = re.findall(r"(?:^\|.*\n)+", text, re.MULTILINE)
-    lines = [line for table in tables for line in table.splitlines()[2:]]
-    return [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
+PROMISES_IN_PROSE = {
+    ("README.md", "Regular scrubs"),
+    ("README.md", "Drives and machines can be added and removed while the store runs"),
+    ("README.md", "`aws s3 sync` works while a machine is killed"),
+    ("architecture.md", "Shards of other machines cross the network"),
+    ("architecture.md", "The rules behind the invariants, simulated"),
+    ("postgresql.md", "Move an existing cluster"),
+    ("etcd.md", "No majority"),
+    ("upgrade.md", "Machines of `ostraka up`"),
+    ("upgrade.md", "A manually configured cluster"),
+    ("upgrade.md", "Finish a cluster's upgrade"),
+    ("from-one-machine.md", "From one machine to a cluster"),
+    ("from-one-machine.md", "Migrating into your own etcd"),
+    ("behind-a-proxy.md", "The shipped HAProxy and nginx configurations"),
+}
+"""The required rows that cannot be derived from a list, a table or the headings of a page."""
 
 
 def promises_of_the_manual() -> dict[str, list[str]]:
@@ -52,26 +59,20 @@ def promises_of_the_manual() -> dict[str, list[str]]:
     }
 
 
-def listed_promises() -> dict[tuple[str, str], list[str]]:
-    """Return the tests that the table names, by page and promise.
-
-    A row that has no test and links to a page starts the promises of that page.
-    """
-    listed, page = {}, ""
-    for promise, tests in table_rows(section(DOCS / "contributing.md", "Promises")):
-        if link := re.fullmatch(r"\*\*\[.+\]\((?:\.\./)*([\w.-]+).*\)\*\*", promise):
-            page = link[1]
-        else:
-            listed[page, promise] = [f"tests/{test}" for test in re.findall(r"`(.+?)`", tests)]
-    return listed
-
-
 def test_every_promise_of_the_manual_is_listed_with_a_test() -> None:
     listed = listed_promises()
     for page, promises in promises_of_the_manual().items():
         assert promises, f"found no promises in {page}"
         assert [promise for promise in promises if (page, promise) not in listed] == [], page
     assert [promise for promise, tests in listed.items() if not tests] == []
+    assert PROMISES_IN_PROSE - listed.keys() == set()
+
+
+def test_no_listed_test_is_replaced_by_a_later_definition() -> None:
+    for test in {test for tests in listed_promises().values() for test in tests}:
+        file, name = test.partition("[")[0].split("::")
+        definition = rf"^\s*(?:(?:async )?def {name}\(|{name} =)"
+        assert len(re.findall(definition, (ROOT / file).read_text(), re.MULTILINE)) == 1, test
 
 
 @pytest.mark.slow
@@ -86,5 +87,28 @@ def test_make_faults_runs_every_listed_test() -> None:
         check=False,
     )
     assert collected.returncode == 0, collected.stdout + collected.stderr
-    tests = collected.stdout.splitlines()
-    assert named - {*tests, *(test.partition("[")[0] for test in tests)} == set()
+    assert find_missing_tests(collected.stdout.splitlines()) == []
+
+
+@pytest.mark.parametrize("status", [0, 1])
+def test_ci_runs_the_whole_suite_and_fails_with_it(tmp_path: Path, status: int) -> None:
+    """Run copies of the CI script and the Makefile with programs that only record their calls."""
+    shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+    shutil.copy(ROOT / "Makefile", tmp_path)
+    programs = tmp_path / ".venv" / "bin"
+    programs.mkdir(parents=True)
+    recorder = f'echo "CI=$CI $*" >>calls; case "$*" in *"-m faults"*) exit {status};; esac'
+    scripts = dict.fromkeys(("python", "python3", "ruff", "mypy", "lint-imports"), recorder)
+    scripts["make"] = f'exec {require_program("make")} --old-file=.venv/.ready-test "$@"'
+    for name, script in scripts.items():
+        (programs / name).write_text(f"#!/bin/sh\n{script}\n")
+        (programs / name).chmod(0o755)
+    environment = {"PATH": f"{programs}:{os.environ['PATH']}"}
+    done = subprocess.run(
+        [tmp_path / ".ci" / "run"], env=environment, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == status, done.stdout + done.stderr
+    # With this command, `tests.support.promises` checks the results.
+    options = r"-n \d+ --dist loadfile --no-loadscope-reorder --durations \d+"
+    calls = (tmp_path / "calls").read_text()
+    assert re.search(rf"^CI=true -m pytest -m faults {options} tests$", calls, re.MULTILINE), calls
