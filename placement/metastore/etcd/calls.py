@@ -93,17 +93,19 @@ class _GrpcClient:
     async def _open(self) -> "_Connection":
         host, _, port = self.address.rpartition(":")
         host = host.strip("[]")
-        transport, connection = await asyncio.get_running_loop().create_connection(
-            lambda: _Connection(self._receive_window),
-            host,
-            int(port),
-            ssl=self._tls,
-            server_hostname=(self._server_name or host) if self._tls is not None else None,
-        )
+        connection = _Connection(self._receive_window)
         try:
+            await asyncio.get_running_loop().create_connection(
+                lambda: connection,
+                host,
+                int(port),
+                ssl=self._tls,
+                server_hostname=(self._server_name or host) if self._tls is not None else None,
+            )
             await connection.ready
         except BaseException:
-            transport.abort()
+            # If canceled, the event loop would keep the socket until the peer ends the TLS session.
+            connection.abort("the connection was not established")
             raise
         return connection
 

@@ -1,6 +1,8 @@
 """Unary gRPC calls against a scripted peer."""
 
 import asyncio
+import socket
+import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Any
@@ -12,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from placement.metastore.etcd import frames
-from placement.metastore.etcd.calls import UnaryGrpcClient
+from placement.metastore.etcd.calls import UnaryGrpcClient, _Connection
 from placement.metastore.etcd.errors import CallFailed, FailureKind, StatusCode, classify_failure
 from placement.metastore.etcd.frames import (
     Frame,
@@ -21,6 +23,7 @@ from placement.metastore.etcd.frames import (
     encode_frame,
     take_frames,
 )
+from tests.support.doubles.certificates import certificate_for_loopback
 
 PATH = "/etcdserverpb.KV/Txn"
 
@@ -494,6 +497,35 @@ def test_abandoned_connection_attempt_leaks_no_connection() -> None:
                 await ended.wait()
 
     run(scenario)
+
+
+def test_call_canceled_at_the_end_of_the_tls_handshake_leaks_no_socket(tmp_path, monkeypatch):
+    certificate, key = certificate_for_loopback(tmp_path)
+    server_tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server_tls.load_cert_chain(certificate, key)
+    server_tls.num_tickets = 0  # the client may be gone before they are sent
+    connection_made, sockets = _Connection.connection_made, []
+
+    async def scenario(listener: socket.socket) -> None:
+        def cancel_call(connection, transport):
+            connection_made(connection, transport)
+            sockets.append(transport.get_extra_info("socket"))
+            task.cancel()
+
+        monkeypatch.setattr(_Connection, "connection_made", cancel_call)
+        tls = ssl.create_default_context(cafile=certificate)
+        calls = UnaryGrpcClient(f"127.0.0.1:{listener.getsockname()[1]}", tls)
+        task = asyncio.create_task(call_unary(calls))
+        silent_peer, _ = await asyncio.to_thread(listener.accept)
+        with silent_peer:
+            with pytest.raises(asyncio.CancelledError):
+                await task
+            await calls.close()
+            await asyncio.sleep(0)
+            assert [each.fileno() for each in sockets] == [-1]
+
+    with server_tls.wrap_socket(socket.create_server(("127.0.0.1", 0)), server_side=True) as server:
+        asyncio.run(scenario(server))
 
 
 def test_connection_that_opens_after_close_is_closed() -> None:
