@@ -5,7 +5,7 @@ import hmac
 import math
 import socket
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +21,10 @@ from ops.store.drive_reports import REPORT_TIMEOUT_SECONDS
 from ops.store.empty_directories import EmptyPath
 from placement.errors import PeerUnavailable
 from placement.ids import DriveId
+from placement.membership.records import (
+    MachineRecord,
+    target_member_count,
+)
 from placement.metastore.etcd import AlarmKind, MemberStatus, headroom_bytes
 from storage_node.drive.recovery import read_boot_id
 from storage_node.interface import NodeInterface
@@ -63,6 +67,23 @@ def summarize_etcd(
         is_full=_is_etcd_full(statuses) if holds_records else _has_space_alarm(statuses),
         is_corrupt=bool(corrupt),
     )
+
+
+def count_intended_voters(
+    statuses: Sequence[MemberStatus], machines: Collection[MachineRecord], online: Collection[str]
+) -> int:
+    """Return how many etcd members should vote. `online` names the hosts of the registered nodes.
+
+    Only machines of `ostraka up` record their intent. Any other etcd that lists more than one
+    member is meant to survive a failure, which takes three.
+    """
+    presumed = 3 if sum(bool(status.peer_urls) for status in statuses) > 1 else 1
+    if not machines:
+        return presumed
+    # A lost machine keeps its record after it has been replaced.
+    staying = [one for one in machines if one.name in online and not one.leaving]
+    members_max = min((one.etcd_members for one in staying if one.etcd_members), default=presumed)
+    return target_member_count(len(staying), members_max)
 
 
 def key_file_path_if_lost(directory: str, cluster_key: bytes) -> str:
@@ -171,6 +192,13 @@ class NodeSurvey(msgspec.Struct):
     versions: dict[str, str] = {}
     clients_without_database: set[str] = set()
     empty_directories: dict[str, EmptyPath] = {}
+
+    @property
+    def lacks_gateway(self) -> bool:
+        """Whether nodes responded, all of them list their clients, and none has a gateway."""
+        builds = {build for name, build in self.versions.items() if name.startswith("node ")}
+        has_gateway = any(name.startswith("gateway ") for name in self.versions)
+        return bool(builds) and EARLIER_RELEASE not in builds and not has_gateway
 
 
 class NodeSurveyor:

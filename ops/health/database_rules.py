@@ -21,7 +21,8 @@ def database_problems(inputs: HealthInputs) -> Iterator[Problem]:
     etcd, database = inputs.metadata, inputs.database
     if not isinstance(etcd, ObservedEtcdState):
         return
-    if database.holds_records and not database.responds:
+    all_writers_fail = bool(database.writers) and all(one.is_failing for one in database.writers)
+    if database.holds_records and (all_writers_fail or not database.responds):
         # Without etcd, no writer can take over or report. That is then the problem to solve first.
         if etcd.responds:
             yield _find_cause_of_outage(database)
@@ -31,7 +32,7 @@ def database_problems(inputs: HealthInputs) -> Iterator[Problem]:
     elif not database.holds_records:
         yield from _recommend_move(etcd, database)
     for writer in database.writers:
-        if writer.problem:
+        if writer.is_failing:
             yield problem(Code.METADATA_WRITER_FAILS, keeper=writer.keeper, error=writer.problem)
     if database.holds_records:
         yield from _standby_problems(database)

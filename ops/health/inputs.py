@@ -73,6 +73,8 @@ class ObservedEtcdState:
     responds: bool = True
     """Whether a linearizable read succeeded, which requires a quorum."""
     members: Sequence[EtcdMember] = ()
+    intended_voters: int = 0
+    """The number of members that must be known to vote before the state is `ok`."""
     is_full: bool = False
     """Whether the NOSPACE alarm is active."""
     is_corrupt: bool = False
@@ -147,6 +149,8 @@ class HealthInputs:
     canary: CanaryResult = field(default_factory=CanaryResult)
     workers_respond: bool = True
     """Whether any of this gateway's worker processes responds. The canary does not test them."""
+    lacks_gateway: bool = False
+    """Whether a cluster's nodes report that no gateway is connected to them."""
     failed_reads: int = 0
     """The number of client reads at this gateway in the last minute that found too few intact
     shards although all drives were online.

@@ -28,6 +28,7 @@ class Code(StrEnum):
     RECORDS_DAMAGED = auto()
     OUT_OF_SPACE = auto()
     TOO_FEW_WRITABLE_DRIVES = auto()
+    NO_GATEWAY = auto()
     NO_WORKER = auto()
     CANARY_WRITE_FAILED = auto()
     CANARY_READ_FAILED = auto()
@@ -46,6 +47,7 @@ class Code(StrEnum):
     MACHINE_NEEDED = auto()
     NO_REDUNDANCY_LEFT = auto()
     ETCD_MEMBER_DOWN = auto()
+    ETCD_VOTERS_MISSING = auto()
     POSTGRES_ONLY_ARCHIVER = auto()
     POSTGRES_LAST_STANDBY = auto()
     METADATA_WRITER_FAILS = auto()
@@ -134,6 +136,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.RECORDS_DAMAGED: ProblemKind(_WARNING, _READS, "drives", "OstrakaRecordsDamaged"),
     Code.OUT_OF_SPACE: ProblemKind(_CRITICAL, _WRITES, "space", "OstrakaNoWriteQuorum"),
     Code.TOO_FEW_WRITABLE_DRIVES: ProblemKind(_CRITICAL, _WRITES, "drives", "OstrakaNoWriteQuorum"),
+    Code.NO_GATEWAY: ProblemKind(_CRITICAL, _ALL, "requests", "OstrakaNoWriteQuorum"),
     Code.NO_WORKER: ProblemKind(_CRITICAL, _ALL, "requests", "failures.md"),
     Code.CANARY_WRITE_FAILED: ProblemKind(_CRITICAL, _WRITES, "requests", "OstrakaCanaryFails"),
     Code.CANARY_READ_FAILED: ProblemKind(_CRITICAL, _READS, "requests", "OstrakaCanaryFails"),
@@ -152,9 +155,10 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.MACHINE_NEEDED: ProblemKind(_INFO, _NONE, "drives", "OstrakaNodeDead"),
     Code.NO_REDUNDANCY_LEFT: ProblemKind(_CRITICAL, _DEGRADED, "drives", "OstrakaToleranceGone"),
     Code.ETCD_MEMBER_DOWN: ProblemKind(_WARNING, _DEGRADED, "etcd", "OstrakaEtcdMemberDown"),
+    Code.ETCD_VOTERS_MISSING: ProblemKind(_WARNING, _DEGRADED, "etcd", "etcd.md"),
     Code.POSTGRES_ONLY_ARCHIVER: _POSTGRES_RISK,
     Code.POSTGRES_LAST_STANDBY: _POSTGRES_RISK,
-    Code.METADATA_WRITER_FAILS: _POSTGRES_RISK,
+    Code.METADATA_WRITER_FAILS: _POSTGRES_RISK._replace(effect=_DEGRADED),
     Code.SWEEP_HALTED: ProblemKind(_CRITICAL, _DEGRADED, "drives", "OstrakaSweepHalted"),
     Code.DELETION_HELD: ProblemKind(_WARNING, _NONE, "drives", "OstrakaMetadataHeld"),
     Code.DRIVES_FULL: ProblemKind(_WARNING, _DEGRADED, "space", "OstrakaDriveFull"),

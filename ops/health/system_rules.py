@@ -60,6 +60,8 @@ def _etcd_problems(etcd: ObservedEtcdState) -> Iterator[Problem]:
         yield problem(
             Code.ETCD_MEMBER_DOWN, count=len(down), members=join_names(down), margin=margin
         )
+    if etcd.responds and len(voters) < etcd.intended_voters:
+        yield problem(Code.ETCD_VOTERS_MISSING, voters=len(voters), intended=etcd.intended_voters)
 
 
 def _membership_problems(
@@ -94,6 +96,8 @@ def request_problems(inputs: HealthInputs) -> Iterator[Problem]:
     """Yield problems for observed request failures in this process, whatever their cause."""
     if not inputs.workers_respond:
         yield problem(Code.NO_WORKER)
+    elif inputs.lacks_gateway:
+        yield problem(Code.NO_GATEWAY)
     for step, error in inputs.canary.failures.items():
         yield problem(Code(f"canary_{step}_failed"), error=error)
 

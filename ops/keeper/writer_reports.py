@@ -11,7 +11,7 @@ import msgspec
 from placement.membership.records import PROGRESS
 from placement.metastore.interface import Metastore, Range, prefix_end
 from placement.metastore.postgres.statistics import DatabaseStatistics
-from placement.metastore.postgres.writer import WriterStatus
+from placement.metastore.postgres.writer import NOT_COMMITTED_YET, WriterStatus
 
 _PREFIX: Final = PROGRESS + b"writer/"
 _log = logging.getLogger("ostraka.metadata")
@@ -35,6 +35,10 @@ class WriterReport(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def is_serving(self) -> bool:
         return self.status is not None and not self.problem
+
+    @property
+    def is_failing(self) -> bool:
+        return self.problem not in ("", NOT_COMMITTED_YET)
 
 
 def writer_report_key(keeper: str) -> bytes:

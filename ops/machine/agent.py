@@ -31,7 +31,6 @@ from ops.machine.etcd.membership import (
     MemberAction,
     initial_cluster_option,
     plan_membership_step,
-    target_member_count,
 )
 from ops.machine.etcd.peer_relay import start_relays
 from ops.machine.etcd.program import (
@@ -53,17 +52,18 @@ from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable, PlacementError
 from placement.map_changes import MapChangeError, add_drives
 from placement.membership.records import (
-    MACHINES,
     ClusterRecord,
     MachineRecord,
     MembershipError,
-    decode,
     encode,
+    machine_key,
     matches_cluster_key,
+    read_machines,
+    target_member_count,
 )
 from placement.membership.view import MembershipView
 from placement.metastore.etcd import EtcdMember, EtcdMetastore
-from placement.metastore.interface import DeleteRange, Metastore, Put, Range, Txn, prefix_end
+from placement.metastore.interface import DeleteRange, Metastore, Put, Txn
 from placement.rpc.handshake import format_address
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.supervised_tasks import gather_all
@@ -291,6 +291,7 @@ class Agent:
             drives=len(settings.drives),
             etcd_peer_url=settings.etcd_url("etcd peers"),
             region=settings.s3.region,
+            etcd_members=settings.etcd_members,
         )
         if known is not None and known.address not in (record.address, *settings.former_addresses):
             raise OperationFailed(
@@ -460,19 +461,9 @@ def voter_urls(members: list[EtcdMember]) -> list[str]:
     return sorted(url for member in members if not member.learner for url in member.client_urls)
 
 
-def machine_key(name: str) -> bytes:
-    return MACHINES + name.encode()
-
-
 async def delete_machine_record(membership: EtcdMetastore, name: str) -> None:
     """Delete a machine's record from the cluster. Raises MetastoreUnavailable."""
     await membership.txn(Txn((), (DeleteRange(machine_key(name)),)))
-
-
-async def read_machines(membership: EtcdMetastore) -> dict[str, MachineRecord]:
-    result = await membership.range(Range(MACHINES, prefix_end(MACHINES)))
-    records = [decode(MachineRecord, kv.value) for kv in result.kvs]
-    return {record.name: record for record in records}
 
 
 def renew_certificate(directory: MachineDirectory, settings: MachineSettings, now_ns: int) -> None:

@@ -13,7 +13,7 @@ from ops.admin.drives.service import DriveService
 from ops.admin.drives.views import DriveView, cluster_drives
 from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
-from ops.machine.agent import delete_machine_record, machine_key, read_machines, voter_urls
+from ops.machine.agent import delete_machine_record, voter_urls
 from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd.membership import next_member_to_remove
 from ops.machine.peers import OfflineMachines
@@ -24,7 +24,12 @@ from placement.cluster_map import DriveState
 from placement.errors import OutcomeUnknown
 from placement.ids import DriveId
 from placement.map_changes import MapChangeError, drain, remove
-from placement.membership.records import MachineRecord, encode
+from placement.membership.records import (
+    MachineRecord,
+    encode,
+    machine_key,
+    read_machines,
+)
 from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import Clock

@@ -195,10 +195,17 @@ async def connect_cluster(
     membership, metastore, record = stores
     if background:
         await _warn_about_etcd_version(membership)
+    if patient and settings.database is not None:
+        # Wait before connecting to the nodes, which report every connected gateway as serving.
+        check = partial(require_current_records, membership, metastore, settings.database)
+        try:
+            await _start_with_retries(check, patient=True)
+        except OperationFailed:
+            await stores.close()
+            raise
+        name += WITH_DATABASE
     view = MembershipView(membership, clock)
     await _start_with_retries(view.start, patient=patient)
-    if patient and settings.database is not None:
-        name += WITH_DATABASE
     nodes = NodeDirectory(
         view,
         node_client_factory(
@@ -213,9 +220,6 @@ async def connect_cluster(
     )
     topology = Topology(nodes, metastore, clock, view=view)
     try:
-        if patient and settings.database is not None:
-            check = partial(require_current_records, membership, metastore, settings.database)
-            await _start_with_retries(check, patient=True)
         await _start_with_retries(topology.start, patient=patient)
         await _wait_for_nodes(topology, view)
     except OperationFailed:

@@ -31,9 +31,11 @@ from placement.metastore.interface import (
     Compare,
     Metastore,
     Put,
+    Range,
     Txn,
     absent,
     key_unchanged_condition,
+    prefix_end,
 )
 from placement.metastore.postgres.witness import WITNESS
 from placement.runtime.clock import Randomness
@@ -96,6 +98,17 @@ class MachineRecord(MembershipRecord, frozen=True, kw_only=True):
     leaving: bool = False
     region: str = ""
     """The S3 region of the machine's gateway, or empty if unknown."""
+    etcd_members: int = 0
+    """The machine's `--etcd-members`, or 0 if it runs a release that does not record it."""
+
+
+def target_member_count(machines: int, members_max: int) -> int:
+    """Return how many etcd members a cluster of this size should have.
+
+    The number is odd: an even number needs a larger quorum and tolerates no more failures.
+    """
+    count = max(1, min(machines, members_max))
+    return count if count % 2 else count - 1
 
 
 def node_name(host: str, port: int) -> str:
@@ -166,6 +179,16 @@ def decode(kind: type[R], value: bytes) -> R:
 
 def node_key(name: str) -> bytes:
     return NODES + name.encode()
+
+
+def machine_key(name: str) -> bytes:
+    return MACHINES + name.encode()
+
+
+async def read_machines(membership: Metastore) -> dict[str, MachineRecord]:
+    result = await membership.range(Range(MACHINES, prefix_end(MACHINES)))
+    records = [decode(MachineRecord, kv.value) for kv in result.kvs]
+    return {record.name: record for record in records}
 
 
 def drive_key(drive: DriveId | bytes) -> bytes:

@@ -1,8 +1,9 @@
 """Observes a cluster through etcd, its nodes and the progress that its keepers publish."""
 
 import asyncio
+from collections.abc import Collection
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -13,6 +14,7 @@ from ops.admin.drives.service import DriveService
 from ops.admin.drives.views import cluster_drive_reports
 from ops.admin.observations import (
     NodeSurveyor,
+    count_intended_voters,
     empty_directories_of,
     etcd_database_sizes,
     last_seen_of,
@@ -30,10 +32,22 @@ from ops.runtime.process_metrics import MetadataStats, ProcessWatch
 from ops.store.clients import Clients
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.membership.movable_records import MovableRecords
-from placement.membership.records import CLUSTER, MACHINES, MachineRecord, decode
+from placement.membership.records import (
+    CLUSTER,
+    MachineRecord,
+    read_machines,
+)
 from placement.metastore.etcd.store import EtcdMetastore
-from placement.metastore.interface import Range, prefix_end
+from placement.metastore.interface import Range
 from storage_node.interface import DriveReport
+
+
+class _Published(NamedTuple):
+    """The records that the cluster's processes have published in etcd."""
+
+    jobs: JobStatuses
+    last_seen: LastSeenDrives
+    machines: Collection[MachineRecord] = ()
 
 
 class ClusterDeployment:
@@ -73,19 +87,24 @@ class ClusterDeployment:
         assert isinstance(store, EtcdMetastore)
         assert member is not None
         records, statuses, database, reports, survey = await asyncio.gather(
-            self._keeper_records(),
+            self._read_published(),
             store.maintenance.statuses(),
             self._database.observe(),
             self.reports(),
             self._surveyor.survey(),
         )
-        jobs, last_seen = records or (JobStatuses(), {})
+        jobs, last_seen, machines = records or _Published(JobStatuses(), {})
+        hosts = {node.host for node in member.view.nodes.values()}
         placed = {drive.drive_id for drive in self._clients.topology.map.drives}
         etcd = summarize_etcd(
             statuses, responds=records is not None, holds_records=not database.holds_records
         )
         inputs = HealthInputs(
-            metadata=replace(etcd, has_checksums=store.writes_checksums),
+            metadata=replace(
+                etcd,
+                has_checksums=store.writes_checksums,
+                intended_voters=count_intended_voters(statuses, machines, hosts),
+            ),
             database=replace(
                 database, processes_without_url=sorted(survey.clients_without_database)
             ),
@@ -97,6 +116,7 @@ class ClusterDeployment:
             unused_drives=len(member.view.drives.keys() - placed),
             clock_offsets=survey.clock_offsets,
             versions=survey.versions,
+            lacks_gateway=survey.lacks_gateway,
         )
         if not database.holds_records:
             return DeploymentObservation(inputs, jobs, etcd_database_sizes(statuses))
@@ -131,8 +151,7 @@ class ClusterDeployment:
             return ""
 
     async def regions(self) -> dict[str, str]:
-        page = await self._clients.membership.range(Range(MACHINES, prefix_end(MACHINES)))
-        machines = [decode(MachineRecord, kv.value) for kv in page.kvs]
+        machines = (await read_machines(self._clients.membership)).values()
         return {machine.name: machine.region for machine in machines if machine.region}
 
     async def add_counts(self, counts: StoreCounts, watch: ProcessWatch) -> None:
@@ -142,12 +161,16 @@ class ClusterDeployment:
         counts.commits = (self._commits.total("metadata"),)
         counts.metadata_reads = self._commits.total("reads")
 
-    async def _keeper_records(self) -> tuple[JobStatuses, LastSeenDrives] | None:
-        """Read what the keepers published. Return None if etcd does not respond."""
+    async def _read_published(self) -> _Published | None:
+        """Read the published records. Return None if etcd does not respond."""
         try:
             # Reading the cluster's record also tells the client whether checksums were turned on.
             membership = self._clients.membership
             await membership.get_many([CLUSTER])
-            return await read_job_statuses(membership), await read_last_seen(membership)
+            return _Published(
+                await read_job_statuses(membership),
+                await read_last_seen(membership),
+                (await read_machines(membership)).values(),
+            )
         except MetastoreUnavailable:
             return None

@@ -4,7 +4,10 @@ from collections.abc import Collection, Sequence
 from enum import Enum
 from typing import NamedTuple
 
-from placement.membership.records import MachineRecord
+from placement.membership.records import (
+    MachineRecord,
+    target_member_count,
+)
 from placement.metastore.etcd import EtcdMember
 
 
@@ -32,15 +35,6 @@ class MembershipStep(NamedTuple):
 
 
 _NOTHING = MembershipStep(MemberAction.NOTHING)
-
-
-def target_member_count(machines: int, members_max: int) -> int:
-    """Return how many etcd members a cluster of this size should have.
-
-    The number is odd: an even number needs a larger quorum and tolerates no more failures.
-    """
-    count = max(1, min(machines, members_max))
-    return count if count % 2 else count - 1
 
 
 def plan_membership_step(

@@ -55,6 +55,7 @@ HEARTBEAT_SECONDS = 0.5
 """An idle writer commits this often, which shows readers that their server is the primary."""
 NEW_PRIMARY_WAIT_SECONDS = TRUSTED_AGE_SECONDS + 2.0
 LOG_KEPT_SECONDS = 6 * 3600.0
+NOT_COMMITTED_YET = "the metadata writer has not committed yet"
 _WITNESS_SECONDS = 1.0
 _LAST_NOTE_SECONDS = 2.0
 """How long a closing writer waits for the witness."""
@@ -123,7 +124,7 @@ class MetadataWriter:
         self._queue: deque[_Queued] = deque()
         self._has_requests = asyncio.Event()
         self._expiry_checked_at = -math.inf
-        self._status = WriterStatus(problem="the metadata writer has not committed yet")
+        self._status = WriterStatus(problem=NOT_COMMITTED_YET)
         self._committing = asyncio.Lock()
         self._tasks: list[asyncio.Task[None]] = []
         self._is_closed = False

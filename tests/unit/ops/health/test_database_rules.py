@@ -18,7 +18,7 @@ from ops.health.inputs import EtcdMember, ObservedDatabase, ObservedEtcdState
 from ops.keeper.writer_reports import WriterReport
 from placement.errors import MetastoreUnavailable
 from placement.metastore.postgres.statistics import DatabaseStatistics
-from placement.metastore.postgres.writer import WriterStatus
+from placement.metastore.postgres.writer import NOT_COMMITTED_YET, WriterStatus
 from placement.runtime.clock import SystemClock
 from tests.support.doubles.health_inputs import cluster, response
 
@@ -65,7 +65,9 @@ def on_etcd(*writers, **more):
         (on_postgres(writer(problem="down"), responds=False), "unavailable", "critical postgres_unavailable"),
         (on_postgres(writer(problem="slow", standbys=0), responds=False), "unavailable", "critical postgres_no_standby"),
         (on_postgres(active(), writer("k2", problem="x"), responds=False), "unavailable", "critical postgres_unreachable"),
-        (on_postgres(active(), writer("k2", problem="denied")), "ok", "warning metadata_writer_fails"),
+        (on_postgres(active(), writer("k2", problem="denied")), "degraded", "warning metadata_writer_fails"),
+        (on_postgres(writer(problem="denied")), "unavailable", "critical postgres_unavailable"),
+        (on_postgres(active(problem=NOT_COMMITTED_YET)), "ok", ""),
         (on_postgres(active(standbys=1)), "ok", "warning postgres_last_standby"),
         (on_postgres(active(standbys=1, url="postgresql://u@a,b/d")), "ok", "info postgres_last_standby"),
         (on_postgres(active(standbys=0, archivers=1)), "ok", "warning postgres_only_archiver"),

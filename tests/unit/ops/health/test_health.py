@@ -9,7 +9,13 @@ from pathlib import Path
 import pytest
 
 from ops.admin.doctor import CHECKS
-from ops.admin.observations import FailedReadTracker, last_seen_of, summarize_etcd
+from ops.admin.observations import (
+    FailedReadTracker,
+    NodeSurvey,
+    count_intended_voters,
+    last_seen_of,
+    summarize_etcd,
+)
 from ops.admin.status import StatusResponse
 from ops.build import EARLIER_RELEASE
 from ops.canary.result import CanaryResult, StepResult
@@ -35,6 +41,7 @@ from ops.text.language import languages, set_language
 from placement.failure_margins import margins_of, worst_case_margins
 from placement.hashing import Placement
 from placement.ids import Partition
+from placement.membership.records import MachineRecord
 from placement.metastore.etcd.maintenance import Alarm, AlarmKind, MemberStatus
 from tests.support.doubles.health_inputs import cluster, document, drive_id, machine, response
 
@@ -352,3 +359,55 @@ def test_checksums_are_recommended_only_when_no_earlier_release_runs():
     assert not assess(replace(upgraded, versions={"a": "1", "b": "2"})).has("no_record_checksums")
     assert not assess(replace(upgraded, versions={"a": EARLIER_RELEASE})).has("no_record_checksums")
     assert not assess(cluster(THREE)).has("no_record_checksums")
+
+
+def test_ok_needs_the_votes_of_all_intended_etcd_members():
+    # Members are (v)oters, (l)earners or (u)nlisted. Machines are (o)nline, (g)one or (l)eaving.
+    cases = [
+        ("vvv", "ooo", 3, "ok"),
+        ("vv", "ooo", 3, "degraded"),
+        ("vvl", "ooo", 3, "degraded"),
+        ("v", "ooo", 3, "degraded"),
+        ("vvvv", "ooooo", 5, "degraded"),
+        ("vvv", "oooog", 5, "ok"),
+        ("v", "ooo", 1, "ok"),
+        ("v", "oo", 3, "ok"),
+        ("vv", "ool", 3, "ok"),
+        ("v", "ooo", 0, "ok"),
+        ("vvl", "ooo", 0, "degraded"),
+        ("v", "", 0, "ok"),
+        ("vv", "", 0, "degraded"),
+        ("vvvl", "", 0, "ok"),
+        ("uu", "", 0, "ok"),
+        ("", "", 0, "degraded"),
+    ]
+    for members, machines, members_max, state in cases:
+        member = MemberStatus(id=1, name="m", address="", reachable=True, has_leader=True)
+        statuses = [
+            replace(member, learner=kind == "l", peer_urls=() if kind == "u" else ("url",))
+            for kind in members
+        ]
+        records = [
+            MachineRecord(
+                name=kind,
+                address="",
+                drives=2,
+                etcd_peer_url="",
+                leaving=kind == "l",
+                etcd_members=members_max,
+            )
+            for kind in machines
+        ]
+        intended = count_intended_voters(statuses, records, online={"o", "l"})
+        observed = replace(summarize_etcd(statuses, responds=True), intended_voters=intended)
+        assert assess(cluster(THREE, metadata=observed)).state == state, (members, machines)
+
+
+def test_requests_fail_if_the_nodes_report_that_no_gateway_is_connected():
+    def headline(versions):
+        lacks_gateway = NodeSurvey(versions=versions).lacks_gateway
+        return headline_of(assess(cluster(THREE, lacks_gateway=lacks_gateway)))
+
+    assert headline({"node a": "1", "keeper at a": "1"}) == "Reads and writes fail."
+    assert "All is well" in headline({"node a": "1", "gateway at a": EARLIER_RELEASE})
+    assert "All is well" in headline({"node a": "1", "node b": EARLIER_RELEASE})

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from ops.machine import leaving
-from ops.machine.agent import machine_key, read_machines
 from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd.membership import (
     MemberAction,
@@ -17,10 +16,15 @@ from ops.machine.etcd.membership import (
     initial_cluster_option,
     next_member_to_remove,
     plan_membership_step,
-    target_member_count,
 )
 from placement.errors import OutcomeUnknown
-from placement.membership.records import MachineRecord, encode
+from placement.membership.records import (
+    MachineRecord,
+    encode,
+    machine_key,
+    read_machines,
+    target_member_count,
+)
 from placement.metastore.etcd import EtcdMember
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore

@@ -23,7 +23,12 @@ from ops.machine.tokens import JoinToken, TokenRejected
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import OutcomeUnknown
 from placement.ids import DriveId, Epoch, Slot
-from placement.membership.records import MachineRecord, encode
+from placement.membership.records import (
+    MachineRecord,
+    encode,
+    machine_key,
+    read_machines,
+)
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
@@ -240,11 +245,11 @@ def test_machine_marked_as_leaving_can_join_again(tmp_path: Path) -> None:
         known = MachineRecord(name="m2", address="10.0.0.2", drives=1, etcd_peer_url="")
         for leaving in (False, True):
             record = encode(msgspec.structs.replace(known, leaving=leaving))
-            await metastore.txn(Txn((), (Put(agent.machine_key("m2"), record),)))
+            await metastore.txn(Txn((), (Put(machine_key("m2"), record),)))
             with pytest.raises(TokenRejected, match="choose another --name"):
                 await here.check_join_request(JoinRequest(name="m2", address="10.0.0.3"))
             await here.check_join_request(JoinRequest(name="m2", address="10.0.0.2"))
-            assert bool(await agent.read_machines(metastore)) is not leaving
+            assert bool(await read_machines(metastore)) is not leaving
 
     asyncio.run(scenario())
 
@@ -259,7 +264,7 @@ def test_restart_cancels_an_interrupted_leave(
 
     async def scenario() -> None:
         metastore: Any = MemoryMetastore(SystemClock())
-        key = agent.machine_key("m1")
+        key = machine_key("m1")
         record = MachineRecord(name="m1", address="127.0.0.1", drives=1, etcd_peer_url="")
 
         async def is_leaving(here: agent.Agent) -> bool:
@@ -268,7 +273,7 @@ def test_restart_cancels_an_interrupted_leave(
             for job in ("_reconcile_member", "_reconcile_drives", "_announce_ready"):
                 monkeypatch.setattr(here, job, nothing)
             await here._reconcile()
-            return (await agent.read_machines(metastore))["m1"].leaving
+            return (await read_machines(metastore))["m1"].leaving
 
         here = agent.Agent(directory, settings, metastore, metastore, b"")
         assert not await is_leaving(here)

@@ -1,0 +1,46 @@
+"""Status reports a machine of `ostraka up` that has lost its place in the cluster."""
+
+import shutil
+from contextlib import closing
+
+import pytest
+
+from ops.health.problems import Code
+from tests.functional.etcd_faults import voter_ids
+from tests.functional.up_cluster import SharedCluster
+from tests.support.machines import START_SECONDS
+from tests.support.waiting import eventually
+
+pytestmark = [pytest.mark.faults, pytest.mark.timeout(600)]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with closing(SharedCluster(tmp_path_factory, {})) as shared:
+        yield shared
+
+
+@pytest.fixture
+def machines(cluster, request):
+    yield from cluster.lend(request)
+
+
+def test_state_is_degraded_until_a_replaced_etcd_member_votes(cluster, machines):
+    first, _, third = machines
+    delayed_etcd, go = third.folder / "delayed-etcd", third.folder / "go"
+    delayed_etcd.write_text(
+        "#!/bin/sh\n"
+        f'until [ "$1" = --version ] || [ -e "{go}" ]; do sleep 0.2; done\n'
+        f'exec "{third.etcd_program}" "$@"\n'
+    )
+    delayed_etcd.chmod(0o755)
+    third.stop()
+    shutil.rmtree(third.state / "etcd" / "member")
+    third.up("--etcd-program", str(delayed_etcd))
+    health = cluster.objects.oracle(first).check(
+        lambda health: health.has(Code.ETCD_VOTERS_MISSING), seconds=START_SECONDS
+    )
+    assert health.state != "ok"
+    go.touch()
+    cluster.objects.await_ok(first)
+    eventually(lambda: voter_ids(first).keys() == {"m1", "m2", "m3"}, START_SECONDS)
