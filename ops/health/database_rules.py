@@ -51,7 +51,9 @@ def _find_cause_of_outage(database: ObservedDatabase) -> Problem:
     writers = sorted(database.writers, key=lambda writer: not writer.is_elected)
     errors = [writer.problem for writer in writers if writer.problem]
     if errors and database.active_writer is None:
-        return problem(Code.POSTGRES_UNAVAILABLE, error=errors[0])
+        # A primary that returns its statistics is not being replaced.
+        may_fail_over = statistics is None and not writers[0].allows_single_server
+        return problem(Code.POSTGRES_UNAVAILABLE, error=errors[0], may_fail_over=int(may_fail_over))
     return problem(Code.POSTGRES_UNREACHABLE)
 
 

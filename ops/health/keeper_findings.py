@@ -30,6 +30,7 @@ class KeeperFindings:
     damaged_records: int = 0
     damaged_shards: int = 0
     is_deletion_held: bool = False
+    is_metadata_behind: bool = False
     halted_orphans: int = 0
     set_aside_blobs: int = 0
     reclaimed_early_blobs: int = 0
@@ -60,6 +61,7 @@ def keeper_findings_of(jobs: JobStatuses) -> KeeperFindings:
         is_deletion_held=bool(
             jobs.snapshot and (jobs.snapshot.behind or jobs.snapshot.unconfirmed)
         ),
+        is_metadata_behind=bool(jobs.snapshot and jobs.snapshot.behind),
         halted_orphans=sweep.halted_orphans,
         set_aside_blobs=sweep.set_aside_blobs,
         reclaimed_early_blobs=sweep.reclaimed_early_blobs,

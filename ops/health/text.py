@@ -30,6 +30,10 @@ def message_of(problem: Problem) -> str:
         return f"{message} {translate('health.scan_progress', **values)}"
     if problem.code == Code.ETCD_MEMBER_DOWN and not problem.values.get("margin"):
         return f"{message} {translate('health.no_quorum_margin')}"
+    if problem.values.get("may_fail_over"):
+        return f"{message} {translate('health.may_fail_over')}"
+    if problem.values.get("rebuild_page"):
+        return f"{translate('health.rebuild_instead', **values)} {message}"
     return message
 
 

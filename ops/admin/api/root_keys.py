@@ -18,7 +18,7 @@ _log = logging.getLogger("ostraka.admin")
 
 
 class RememberedRootKeys:
-    """Root's access keys, as this process last read them from PostgreSQL."""
+    """Root's access keys, as this process last read them from a cluster's records."""
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
@@ -33,7 +33,7 @@ class RememberedRootKeys:
     async def identity(self, access_key: str) -> Identity | None:
         """Look up an access key. Use the remembered identity only if the records do not respond."""
         remembered = self._identities.get(access_key)
-        if remembered is None:
+        if remembered is None or self._clients.shares_store:
             return await self._clients.metadata.identity(access_key)
         try:
             async with asyncio.timeout(_LOOKUP_SECONDS):
@@ -43,7 +43,8 @@ class RememberedRootKeys:
 
     async def _refresh_often(self) -> None:
         while True:
-            if not self._clients.shares_store:
+            # Also read them from etcd, because PostgreSQL may fail right after a move.
+            if self._clients.member is not None:
                 try:
                     self._identities = await self._read_identities()
                 except (MetastoreUnavailable, MetadataError, RecordError) as error:

@@ -186,5 +186,7 @@ async def _read_row(pool: ConnectionPool, query: Query, *, with_settings: bool) 
     async with pool.connection() as connection:
         rows: list[Sequence[Any]] = await connection.fetch(statement, arguments, seconds)
     if not rows:
-        raise MetastoreUnavailable("the metadata has not been moved to PostgreSQL yet")
+        raise MetastoreUnavailable(
+            "the database holds no usable records: it is empty, or is still being filled"
+        )
     return rows[0]

@@ -1,6 +1,7 @@
 """Health, status and doctor describe a cluster whose records are in PostgreSQL."""
 
 import asyncio
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
@@ -15,6 +16,7 @@ from ops.admin.doctor import DoctorInputs, applicable_checks, run_checks
 from ops.admin.status_details import status_details
 from ops.health.assess import assess
 from ops.health.inputs import EtcdMember, ObservedDatabase, ObservedEtcdState
+from ops.health.keeper_findings import KeeperFindings
 from ops.keeper.writer_reports import WriterReport
 from placement.errors import MetastoreUnavailable
 from placement.metastore.postgres.statistics import DatabaseStatistics
@@ -96,6 +98,26 @@ def test_an_unsafe_setting_is_quoted():
     assert UNSAFE in problem.message
 
 
+def test_a_failover_is_mentioned_only_if_one_may_be_under_way():
+    def mentions_failover(**changes):
+        report = msgspec.structs.replace(writer(problem="failed"), **changes)
+        return "taking over" in assess(on_postgres(report, responds=False)).problems[0].message
+
+    assert mentions_failover(statistics=None)
+    assert not mentions_failover()
+    assert not mentions_failover(statistics=None, allows_single_server=True)
+
+
+def test_a_rebuild_is_recommended_first_for_older_records():
+    def message(inputs, *, is_behind):
+        keeper = KeeperFindings(is_deletion_held=True, is_metadata_behind=is_behind)
+        return assess(replace(inputs, keeper=keeper)).problems[0].message
+
+    assert "postgresql-recovery.md" in message(on_postgres(active()), is_behind=True)
+    assert "rebuild.md" in message(on_etcd(), is_behind=True)
+    assert ".md" not in message(on_postgres(active()), is_behind=False)
+
+
 def test_status_names_the_store_of_the_records():
     assert dict(status_details(response(on_etcd()), 0))["records"] == "The records are in etcd."
     assert dict(status_details(response(on_postgres(active())), 0))["records"] == (
@@ -155,11 +177,14 @@ def test_a_remembered_root_key_counts_only_while_the_records_do_not_respond():
     account = AsyncMock(return_value=SimpleNamespace(access_keys=["KEY"]))
     accounts = SimpleNamespace(account=account, identity=identity)
     metadata = SimpleNamespace(accounts=accounts, identity=identity)
-    clients: Any = SimpleNamespace(metadata=metadata, shares_store=False, clock=SystemClock())
+    clients: Any = SimpleNamespace(
+        metadata=metadata, shares_store=True, member=object(), clock=SystemClock()
+    )
 
     async def scenario():
         keys = RememberedRootKeys(clients)
         await asyncio.sleep(0.01)
+        clients.shares_store = False  # the records have just moved
         identity.return_value = None  # the key was deleted
         assert await keys.identity("KEY") is None
         identity.side_effect = MetastoreUnavailable("down")
