@@ -20,6 +20,7 @@ from ops.health.result import Health, Problem, Severity, State, Tolerance
 from ops.health.system_rules import (
     clock_problems,
     metadata_problems,
+    name_conflict_problems,
     request_problems,
     version_problems,
 )
@@ -38,6 +39,7 @@ def assess(inputs: HealthInputs) -> Health:
     problems = [
         *metadata_problems(inputs),
         *database_problems(inputs),
+        *name_conflict_problems(inputs),
         *clock_problems(inputs.clock_offsets),
         *version_problems(inputs),
     ]

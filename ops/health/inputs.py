@@ -8,6 +8,7 @@ from ops.health.keeper_findings import KeeperFindings
 from ops.keeper.writer_reports import WriterReport
 from placement.cluster_map import ClusterMap
 from placement.ids import DriveId
+from placement.membership.conflicts import NameConflict
 from placement.metastore.postgres.statistics import DatabaseStatistics
 from storage_node.interface import DriveReport
 
@@ -161,6 +162,7 @@ class HealthInputs:
     """The drive directories that `serve --drives N` created, which it refills if empty."""
     registered_nodes: frozenset[str] = frozenset()
     """Nodes whose lease in etcd is alive."""
+    name_conflicts: Sequence[NameConflict] = ()
     unused_drives: int = 0
     """The number of registered drives that are not in the map."""
     clock_offsets: Mapping[str, float] = field(default_factory=dict)

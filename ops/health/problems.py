@@ -35,6 +35,7 @@ class Code(StrEnum):
     CANARY_DELETE_FAILED = auto()
     RESTART_BLOCKED = auto()
     KEY_FILE_LOST = auto()
+    NODE_NAME_CONFLICT = auto()
     NODE_OFFLINE = auto()
     NODE_UNREACHABLE = auto()
     DRIVE_OFFLINE = auto()
@@ -143,6 +144,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.CANARY_DELETE_FAILED: ProblemKind(_WARNING, _DEGRADED, "requests", "OstrakaCanaryFails"),
     Code.RESTART_BLOCKED: ProblemKind(_CRITICAL, _DEGRADED, "drives", "OstrakaToleranceGone"),
     Code.KEY_FILE_LOST: ProblemKind(_CRITICAL, _DEGRADED, "settings", "rebuild.md"),
+    Code.NODE_NAME_CONFLICT: ProblemKind(_WARNING, _DEGRADED, "settings", "failures.md"),
     Code.NODE_OFFLINE: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaNodeDead"),
     Code.NODE_UNREACHABLE: ProblemKind(_WARNING, _DEGRADED, "network", "OstrakaNodeDead"),
     Code.DRIVE_OFFLINE: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaDriveDead"),

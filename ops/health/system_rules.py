@@ -1,4 +1,4 @@
-"""Rules about the metadata store, the canary, clocks and versions."""
+"""Rules about the metadata store, the canary, node names, clocks and versions."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from statistics import median_low
@@ -100,6 +100,13 @@ def request_problems(inputs: HealthInputs) -> Iterator[Problem]:
         yield problem(Code.NO_GATEWAY)
     for step, error in inputs.canary.failures.items():
         yield problem(Code(f"canary_{step}_failed"), error=error)
+
+
+def name_conflict_problems(inputs: HealthInputs) -> Iterator[Problem]:
+    for one in inputs.name_conflicts:
+        yield problem(
+            Code.NODE_NAME_CONFLICT, node=one.node, owner=one.owner, newcomer=one.newcomer
+        )
 
 
 def clock_skews(offsets: Mapping[str, float]) -> dict[str, float]:

@@ -294,6 +294,7 @@ class Agent:
             etcd_members=settings.etcd_members,
         )
         if known is not None and known.address not in (record.address, *settings.former_addresses):
+            await self._forget_member_if_replaced()
             raise OperationFailed(
                 f"another machine, at {known.address}, has taken the name {record.name}. To use this one again, stop"
                 f" it, move {self._directory.path} away and run `ostraka up --join TOKEN --name OTHER` with its drives"
@@ -307,6 +308,22 @@ class Agent:
             self._settings = msgspec.structs.replace(settings, former_addresses=[])
             print_status(f"the cluster now knows {settings.name} at {settings.address}")
         return record
+
+    async def _forget_member_if_replaced(self) -> None:
+        """Stop this machine's etcd member if the machine that has taken its name is running.
+
+        A clone's member has the same ID, so the two would disrupt each other. The data is kept.
+        """
+        if self._state.etcd is None:
+            return
+        await self._view.load()
+        is_running = any(node.host == self._settings.name for node in self._view.nodes.values())
+        url, members = (
+            self._settings.etcd_url("etcd peers"),
+            await self._membership.member_api.all(),
+        )
+        if is_running and not any(url in member.peer_urls for member in members):
+            self._update_state(etcd=None)
 
     async def _update_etcd_peer_urls(self) -> None:
         api = self._membership.member_api

@@ -175,6 +175,7 @@ class Machine:
             zone=settings.zone,
             tls=build_server_tls_context(directory.certificate, directory.key),
             admin_listener=open_port(settings.bind, health_port, "--cluster-port"),
+            machine_addresses=(settings.address, *settings.former_addresses),
         )
         return run_cluster_process("node", partial(run_node, options), link.heartbeat)
 

@@ -9,6 +9,7 @@
     m/lead/<duty>           which keeper leads a duty, under that keeper's lease
     m/lead/writer/address   where the active metadata writer listens, under its lease
     m/progress/<duty>       what the leader last said of its work
+    m/progress/conflict/…   a node process that waits for its name, under its lease
     m/metadata              where the records are, once a move to PostgreSQL has been requested
     m/witness               the newest position of the database's log that a writer has noted
 

@@ -3,19 +3,30 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+
+import msgspec
 
 from placement.errors import LeaseNotFound, MetastoreUnavailable
 from placement.ids import DriveId
+from placement.membership.conflicts import (
+    NameConflict,
+    NameTaken,
+    conflict_key,
+    find_machine_conflict,
+    find_registration_conflict,
+)
 from placement.membership.records import (
     STOPPING,
     DriveRecord,
+    MachineRecord,
     MembershipError,
     NodeRecord,
     cluster_id_condition,
     decode,
     drive_key,
     encode,
+    machine_key,
     node_key,
 )
 from placement.metastore.interface import (
@@ -32,6 +43,9 @@ from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import cancel_and_wait
 
 LEASE_SECONDS = 10
+CONFLICT_REPORT_SECONDS = 15.0
+"""How long a node waits for its name before it reports that. A dead owner's lease ends sooner."""
+_CONFLICT_POLL_SECONDS = 0.5
 _log = logging.getLogger("ostraka.membership")
 
 
@@ -50,8 +64,13 @@ class NodeRegistrar:
         *,
         lease_seconds: int = LEASE_SECONDS,
         cluster_id: bytes = b"",
+        machine_addresses: Collection[str] = (),
     ) -> None:
-        """Create a registrar. If `cluster_id` is not empty, it registers only in that cluster."""
+        """Create a registrar. If `cluster_id` is not empty, it registers only in that cluster.
+
+        With `machine_addresses`, it registers only while its machine's record has no other address.
+        """
+        self._machine_addresses = machine_addresses
         self._metastore = metastore
         self._node = node
         self._clock = clock
@@ -59,7 +78,7 @@ class NodeRegistrar:
         self._cluster_id = cluster_id
         self._cluster: tuple[Compare, ...] = ()
         self._lease = 0
-        self._node_written = False
+        self._is_conflict_published = False
         self._wanted: dict[DriveId, DriveRecord] = {}
         self._published: set[DriveId] = set()
         """The drives that may have a record under this node's lease."""
@@ -74,12 +93,24 @@ class NodeRegistrar:
         return frozenset(self._duplicates)
 
     async def start(self, drives: Sequence[DriveRecord]) -> None:
-        """Register the node and keep renewing the registration in the background. Raise
-        MembershipError or MetastoreUnavailable if the first attempt fails."""
+        """Wait until the node's name is free, register, and keep renewing in the background.
+
+        Raise MembershipError or MetastoreUnavailable if an attempt fails.
+        """
         self.update(drives)
+        self._changed.set()
+        report_at = self._clock.monotonic() + CONFLICT_REPORT_SECONDS
         while self._changed.is_set():  # set again if a round could not write everything
             self._changed.clear()
-            await self._renew_lease_and_records()
+            try:
+                await self._renew_lease_and_records()
+            except NameTaken as error:
+                if self._clock.monotonic() >= report_at:
+                    await self._publish_conflict(error.conflict)
+                await self._clock.sleep(_CONFLICT_POLL_SECONDS)
+                self._changed.set()
+        if self._is_conflict_published:
+            await self._metastore.txn(Txn((), (DeleteRange(conflict_key(self._node)),)))
         self._task = asyncio.create_task(self._run(), name="membership")
         self._task.add_done_callback(self._on_task_done)
 
@@ -156,29 +187,53 @@ class NodeRegistrar:
                 self._lease = 0
         if not self._lease:
             self._lease = await self._metastore.lease_grant(self._lease_seconds)
-            self._node_written = False
         try:
-            await self._write_node()
-            await self._write_drives()
+            if await self._write_node():
+                await self._write_drives()
+            else:
+                self._changed.set()
         except LeaseNotFound:
             self._lease = 0
             self._changed.set()
 
-    async def _write_node(self) -> None:
-        key = node_key(self._node.name)
+    async def _write_node(self) -> bool:
+        """Store the node's record, or return False after a concurrent change. Raise NameTaken."""
+        own, key = self._node, node_key(self._node.name)
+        await self._require_own_machine()
         (stored,) = await self._metastore.get_many([key])
-        if self._node_written:
-            if stored is not None and decode(NodeRecord, stored.value).run == self._node.run:
-                return
-            if stored is not None:
-                raise MembershipError(f"another process has registered as node {self._node.name}")
-        cluster = self._cluster
-        if not await self._put(key, encode(self._node), stored) and self._cluster_id:
-            self._cluster = (await cluster_id_condition(self._metastore, self._cluster_id),)
-            if self._cluster != cluster:  # The cluster's record changed, not the node's.
-                self._changed.set()
-                return
-        self._node_written = True
+        if stored is not None:
+            registered = decode(NodeRecord, stored.value)
+            if conflict := find_registration_conflict(
+                own, registered, is_starting=self._task is None
+            ):
+                raise NameTaken(conflict)
+            if registered.run == own.run and stored.lease == self._lease:
+                return True
+        return await self._put(key, encode(own), stored)
+
+    async def _require_own_machine(self) -> None:
+        if not self._machine_addresses:
+            return
+        (stored,) = await self._metastore.get_many([machine_key(self._node.host)])
+        if stored is not None:
+            machine = decode(MachineRecord, stored.value)
+            if conflict := find_machine_conflict(self._node, machine, self._machine_addresses):
+                raise NameTaken(conflict)
+
+    async def _publish_conflict(self, conflict: NameConflict) -> None:
+        if not self._is_conflict_published:
+            self._is_conflict_published = True
+            _log.error(
+                "node %s belongs to %s, so this process stays out of the cluster: stop it, or give "
+                "it a name and drives of its own",
+                conflict.node,
+                conflict.owner,
+            )
+        key, value = conflict_key(self._node), msgspec.json.encode(conflict)
+        (stored,) = await self._metastore.get_many([key])
+        if stored is None or stored.value != value:
+            with contextlib.suppress(LeaseNotFound):  # the next round gets a new lease
+                await self._put(key, value, stored)
 
     async def _write_drives(self) -> None:
         """Bring the stored drive records up to date. They are read every time, because a response

@@ -4,11 +4,14 @@ import shutil
 from contextlib import closing
 
 import pytest
+from msgspec.structs import replace
 
 from ops.health.problems import Code
+from ops.machine.directory import MachineDirectory
 from tests.functional.etcd_faults import voter_ids
+from tests.functional.moved_machines import await_moved, move, next_address
 from tests.functional.up_cluster import SharedCluster
-from tests.support.machines import START_SECONDS
+from tests.support.machines import START_SECONDS, Machine, killed_at_the_end
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(600)]
@@ -44,3 +47,27 @@ def test_state_is_degraded_until_a_replaced_etcd_member_votes(cluster, machines)
     go.touch()
     cluster.objects.await_ok(first)
     eventually(lambda: voter_ids(first).keys() == {"m1", "m2", "m3"}, START_SECONDS)
+
+
+def test_copy_at_a_machines_former_address_stays_out(cluster, machines, tmp_path):
+    first, _, third = machines
+    third.stop()
+    copy = Machine(tmp_path / "copy", third.name, third.address)
+    shutil.copytree(third.folder, copy.folder, dirs_exist_ok=True)
+    directory = MachineDirectory(copy.state)
+    settings = directory.settings()
+    assert settings is not None
+    directory.write_settings(replace(settings, drives=list(map(str, copy.drives))))
+    move(third, next_address(third))
+    await_moved(machines)
+    with killed_at_the_end([copy]):
+        copy.up(constants={"placement.membership.registrar.CONFLICT_REPORT_SECONDS": 0.0})
+        eventually(lambda: directory.state().etcd is None, START_SECONDS)
+        health = cluster.objects.oracle(first).check(
+            lambda health: health.has(Code.NODE_NAME_CONFLICT), seconds=START_SECONDS
+        )
+        (values,) = [one.values for one in health.problems if one.code == Code.NODE_NAME_CONFLICT]
+        assert values["owner"] == third.address
+        assert values["newcomer"].startswith(f"{copy.address}:")
+        assert "another process has registered" not in third.output
+    cluster.objects.await_ok(first)

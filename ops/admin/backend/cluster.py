@@ -1,7 +1,7 @@
 """Observes a cluster through etcd, its nodes and the progress that its keepers publish."""
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
@@ -31,6 +31,7 @@ from ops.monitoring.process_counters import MonotonicCounters
 from ops.runtime.process_metrics import MetadataStats, ProcessWatch
 from ops.store.clients import Clients
 from placement.errors import MetastoreUnavailable, PeerUnavailable
+from placement.membership.conflicts import NameConflict, read_name_conflicts
 from placement.membership.movable_records import MovableRecords
 from placement.membership.records import (
     CLUSTER,
@@ -48,6 +49,7 @@ class _Published(NamedTuple):
     jobs: JobStatuses
     last_seen: LastSeenDrives
     machines: Collection[MachineRecord] = ()
+    name_conflicts: Sequence[NameConflict] = ()
 
 
 class ClusterDeployment:
@@ -93,7 +95,7 @@ class ClusterDeployment:
             self.reports(),
             self._surveyor.survey(),
         )
-        jobs, last_seen, machines = records or _Published(JobStatuses(), {})
+        jobs, last_seen, machines, name_conflicts = records or _Published(JobStatuses(), {})
         hosts = {node.host for node in member.view.nodes.values()}
         placed = {drive.drive_id for drive in self._clients.topology.map.drives}
         etcd = summarize_etcd(
@@ -113,6 +115,7 @@ class ClusterDeployment:
             last_seen=last_seen_of(last_seen, is_current=False),
             empty_directories=empty_directories_of(survey.empty_directories, last_seen),
             registered_nodes=frozenset(member.view.nodes),
+            name_conflicts=name_conflicts,
             unused_drives=len(member.view.drives.keys() - placed),
             clock_offsets=survey.clock_offsets,
             versions=survey.versions,
@@ -171,6 +174,7 @@ class ClusterDeployment:
                 await read_job_statuses(membership),
                 await read_last_seen(membership),
                 (await read_machines(membership)).values(),
+                await read_name_conflicts(membership),
             )
         except MetastoreUnavailable:
             return None

@@ -94,6 +94,8 @@ class NodeOptions:
     """How long the node keeps serving after a stop signal while stopping would fail requests."""
     admin_listener: socket.socket | None = None
     """The socket for health checks and metrics, or None for no admin port."""
+    machine_addresses: tuple[str, ...] = ()
+    """Under `ostraka up`, the machine's address and those that it is moving from."""
 
 
 async def run_node(options: NodeOptions, stop: asyncio.Event, ready: Callable[[], None]) -> None:
@@ -153,10 +155,12 @@ async def _serve_node(
         record = _node_record(options, await _listen(server, options), clock, randomness)
         server.name = node_server_name(record.name)  # the port may have been chosen just now
         await _listen_locally(server, options.cluster, record.address)
-        health.node, health.name = node, record.name
         age = RollbackDetector(metastore, cluster.cluster_id, node.reports, node.is_in_place, clock)
         await _retry_metadata_check(age.check)
-        registrar = await _register_node(membership, record, node, clock, cluster.cluster_id)
+        registrar = await _register_node(
+            membership, record, node, clock, cluster.cluster_id, options.machine_addresses
+        )
+        health.node, health.name = node, record.name
         upload_seconds = UPLOAD_SECONDS
         stack.push_async_callback(lambda: _leave(registrar, node, clock, upload_seconds))
         stack.push_async_callback(age.close)
@@ -271,8 +275,11 @@ async def _register_node(
     node: Node,
     clock: SystemClock,
     cluster_id: bytes = b"",
+    machine_addresses: Sequence[str] = (),
 ) -> NodeRegistrar:
-    registrar = NodeRegistrar(membership, record, clock, cluster_id=cluster_id)
+    registrar = NodeRegistrar(
+        membership, record, clock, cluster_id=cluster_id, machine_addresses=machine_addresses
+    )
     while True:
         try:
             await registrar.start(_drive_records(record, node.reports(), {}))

@@ -233,7 +233,7 @@ def test_node_with_expired_lease_is_removed_and_can_register_again() -> None:
     run(scenario())
 
 
-def test_second_process_with_the_same_name_stops_the_first() -> None:
+def test_second_process_at_the_same_address_stops_the_first() -> None:
     async def scenario() -> None:
         clock = SystemClock()
         metastore = MemoryMetastore(clock)
