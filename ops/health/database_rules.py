@@ -21,6 +21,10 @@ def database_problems(inputs: HealthInputs) -> Iterator[Problem]:
     etcd, database = inputs.metadata, inputs.database
     if not isinstance(etcd, ObservedEtcdState):
         return
+    for writer in database.writers:
+        if writer.has_foreign_commits:
+            hosts = ", ".join(writer.client_hosts) or "?"
+            yield problem(Code.POSTGRES_FOREIGN_WRITER, keeper=writer.keeper, hosts=hosts)
     all_writers_fail = bool(database.writers) and all(one.is_failing for one in database.writers)
     if database.holds_records and (all_writers_fail or not database.responds):
         # Without etcd, no writer can take over or report. That is then the problem to solve first.

@@ -14,6 +14,7 @@ class Code(StrEnum):
     ETCD_NO_QUORUM = auto()
     ETCD_UNREACHABLE = auto()
     ETCD_CORRUPT = auto()
+    POSTGRES_FOREIGN_WRITER = auto()
     NO_METADATA_WRITER = auto()
     POSTGRES_NO_STANDBY = auto()
     POSTGRES_UNAVAILABLE = auto()
@@ -123,6 +124,9 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.ETCD_NO_QUORUM: ProblemKind(_CRITICAL, _ALL, "etcd", "OstrakaMetadataUnavailable"),
     Code.ETCD_UNREACHABLE: ProblemKind(_CRITICAL, _ALL, "etcd", "OstrakaMetadataUnavailable"),
     Code.ETCD_CORRUPT: ProblemKind(_CRITICAL, _ALL, "etcd", "OstrakaMetadataUnavailable"),
+    Code.POSTGRES_FOREIGN_WRITER: ProblemKind(
+        _CRITICAL, _DEGRADED, _POSTGRES, "postgresql-recovery.md"
+    ),
     Code.NO_METADATA_WRITER: _POSTGRES_OUTAGE,
     Code.POSTGRES_NO_STANDBY: _POSTGRES_OUTAGE,
     Code.POSTGRES_UNAVAILABLE: _POSTGRES_OUTAGE,

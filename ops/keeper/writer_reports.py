@@ -31,6 +31,10 @@ class WriterReport(msgspec.Struct, frozen=True, kw_only=True):
     """Set while this process serves the records."""
     statistics: DatabaseStatistics | None = None
     """None while the database does not respond."""
+    has_foreign_commits: bool = False
+    """Whether another cluster is writing to the same database."""
+    client_hosts: tuple[str, ...] = ()
+    """The hosts that are connected to the database. Read only while there are foreign commits."""
 
     @property
     def is_serving(self) -> bool:

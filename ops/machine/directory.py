@@ -34,6 +34,7 @@ from ops.config.port_options import S3Options
 from ops.config.process_settings import ClusterSettings
 from ops.machine.checked_json import decode_checksummed_json, encode_checksummed_json
 from ops.store.directory import MACHINE_MOVING_NAME, MACHINE_NAME, flush_directory, write_durably
+from placement.metastore.postgres.address import DatabaseAddress
 from placement.rpc.handshake import format_address
 
 DIRECTORY_DEFAULT: Final = Path("/var/lib/ostraka")
@@ -333,9 +334,11 @@ class MachineDirectory:
         """Return the `cluster_settings` of the gateway and the keeper. Raises ConfigError."""
         if database is None:
             return self.cluster_settings()
+        return msgspec.structs.replace(self.cluster_settings(), database=self.address_of(database))
+
+    def address_of(self, database: StoredDatabase) -> DatabaseAddress:
         ca_file = str(self.database_ca) if database.ca else ""
-        address = database_address(database.url, database.password, ca_file)
-        return msgspec.structs.replace(self.cluster_settings(), database=address)
+        return database_address(database.url, database.password, ca_file)
 
 
 def decode_settings(data: bytes) -> MachineSettings:

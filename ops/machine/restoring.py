@@ -10,7 +10,7 @@ import msgspec
 from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
 from ops.machine.commands import etcd_command
-from ops.machine.directory import MachineDirectory, MachineSettings
+from ops.machine.directory import MachineDirectory, MachineSettings, StoredDatabase
 from ops.machine.etcd.program import run_with_temporary_etcd
 from ops.machine.peers import require_stopped
 from ops.machine.set_up import bootstrap_etcd, detect_own_address, replace_ca
@@ -19,11 +19,14 @@ from ops.rebuild.backup_file import CREDENTIALS_NAME, KEY_NAME, BackupFile
 from ops.rebuild.from_backup import restore_cluster
 from ops.rebuild.restore import DELETION_HELD_MESSAGE
 from ops.store.cluster_settings import open_cluster_store, read_cluster_key
+from ops.store.database_records import open_database
 from ops.store.directory import write_durably
 from ops.store.metadata_age import hold_deletion
+from placement.errors import MetastoreUnavailable
 from placement.membership.location import MovePhase, read_location
 from placement.membership.records import MACHINES
 from placement.metastore.interface import DeleteRange, Txn, prefix_end
+from placement.metastore.postgres.ownership import DatabaseInUse, require_no_other_writer
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.user_files import UserFileError
 
@@ -50,6 +53,8 @@ def restore_machine(
     if not cluster_id:
         raise ConfigError("none of the drives belongs to a cluster, so there is nothing to restore")
     settings = msgspec.structs.replace(settings, address=settings.address or detect_own_address())
+    if settings.database is not None:
+        asyncio.run(_require_unused_database(directory, settings.database, report))
     try:
         cluster_key = read_cluster_key(file)
     except UserFileError:
@@ -77,6 +82,27 @@ def restore_machine(
         report(rebuild)
     report(DELETION_HELD_MESSAGE)
     return settings
+
+
+async def _require_unused_database(
+    directory: MachineDirectory, stored: StoredDatabase, report: Report
+) -> None:
+    """Raise OperationFailed if a running cluster is writing to the database."""
+    from placement.metastore.postgres.loading import holds_records  # asyncpg is optional
+
+    if stored.ca:
+        write_durably(directory.database_ca, stored.ca.encode())
+    database = open_database(directory.address_of(stored))
+    try:
+        if await holds_records(database):
+            report("checking that no running cluster uses the database")
+            await require_no_other_writer(database, SystemClock(), is_known_to_etcd=False)
+    except DatabaseInUse as error:
+        raise OperationFailed(str(error)) from error
+    except MetastoreUnavailable as error:
+        report(f"the keeper will check the database as soon as it can be used: {error}")
+    finally:
+        database.close()
 
 
 def _restore_backup(

@@ -40,7 +40,11 @@ async def _hold_deletion(_: GetMany) -> Txn:
 
 @asynccontextmanager
 async def postgres_store(
-    url: str, *, membership: Metastore | None = None, allow_single_server: bool = True
+    url: str,
+    *,
+    membership: Metastore | None = None,
+    allow_single_server: bool = True,
+    is_elected: bool = False,
 ) -> AsyncIterator[RunningStore]:
     """Set up the database if it is new, and serve a writer on a Unix socket."""
     clock = SystemClock()
@@ -55,6 +59,7 @@ async def postgres_store(
             clock,
             SystemRandomness(),
             hold_deletion=_hold_deletion,
+            is_elected=lambda: is_elected,
             allow_single_server=allow_single_server,
         )
         writer.start()

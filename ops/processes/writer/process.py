@@ -20,9 +20,11 @@ from ops.store.cluster_settings import join_etcd
 from ops.store.metadata_age import build_deletion_hold
 from placement.errors import MetastoreUnavailable, PlacementError
 from placement.membership.leadership import Leadership
+from placement.membership.location import read_location
 from placement.membership.records import NodeRecord, encode
 from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.postgres.database import Query
+from placement.metastore.postgres.ownership import DatabaseInUse, require_no_other_writer
 from placement.metastore.postgres.safety import require_safe_settings
 from placement.metastore.postgres.server import PostgresDatabase
 from placement.metastore.postgres.statistics import DatabaseStatistics
@@ -94,6 +96,7 @@ class WriterProcess:
         self._writer: MetadataWriter | None = None
         self._problem = ""
         self._statistics: DatabaseStatistics | None = None
+        self._client_hosts: tuple[str, ...] = ()
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -118,6 +121,11 @@ class WriterProcess:
                 if term := await self._election.try_to_win(wait_seconds):
                     await self._run_term(term)
                 self._note_problem("")
+            except DatabaseInUse as error:
+                self._note_problem(str(error))
+                await (
+                    asyncio.Future()
+                )  # a retry would get in during the other cluster's next outage
             except (PlacementError, OperationFailed) as error:
                 self._note_problem(str(error))
                 await self._clock.sleep(RETRY_SECONDS)  # lets the other writers go first
@@ -134,6 +142,13 @@ class WriterProcess:
     async def _serve(self, term: WriterTerm) -> None:
         """Take over the records and serve them. Raises an error when this process should resign."""
         await self._database.prepare()
+        if await self._database.is_started():
+            await require_no_other_writer(
+                self._database,
+                self._clock,
+                is_known_to_etcd=(await read_location(self._etcd)).switch_revision is not None,
+                read_witness=Witness(self._etcd).read,
+            )
         # The takeover either fails at once, perhaps as it did before, or may wait for hours.
         waiting = asyncio.get_running_loop().call_later(REPORT_SECONDS, self._note_problem, "")
         try:
@@ -149,6 +164,7 @@ class WriterProcess:
             self._clock,
             self._randomness,
             hold_deletion=build_deletion_hold,
+            is_elected=lambda: term.is_confirmed,
             allow_single_server=self._settings.allow_single_server,
         )
         server = RpcServer(serve_metastore(writer), name=node_server_name(self._server_name))
@@ -257,12 +273,21 @@ class WriterProcess:
             problem=self._problem if status is None else status.problem,
             status=status,
             statistics=self._statistics,
+            has_foreign_commits=self._has_foreign_commits(),
+            client_hosts=self._client_hosts,
         )
+
+    def _has_foreign_commits(self) -> bool:
+        return self._writer is not None and self._writer.has_foreign_commits()
 
     async def _read_statistics(self) -> None:
         while True:
             try:
                 self._statistics = await self._database.read_statistics()
+                is_shared = self._has_foreign_commits()
+                self._client_hosts = tuple(
+                    await self._database.read_client_hosts() if is_shared else ()
+                )
             except MetastoreUnavailable as error:
                 _log.debug("the database's statistics cannot be read: %s", error)
                 self._statistics = None

@@ -40,6 +40,11 @@ _START = f"""
         (number, token, revision, compacted_revision, committed_at, last_confirmed_at, timeline)
     SELECT 1, (random() * 2 ^ 62)::bigint, $1, $1, now(), to_timestamp(0), {TIMELINE}
     WHERE NOT EXISTS (SELECT FROM ostraka.log) ON CONFLICT DO NOTHING"""
+_READ_CLIENT_HOSTS = """
+    SELECT DISTINCT host(client_addr) FROM pg_stat_activity
+    WHERE datname = current_database() AND application_name = 'ostraka'
+        AND client_addr IS NOT NULL AND pid <> pg_backend_pid()
+    ORDER BY 1 LIMIT 16"""
 # A page ends with the row that brings it to 1 MiB.
 _READ_LOG = """
     SELECT (SELECT revision FROM ostraka.log ORDER BY number LIMIT 1), ARRAY(
@@ -85,6 +90,10 @@ class PostgresDatabase:
         """Return the primary's statistics, even if it has no schema yet."""
         (row,) = await self._fetch(READ_STATISTICS)
         return DatabaseStatistics(**row)
+
+    async def read_client_hosts(self) -> list[str]:
+        """Return some addresses from which Ostraka is connected, as far as this role can see."""
+        return [host for (host,) in await self._fetch(_READ_CLIENT_HOSTS)]
 
     async def prepare(self) -> None:
         """Create or migrate the schema. Raises MetadataFormatTooNew."""

@@ -43,6 +43,7 @@ from placement.metastore.postgres.batch import (
     after_revision_gap,
 )
 from placement.metastore.postgres.database import Database, LogPosition, Query, Snapshot
+from placement.metastore.postgres.ownership import is_by_elected_writer, mark_as_elected
 from placement.metastore.postgres.reader import TRUSTED_AGE_SECONDS, DatabaseReader
 from placement.metastore.postgres.safety import require_safe_settings
 from placement.metastore.postgres.watches import LogWatches
@@ -62,6 +63,9 @@ _LAST_NOTE_SECONDS = 2.0
 _PRUNE_SECONDS = 2.0
 _RETRY_SECONDS = 0.25
 _SLOW_COMMIT_SECONDS = 0.1
+_FOREIGN_ROWS_MIN = 3
+"""How many rows of another elected writer prove a second cluster. A handover explains one."""
+_FOREIGN_ROWS_SECONDS = 60.0
 _REVISION_GAP = 1 << 24
 """Exceeds the number of revisions that a database can have reached after its last noted one."""
 _BATCH_REQUESTS_MAX = 512
@@ -105,6 +109,7 @@ class MetadataWriter:
         *,
         hold_deletion: Callable[[GetMany], Awaitable[Txn]],
         allow_single_server: bool = False,
+        is_elected: Callable[[], bool] = lambda: False,
     ) -> None:
         """If the database has lost commits, the transaction that `hold_deletion` builds is applied
         before anybody can read or write. It is given a function that reads the database."""
@@ -114,6 +119,9 @@ class MetadataWriter:
         self._randomness = randomness
         self._hold_deletion = hold_deletion
         self._allow_single_server = allow_single_server
+        self._is_elected = is_elected
+        self._attempted: LogPosition | None = None
+        self._foreign_rows: deque[tuple[float, LogPosition]] = deque(maxlen=_FOREIGN_ROWS_MIN)
         self._reader = DatabaseReader(database)
         self._leases = Leases(clock, randomness)
         self._watches: LogWatches | None = None
@@ -138,6 +146,11 @@ class MetadataWriter:
 
     def status(self) -> WriterStatus:
         return self._status
+
+    def has_foreign_commits(self) -> bool:
+        """Return whether a writer that another etcd elected has committed in the last minute."""
+        since = self._clock.monotonic() - _FOREIGN_ROWS_SECONDS
+        return sum(seen_at > since for seen_at, _ in self._foreign_rows) == _FOREIGN_ROWS_MIN
 
     async def close(self) -> None:
         """Finish the commit in progress. Requests that are still queued fail without effect.
@@ -335,7 +348,11 @@ class MetadataWriter:
 
     async def _commit(self, batch: Batch, watches: LogWatches) -> bool:
         """Commit a batch. Return False, with nothing applied, if another writer came first."""
-        commit = batch.to_commit(int.from_bytes(self._randomness.token(8)) >> 1, self._confirmed)
+        token = int.from_bytes(self._randomness.token(8)) >> 1
+        commit = batch.to_commit(
+            mark_as_elected(token) if self._is_elected() else token, self._confirmed
+        )
+        self._attempted = commit.position
         began = self._clock.monotonic()
         if not await self._database.commit(commit):
             return False
@@ -368,6 +385,7 @@ class MetadataWriter:
             await self._clock.sleep(NEW_PRIMARY_WAIT_SECONDS)
             self._awaited_timeline = head.timeline
             return
+        self._note_if_foreign(head.position)
         self._leases.replace(await self._database.read_leases())
         first = Txn()
         has_lost_commits = await self._has_lost(known, head.position)
@@ -392,6 +410,12 @@ class MetadataWriter:
                 "the database has lost commits, perhaps because it was restored from a backup: "
                 "nothing is deleted until you run `ostraka admin rebuild confirm`"
             )
+
+    def _note_if_foreign(self, row: LogPosition) -> None:
+        is_new = self._confirmed is not None and row.number > self._confirmed.number
+        is_known = row in (self._attempted, *(seen for _, seen in self._foreign_rows))
+        if is_new and not is_known and is_by_elected_writer(row) and self._is_elected():
+            self._foreign_rows.append((self._clock.monotonic(), row))
 
     async def _has_lost(self, known: LogPosition | None, newest: LogPosition) -> bool:
         if known is None:

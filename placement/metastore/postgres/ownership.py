@@ -1,0 +1,80 @@
+"""Keeps a writer out of a database that another cluster is writing.
+
+A copy of a cluster has the same id and key, and may even have a copy of its etcd. But one etcd
+elects only one writer at a time. A writer therefore marks the log rows that it commits while its
+election is confirmed. If an elected writer sees marked rows arrive, they come from another etcd's.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Final, Protocol
+
+from placement.errors import PlacementError
+from placement.metastore.postgres.database import LogPosition, Query, Snapshot
+from placement.runtime.clock import Clock
+
+NEW_ETCD_QUIET_SECONDS = 10.0
+"""How long a log must be idle before a new etcd takes it over. A writer's failover is shorter."""
+SUCCESSOR_QUIET_SECONDS: Final = 2.0
+"""How long a log must be idle after an elected writer's last row. Clients wait that long."""
+REFUSE_AFTER_SECONDS = 15.0
+"""How long other commits may continue. A deposed writer of the same etcd stops much sooner."""
+_POLL_SECONDS: Final = 0.25
+_RANDOM_BITS: Final = 48
+_ELECTED_MARK: Final = 0x6F73
+_log = logging.getLogger("ostraka.metadata")
+
+
+class DatabaseInUse(PlacementError):
+    """Another cluster keeps committing to the database."""
+
+
+class WatchedDatabase(Protocol):
+    """A database whose log and clients can be read."""
+
+    async def read(self, query: Query) -> Snapshot: ...
+
+    async def read_client_hosts(self) -> list[str]: ...
+
+
+def mark_as_elected(token: int) -> int:
+    return _ELECTED_MARK << _RANDOM_BITS | token % (1 << _RANDOM_BITS)
+
+
+def is_by_elected_writer(row: LogPosition) -> bool:
+    return row.token >> _RANDOM_BITS == _ELECTED_MARK
+
+
+async def require_no_other_writer(
+    database: WatchedDatabase,
+    clock: Clock,
+    *,
+    is_known_to_etcd: bool,
+    read_witness: Callable[[], Awaitable[LogPosition | None]] | None = None,
+) -> None:
+    """Return once no other cluster can be writing. Raises DatabaseInUse and MetastoreUnavailable.
+
+    If the caller's etcd already uses the database, unmarked rows may come from a predecessor that
+    is cut off from etcd. It resigns only when its successor commits, so they are not waited for.
+    """
+    quiet_seconds = SUCCESSOR_QUIET_SECONDS if is_known_to_etcd else NEW_ETCD_QUIET_SECONDS
+    head = (await database.read(Query())).head
+    began = seen_at = clock.monotonic()
+    row, changed_at = head.position, began - max(head.age_seconds, 0.0)
+    while seen_at - changed_at < quiet_seconds:
+        if is_known_to_etcd and not is_by_elected_writer(row):
+            return
+        if read_witness is not None and row == await read_witness():
+            return
+        if changed_at - began > REFUSE_AFTER_SECONDS:
+            hosts = ", ".join(await database.read_client_hosts()) or "unknown hosts"
+            raise DatabaseInUse(
+                f"another cluster is writing to the database, which has connections from {hosts}. "
+                "Use a separate database, or stop that cluster and start this process again"
+            )
+        await clock.sleep(_POLL_SECONDS)
+        seen_at = clock.monotonic()  # before the read, so that a slow response is not idle time
+        if (newest := (await database.read(Query())).head.position) != row:
+            if changed_at <= began:
+                _log.warning("another writer is using the database; waiting for it to stop")
+            row, changed_at = newest, clock.monotonic()
