@@ -94,7 +94,7 @@ async def find_snapshot_parts(
     nodes: Mapping[str, NodeInterface], cluster_id: bytes, on_page: Callable[[int], None]
 ) -> FoundParts:
     """Find all snapshot parts of the cluster by scanning every shard."""
-    collector = _PartCollector(cluster_id)
+    collector = PartCollector(cluster_id)
     async for node, info, envelope in scan_shards(nodes, on_page):
         collector.add(node, info, envelope)
     return collector.result()
@@ -106,7 +106,7 @@ async def find_parts_by_blob_id(name: str, node: Node, cluster_id: bytes) -> Fou
     The search starts with the blobs whose id identifies them as snapshot parts, and follows each
     part's links to its predecessors. Only the index scan grows with the number of objects.
     """
-    collector = _PartCollector(cluster_id)
+    collector = PartCollector(cluster_id)
     for report in node.reports():
         if report.condition not in LOST:
             for info in await node.list_by_suffix(report.drive, SNAPSHOT_ID_SUFFIX):
@@ -128,7 +128,7 @@ async def find_parts_by_blob_id(name: str, node: Node, cluster_id: bytes) -> Fou
     return found
 
 
-class _PartCollector:
+class PartCollector:
     """Collects snapshot parts from shard envelopes.
 
     Envelopes may have been read without checksum verification, so if the shards of a part disagree,

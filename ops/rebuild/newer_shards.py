@@ -32,7 +32,7 @@ from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.s3.message import Principal
 from ops.errors import OperationFailed
 from ops.keeper.blob_usage import BlobUsage, look_up_blob_usage
-from ops.rebuild.drive_contents import scan_shards
+from ops.rebuild.drive_contents import PartCollector, scan_shards
 from ops.store.clients import Clients
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, BucketId, UploadId
@@ -87,12 +87,15 @@ class UnrecordedWrite:
 
 
 async def find_unrecorded_writes(
-    clients: Clients, on_page: Callable[[int], None], since_ms: int | None = None
+    clients: Clients,
+    on_page: Callable[[int], None],
+    since_ms: int | None = None,
+    parts: PartCollector | None = None,
 ) -> AsyncIterator[UnrecordedWrite]:
     """Yield the unreferenced objects and parts written since `since_ms`, in no order.
 
     The default is the time of the rebuilt metadata; OperationFailed is raised if there is none.
-    Memory use is about 32 bytes for each result.
+    Memory use is about 32 bytes for each result. `parts` collects the snapshot parts on the way.
 
     Shard listings return unverified headers, which only select the candidates. The results come
     from shards that were read and verified.
@@ -102,9 +105,9 @@ async def find_unrecorded_writes(
         if found is None:
             raise OperationFailed("no rebuild is waiting for confirmation")
         since_ms = decode(MetadataRebuiltRecord, found.value).as_of_ms - MARGIN_MS
-    names = await _bucket_names(clients)
+    names = await read_bucket_names(clients)
     handled: set[bytes] = set()
-    async for page in _distinct_envelopes(clients, on_page, since_ms):
+    async for page in _distinct_envelopes(clients, on_page, since_ms, parts):
         unused = await asyncio.gather(*(_is_orphan_blob(clients, listed) for listed in page))
         new = {one.blob: one for one in itertools.compress(page, unused) if one.blob not in handled}
         handled |= new.keys()
@@ -142,7 +145,7 @@ async def _verify_and_describe_write(
 
 
 async def _distinct_envelopes(
-    clients: Clients, on_page: Callable[[int], None], since_ms: int
+    clients: Clients, on_page: Callable[[int], None], since_ms: int, parts: PartCollector | None
 ) -> AsyncIterator[list[ShardEnvelope]]:
     """Yield pages of the distinct envelopes of shards written since `since_ms`.
 
@@ -150,7 +153,9 @@ async def _distinct_envelopes(
     """
     digests: set[bytes] = set()
     page: list[ShardEnvelope] = []
-    async for _, _, listed in scan_shards(clients.nodes, on_page):
+    async for node, info, listed in scan_shards(clients.nodes, on_page):
+        if parts is not None:
+            parts.add(node, info, listed)
         if (
             not _is_data_written_since(listed, since_ms)
             or (header := _envelope_digest(listed)) in digests
@@ -343,7 +348,7 @@ def _describe_write(
     return None
 
 
-async def _bucket_names(clients: Clients) -> dict[bytes, str]:
+async def read_bucket_names(clients: Clients) -> dict[bytes, str]:
     """Return bucket names by bucket id, skipping buckets whose record is damaged."""
     names: dict[bytes, str] = {}
     async for kv in iter_keys_with_prefix(

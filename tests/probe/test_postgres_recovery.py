@@ -1,5 +1,6 @@
 """A cluster recovers when its database is lost, or goes back to a backup."""
 
+import json
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing
@@ -113,13 +114,30 @@ def test_older_database_is_replaced_by_the_newer_copy_on_the_drives(
 ) -> None:
     cluster = RecoveringCluster(tmp_path, postgres, environment={SNAPSHOT_SECONDS: "5"})
     with cluster.running(), closing(client_of(cluster)) as s3:
+        s3.copy_object(Bucket=BUCKET, Key="old-copy", CopySource=f"{BUCKET}/first/small")
+        cluster.objects["old-copy"] = cluster.objects["first/small"]
         copy = postgres.primary.copy_data()
         cluster.await_ready()
         cluster.put("later")
         s3.create_bucket(Bucket="later")
+        for key in ("copy", "deleted-copy"):
+            s3.copy_object(Bucket=BUCKET, Key=key, CopySource=f"{BUCKET}/first/large")
+        s3.delete_object(Bucket=BUCKET, Key="deleted-copy")
+        upload = {"Bucket": BUCKET, "Key": "multipart"}
+        upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+        etag = s3.upload_part(**upload, PartNumber=1, Body=b"part")["ETag"]
+        s3.complete_multipart_upload(
+            **upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]}
+        )
+        cluster.objects |= {"copy": cluster.objects["first/large"], "multipart": b"part"}
         cluster.back_up()
         postgres.primary.restore_data(copy)
         cluster.await_flag("ostraka_metadata_behind")
+        cluster.await_ready()
+        cluster.await_problem("deletion_held", "postgresql-recovery.md")
+        output = cluster.admin("rebuild", "later", "--put-back", "--json", with_json=False)
+        items = map(json.loads, output.splitlines())
+        assert {item["key"] for item in items if item["kind"] == "record"} == {"copy", "multipart"}
         cluster.await_commits_for(6)  # a snapshot of the older records would be due
         cluster.members["gateway1"].stop()
         cluster.members["keeper"].stop()

@@ -188,7 +188,7 @@ def later(
                 message += (
                     f". {confirm} allows the deletion of those that are left. If the metadata went"
                     " back to a backup, first rebuild it from the drives instead, whose copy also"
-                    f" has the newer buckets: see {page_path(page)}"
+                    f" has the newer buckets and copies: see {page_path(page)}"
                 )
             else:
                 message += f"; then {confirm}"
@@ -218,10 +218,13 @@ def list_or_restore_orphans(
 
     Only objects written since `since_ms` count. The default is the time of the rebuilt metadata.
     """
+    from ops.rebuild.drive_contents import PartCollector
+    from ops.rebuild.newer_records import find_missing_records
     from ops.rebuild.newer_shards import UnrecordedWrite, find_unrecorded_writes, recover_writes
     from ops.rebuild.progress import ScanProgress, count_shards
     from ops.rebuild.served_node import wait_for_recovery
     from ops.rebuild.targets import connect_store
+    from ops.store.metadata_age import read_metadata_state
 
     store = find_store(directory, cluster)
 
@@ -235,7 +238,11 @@ def list_or_restore_orphans(
             progress = ScanProgress(
                 await count_shards(clients.nodes), time.monotonic, _print_progress
             )
-            async for item in find_unrecorded_writes(clients, progress.add_scanned, since_ms):
+            state = await read_metadata_state(clients.metastore) if since_ms is None else None
+            parts = PartCollector(state.record.cluster_id) if state else None
+            async for item in find_unrecorded_writes(
+                clients, progress.add_scanned, since_ms, parts
+            ):
                 if only and f"{item.bucket}/{item.key}" not in only:
                     continue
                 counts.found += 1
@@ -248,6 +255,14 @@ def list_or_restore_orphans(
                 counts.skipped += bool(skip_reason)
                 counts.restored += not skip_reason
                 _print_object(item.to_json() | {"refused": skip_reason}, as_json=as_json)
+            if state and parts:
+                for record in await find_missing_records(
+                    clients, state, parts.result(), _print_progress
+                ):
+                    if not only or f"{record.bucket}/{record.key}" in only:
+                        counts.found += 1
+                        counts.skipped += 1
+                        _print_object(record.to_json(), as_json=as_json)
         return counts
 
     return run(work)
@@ -262,7 +277,8 @@ def _print_object(item: dict[str, Any], *, as_json: bool) -> None:
     part = f" part {item['part']}" if "part" in item else ""
     state = "" if item["readable"] else ", too few shards"
     if "refused" in item:
-        state = f": {item['refused'] or 'put back'}"
+        done = "put back into an open upload, which must be completed" if part else "put back"
+        state = f": {item['refused'] or done}"
     print_message(
         escape_unprintable(
             f"{when} {bucket}/{item['key']}{part}, {size_text(item['size_bytes'])}{state}"
