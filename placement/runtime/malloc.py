@@ -6,6 +6,8 @@ alone, and trimming needs glibc 2.33 or later.
 
 import asyncio
 import ctypes
+import mmap
+import os
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -14,6 +16,8 @@ SAMPLE_INTERVAL_SECONDS = 0.5
 SAMPLES = 4
 """Memory is released after it has been free in this many consecutive samples (two seconds)."""
 RELEASE_SIZE_BYTES_MIN = 4 << 20
+SLACK_GROWTH_BYTES_MAX = 16 << 20
+"""The heap is also trimmed once its slack stays this far above its low since the last trim."""
 
 # Parameters of mallopt(3), and values measured with 1 MiB stripes under scheme 4+2.
 _M_TRIM_THRESHOLD = -1
@@ -45,29 +49,44 @@ def tune_allocator() -> bool:
 
 
 class HeapTrimmer:
-    """Returns memory to the kernel once it has been free at the heap's top for two seconds."""
+    """Returns memory to the kernel once it has been free for two seconds.
 
-    def __init__(self, top_size_bytes: Callable[[], int], keep: Callable[[int], object]) -> None:
+    After a burst, a few long-lived allocations can keep all free memory away from the heap's top.
+    The trimmer therefore also watches the slack: resident memory that malloc has not handed out.
+    """
+
+    def __init__(
+        self, measure: Callable[[], tuple[int, int]], keep: Callable[[int], object]
+    ) -> None:
         """Create a trimmer from two functions on the heap.
 
-        `top_size_bytes` returns the free bytes at its top, and `keep(n)` releases all but n of
-        them.
+        `measure` returns the free bytes at its top and the slack. `keep(n)` releases all
+        free memory except n bytes at the top.
         """
-        self._top_size_bytes = top_size_bytes
+        self._measure = measure
+        self._least_slack_bytes = measure()[1]
         self._trim_to = keep
-        self._samples: deque[int] = deque(maxlen=SAMPLES)
+        self._samples: deque[tuple[int, int]] = deque(maxlen=SAMPLES)
 
     @classmethod
     def for_process(cls) -> "HeapTrimmer | None":
-        """Return a trimmer for the main heap, or None if the C library lacks `mallinfo2`."""
+        """Return a trimmer for the main heap, or None without `mallinfo2` or /proc."""
         try:
             library = ctypes.CDLL(None)
             mallinfo, trim = library.mallinfo2, library.malloc_trim
+            # This stays open, so that sampling works when the process has no descriptor left.
+            statm = os.open("/proc/self/statm", os.O_RDONLY)
         except (OSError, AttributeError):
             return None
         mallinfo.restype = _MallInfo
         trim.argtypes = [ctypes.c_size_t]
-        return cls(lambda: int(mallinfo().keepcost), trim)
+
+        def measure() -> tuple[int, int]:
+            heap = mallinfo()
+            resident, shared = map(int, os.pread(statm, 256, 0).split()[1:3])
+            return heap.keepcost, (resident - shared) * mmap.PAGESIZE - heap.uordblks - heap.hblkhd
+
+        return cls(measure, trim)
 
     def watch(self) -> None:
         loop = asyncio.get_running_loop()
@@ -75,11 +94,16 @@ class HeapTrimmer:
 
     def sample(self) -> None:
         """Sample the free heap space, and release what stayed free in all recent samples."""
-        free_bytes = self._top_size_bytes()
-        self._samples.append(free_bytes)
-        spare = min(self._samples)
-        if len(self._samples) == SAMPLES and spare >= RELEASE_SIZE_BYTES_MIN:
+        free_bytes, slack_bytes = self._measure()
+        self._samples.append((free_bytes, slack_bytes))
+        self._least_slack_bytes = min(self._least_slack_bytes, slack_bytes)
+        if len(self._samples) < SAMPLES:
+            return
+        spare = min(free for free, _ in self._samples)
+        growth = min(slack for _, slack in self._samples) - self._least_slack_bytes
+        if spare >= RELEASE_SIZE_BYTES_MIN or growth >= SLACK_GROWTH_BYTES_MAX:
             self._trim_to(free_bytes - spare)
+            self._least_slack_bytes = self._measure()[1]
             self._samples.clear()
 
     def _on_timer(self, loop: asyncio.AbstractEventLoop) -> None:

@@ -13,12 +13,13 @@ from placement.runtime.malloc import SAMPLES, HeapTrimmer
 MIB = 1 << 20
 
 
-def retained_sizes(tops: Sequence[int]) -> list[int]:
-    """Return the bytes retained by each trim, given the free heap top at each sample."""
+def retained_sizes(tops: Sequence[int], slacks: Sequence[int] = ()) -> list[int]:
+    """Return the bytes retained by each trim, given the free heap top and the slack at each sample."""
     kept: list[int] = []
-    left = iter(tops)
-    heap = HeapTrimmer(lambda: next(left), kept.append)
-    for _ in tops:
+    measured = [(0, 0)]
+    heap = HeapTrimmer(lambda: measured[-1], kept.append)
+    for sample in zip(tops, slacks or [0] * len(tops), strict=True):
+        measured.append(sample)
         heap.sample()
     return kept
 
@@ -34,6 +35,13 @@ def test_memory_in_intermittent_use_is_retained() -> None:
     assert retained_sizes([16 * MIB, 0] * 2 * SAMPLES) == []
 
 
+def test_heap_without_a_free_top_is_trimmed_once_after_a_burst() -> None:
+    burst = [10 * MIB] + [90 * MIB] * 3 * SAMPLES
+    assert retained_sizes([0] * len(burst), burst) == [0]
+    busy = [90 * MIB, 10 * MIB] * 3 * SAMPLES
+    assert retained_sizes([0] * len(busy), busy) == []
+
+
 def test_small_amounts_are_not_released() -> None:
     assert retained_sizes([malloc.RELEASE_SIZE_BYTES_MIN - 1] * 9 * SAMPLES) == []
 
@@ -43,7 +51,7 @@ def test_trimmer_samples_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
 
     async def scenario() -> None:
         given_back = asyncio.Semaphore(0)
-        HeapTrimmer(lambda: 5 * MIB, lambda _: given_back.release()).watch()
+        HeapTrimmer(lambda: (5 * MIB, 0), lambda _: given_back.release()).watch()
         for _ in range(3):
             await given_back.acquire()
 
