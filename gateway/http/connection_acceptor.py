@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from gateway.http.connection_balancing import ConnectionBalancer
 from gateway.http.proxied_connections import peer_ip_address, receive_proxy_header
+from gateway.http.tls_connections import accept_tls
 from gateway.http.trusted_proxies import TrustedProxies
 
 BACKLOG = 4096
@@ -168,7 +169,11 @@ class ConnectionAcceptor:
             if self._proxies is not None and self._proxies.trusts(peer_ip_address(connection)):
                 header = await receive_proxy_header(connection)
                 protocol = functools.partial(protocol, proxy_header=header)
-            await self._loop.connect_accepted_socket(protocol, connection, ssl=self._tls)
+            handler = protocol()
+            if self._tls is not None and isinstance(handler, asyncio.BufferedProtocol):
+                await accept_tls(handler, connection, self._tls)
+            else:  # uvicorn's protocol on the admin port needs the event loop's TLS
+                await self._loop.connect_accepted_socket(lambda: handler, connection, ssl=self._tls)
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
             logger.debug("a client failed its PROXY or TLS handshake: %s", error)
             connection.close()

@@ -9,7 +9,7 @@ import asyncio
 import mmap
 import ssl
 import threading
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 from typing import Any, cast
 
@@ -47,6 +47,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         context: ssl.SSLContext,
         server_hostname: str | None = None,
         handshake: "asyncio.Future[None] | None" = None,
+        handshake_seconds: float | None = None,
     ) -> None:
         """Create the client side if `server_hostname` is given, and otherwise the server side.
 
@@ -58,6 +59,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
             self._incoming, self._outgoing, server_hostname is None, server_hostname
         )
         self._handshake = handshake
+        self._handshake_seconds = handshake_seconds or HANDSHAKE_SECONDS
         self._received = _buffers.received
         self._is_established = False
         self._error: Exception | None = None
@@ -68,7 +70,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         # uvloop's transports do not derive from asyncio's classes.
         self._tcp = cast("asyncio.Transport", transport)
         self._handshake_timer = asyncio.get_running_loop().call_later(
-            HANDSHAKE_SECONDS, self._fail, TimeoutError("the TLS handshake timed out")
+            self._handshake_seconds, self._fail, TimeoutError("the TLS handshake timed out")
         )
         self._process_incoming()
 
@@ -107,7 +109,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
 
     def writelines(self, list_of_data: Iterable[Buffer]) -> None:
         """Encrypt and send the buffers, which the caller may reuse as soon as this returns."""
-        if self._tcp.is_closing():
+        if self.is_closing():
             return
         encrypted = []
         try:
@@ -124,9 +126,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     def close(self) -> None:
         """Send the queued bytes and TLS's closure alert, without waiting for the peer's alert."""
         if not self._tcp.is_closing():
-            with suppress(ssl.SSLError):
-                self._tls.unwrap()
-            self._send_pending()
+            self._send_closure_alert()
             self._tcp.close()
 
     def abort(self) -> None:
@@ -144,6 +144,9 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         self._tcp.set_write_buffer_limits(high, low)
 
+    def get_write_buffer_size(self) -> int:
+        return self._tcp.get_write_buffer_size()
+
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return self._tls if name == "ssl_object" else self._tcp.get_extra_info(name, default)
 
@@ -158,6 +161,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLZeroReturnError:
+            self.eof_received()
             self.close()
         except ssl.SSLError as error:
             self._send_pending()  # the alert that tells the peer why
@@ -176,7 +180,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         """Pass all complete records to the inner protocol. Raises SSLError."""
         protocol, incoming, tls = self._protocol, self._incoming, self._tls
         read: Any = tls.read
-        while (incoming.pending or tls.pending()) and not self._tcp.is_closing():
+        while (incoming.pending or tls.pending()) and not self.is_closing():
             buffer = memoryview(protocol.get_buffer(-1))
             size, filled = len(buffer), 0
             try:
@@ -191,6 +195,11 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
             finally:
                 if filled:
                     protocol.buffer_updated(filled)
+
+    def _send_closure_alert(self) -> None:
+        with suppress(ssl.SSLError):
+            self._tls.unwrap()
+        self._send_pending()
 
     def _send_pending(self) -> None:
         """Send the messages that TLS itself has produced."""
@@ -212,8 +221,16 @@ async def connect_tls(
     loop = asyncio.get_running_loop()
     handshake: asyncio.Future[None] = loop.create_future()
     transport = TlsTransport(protocol, context, host, handshake)
+    await complete_handshake(loop.create_connection(lambda: transport, ip or host, port), handshake)
+    return transport
+
+
+async def complete_handshake(
+    connecting: Awaitable[tuple[asyncio.Transport, object]], handshake: "asyncio.Future[None]"
+) -> None:
+    """Wait for a TCP connection and for its TLS handshake, and abort it if that fails."""
     try:
-        tcp, _ = await loop.create_connection(lambda: transport, ip or host, port)
+        tcp, _ = await connecting
         try:
             await handshake
         except BaseException:
@@ -221,4 +238,3 @@ async def connect_tls(
             raise
     finally:
         handshake.cancel()
-    return transport
