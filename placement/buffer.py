@@ -1,4 +1,16 @@
 """The type of binary data that is passed between the layers without copying."""
 
+from collections.abc import Sequence
+
 Buffer = bytes | bytearray | memoryview
 """Binary data. A memoryview must have format "B". Data must not change while it is being sent."""
+
+
+def split_buffers(buffers: Sequence[Buffer], size_bytes: int) -> tuple[list[Buffer], list[Buffer]]:
+    """Split a sequence of byte buffers after `size_bytes`, without copying any data."""
+    for index, buffer in enumerate(buffers):
+        if size_bytes < len(buffer):
+            view = memoryview(buffer)
+            return [*buffers[:index], view[:size_bytes]], [view[size_bytes:], *buffers[index + 1 :]]
+        size_bytes -= len(buffer)
+    return list(buffers), []

@@ -127,12 +127,12 @@ class HttpProtocol(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the connection, or reject it with SlowDown if the worker has no room."""
-        # Neither uvloop's transports nor its TLS ones derive from asyncio.Transport.
+        # uvloop's transports do not derive from asyncio.Transport.
         self._transport = transport = cast("asyncio.Transport", transport)
         tls = transport.get_extra_info("ssl_object")
         self._secure = tls is not None
         tls_version = "" if tls is None else (tls.version() or "").removeprefix("TLSv")
-        self._writer = ResponseWriter(transport, self._loop)
+        self._writer = ResponseWriter(transport, self._loop, self._worker.admission)
         self._writer.set_buffer_limits(secure=self._secure)
         peer = transport.get_extra_info("peername")
         remote = peer[0] if isinstance(peer, tuple) else ""

@@ -3,15 +3,18 @@
 import asyncio
 import fcntl
 import logging
+import os
+import socket
 import sys
 import termios
 from collections.abc import Sequence
 
+from gateway.http.admission import AdmissionControl
 from gateway.http.error_responses import INTERNAL_ERROR
 from gateway.http.message import HttpRequest
 from gateway.s3.errors import ClientDisconnected, ErrorCode
-from gateway.s3.message import ENDLESS, UNSIZED, DataUnreadable, ResponseStream
-from placement.buffer import Buffer
+from gateway.s3.message import ENDLESS, UNSIZED, DataUnreadable, OfferedGroup, ResponseStream
+from placement.buffer import Buffer, split_buffers
 
 logger = logging.getLogger("ostraka.http")
 
@@ -23,15 +26,44 @@ _GATHERED_BYTES_MAX = 4096
 Sending it earlier would wake a client, which could take the CPU while other responses are still
 pending.
 """
+_WAKE_UP_BYTES = 4096
+"""How much a plain transport gets once its socket is full, so that it reports the next room."""
+_TLS_SLICE_BYTES = 256 * 1024
+"""How much is encrypted at once. The transport keeps at most one slice for a stalled client."""
+_CROWD_REQUESTS = 64
+"""With more requests than this in progress, the two limits below apply."""
+_CROWD_TLS_SLICE_BYTES = 32 * 1024
+_CROWD_KERNEL_UNSENT_BYTES = 1024 * 1024
+"""The kernel would otherwise queue up to 4 MiB for each stalled client."""
+_WRITEV_BUFFERS_MAX = 1024
 _LAST_CHUNK = b"0\r\n\r\n"
 
 
 class ResponseWriter:
     """Writes responses to one transport, whose flow control events the protocol forwards."""
 
-    __slots__ = ("_gathers", "_loop", "_lost", "_paused", "_transport", "_waiter", "_written_bytes")
+    __slots__ = (
+        "_admission",
+        "_gathers",
+        "_is_kernel_limited",
+        "_loop",
+        "_lost",
+        "_paused",
+        "_secure",
+        "_transport",
+        "_waiter",
+        "_written_bytes",
+    )
 
-    def __init__(self, transport: asyncio.Transport, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self,
+        transport: asyncio.Transport,
+        loop: asyncio.AbstractEventLoop,
+        admission: AdmissionControl,
+    ) -> None:
+        self._admission = admission
+        self._secure = False
+        self._is_kernel_limited = False
         self._transport = transport
         self._loop = loop
         self._paused = False
@@ -43,10 +75,9 @@ class ResponseWriter:
     def set_buffer_limits(self, *, secure: bool) -> None:
         """Set the transport's write buffer limits. This may pause writing immediately if the end of
         the TLS handshake is still buffered."""
-        # TLS copies the bytes when it encrypts them, and a high-water mark of 0 would pause it
-        # forever.
-        self._gathers = not secure
-        self._transport.set_write_buffer_limits(high=1 if secure else _GATHERED_BYTES_MAX, low=0)
+        self._secure = secure
+        self._gathers = True
+        self._transport.set_write_buffer_limits(high=_GATHERED_BYTES_MAX, low=0)
 
     def pause(self) -> None:
         """Record that the transport's buffer is above its limit."""
@@ -112,9 +143,11 @@ class ResponseWriter:
             async for group in chunks:
                 if self._lost:
                     return False
-                if head or group:
+                if isinstance(group, OfferedGroup) and not chunked:
+                    request.bytes_out += self._write_what_fits(head, group)
+                elif head or group:
                     request.bytes_out += self._write_buffer_group(head, group, chunked=chunked)
-                    head = b""
+                head = b""
                 await self.drain()
         except ClientDisconnected:
             return False
@@ -155,6 +188,58 @@ class ResponseWriter:
         self._written_bytes += len(head) + size
         self._transport.writelines([head, *group] if head else group)
         return size
+
+    def _write_what_fits(self, head: bytes, group: OfferedGroup) -> int:
+        """Write `head` and as much of a group as the socket accepts, and decline the rest.
+
+        The transport gets only small copies, so a stalled client keeps none of the group's buffers
+        alive. Return the number of body bytes written. Raises ClientDisconnected.
+        """
+        transport = self._transport
+        if transport.is_closing():
+            raise ClientDisconnected
+        is_crowded = self._admission.requests > _CROWD_REQUESTS
+        if is_crowded != self._is_kernel_limited:
+            self._limit_kernel_queue(is_limited=is_crowded)
+        size = sum(map(len, group))
+        rest: Sequence[Buffer] = group
+        if self._secure:
+            slice_bytes = _CROWD_TLS_SLICE_BYTES if is_crowded else _TLS_SLICE_BYTES
+            if head:
+                transport.write(head)
+            while rest and not self._paused:
+                front, rest = split_buffers(rest, slice_bytes)
+                transport.writelines(front)
+        else:
+            rest = self._write_to_socket([head, *group] if head else group)
+            if rest:
+                front, rest = split_buffers(rest, len(head) + _WAKE_UP_BYTES)
+                transport.write(b"".join(front))
+        group.decline(sum(map(len, rest)))
+        size -= group.declined_bytes
+        self._written_bytes += len(head) + size
+        return size
+
+    def _write_to_socket(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
+        """Write to the socket itself if the transport is empty, and return what remains."""
+        if self.unsent_bytes():
+            return buffers
+        descriptor = self._transport.get_extra_info("socket").fileno()
+        try:
+            written = os.writev(descriptor, buffers[:_WRITEV_BUFFERS_MAX])
+        except BlockingIOError:
+            return buffers
+        except OSError as error:
+            raise ClientDisconnected from error
+        return split_buffers(buffers, written)[1]
+
+    def _limit_kernel_queue(self, *, is_limited: bool) -> None:
+        """Limit the unsent bytes in the socket, or restore the system's default."""
+        self._is_kernel_limited = is_limited
+        connection = self._transport.get_extra_info("socket")
+        if connection.family != socket.AF_UNIX:
+            limit = _CROWD_KERNEL_UNSENT_BYTES if is_limited else 0
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, limit)
 
     def unsent_bytes(self) -> int:
         """Return the number of bytes still buffered in the transport."""

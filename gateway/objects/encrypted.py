@@ -1,4 +1,4 @@
-"""Encrypts bodies as they are written and decrypts streams as they are read.
+"""Encrypts bodies as they are written and decrypts ranges as they are read.
 
 The blob store sees only ciphertext, so repair, re-encoding and copies need no key. Each blob has
 its own key, derived from the object's data key and the blob's salt. A block's number is its nonce,
@@ -8,8 +8,7 @@ and holds the GIL, so it runs on the event loop; hashing runs in threads.
 
 import asyncio
 import hmac
-from collections.abc import AsyncIterator, Iterator, Sequence
-from typing import NamedTuple
+from collections.abc import Iterator, Sequence
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -18,20 +17,17 @@ from gateway.domain.storage.ciphertext import (
     BLOCK_PLAIN_SIZE_BYTES,
     BLOCK_STORED_SIZE_BYTES,
     TAG_SIZE_BYTES,
-    CipherBlock,
-    cipher_blocks_for_range,
-    ciphertext_range,
+    plain_size,
     stored_size,
 )
-from gateway.metadata.records import BlobRef
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.hashing import Hashing, NoHashing, hash_in_memory_body
 from gateway.objects.interface import Objects, StagedWrite
-from gateway.objects.reader import BlobStream
 from gateway.objects.staging import MEMORY_SIZE_BYTES_MAX
-from gateway.s3.message import DecodedBody, ResponseStream
+from gateway.s3.message import DecodedBody
 from placement.buffer import Buffer
 from placement.ids import GroupId
+from placement.runtime.uninitialized_memory import allocate_buffer
 from placement.schemes import Scheme
 
 SALT_SIZE_BYTES = 16
@@ -68,6 +64,17 @@ class BlobCipher:
         except InvalidTag as error:
             raise _authentication_error(number) from error
 
+    def decrypt_range(self, stored: Sequence[Buffer], offset: int, length: int) -> Buffer:
+        """Return a plaintext range, given the blocks that cover it. Raises BlobDamaged."""
+        size = sum(map(len, stored))
+        first, skip = divmod(offset, BLOCK_PLAIN_SIZE_BYTES)
+        if plain_size(size) < skip + length:
+            raise BlobDamaged("an encrypted blob is truncated")
+        plain = memoryview(allocate_buffer(size))
+        for index, block in enumerate(_split_into_blocks(stored)):
+            self.decrypt_block_into(first + index, block, plain[index * BLOCK_PLAIN_SIZE_BYTES :])
+        return plain[skip : skip + length]
+
     def encrypt_blob(self, data: bytes) -> bytes:
         if len(data) <= BLOCK_PLAIN_SIZE_BYTES:
             return self.seal(0, data) if data else b""
@@ -84,11 +91,21 @@ class BlobCipher:
         return b"".join(self.open(n, view[at : at + size]) for n, at in enumerate(starts))
 
 
+def _split_into_blocks(buffers: Sequence[Buffer]) -> Iterator[Buffer]:
+    """Yield the encrypted blocks in the buffers, copying only those that span two or more."""
+    held = b""
+    for buffer in buffers:
+        view = memoryview(buffer)
+        while len(view) >= (lacking := BLOCK_STORED_SIZE_BYTES - len(held)):
+            yield held + view[:lacking] if held else view[:lacking]
+            held, view = b"", view[lacking:]
+        held += view
+    if held:
+        yield held
+
+
 def _authentication_error(number: int) -> BlobDamaged:
     return BlobDamaged(f"block {number} of an encrypted blob failed authentication")
-
-
-# Writing
 
 
 async def stage_body(
@@ -210,84 +227,3 @@ class EncryptingBody:
         data = bytearray(min(self.size_bytes, limit_bytes) + 1)
         filled = await self.read_into(memoryview(data))
         return bytes(memoryview(data)[:filled])
-
-
-# Reading
-
-
-class EncryptedPiece(NamedTuple):
-    """The plaintext range [offset, offset + length) of an encrypted blob."""
-
-    ref: BlobRef
-    cipher: BlobCipher
-    offset: int
-    length: int
-
-
-async def read_encrypted(objects: Objects, pieces: Sequence[EncryptedPiece]) -> ResponseStream:
-    """Return a stream of the decrypted ranges, whose first chunk is already decrypted.
-
-    Raises BlobDamaged.
-    """
-    pieces = [piece for piece in pieces if piece.length]
-    if not pieces:
-        return BlobStream.of(b"")
-    stored = [
-        (piece.ref, *ciphertext_range(piece.offset, piece.length, piece.ref.size_bytes))
-        for piece in pieces
-    ]
-    stream = await objects.read(stored)
-    groups = _decrypt_stream(stream.chunks(), pieces)
-    return BlobStream(sum(piece.length for piece in pieces), await anext(groups), groups)
-
-
-def _iter_cipher_blocks(
-    pieces: Sequence[EncryptedPiece],
-) -> Iterator[tuple[BlobCipher, CipherBlock]]:
-    for piece in pieces:
-        for block in cipher_blocks_for_range(piece.offset, piece.length, piece.ref.size_bytes):
-            yield piece.cipher, block
-
-
-async def _decrypt_stream(
-    groups: AsyncIterator[Sequence[Buffer]], pieces: Sequence[EncryptedPiece]
-) -> AsyncIterator[Sequence[Buffer]]:
-    """Decrypt each group of chunks into a buffer that is reused for the next group.
-
-    An incomplete block at the end of a group is held until the next group arrives.
-    """
-    blocks = _iter_cipher_blocks(pieces)
-    current = next(blocks, None)
-    held = bytearray()
-    room = memoryview(b"")
-    async for group in groups:
-        size = len(held) + sum(len(buffer) for buffer in group)
-        if len(room) < size:
-            room = memoryview(bytearray(size))
-        plain: list[Buffer] = []
-        start = end = 0  # the decrypted range that has not been yielded yet
-        for buffer in group:
-            view = memoryview(buffer)
-            while current is not None and len(view):
-                cipher, block = current
-                lacking = block.stored_size_bytes - len(held)
-                if len(view) < lacking:
-                    held += view
-                    break
-                whole: Buffer = view[:lacking]
-                if held:
-                    whole = bytes(held) + whole
-                    held.clear()
-                view = view[lacking:]
-                cipher.decrypt_block_into(block.number, whole, room[end:])
-                if block.skip:  # a piece's first block: drop the bytes before the range
-                    plain.append(room[start:end])
-                    start = end = end + block.skip
-                end += block.take
-                current = next(blocks, None)
-        if end > start:
-            plain.append(room[start:end])
-        if plain:
-            yield plain
-    if current is not None:
-        raise BlobDamaged("an encrypted blob is truncated")

@@ -9,14 +9,15 @@ await metadata.txn(... stored.compares ..., stored.puts ...)
 After a definite failure at any step, call `objects.discard(staged)`.
 """
 
-from collections.abc import Sequence
-from typing import Protocol
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import NamedTuple, Protocol
 
 from gateway.metadata.records import BlobRef
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.hashing import Hashing
 from gateway.objects.topology import Topology
 from gateway.s3.message import DecodedBody, ResponseStream
+from placement.buffer import Buffer
 from placement.ids import GroupId
 from placement.schemes import Scheme, StorageClassSchemes
 
@@ -28,6 +29,23 @@ class StagedWrite(Protocol):
     def ref(self) -> BlobRef:
         """The blob's id, scheme and received size."""
         ...
+
+
+class RangeDecryptor(Protocol):
+    """Decrypts ranges of one blob."""
+
+    def decrypt_range(self, stored: Sequence[Buffer], offset: int, length: int) -> Buffer:
+        """Return a plaintext range, given the blocks that cover it. Raises `BlobDamaged`."""
+        ...
+
+
+class BlobRange(NamedTuple):
+    """A range of a blob. With a `cipher`, the offset and length refer to the plaintext."""
+
+    ref: BlobRef
+    offset: int
+    length: int
+    cipher: RangeDecryptor | None = None
 
 
 class Objects(Protocol):
@@ -133,4 +151,10 @@ class Objects(Protocol):
 
         The first group of buffers has been read and verified when this returns.
         """
+        ...
+
+    async def read_lazily(
+        self, list_ranges: Callable[[], AsyncIterator[BlobRange]], size_bytes: int
+    ) -> ResponseStream:
+        """Stream ranges of `size_bytes` in total like `read`, but look up each when it is due."""
         ...

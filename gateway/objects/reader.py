@@ -9,14 +9,12 @@ is being sent, the shards of the next that are on disks or on other hosts are al
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import chain, pairwise
 
 from gateway.domain.storage.drive_load import DriveLoads
 from gateway.domain.storage.ranges import (
     CHECKSUM_SIZE_BYTES,
     ReadStep,
     StripeGeometry,
-    split_into_read_steps,
 )
 from gateway.domain.storage.read_plan import ReadPlan, ShardSource, choose_copy_to_read
 from gateway.metadata.records import BlobRef
@@ -83,16 +81,30 @@ class BlobReader:
         self._bad: list[ShardSource] = []
         self._degraded = False
         self._read_ahead: dict[ShardSource, _Request] = {}
+        self._next_step: ReadStep | None = None
+
+    @property
+    def read_ahead_bytes(self) -> int:
+        """The size of the data that has been requested for the next step."""
+        step = self._next_step
+        return 0 if step is None else len(self._read_ahead) * self.shard_bytes(step)
+
+    def shard_bytes(self, step: ReadStep) -> int:
+        """Return how many bytes a step reads from each shard."""
+        return _shard_range(self.geometry, step)[1]
 
     async def read(self, step: ReadStep, next_step: ReadStep | None) -> list[Buffer]:
         """Read one batch of stripes and return its decoded data as a list of buffers.
 
-        This also starts to fetch `next_step`. The caller must read that step or call `close`.
+        This also starts to fetch `next_step`. The caller must read again or call `close`.
 
         Raises `BlobDamaged` if fewer than k shards are readable, or its subclass `BlobUnavailable`
         if offline drives may hold enough. Missing shards are not reported then, because the blob
         may have been deleted.
         """
+        if self._read_ahead and step != self._next_step:
+            self.close()
+        self._next_step = next_step
         self._failed.clear()
         fetch = _StepFetch(self, step)
         try:
@@ -471,23 +483,6 @@ class BlobStream:
         del first
         async for group in self._rest:
             yield group
-
-
-async def read_ranges(
-    pieces: Sequence[tuple[BlobRef, int, int]], context: ReadContext
-) -> AsyncIterator[Sequence[Buffer]]:
-    """Yield the data of (blob, offset, length) ranges, one batch of stripes at a time."""
-    for ref, offset, length in pieces:
-        if length == 0:
-            continue
-        reader = BlobReader(ref, context)
-        steps = split_into_read_steps(reader.geometry, offset, length, STEP_SIZE_BYTES)
-        try:
-            for step, next_step in pairwise(chain(steps, [None])):
-                assert step is not None
-                yield await reader.read(step, next_step)
-        finally:
-            reader.close()
 
 
 async def _empty_stream() -> AsyncIterator[Sequence[Buffer]]:

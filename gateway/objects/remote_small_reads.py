@@ -39,7 +39,7 @@ class RemoteSmallReader:
     async def read(self, ref: BlobRef) -> bytes | None:
         """Return the blob's verified bytes, or None if one round of requests does not yield them."""
         size = ref.size_bytes
-        if not 0 < size <= ref.stripe_size_bytes or (ref.k > 1 and size > READ_NOW_SIZE_BYTES_MAX):
+        if not 0 < size <= min(ref.stripe_size_bytes, READ_NOW_SIZE_BYTES_MAX):
             return None
         blob = BlobId(ref.blob)
         order = self._topology.expected_drives(blob, ref.k + ref.m)

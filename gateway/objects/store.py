@@ -1,7 +1,7 @@
 """The object store: keeps blobs as erasure-coded shards on the nodes' drives."""
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 from gateway.domain.storage.write_plan import WritePlan, check_quorum
@@ -21,12 +21,14 @@ from gateway.objects.errors import (
 )
 from gateway.objects.hashing import Hashing, NoHashing, hash_in_memory_body
 from gateway.objects.hot_blobs import HotBlobCache
-from gateway.objects.interface import StagedWrite
+from gateway.objects.interface import BlobRange, StagedWrite
 from gateway.objects.large_blobs import WriterThreads
 from gateway.objects.local_small_reads import LocalSmallReader
 from gateway.objects.put_and_commit import ShardsAndCommitSender
+from gateway.objects.range_reads import read_ranges, stored_ranges
+from gateway.objects.read_budget import ReadBudget
 from gateway.objects.read_latency import ReadLatency
-from gateway.objects.reader import BlobStream, ReadContext, read_ranges
+from gateway.objects.reader import BlobStream, ReadContext
 from gateway.objects.remote_small_reads import RemoteSmallReader
 from gateway.objects.shard_presence import require_shards
 from gateway.objects.small_blobs import store_small_blob_shards
@@ -72,7 +74,7 @@ class ObjectStore:
     """The implementation of `gateway.objects.interface.Objects`. One per process.
 
     Large writes share the pools of `WriteBuffers`, sized by `buffers`. Each small write holds at
-    most 512 KiB, and each read holds two batches of stripes of 2 MiB.
+    most 512 KiB. Reads share a `ReadBudget`.
     """
 
     def __init__(
@@ -101,6 +103,7 @@ class ObjectStore:
         self.counts = DegradedBlobCounts()
         latency = ReadLatency()
         self._read_context = ReadContext(nodes, topology, latency, self._damage.report, self.counts)
+        self.read_budget = ReadBudget()
         self._files = ShardFileWriter(
             nodes, topology, WriterThreads(self._threads, self._disk_threads)
         )
@@ -294,7 +297,8 @@ class ObjectStore:
         if found is not None:
             return found
         parts: list[Buffer] = []
-        async for group in read_ranges([(ref, 0, ref.size_bytes)], self._read_context):
+        whole = stored_ranges([(ref, 0, ref.size_bytes)])
+        async for group in read_ranges(whole, self._read_context, self.read_budget):
             parts += group
         return b"".join(parts)
 
@@ -321,19 +325,25 @@ class ObjectStore:
         Raises `BlobDamaged`, after which the caller should read the record once more.
         """
         total = sum(length for _, _, length in pieces)
-        if total == 0:
+        return await self.read_lazily(lambda: stored_ranges(pieces), total)
+
+    async def read_lazily(
+        self, list_ranges: Callable[[], AsyncIterator[BlobRange]], size_bytes: int
+    ) -> ResponseStream:
+        """Stream ranges of `size_bytes` in total like `read`, but look up each when it is due."""
+        if size_bytes == 0:
             return BlobStream.of(b"")
-        groups = read_ranges(pieces, self._read_context)
+        groups = read_ranges(list_ranges(), self._read_context, self.read_budget)
         try:
-            return BlobStream(total, await anext(groups), groups)
+            return BlobStream(size_bytes, await anext(groups), groups)
         except BlobDamaged:
             # Refresh the map before reporting that shards are missing.
             known = self._topology.map_revision
             await self._topology.refresh()
             if self._topology.map_revision == known:
                 raise
-        groups = read_ranges(pieces, self._read_context)
-        return BlobStream(total, await anext(groups), groups)
+        groups = read_ranges(list_ranges(), self._read_context, self.read_budget)
+        return BlobStream(size_bytes, await anext(groups), groups)
 
     # Internals
 

@@ -45,6 +45,17 @@ class DataUnreadable(Exception):
     """Stored data cannot be read because of damage or offline drives. This is not a bug."""
 
 
+class OfferedGroup(list[Buffer]):
+    """A group of a `ResponseStream` of which the consumer may take only the beginning."""
+
+    declined_bytes = 0
+
+    def decline(self, size_bytes: int) -> None:
+        """Let go of all buffers, and have the stream yield their last `size_bytes` again."""
+        self.declined_bytes = size_bytes
+        self.clear()
+
+
 class ResponseStream(Protocol):
     """A response body that is produced while it is being sent."""
 

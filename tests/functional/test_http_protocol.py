@@ -15,11 +15,13 @@ import uvloop
 
 from gateway.http.access_log import AccessLog
 from gateway.http.message import HttpRequest
+from gateway.http.settings import HttpSettings
 from gateway.s3.errors import ClientDisconnected
-from gateway.s3.message import S3Response
+from gateway.s3.message import OfferedGroup, S3Response
 from placement.buffer import Buffer
 from placement.runtime.clock import SystemClock
 from tests.support.http_server import close, serving
+from tests.support.waiting import eventually_async
 
 GET = b"GET /b/k HTTP/1.1\r\nHost: h\r\n\r\n"
 
@@ -162,6 +164,69 @@ def test_buffers_of_a_stream_may_be_reused_also_under_tls(certificate: tuple[Pat
                 writer.write(GET)
                 await asyncio.wait_for(read_reused(reader, stream), 20)
                 await close(writer)
+
+    run(scenario())
+
+
+class OfferingStream:
+    """Offers all of its remaining data as one group, from a buffer that tests can inspect."""
+
+    def __init__(self, data: bytes) -> None:
+        self.size_bytes = len(data)
+        self.buffer = bytearray(data)
+        self.group = OfferedGroup()
+
+    async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+        left = self.size_bytes
+        while left:
+            self.group = OfferedGroup([memoryview(self.buffer)[-left:]])
+            yield self.group
+            left = self.group.declined_bytes
+
+
+def test_stalled_connection_keeps_no_offered_buffer(certificate: tuple[Path, Path]) -> None:
+    data = os.urandom(1_000_003) * 24
+
+    async def scenario(tls: tuple[Path, Path] | None) -> None:
+        stream = OfferingStream(data)
+
+        async def respond(_: HttpRequest) -> S3Response:
+            return S3Response(200, body=stream)
+
+        context = ssl.create_default_context(cafile=str(certificate[0])) if tls else None
+        async with serving(respond, tls=tls, settings=HttpSettings()) as server:
+            reader, writer = await server.connect(context)
+            transport: Any = writer.transport
+            transport.pause_reading()
+            writer.write(GET)
+            await eventually_async(lambda: stream.group.declined_bytes > 0)
+            stream.buffer.append(stream.buffer.pop())  # raises BufferError while a view exists
+            transport.resume_reading()
+            await reader.readuntil(b"\r\n\r\n")
+            assert await reader.readexactly(len(data)) == data
+            await close(writer)
+
+    run(scenario(None))
+    run(scenario(certificate))
+
+
+def test_tls_client_that_sends_an_unwanted_body_gets_its_response(
+    certificate: tuple[Path, Path],
+) -> None:
+    def upload(port: int) -> bytes:
+        context = ssl.create_default_context(cafile=str(certificate[0]))
+        plain = socket.create_connection(("127.0.0.1", port), 60)
+        with context.wrap_socket(
+            plain, server_hostname="localhost", suppress_ragged_eofs=False
+        ) as client:
+            head = b"PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 20000000\r\n\r\n"
+            client.sendall(head + bytes(20_000_000))
+            return b"".join(iter(client.recv, b""))
+
+    async def scenario() -> None:
+        settings = HttpSettings(linger_seconds=60)
+        async with serving(hello, tls=certificate, settings=settings) as server:
+            assert (await asyncio.to_thread(upload, server.port)).endswith(b"\r\n\r\nhello")
 
     run(scenario())
 

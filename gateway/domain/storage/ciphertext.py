@@ -4,21 +4,11 @@ A block with its tag is 64 KiB, so stripes hold whole blocks and a range read ne
 that it overlaps. This is version 1 of `EncryptionEnvelope.cipher`.
 """
 
-from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 TAG_SIZE_BYTES: Final = 16
 BLOCK_STORED_SIZE_BYTES: Final = 64 << 10
 BLOCK_PLAIN_SIZE_BYTES: Final = BLOCK_STORED_SIZE_BYTES - TAG_SIZE_BYTES
-
-
-class CipherBlock(NamedTuple):
-    """An encrypted block of which a range read needs `take` plaintext bytes from offset `skip`."""
-
-    number: int
-    stored_size_bytes: int
-    skip: int
-    take: int
 
 
 def stored_size(plain_size_bytes: int) -> int:
@@ -38,17 +28,3 @@ def ciphertext_range(offset: int, length: int, stored_size_bytes: int) -> tuple[
     start = first * BLOCK_STORED_SIZE_BYTES
     end = min((last + 1) * BLOCK_STORED_SIZE_BYTES, stored_size_bytes)
     return start, end - start
-
-
-def cipher_blocks_for_range(
-    offset: int, length: int, stored_size_bytes: int
-) -> Iterator[CipherBlock]:
-    """Yield the encrypted blocks that cover a plaintext range, in order."""
-    end = offset + length
-    while offset < end:
-        number, skip = divmod(offset, BLOCK_PLAIN_SIZE_BYTES)
-        stored = min(BLOCK_STORED_SIZE_BYTES, stored_size_bytes - number * BLOCK_STORED_SIZE_BYTES)
-        take = min(stored - TAG_SIZE_BYTES - skip, end - offset)
-        assert take > 0, "the range goes beyond the stored bytes"
-        yield CipherBlock(number, stored, skip, take)
-        offset += take

@@ -73,24 +73,39 @@ def split_into_read_steps(
     geometry: StripeGeometry, offset: int, length: int, step_size_bytes: int
 ) -> Iterator[ReadStep]:
     """Split [offset, offset + length) of a blob into read steps of about `step_size_bytes`."""
+    step_size_bytes = max(step_size_bytes, geometry.stripe_size_bytes)
+    while length:
+        step = next_read_step(geometry, offset, length, step_size_bytes)
+        yield step
+        offset, length = offset + step.take, length - step.take
+
+
+def next_read_step(
+    geometry: StripeGeometry, offset: int, length: int, step_size_bytes: int, block_bytes: int = 1
+) -> ReadStep:
+    """Return the first read step of [offset, offset + length), of about `step_size_bytes`.
+
+    A step ends with a stripe, or with a fragment if the size is less than a stripe. Unless it ends
+    the range, it is then cut to a multiple of `block_bytes`. It is never empty.
+    """
     assert offset >= 0
     assert 0 < length <= geometry.size_bytes - offset
     size = geometry.stripe_size_bytes
-    per_step = max(1, step_size_bytes // size)
-    every = tuple(range(geometry.k))
-    end = offset + length
-    first = offset // size
-    while first * size < end:
-        last = min(first + per_step, -(-end // size))
-        start = max(offset, first * size)
-        stop = min(end, last * size)
-        skip = start - first * size
-        indices = every
-        if last - first == 1 and geometry.k > 1:
-            fragment = geometry.fragment_bytes(first)
-            indices = every[skip // fragment : (skip + stop - start - 1) // fragment + 1]
-        yield ReadStep(first, last, skip, stop - start, indices)
-        first = last
+    first, skip = divmod(offset, size)
+    fragment = geometry.fragment_bytes(first)
+    if step_size_bytes >= size:
+        take = step_size_bytes // size * size - skip
+    else:
+        fragments = -(-(skip + max(step_size_bytes, block_bytes)) // fragment)
+        take = min(fragments * fragment, size) - skip
+    if take < length:
+        take = max(take - take % block_bytes, block_bytes)
+    take = min(take, length)
+    last = -(-(offset + take) // size)
+    indices = range(geometry.k)
+    if last - first == 1:
+        indices = indices[skip // fragment : (skip + take - 1) // fragment + 1]
+    return ReadStep(first, last, skip, take, tuple(indices))
 
 
 def overlapping_parts(

@@ -35,7 +35,6 @@ from gateway.domain.encryption import (
     wrong_key_error,
 )
 from gateway.domain.storage.ciphertext import plain_size
-from gateway.domain.storage.ranges import overlapping_parts
 from gateway.kms.customer import new_customer_data_key, unwrap_customer_data_key
 from gateway.kms.interface import KeyUnusable
 from gateway.kms.ring import STORE_KEY
@@ -44,14 +43,12 @@ from gateway.metadata.records import (
     BlobRef,
     BucketEncryption,
     EncryptionEnvelope,
-    ObjectRecord,
     decode,
     encode,
 )
-from gateway.objects.encrypted import BlobCipher, EncryptedPiece, read_encrypted
-from gateway.objects.manifest import parts_of
+from gateway.objects.encrypted import BlobCipher
 from gateway.operations.objects.headers import Headers
-from gateway.s3.message import ResponseStream, S3Request
+from gateway.s3.message import S3Request
 
 _MD5_ETAG_KINDS = frozenset({EncryptionKind.SSE_S3.value, EncryptionKind.AT_REST.value})
 
@@ -320,31 +317,6 @@ async def unwrap_data_key(
     return await keys.unwrap_data_key(
         envelope.key_id, envelope.wrapped_key, envelope.context.encode()
     )
-
-
-async def read_decrypted(
-    context: Context, record: ObjectRecord, data_key: bytes, offset: int, length: int
-) -> bytes | ResponseStream:
-    """Read and decrypt a range of an encrypted object.
-
-    Return bytes if the data is available immediately, or else a stream whose start is verified.
-    """
-    if record.data is not None:
-        cipher = BlobCipher(data_key, b"")
-        stored = context.objects.read_now(record.data)
-        if stored is not None:
-            return cipher.decrypt_blob(stored)[offset : offset + length]
-        pieces = [EncryptedPiece(record.data, cipher, offset, length)]
-        return await read_encrypted(context.objects, pieces)
-    parts = await parts_of(record, context.objects)
-    pieces = []
-    for number, start, count in overlapping_parts(
-        [part.size_bytes for part in parts], offset, length
-    ):
-        part = parts[number]
-        cipher = BlobCipher(data_key, part.salt)
-        pieces.append(EncryptedPiece(part.data, cipher, start, count))
-    return await read_encrypted(context.objects, pieces)
 
 
 # Responses

@@ -1,12 +1,20 @@
 """Reads ranges of stored objects as plaintext, for responses and copies."""
 
+from collections.abc import AsyncIterator
+from functools import partial
+from itertools import islice
+
 from gateway.context import Context
 from gateway.domain.storage.ranges import overlapping_parts
-from gateway.metadata.records import BlobRef, ObjectRecord
+from gateway.metadata.records import ObjectRecord, PartRef
+from gateway.objects.encrypted import BlobCipher
+from gateway.objects.interface import BlobRange
 from gateway.objects.manifest import parts_of
 from gateway.objects.reader import BlobStream
-from gateway.operations.objects.encryption import read_decrypted
 from gateway.s3.message import ResponseStream
+
+PARTS_IN_MEMORY_MAX = 128
+"""How much of its object's part table a read holds. A whole table can take several megabytes."""
 
 
 async def read_range(
@@ -18,36 +26,45 @@ async def read_range(
     """
     if not length:
         return b""
-    data = record.data
-    if data_key is None and data is not None:
-        stripe = data.stripe_size_bytes
-        if offset // stripe == (offset + length - 1) // stripe:
-            # A single stripe is read in full before the stream starts.
-            return await context.objects.read([(data, offset, length)])
-
-    async def start_read() -> bytes | ResponseStream:
-        if data_key is not None:
-            return await read_decrypted(context, record, data_key, offset, length)
-        return await context.objects.read(
-            await _map_range_to_blobs(context, record, offset, length)
-        )
-
-    return await context.metadata.long_reads.protect(record, start_read)
+    objects = context.objects
+    if data_key is not None and record.data is not None:
+        stored = objects.read_now(record.data)
+        if stored is not None:
+            return BlobCipher(data_key, b"").decrypt_blob(stored)[offset : offset + length]
+    list_ranges = partial(_map_range_to_blobs, context, record, data_key, offset, length)
+    # Even a single step needs protection, because it may be discarded and read again.
+    return await context.metadata.long_reads.protect(
+        record, partial(objects.read_lazily, list_ranges, length)
+    )
 
 
 async def _map_range_to_blobs(
-    context: Context, record: ObjectRecord, offset: int, length: int
-) -> list[tuple[BlobRef, int, int]]:
-    """Map a range of an unencrypted object to (blob, offset, length) pieces."""
-    assert not record.encryption
+    context: Context, record: ObjectRecord, data_key: bytes | None, offset: int, length: int
+) -> AsyncIterator[BlobRange]:
+    """Yield the ranges of blobs that hold a range of an object."""
+    assert data_key is not None or not record.encryption
+
+    def make_cipher(salt: bytes) -> BlobCipher | None:
+        return None if data_key is None else BlobCipher(data_key, salt)
+
     if record.data is not None:
-        return [(record.data, offset, length)]
+        yield BlobRange(record.data, offset, length, make_cipher(b""))
+        return
+    while length:
+        for part, start, count in await _find_next_parts(context, record, offset, length):
+            yield BlobRange(part.data, start, count, make_cipher(part.salt))
+            offset, length = offset + count, length - count
+
+
+async def _find_next_parts(
+    context: Context, record: ObjectRecord, offset: int, length: int
+) -> list[tuple[PartRef, int, int]]:
+    """Return (part, offset, length) for the first parts that a non-empty range overlaps."""
     parts = await parts_of(record, context.objects)
-    sizes = [part.data.size_bytes for part in parts]
-    return [
-        (parts[number].data, start, count)
-        for number, start, count in overlapping_parts(sizes, offset, length)
-    ]
+    overlaps = overlapping_parts([part.size_bytes for part in parts], offset, length)
+    found = [(parts[n], start, count) for n, start, count in islice(overlaps, PARTS_IN_MEMORY_MAX)]
+    assert found, "the range goes beyond the object's parts"
+    return found
 
 
 async def stream_range(

@@ -1,0 +1,119 @@
+"""Streams ranges of blobs as plaintext, one step at a time and within the `ReadBudget`."""
+
+from collections.abc import AsyncIterator, Iterable, Sequence
+
+from gateway.domain.storage.ciphertext import (
+    BLOCK_STORED_SIZE_BYTES,
+    ciphertext_range,
+    plain_size,
+)
+from gateway.domain.storage.ranges import ReadStep, next_read_step
+from gateway.metadata.records import BlobRef
+from gateway.objects.interface import BlobRange
+from gateway.objects.read_budget import ReadBudget
+from gateway.objects.reader import STEP_SIZE_BYTES, BlobReader, ReadContext
+from gateway.s3.message import OfferedGroup
+from placement.buffer import Buffer, split_buffers
+
+SMALL_BLOB_SIZE_BYTES_MAX = 64 << 10
+"""Reads of blobs up to this size never wait for memory. The limit on requests bounds them."""
+
+
+async def stored_ranges(pieces: Iterable[tuple[BlobRef, int, int]]) -> AsyncIterator[BlobRange]:
+    """Yield (blob, offset, length) pieces as ranges that are read without decryption."""
+    for piece in pieces:
+        yield BlobRange(*piece)
+
+
+async def read_ranges(
+    ranges: AsyncIterator[BlobRange], context: ReadContext, budget: ReadBudget
+) -> AsyncIterator[Sequence[Buffer]]:
+    """Yield the data of the ranges in order, as groups that the consumer may take in part."""
+    async for wanted in ranges:
+        if not wanted.length:
+            continue
+        read = _RangeRead(wanted, context, budget)
+        try:
+            while read.offset < read.end:
+                if not read.buffers:
+                    await read.fetch_step()
+                group = OfferedGroup(read.buffers)
+                yield group
+                read.advance(group.declined_bytes)
+        finally:
+            read.close()
+
+
+class _RangeRead:
+    """The position in one range, and the data after it that has already been fetched."""
+
+    def __init__(self, wanted: BlobRange, context: ReadContext, budget: ReadBudget) -> None:
+        self.offset = wanted.offset
+        self.end = wanted.offset + wanted.length
+        self.buffers: Sequence[Buffer] = ()
+        self._cipher = wanted.cipher
+        self._reader = BlobReader(wanted.ref, context)
+        self._budget = budget
+        self._step_start = self._step_end = self.offset
+        self._step_size_bytes = STEP_SIZE_BYTES
+        self._is_large = wanted.ref.size_bytes > SMALL_BLOB_SIZE_BYTES_MAX
+        budget.open_reads += self._is_large
+
+    async def fetch_step(self) -> None:
+        """Fetch, verify and decrypt the step at the current position. Raises `BlobDamaged`."""
+        budget, reader = self._budget, self._reader
+        if not budget.is_crowded:
+            self._step_size_bytes = STEP_SIZE_BYTES
+        else:  # smaller steps cost less than reading data twice
+            limit_bytes = max(budget.fair_share_bytes, STEP_SIZE_BYTES // 2)
+            self._step_size_bytes = min(self._step_size_bytes, limit_bytes)
+        step, end = self._plan_step(self.offset)
+        shard_bytes = reader.shard_bytes(step)
+        # Any step may turn out to need k shards.
+        cost_bytes = reader.geometry.k * shard_bytes if self._is_large else 0
+        await budget.fetching.acquire(cost_bytes, priority=self._is_large)
+        try:
+            budget.release(self)  # the fetch's share now covers what was read ahead
+            ahead = None if end == self.end or budget.is_crowded else self._plan_step(end)[0]
+            buffers = await reader.read(step, ahead)
+        finally:
+            budget.fetching.release(cost_bytes)
+        if self._cipher is not None:
+            buffers = [self._cipher.decrypt_range(buffers, self.offset, end - self.offset)]
+        self.buffers, self._step_start, self._step_end = buffers, self.offset, end
+        budget.retain(self, len(step.indices) * shard_bytes + reader.read_ahead_bytes)
+
+    def advance(self, declined_bytes: int) -> None:
+        """Move past the offered data, except for its last `declined_bytes`.
+
+        The steps adapt to what the consumer takes, so that little data is read in vain.
+        """
+        before, self.offset = self.offset, self._step_end - declined_bytes
+        if not declined_bytes:
+            self.buffers = ()
+            if before == self._step_start:
+                doubled = 2 * max(self._step_size_bytes, self.offset - before)
+                self._step_size_bytes = min(doubled, STEP_SIZE_BYTES)
+        elif self.buffers:
+            self.buffers = split_buffers(self.buffers, self.offset - before)[1]
+        else:
+            self._step_size_bytes = (self.offset - self._step_start) // 2
+
+    def discard(self) -> None:
+        self.buffers = ()
+        self._reader.close()
+
+    def close(self) -> None:
+        self.discard()
+        self._budget.release(self)
+        self._budget.open_reads -= self._is_large
+
+    def _plan_step(self, offset: int) -> tuple[ReadStep, int]:
+        """Return the step that begins at a plaintext offset, and the offset at which it ends."""
+        geometry, size_bytes = self._reader.geometry, self._step_size_bytes
+        if self._cipher is None:
+            step = next_read_step(geometry, offset, self.end - offset, size_bytes)
+            return step, offset + step.take
+        start, length = ciphertext_range(offset, self.end - offset, geometry.size_bytes)
+        step = next_read_step(geometry, start, length, size_bytes, BLOCK_STORED_SIZE_BYTES)
+        return step, min(plain_size(start + step.take), self.end)

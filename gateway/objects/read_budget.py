@@ -1,0 +1,59 @@
+"""Bounds the memory of a process's blob reads, however many there are and however slow.
+
+The budget has two parts. A read waits for its share of the first part, and holds it only while the
+drives deliver one step. The second part is for data that waits for a client. Nobody waits for that
+part: when it is full, the oldest data is discarded, and read again when its client is ready.
+"""
+
+from collections import OrderedDict
+from typing import Protocol
+
+from placement.runtime.priority_limiter import PriorityLimiter
+
+FETCHING_BYTES_MAX = 32 << 20
+RETAINED_BYTES_MAX = 48 << 20
+UNCROWDED_READS_MAX = 12
+"""The number of reads that can each retain a full step and read another one ahead."""
+
+
+class RetainingRead(Protocol):
+    """A read that holds data which it can fetch again."""
+
+    def discard(self) -> None:
+        """Free the data that the read holds."""
+        ...
+
+
+class ReadBudget:
+    """The memory that all blob reads of a process share. Use it from one event loop only."""
+
+    def __init__(self) -> None:
+        self.fetching = PriorityLimiter(FETCHING_BYTES_MAX)
+        self.open_reads = 0
+        """The number of reads in progress, apart from those of small blobs."""
+        self.retained_bytes = 0
+        self._retained: OrderedDict[RetainingRead, int] = OrderedDict()
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether the open reads would exceed the budget with full steps and read-ahead."""
+        return self.open_reads > UNCROWDED_READS_MAX
+
+    @property
+    def fair_share_bytes(self) -> int:
+        """How much each open read can retain without any data being discarded."""
+        return RETAINED_BYTES_MAX // (self.open_reads + 1)
+
+    def retain(self, read: RetainingRead, size_bytes: int) -> None:
+        """Charge the data of a read until `release`, and discard older data to make room."""
+        assert read not in self._retained
+        self.retained_bytes += size_bytes
+        while self._retained and self.retained_bytes > RETAINED_BYTES_MAX:
+            oldest = next(iter(self._retained))
+            self.release(oldest)
+            oldest.discard()
+        self._retained[read] = size_bytes
+
+    def release(self, read: RetainingRead) -> None:
+        """Stop charging the data of a read, if any is charged."""
+        self.retained_bytes -= self._retained.pop(read, 0)
