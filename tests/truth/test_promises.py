@@ -29,6 +29,7 @@ PROMISES_IN_PROSE = {
     ("upgrade.md", "Finish a cluster's upgrade"),
     ("from-one-machine.md", "From one machine to a cluster"),
     ("from-one-machine.md", "Migrating into your own etcd"),
+    ("sizing.md", "Memory for downloads"),
     ("behind-a-proxy.md", "The shipped HAProxy and nginx configurations"),
 }
 """The required rows that cannot be derived from a list, a table or the headings of a page."""
