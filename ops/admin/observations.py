@@ -21,10 +21,7 @@ from ops.store.drive_reports import REPORT_TIMEOUT_SECONDS
 from ops.store.empty_directories import EmptyPath
 from placement.errors import PeerUnavailable
 from placement.ids import DriveId
-from placement.membership.records import (
-    MachineRecord,
-    target_member_count,
-)
+from placement.membership.records import MachineRecord, target_member_count
 from placement.metastore.etcd import AlarmKind, MemberStatus, headroom_bytes
 from storage_node.drive.recovery import read_boot_id
 from storage_node.interface import NodeInterface

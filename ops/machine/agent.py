@@ -318,10 +318,8 @@ class Agent:
             return
         await self._view.load()
         is_running = any(node.host == self._settings.name for node in self._view.nodes.values())
-        url, members = (
-            self._settings.etcd_url("etcd peers"),
-            await self._membership.member_api.all(),
-        )
+        url = self._settings.etcd_url("etcd peers")
+        members = await self._membership.member_api.all()
         if is_running and not any(url in member.peer_urls for member in members):
             self._update_state(etcd=None)
 

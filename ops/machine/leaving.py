@@ -24,12 +24,7 @@ from placement.cluster_map import DriveState
 from placement.errors import OutcomeUnknown
 from placement.ids import DriveId
 from placement.map_changes import MapChangeError, drain, remove
-from placement.membership.records import (
-    MachineRecord,
-    encode,
-    machine_key,
-    read_machines,
-)
+from placement.membership.records import MachineRecord, encode, machine_key, read_machines
 from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import Clock

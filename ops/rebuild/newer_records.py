@@ -126,6 +126,5 @@ def _is_same_version(present: ObjectRecord, copied: ObjectRecord) -> bool:
 def _may_be_newer(part: SnapshotPart, held: MetadataRebuiltRecord) -> bool:
     if part.number > held.number:
         return True
-    return part.kind == CHANGES and part.as_of_ms > held.as_of_ms - (
-        MARGIN_MS if held.behind else 0
-    )
+    margin_ms = MARGIN_MS if held.behind else 0
+    return part.kind == CHANGES and part.as_of_ms > held.as_of_ms - margin_ms

@@ -33,11 +33,7 @@ from ops.store.clients import Clients
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.membership.conflicts import NameConflict, read_name_conflicts
 from placement.membership.movable_records import MovableRecords
-from placement.membership.records import (
-    CLUSTER,
-    MachineRecord,
-    read_machines,
-)
+from placement.membership.records import CLUSTER, MachineRecord, read_machines
 from placement.metastore.etcd.store import EtcdMetastore
 from placement.metastore.interface import Range
 from storage_node.interface import DriveReport

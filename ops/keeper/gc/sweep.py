@@ -95,7 +95,7 @@ class Sweep:
         self._ended_at: float | None = None
         """When the previous pass ended, or None if the sweep has more to do at once."""
         self._swept_epoch = 0
-        self._drives_with_orphans: set[DriveId] = set()
+        self._drives_to_revisit: set[DriveId] = set()
 
     async def is_due(self) -> bool:
         """Return whether a step is due: on schedule, after a resume, or for a full or draining
@@ -112,14 +112,14 @@ class Sweep:
         view = self._context.view()
         leaving = leaving_drives(view)
         drained = leaving if has_drain_ended(view, self._swept_epoch) else frozenset()
-        if waited < EARLY_PASS_GAP_SECONDS or not (drained or self._drives_with_orphans):
+        if waited < EARLY_PASS_GAP_SECONDS or not (drained or self._drives_to_revisit):
             return False
         drives = await read_online_drives(self._context.nodes)
         if drained & drives.with_shards:
             return True
         if drained:
             self._swept_epoch = view.placement.map.epoch
-        return not self._drives_with_orphans.isdisjoint(drives.low_on_space | leaving)
+        return not self._drives_to_revisit.isdisjoint(drives.low_on_space | leaving)
 
     async def work(self) -> bool:
         """Run one step of the current pass or of a new one. Return whether more is due at once."""
@@ -136,7 +136,7 @@ class Sweep:
         except NodeTooOld:
             log.info("the sweep waits until all nodes are upgraded")
             self._store.pause_clock()
-            self._ended_at, self._drives_with_orphans = self._clock.monotonic(), set()
+            self._ended_at, self._drives_to_revisit = self._clock.monotonic(), set()
             return False
         finally:
             self._report_step(current)
@@ -186,7 +186,7 @@ class Sweep:
             progress.set_aside_blobs = len(kept)
             progress.set_aside_bytes = sum(orphan.size_bytes for orphan in kept)
             orphans = [*kept, *findings.new.values()]
-            self._drives_with_orphans = {drive for orphan in orphans for drive in orphan.drives}
-            self._drives_with_orphans |= ended.drives_with_leftovers
+            self._drives_to_revisit = {drive for orphan in orphans for drive in orphan.drives}
+            self._drives_to_revisit |= ended.drives_with_leftovers
         self._ended_state = ended.state
         self._ended_at = None if ended.is_followed_at_once else self._clock.monotonic()

@@ -4,10 +4,7 @@ from collections.abc import Collection, Sequence
 from enum import Enum
 from typing import NamedTuple
 
-from placement.membership.records import (
-    MachineRecord,
-    target_member_count,
-)
+from placement.membership.records import MachineRecord, target_member_count
 from placement.metastore.etcd import EtcdMember
 
 

@@ -123,9 +123,8 @@ class WriterProcess:
                 self._note_problem("")
             except DatabaseInUse as error:
                 self._note_problem(str(error))
-                await (
-                    asyncio.Future()
-                )  # a retry would get in during the other cluster's next outage
+                # Never retry, because that would succeed during the other cluster's next outage.
+                await asyncio.Future()
             except (PlacementError, OperationFailed) as error:
                 self._note_problem(str(error))
                 await self._clock.sleep(RETRY_SECONDS)  # lets the other writers go first
