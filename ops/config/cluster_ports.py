@@ -9,6 +9,7 @@ from placement.rpc.handshake import format_address
 
 PORTS: Final = ("node", "join", "node health", "keeper", "etcd", "etcd peers")
 """The purpose of each of the consecutive ports that begin at `--cluster-port`."""
+ETCD_PEER_PORT_OFFSET: Final = PORTS.index("etcd peers") - PORTS.index("etcd")
 
 
 def machine_addresses(machines: Iterable[MachineRecord], exclude: str = "") -> dict[str, str]:

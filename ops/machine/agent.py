@@ -29,8 +29,10 @@ from ops.machine.directory import EtcdBootstrap, MachineDirectory, MachineSettin
 from ops.machine.etcd.maintenance import maintain_etcd
 from ops.machine.etcd.membership import (
     MemberAction,
+    client_endpoints,
     initial_cluster_option,
     plan_membership_step,
+    voter_urls,
 )
 from ops.machine.etcd.peer_relay import start_relays
 from ops.machine.etcd.program import (
@@ -62,7 +64,7 @@ from placement.membership.records import (
     target_member_count,
 )
 from placement.membership.view import MembershipView
-from placement.metastore.etcd import EtcdMember, EtcdMetastore
+from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.interface import DeleteRange, Metastore, Put, Txn
 from placement.rpc.handshake import format_address
 from placement.runtime.clock import SystemClock, SystemRandomness
@@ -342,7 +344,8 @@ class Agent:
         api = self._membership.member_api
         members = await api.all()
         self._directory.write_endpoints(
-            voter_urls(members) or self._directory.endpoints.read_text().split()
+            client_endpoints(members, machines.values())
+            or self._directory.endpoints.read_text().split()
         )
         step = plan_membership_step(
             own,
@@ -470,10 +473,6 @@ class Agent:
             self._ready = True
             print_status(f"ready {url}")
         return self._ready
-
-
-def voter_urls(members: list[EtcdMember]) -> list[str]:
-    return sorted(url for member in members if not member.learner for url in member.client_urls)
 
 
 async def delete_machine_record(membership: EtcdMetastore, name: str) -> None:

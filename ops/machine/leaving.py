@@ -13,9 +13,9 @@ from ops.admin.drives.service import DriveService
 from ops.admin.drives.views import DriveView, cluster_drives
 from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
-from ops.machine.agent import delete_machine_record, voter_urls
+from ops.machine.agent import delete_machine_record
 from ops.machine.directory import MachineDirectory, MachineSettings
-from ops.machine.etcd.membership import next_member_to_remove
+from ops.machine.etcd.membership import next_member_to_remove, voter_urls
 from ops.machine.peers import OfflineMachines
 from ops.store.clients import Clients
 from ops.store.map_store import MapStore

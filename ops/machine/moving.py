@@ -19,7 +19,7 @@ from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
 from ops.machine.commands import etcd_host
 from ops.machine.directory import MachineDirectory, MachineSettings
-from ops.machine.etcd.peer_relay import CONNECT_SECONDS, identify_machine
+from ops.machine.etcd.peer_port import CONNECT_SECONDS, identify_machine
 from placement.metastore.etcd import EtcdMember
 from placement.rpc.handshake import parse_address
 

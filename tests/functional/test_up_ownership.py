@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ops.health.problems import Code
 from ops.machine.directory import MachineDirectory
-from tests.functional.etcd_faults import voter_ids
+from tests.functional.etcd_faults import database_of, voter_ids
 from tests.functional.moved_machines import await_moved, move, next_address
 from tests.functional.up_cluster import SharedCluster
 from tests.support.machines import START_SECONDS, Machine, killed_at_the_end
@@ -60,6 +60,7 @@ def test_copy_at_a_machines_former_address_stays_out(cluster, machines, tmp_path
     directory.write_settings(replace(settings, drives=list(map(str, copy.drives))))
     move(third, next_address(third))
     await_moved(machines)
+    modified_ns = database_of(copy).stat().st_mtime_ns
     with killed_at_the_end([copy]):
         copy.up(constants={"placement.membership.registrar.CONFLICT_REPORT_SECONDS": 0.0})
         eventually(lambda: directory.state().etcd is None, START_SECONDS)
@@ -70,4 +71,5 @@ def test_copy_at_a_machines_former_address_stays_out(cluster, machines, tmp_path
         assert values["owner"] == third.address
         assert values["newcomer"].startswith(f"{copy.address}:")
         assert "another process has registered" not in third.output
+    assert database_of(copy).stat().st_mtime_ns == modified_ns, "the copy has started its etcd"
     cluster.objects.await_ok(first)

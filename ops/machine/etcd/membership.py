@@ -4,6 +4,7 @@ from collections.abc import Collection, Sequence
 from enum import Enum
 from typing import NamedTuple
 
+from ops.config.cluster_ports import ETCD_PEER_PORT_OFFSET
 from placement.membership.records import MachineRecord, target_member_count
 from placement.metastore.etcd import EtcdMember
 
@@ -111,6 +112,27 @@ def next_member_to_remove(
     removed = [m for m in members if lost_urls.intersection(m.peer_urls)]
     removed += [m for m in members if own.etcd_peer_url in m.peer_urls]
     return removed[0].id if removed else 0
+
+
+def voter_urls(members: Sequence[EtcdMember]) -> list[str]:
+    return sorted(url for member in members if not member.learner for url in member.client_urls)
+
+
+def client_endpoints(
+    members: Sequence[EtcdMember], machines: Collection[MachineRecord]
+) -> list[str]:
+    """Return the URLs at which clients look for the voting members.
+
+    A member publishes its client URL only when it starts, and a clone that ran for a moment may have
+    overwritten it. So the address in the machine's record is included too.
+    """
+    urls = set(voter_urls(members))
+    voting = {url for member in members if not member.learner for url in member.peer_urls}
+    for machine in machines:
+        if machine.etcd_peer_url in voting:
+            origin, _, port = machine.etcd_peer_url.rpartition(":")
+            urls.add(f"{origin}:{int(port) - ETCD_PEER_PORT_OFFSET}")
+    return sorted(urls)
 
 
 def initial_cluster_option(own: MachineRecord, members: Sequence[EtcdMember]) -> str:

@@ -22,6 +22,7 @@ from ops.machine.etcd.crashes import (
     write_crashes,
 )
 from ops.machine.etcd.gate import ClientGate
+from ops.machine.etcd.peer_port import find_duplicate_member
 from ops.machine.etcd.program import read_etcd_version, run_etcd
 from ops.processes.forks import fork
 from ops.processes.output import is_json_log, print_error
@@ -83,6 +84,9 @@ def _prepare_member_start(
     crashes: CrashRecord,
 ) -> list[str]:
     """Block clients if the member must be verified first, and return etcd's command line."""
+    # Two members with one ID could vote twice, and acknowledge entries in each other's name.
+    if host := find_duplicate_member(directory, settings):
+        raise ConfigError(f"the etcd member of {settings.name} is already running at {host}")
     version = read_etcd_version(settings.etcd_program)
     gate = ClientGate(directory)
     if directory.has_etcd_data() and directory.endpoints.read_text().split() != [

@@ -13,6 +13,7 @@ from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd.membership import (
     MemberAction,
     MembershipStep,
+    client_endpoints,
     initial_cluster_option,
     next_member_to_remove,
     plan_membership_step,
@@ -213,3 +214,10 @@ def test_leave_retries_until_its_member_is_removed_and_keeps_other_endpoints(
     asyncio.run(scenario())
     assert members == [member(1)]
     assert directory.endpoints.read_text().split() == ["https://10.0.0.1:9104"]
+
+
+def test_a_member_is_found_after_a_clone_has_published_another_address():
+    overwritten = EtcdMember(2, "m2", member(2).peer_urls, member(9).client_urls, False)
+    members = [member(1), overwritten, member(3, learner=True)]
+    endpoints = client_endpoints(members, [machine(number) for number in (1, 2, 3, 4)])
+    assert endpoints == [f"https://10.0.0.{number}:9104" for number in (1, 2, 9)]
