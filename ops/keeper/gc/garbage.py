@@ -5,7 +5,7 @@ shards. Ages are measured on this process's monotonic clock, from when it first 
 claimed entry makes a late commit fail, and records which commit ended the group. It is therefore
 kept until all write windows that were open at its creation have closed
 (`gateway.metadata.transactions.write_windows`). Groups that a client is still reading are kept
-(`gateway.metadata.objects.read_leases`).
+(`gateway.metadata.objects.read_leases`), and so are groups with more than m drives offline.
 """
 
 import asyncio
@@ -23,7 +23,12 @@ from gateway.objects.interface import Objects
 from gateway.objects.manifest import decode_parts
 from ops.keeper.batches import BATCH_TXNS, chunks, commit_all, run_concurrently
 from ops.keeper.gc.garbage_counts import GarbageCounts
-from ops.keeper.gc.garbage_shards import DriveOrders, delete_blobs
+from ops.keeper.gc.garbage_shards import (
+    DriveOrders,
+    delete_blobs,
+    has_too_many_offline,
+    offline_drives_in_use,
+)
 from ops.keeper.gc.write_windows import WriteWindowTracker
 from placement.errors import MetastoreFull
 from placement.metastore.interface import (
@@ -72,6 +77,7 @@ class GarbageEntryState:
 
 
 QueueEntry = tuple[KeyValue, GarbageEntryState]
+Claim = tuple[GarbageEntryState, GarbageRecord]
 
 
 class GarbageCollector:
@@ -199,23 +205,24 @@ class GarbageCollector:
 
     async def _collect(self, due: Sequence[QueueEntry]) -> bool:
         """Claim the entries and delete their shards. Return whether any were collected."""
-        claimed: list[tuple[GarbageEntryState, GarbageRecord]] = []
+        claimed: list[Claim] = []
         failed: Exception | None = None
         try:
             await self._in_batches(lambda batch: self._claim_batch(batch, claimed), due)
         except Exception as error:
             failed = error  # the other claims are still valid
-        await self._delete([record for _, record in claimed])
-        for entry, _ in claimed:
+        deleted = await self._delete(claimed)
+        for entry, _ in deleted:
             self._finish(entry)
-        self.deleted += len(claimed)
+        for entry, _ in claimed:
+            if not entry.done:
+                entry.first_seen = self._clock.monotonic()  # try again after another grace period
+        self.deleted += len(deleted)
         if failed is not None:
             raise failed
-        return bool(claimed)
+        return bool(deleted)
 
-    async def _claim_batch(
-        self, batch: Sequence[QueueEntry], claimed: list[tuple[GarbageEntryState, GarbageRecord]]
-    ) -> None:
+    async def _claim_batch(self, batch: Sequence[QueueEntry], claimed: list[Claim]) -> None:
         """Claim entries so that no record can use their groups again, and add them to `claimed`."""
         plans = await asyncio.gather(
             *(self._plan_claim(kv, entry) for kv, entry in batch), return_exceptions=True
@@ -227,7 +234,7 @@ class GarbageCollector:
         ]
         txns = [txn for *_, txn in ready if txn is not None]
         revisions = iter(await self._commit_claims(txns))
-        won: dict[bytes, tuple[GarbageEntryState, GarbageRecord]] = {}
+        won: dict[bytes, Claim] = {}
         for kv, entry, record, txn in ready:
             # A claim fails after a concurrent change, and is retried in the next pass.
             if revision := entry.revision if txn is None else next(revisions):
@@ -286,33 +293,55 @@ class GarbageCollector:
         entry.done = True
         self._done += 1
 
-    async def _delete(self, records: Sequence[GarbageRecord]) -> None:
-        """Delete the blobs of claimed entries.
+    async def _delete(self, claimed: Sequence[Claim]) -> list[Claim]:
+        """Delete the blobs of the entries that have enough drives online, and return those entries.
 
         Part tables and part records go last, so that deletion can restart after a crash.
         """
-        refs = [ref for record in records for ref in record.blobs]
+        topology = self._topology
+        offline = frozenset() if topology is None else offline_drives_in_use(topology)
+        deleted: list[Claim] = []
+        refs: list[BlobRef] = []
         uploads_with_parts: list[bytes] = []
 
-        async def add_parts(record: GarbageRecord) -> None:
+        def must_wait(blobs: Sequence[BlobRef]) -> bool:
+            return topology is not None and any(
+                has_too_many_offline(ref, topology, offline) for ref in blobs
+            )
+
+        async def add_blobs(entry: GarbageEntryState, record: GarbageRecord) -> None:
+            blobs, parts = list(record.blobs), []
             if record.manifest is not None:
-                refs.extend(await self._read_part_table(record.manifest))
+                if must_wait([record.manifest]):
+                    return
+                blobs += await self._read_part_table(record.manifest)
             if _is_upload(record):
-                pages = [page async for page in remaining_parts(self._metastore, record.group)]
-                refs.extend(part.data for page in pages for part in page)
-                if pages:
+                pages = remaining_parts(self._metastore, record.group)
+                parts = [part.data async for page in pages for part in page]
+            if not must_wait(blobs + parts):
+                deleted.append((entry, record))
+                refs.extend(blobs + parts)
+                if parts:
                     uploads_with_parts.append(record.group)
 
-        multipart = [each for each in records if each.manifest is not None or _is_upload(each)]
+        multipart: list[Claim] = []
+        for entry, record in claimed:
+            if record.manifest is not None or _is_upload(record):
+                multipart.append((entry, record))
+            else:
+                await add_blobs(entry, record)
         for some in chunks(multipart, PART_LISTS_AT_ONCE):
-            await gather_all(map(add_parts, some))
+            await gather_all(add_blobs(*each) for each in some)
             if len(refs) >= STEP_ENTRIES_MAX:
                 await self._delete_blobs(refs)
                 refs.clear()
         await self._delete_blobs(refs)
-        await self._delete_blobs([each.manifest for each in records if each.manifest is not None])
+        await self._delete_blobs(
+            [each.manifest for _, each in deleted if each.manifest is not None]
+        )
         for uploads in chunks(uploads_with_parts, PART_LISTS_AT_ONCE):
             await gather_all(delete_part_records(self._metastore, each) for each in uploads)
+        return deleted
 
     async def _delete_blobs(self, refs: Sequence[BlobRef]) -> None:
         for some in chunks(refs, STEP_ENTRIES_MAX):

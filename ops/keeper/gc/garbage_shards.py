@@ -49,6 +49,24 @@ class DriveOrders(Protocol):
     ) -> Sequence[Sequence[MapDrive]]: ...
 
 
+def offline_drives_in_use(topology: DriveOrders) -> frozenset[DriveId]:
+    """Return the offline drives that are expected back."""
+    out = {drive.drive_id for drive in topology.map.drives if drive.state is DriveState.OUT}
+    return topology.offline - out
+
+
+def has_too_many_offline(ref: BlobRef, topology: DriveOrders, offline: frozenset[DriveId]) -> bool:
+    """Return whether more than m of a blob's preferred drives are offline.
+
+    Deleting it now would leave so many shards that the sweep would suspect a lost record.
+    """
+    width = ref.k + ref.m
+    return len(offline) > ref.m and any(
+        sum(drive.drive_id in offline for drive in islice(order, width)) > ref.m
+        for order in topology.candidate_drives_per_map(BlobId(ref.blob), width)
+    )
+
+
 async def delete_blobs(
     nodes: Mapping[str, NodeInterface], refs: Sequence[BlobRef], topology: DriveOrders | None = None
 ) -> int:

@@ -132,6 +132,23 @@ def test_shards_on_spares_are_found_while_their_preferred_drives_are_offline() -
     play(scenario)
 
 
+def test_a_blob_with_more_than_m_drives_offline_is_deleted_when_they_return() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        waiting, _ = await cluster.add_garbage(2)
+        cluster.topology.offline = frozenset(d.drive_id for d in cluster.order(waiting)[:3])
+        for drive in cluster.topology.offline:
+            cluster.drives[drive].fails = ShardOutcome.DRIVE_FAILED
+        await cluster.run_for(0, *[RETENTION_SECONDS] * 4)
+        assert (cluster.job.deleted, cluster.job.pending) == (1, 1)
+        for drive in cluster.topology.offline:
+            cluster.drives[drive].fails = None
+        cluster.topology.offline = frozenset()
+        await cluster.run_for(GRACE_SECONDS)
+        assert waiting.blob not in cluster.blobs()
+
+    play(scenario)
+
+
 @pytest.mark.parametrize(
     ("state", "is_epoch_open"),
     [(DriveState.DRAINING, True), (DriveState.DRAINING, False), (DriveState.OUT, False)],
