@@ -44,6 +44,7 @@
     m/reading/<group 16><lease 8>   a long read of the group, with the object's size (leased)
     m/windowed                      present once any write window has been opened
     m/mark/<drive 16>               the newest mark that a drive of a cluster has flushed
+    m/mark/<drive 16>/lineage       the last stamp of each recent run that served the drive
     m/restored/<drive 16>           when a drive was found to be older than its mark
     m/lineage                       the starts of `serve` that led to this metadata
     m/migration                     progress of copying the metadata of `serve` into this etcd
@@ -387,6 +388,11 @@ def kms_key(key_id: str) -> bytes:
 def snapshot_parts_prefix(number: int) -> bytes:
     """Return the key prefix of one metadata snapshot's parts. Older snapshots sort before it."""
     return SNAPSHOT_PARTS + number.to_bytes(8, "big")
+
+
+def drive_lineage(drive: bytes) -> bytes:
+    """Return the key of a drive's lineage. Its prefix keeps it out of the metadata snapshots."""
+    return DRIVE_MARKS + drive + b"/lineage"
 
 
 def snapshot_part_key(number: int, part: int) -> bytes:

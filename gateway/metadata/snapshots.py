@@ -149,6 +149,13 @@ class MetadataRebuiltRecord(Record, frozen=True, kw_only=True):
     revision: int = 0
     as_of_ms: int = 0
     behind: bool = False
+    diverged_ms: int | None = None
+    """The time after which some drive has seen another history than this metadata."""
+
+    @property
+    def complete_until_ms(self) -> int:
+        """The time after which the drives may hold objects that the metadata lacks."""
+        return self.as_of_ms if self.diverged_ms is None else min(self.as_of_ms, self.diverged_ms)
 
 
 def is_included_in_snapshot(key: bytes) -> bool:

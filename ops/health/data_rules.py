@@ -74,6 +74,8 @@ def keeper_problems(inputs: HealthInputs, cluster: ClusterMap, pending: int) -> 
             left=keeper.scan_objects_left,
             eta_seconds=round(keeper.scan_eta_seconds),
         )
+    if keeper.is_metadata_behind:
+        yield problem(Code.METADATA_BEHIND, command=admin_command(inputs, "rebuild", "later"))
     if keeper.is_deletion_held:
         command = admin_command(inputs, "rebuild", "later", "--put-back")
         confirm = shlex.join(admin_command(inputs, "rebuild", "confirm"))

@@ -55,6 +55,7 @@ class Code(StrEnum):
     METADATA_WRITER_FAILS = auto()
     SWEEP_HALTED = auto()
     DELETION_HELD = auto()
+    METADATA_BEHIND = auto()
     DRIVES_FULL = auto()
     METADATA_DISK_ALMOST_FULL = auto()
     METADATA_SPACE_LOW = auto()
@@ -167,6 +168,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.METADATA_WRITER_FAILS: _POSTGRES_RISK._replace(effect=_DEGRADED),
     Code.SWEEP_HALTED: ProblemKind(_CRITICAL, _DEGRADED, "drives", "OstrakaSweepHalted"),
     Code.DELETION_HELD: ProblemKind(_WARNING, _NONE, "drives", "OstrakaMetadataHeld"),
+    Code.METADATA_BEHIND: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaMetadataHeld"),
     Code.DRIVES_FULL: ProblemKind(_WARNING, _DEGRADED, "space", "OstrakaDriveFull"),
     Code.METADATA_DISK_ALMOST_FULL: ProblemKind(
         _CRITICAL, _DEGRADED, "space", "OstrakaMetadataFull"

@@ -13,6 +13,7 @@ from ops.rebuild.restore import (
     copy_cluster_record,
     mark_rebuild_started,
     put_changes,
+    read_divergence_ms,
     supersede_outdated_metadata,
 )
 from ops.store.cluster_settings import cluster_stores
@@ -67,6 +68,7 @@ async def restore_backup_to_metastore(
         number=about.parts[0].number,
         revision=about.revision,
         as_of_ms=about.as_of_ms,
+        diverged_ms=await read_divergence_ms(metastore),
     )
     await metastore.txn(Txn((), (Put(keys.MAP_CURRENT, current), Put(keys.REBUILT, encode(held)))))
     return written

@@ -19,7 +19,7 @@ from gateway.metadata.snapshots import (
 )
 from ops.rebuild.drive_contents import FoundParts, UnreadableBlob, read_snapshot_part
 from ops.rebuild.newer_shards import MARGIN_MS, read_bucket_names
-from ops.rebuild.plan import candidate_plans
+from ops.rebuild.plan import candidate_plans, parts_of_other_histories
 from ops.store.clients import Clients
 from ops.store.metadata_age import MetadataState
 from placement.metastore.interface import OPERATIONS_MAX, Metastore
@@ -59,18 +59,33 @@ async def find_missing_records(
 
     Memory use grows with the number of such objects. Raises MetastoreUnavailable.
     """
-    earlier = (one for one in found.parts.values() if one.incarnation < state.record.incarnation)
+    earlier = [one for one in found.parts.values() if one.incarnation < state.record.incarnation]
     plan = next(candidate_plans(earlier), None)
     if plan is None or state.rebuilt is None:
         report(
             "the drives have no earlier copy of the metadata, so copied objects cannot be listed"
         )
         return []
+    parts = [part for part in plan.parts if _may_be_newer(part, state.rebuilt)]
+    missing = await _compare_parts(clients, parts, found, report)
+    if (diverged_ms := state.rebuilt.diverged_ms) is not None:
+        # After a fork, the newest copy may be that of the metadata's own history.
+        parts = [
+            one for one in parts_of_other_histories(earlier, plan) if one.as_of_ms >= diverged_ms
+        ]
+        missing |= await _compare_parts(clients, parts, found, report)
+    return list(missing.values())
+
+
+async def _compare_parts(
+    clients: Clients,
+    parts: Sequence[SnapshotPart],
+    found: FoundParts,
+    report: Callable[[str], None],
+) -> dict[bytes, MissingRecord]:
     names = await read_bucket_names(clients)
     missing: dict[bytes, MissingRecord] = {}
-    for part in plan.parts:
-        if not _may_be_newer(part, state.rebuilt):
-            continue
+    for part in parts:
         try:
             data = await read_snapshot_part(part, found.holders[part.data.blob], clients.nodes)
             await update_missing_records(missing, decode_changes(data), clients.metastore, names)
@@ -78,7 +93,7 @@ async def find_missing_records(
             report(
                 f"the list may be incomplete, because part {part.part} of snapshot {part.number} cannot be compared: {error}"
             )
-    return list(missing.values())
+    return missing
 
 
 async def update_missing_records(
@@ -124,7 +139,9 @@ def _is_same_version(present: ObjectRecord, copied: ObjectRecord) -> bool:
 
 
 def _may_be_newer(part: SnapshotPart, held: MetadataRebuiltRecord) -> bool:
-    if part.number > held.number:
+    if part.number > held.number or (
+        held.diverged_ms is not None and part.as_of_ms >= held.diverged_ms
+    ):
         return True
     margin_ms = MARGIN_MS if held.behind else 0
     return part.kind == CHANGES and part.as_of_ms > held.as_of_ms - margin_ms

@@ -104,7 +104,7 @@ async def find_unrecorded_writes(
         (found,) = await clients.metastore.get_many([keys.REBUILT])
         if found is None:
             raise OperationFailed("no rebuild is waiting for confirmation")
-        since_ms = decode(MetadataRebuiltRecord, found.value).as_of_ms - MARGIN_MS
+        since_ms = decode(MetadataRebuiltRecord, found.value).complete_until_ms - MARGIN_MS
     names = await read_bucket_names(clients)
     handled: set[bytes] = set()
     async for page in _distinct_envelopes(clients, on_page, since_ms, parts):
@@ -272,7 +272,7 @@ async def _recover_object(clients: Clients, bucket: BucketEntry, item: Unrecorde
     # Skip the map check: the shards are already stored, and repair moves them to their preferred
     # drives.
     narrow = _has_reduced_width(clients, record.scheme, record.data)
-    stored = StoredBlob(record.data, (), (), narrow)
+    stored = StoredBlob(record.data, (), _build_damage_marks(clients, record.data), narrow)
     await clients.metadata.commits.commit(
         bucket, record_key, record, stored=stored, previous=present
     )
@@ -295,7 +295,10 @@ async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedW
     upload = None if found is None else decode(UploadRecord, found.value)
     named = None if upload is None else upload.scheme
     part = msgspec.structs.replace(part, narrow=_has_reduced_width(clients, named, part.data))
-    writes = [Put(keys.part(upload_id, item.part), encode(part))]
+    writes = [
+        Put(keys.part(upload_id, item.part), encode(part)),
+        *_build_damage_marks(clients, part.data),
+    ]
     if upload is None:
         begun = UploadRecord(
             upload_id=upload_id,
@@ -317,6 +320,16 @@ async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedW
     )
     done = await clients.metastore.txn(Txn(compares, tuple(writes)))
     return "" if done.succeeded else "another part has the same number, or the part was discarded"
+
+
+def _build_damage_marks(clients: Clients, data: BlobRef) -> tuple[Put, ...]:
+    """Return the writes that request a blob's repair, which was skipped while it had no record."""
+    blob, topology = BlobId(data.blob), clients.topology
+    slots = {drive.slot for drive in topology.expected_drives(blob, data.k + data.m)}
+    partition = topology.partition(blob)
+    return tuple(
+        Put(keys.damage(partition, slot), keys.DAMAGE_MARK_VALUE) for slot in sorted(slots)
+    )
 
 
 def _has_reduced_width(clients: Clients, named: RecordedScheme | None, data: BlobRef) -> bool:

@@ -51,6 +51,15 @@ def candidate_plans(found: Iterable[SnapshotPart]) -> Iterator[RestorePlan]:
                 yield plan
 
 
+def parts_of_other_histories(
+    found: Iterable[SnapshotPart], plan: RestorePlan
+) -> list[SnapshotPart]:
+    """Return the parts that do not lead to the end of `plan`, oldest first."""
+    by_blob = {part.data.blob: part for part in found}
+    own = {part.data.blob for part in _part_chain_ending_at(plan.end, by_blob)}
+    return sorted((part for blob, part in by_blob.items() if blob not in own), key=_recency)
+
+
 def _recency(part: SnapshotPart) -> tuple[int, int, int, int]:
     return part.incarnation, part.number, part.part, part.last_revision
 

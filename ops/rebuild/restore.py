@@ -121,13 +121,23 @@ async def mark_rebuild_started(metastore: Metastore, identity: RebuildIdentity) 
     """
     await require_empty(metastore)
     record = cluster_record(identity.cluster_id, identity.incarnation, identity.cluster_key)
-    running = MetadataRebuiltRecord(running=True, incarnation=identity.incarnation)
+    running = MetadataRebuiltRecord(
+        running=True,
+        incarnation=identity.incarnation,
+        diverged_ms=await read_divergence_ms(metastore),
+    )
     await metastore.txn(
         Txn(
             (),
             (Put(CLUSTER, encode_membership(record)), Put(keys.REBUILT, encode(running))),
         )
     )
+
+
+async def read_divergence_ms(metastore: Metastore) -> int | None:
+    """Return when the history forked. A rebuild keeps this time, as it restores only one branch."""
+    state = await read_metadata_state(metastore)
+    return state.rebuilt.diverged_ms if state and state.rebuilt else None
 
 
 async def copy_cluster_record(metastore: Metastore, membership: Metastore) -> None:
@@ -239,6 +249,7 @@ async def restore_snapshot_to_metastore(
         revision=end.last_revision,
         as_of_ms=end.as_of_ms,
         behind=behind,
+        diverged_ms=await read_divergence_ms(metastore),
     )
     await metastore.txn(
         Txn((), (Put(keys.MAP_CURRENT, current), Put(keys.REBUILT, encode(finished))))

@@ -5,11 +5,8 @@ on, and writes the record (`keys.REBUILT`) that stops garbage collection and the
 operator confirms.
 """
 
-import asyncio
-import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
+from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -17,21 +14,12 @@ import msgspec
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.snapshots import MetadataRebuiltRecord, SnapshotState
-from ops.store.drive_age import (
-    clear_restored_drive_reports,
-    find_restored_drives,
-    publish_drive_revisions,
-    report_restored_drives,
-    restored_drives_exceed_parity,
-)
-from ops.store.drive_probe import run_on_drives
-from ops.store.map_store import MapStore
 from placement.errors import MetastoreUnavailable
-from placement.ids import DriveId
 from placement.membership.records import CLUSTER, ClusterRecord
 from placement.membership.records import decode as decode_membership
 from placement.membership.records import encode as encode_membership
 from placement.metastore.interface import (
+    Compare,
     KeyValue,
     Metastore,
     Put,
@@ -39,24 +27,12 @@ from placement.metastore.interface import (
     Txn,
     key_unchanged_condition,
 )
-from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 from storage_node.formats.metadata_mark import (
     MetadataMark,
-    MetadataMarkWriter,
-    read_newest_mark,
-    usable_drives_by_path,
 )
-from storage_node.interface import DriveReport
-from storage_node.io.files import OsFileLayer
 
 ATTEMPTS_MAX = 8
-CHECK_SECONDS = 5.0
-"""How often a node reads etcd's revision."""
-PUBLISH_SECONDS = 30.0
-"""How often a node records in etcd which metadata revision its drives have stored."""
-CLOSE_SECONDS = 2.0
-_STATE_KEYS = (CLUSTER, keys.SNAPSHOT, keys.REBUILT)
+STATE_KEYS = (CLUSTER, keys.SNAPSHOT, keys.REBUILT)
 
 log = logging.getLogger("ostraka.metadata")
 
@@ -71,20 +47,26 @@ class MetadataState(NamedTuple):
     rebuilt_revision: int
     as_of_ms: int
 
+    @property
+    def unchanged(self) -> tuple[Compare, ...]:
+        """The conditions that the incarnation and the deletion hold are still the same."""
+        return (
+            key_unchanged_condition(CLUSTER, self.cluster_revision),
+            key_unchanged_condition(keys.REBUILT, self.rebuilt_revision),
+        )
+
 
 async def read_metadata_state(metastore: Metastore) -> MetadataState | None:
     """Read the metadata's state linearizably. Return None if there is no cluster record.
 
     Raises MembershipError and MetastoreUnavailable.
     """
-    results = await metastore.read([Range(key) for key in _STATE_KEYS])
+    results = await metastore.read([Range(key) for key in STATE_KEYS])
     stored = [result.kvs[0] if result.kvs else None for result in results]
-    return _decode_metadata_state(stored, results[0].revision)
+    return decode_metadata_state(stored, results[0].revision)
 
 
-def _decode_metadata_state(
-    stored: Sequence[KeyValue | None], revision: int
-) -> MetadataState | None:
+def decode_metadata_state(stored: Sequence[KeyValue | None], revision: int) -> MetadataState | None:
     cluster, snapshot_state, rebuilt = stored
     if cluster is None:
         return None
@@ -162,10 +144,23 @@ async def build_deletion_hold(
     get_many: Callable[[Sequence[bytes]], Awaitable[Sequence[KeyValue | None]]],
 ) -> Txn:
     """Return the transaction of `hold_deletion`, for a writer whose database has lost commits."""
-    current = _decode_metadata_state(await get_many(_STATE_KEYS), revision=0)
+    current = decode_metadata_state(await get_many(STATE_KEYS), revision=0)
     if current is None:
         return Txn()
     return _build_incarnation_txn(current, current.record.incarnation + 1)
+
+
+def build_divergence_hold(current: MetadataState, diverged_ms: int) -> Txn | None:
+    """Return the transaction that holds deletion because changes after `diverged_ms` are missing.
+
+    Return None if the current hold already says so.
+    """
+    held, incarnation = current.rebuilt, current.record.incarnation
+    if held is None or not held.behind:
+        held, incarnation = _build_deletion_hold_record(current), incarnation + 1
+    if held.diverged_ms is None or diverged_ms < held.diverged_ms:
+        held = msgspec.structs.replace(held, diverged_ms=diverged_ms)
+    return None if held == current.rebuilt else _build_incarnation_txn(current, incarnation, held)
 
 
 async def supersede_incarnations(metastore: Metastore, seen: int) -> int:
@@ -193,6 +188,7 @@ def _build_deletion_hold_record(current: MetadataState) -> MetadataRebuiltRecord
         revision=current.mark.revision,
         as_of_ms=current.as_of_ms,
         behind=True,
+        diverged_ms=current.rebuilt.complete_until_ms if current.rebuilt else None,
     )
 
 
@@ -214,122 +210,9 @@ def _build_incarnation_txn(
     )
     raised = msgspec.structs.replace(current.record, incarnation=incarnation)
     return Txn(
-        (
-            key_unchanged_condition(CLUSTER, current.cluster_revision),
-            key_unchanged_condition(keys.REBUILT, current.rebuilt_revision),
-        ),
+        current.unchanged,
         (Put(CLUSTER, encode_membership(raised)), Put(keys.REBUILT, encode(held))),
     )
-
-
-class RollbackDetector:
-    """Detects whether etcd or a node's drives were restored to an earlier state.
-
-    For this, it stores on each drive the newest metadata revision that the node has seen: the
-    drive's mark.
-    """
-
-    def __init__(
-        self,
-        metastore: Metastore,
-        cluster_id: bytes,
-        reports: Callable[[], Sequence[DriveReport]],
-        is_in_place: Callable[[DriveId], bool],
-        clock: Clock,
-    ) -> None:
-        self._metastore = metastore
-        self._cluster_id = cluster_id
-        self._reports = reports
-        self._clock = clock
-        self._memory = MetadataMarkWriter(OsFileLayer(), is_in_place)
-        self._newest: MetadataMark | None = None
-        self._checked: dict[str, DriveId] = {}
-        """The drives in use whose stored revision was compared with etcd's, and may now be
-        overwritten.
-        """
-        self._task: asyncio.Task[None] | None = None
-
-    async def check(self) -> None:
-        """Compare etcd with drives that are newly in use. Raises MetastoreUnavailable."""
-        in_use = usable_drives_by_path(self._reports())
-        self._checked = {p: drive for p, drive in self._checked.items() if in_use.get(p) == drive}
-        read = partial(run_on_drives, self._read_mark, in_use.keys() - self._checked.keys())
-        found = await asyncio.to_thread(read) if in_use != self._checked else {}
-        marks = {path: mark for path, mark in found.items() if mark is not None}
-        self._newest = max(filter(None, [self._newest, *marks.values()]), default=None)
-        await self._check_metadata()
-        if marks:
-            await self._hold_deletion_if_restored(
-                {in_use[path]: mark for path, mark in marks.items()}
-            )
-        self._checked |= {path: in_use[path] for path in found}
-
-    def _read_mark(self, path: str) -> MetadataMark | None:
-        return read_newest_mark(OsFileLayer(), [path], self._cluster_id)
-
-    async def _hold_deletion_if_restored(self, marks: Mapping[DriveId, MetadataMark]) -> None:
-        metastore = self._metastore
-        own = await find_restored_drives(metastore, marks)
-        if not own:
-            return
-        names = ", ".join(report.path for report in self._reports() if report.drive in own)
-        log.warning(
-            "drives hold older data than they once did, as after restoring a snapshot: %s", names
-        )
-        restored = await report_restored_drives(metastore, set(own), self._clock.now_ms())
-        cluster, _ = await MapStore(metastore).current()
-        if cluster is not None and await asyncio.to_thread(
-            restored_drives_exceed_parity, cluster, restored
-        ):
-            await hold_deletion(metastore)
-            await clear_restored_drive_reports(metastore)
-            log.error(
-                "%d drives are older than the metadata, more than scheme %s tolerates: nothing is "
-                "deleted. Go back to the drives' state with `ostraka admin rebuild cluster`, or "
-                "keep the metadata with `ostraka admin rebuild confirm`",
-                len(restored),
-                cluster.scheme,
-            )
-
-    async def _check_metadata(self) -> None:
-        await hold_deletion_if_rolled_back(self._metastore, self._newest)
-        current = await read_metadata_state(self._metastore)
-        if current is not None and current.mark.cluster_id == self._cluster_id:
-            self._newest = current.mark
-
-    def start(self) -> None:
-        """Start a task that runs `check` and stores etcd's revision on the drives periodically."""
-
-        async def go_on() -> None:
-            publish_at = self._clock.monotonic() + PUBLISH_SECONDS
-            while True:
-                with contextlib.suppress(MetastoreUnavailable):  # retried in the next round
-                    await self.check()
-                    if self._newest is not None:
-                        self._memory.write(self._newest, self._checked)
-                    if self._clock.monotonic() >= publish_at:
-                        await self._publish_flushed_marks()
-                        publish_at = self._clock.monotonic() + PUBLISH_SECONDS
-                await self._clock.sleep(CHECK_SECONDS)
-
-        self._task = start_restarting_task(go_on, self._clock, "checking the metadata's age")
-
-    async def _publish_flushed_marks(self) -> None:
-        flushed = self._memory.flushed.copy()
-        if marks := {drive: flushed[drive] for drive in self._checked.values() if drive in flushed}:
-            await publish_drive_revisions(self._metastore, marks)
-
-    async def close(self) -> None:
-        """Stop the task, then store and publish the latest revision unless etcd does not respond."""
-        if self._task is None:
-            return
-        await cancel_and_wait(self._task)
-        with contextlib.suppress(MetastoreUnavailable, TimeoutError):
-            async with asyncio.timeout(CLOSE_SECONDS):
-                await self.check()
-                if self._newest is not None:
-                    await asyncio.to_thread(self._memory.finish, self._newest, self._checked)
-                await self._publish_flushed_marks()
 
 
 class DeletionGuard:

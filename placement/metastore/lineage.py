@@ -9,11 +9,13 @@ where two histories fork, without relying on clocks. See decision 0063.
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from itertools import pairwise
 from typing import NamedTuple
 
 import msgspec
 import xxhash
 
+from placement.metastore.ancestry import history_contains
 from placement.metastore.commit_log import TermId
 
 RUNS_MAX = 128
@@ -176,11 +178,10 @@ def _is_ancestor_of(earlier: MetadataCopy, later: MetadataCopy) -> bool:
     last = earlier.runs[-1]
     if last.id == later.runs[-1].id or any(last.id in run.merged for run in later.runs):
         return True
-    for run, following in zip(later.runs, later.runs[1:], strict=False):
-        if run.id == last.id:
-            return earlier.committed <= following.start
+    run_ends = {run.id: following.start for run, following in pairwise(later.runs)}
     oldest = later.runs[0]  # the runs before this one are forgotten
-    return last.number < oldest.number and earlier.committed <= oldest.start
+    trusted_until = oldest.start if last.number < oldest.number else None
+    return history_contains(run_ends, last.id, earlier.committed, trusted_until=trusted_until)
 
 
 def _term_contradicts(later: MetadataCopy, earlier: MetadataCopy) -> bool:

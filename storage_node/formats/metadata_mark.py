@@ -7,7 +7,7 @@ the metadata changes and flushed every few seconds. It may lag, but it never nam
 was not durable, so it causes no false alarms.
 
 The file holds two marks in separate blocks. They are written alternately, so that one survives a
-torn write.
+torn write. In a cluster, each mark is followed by the drive's lineage, which has its own checksum.
 """
 
 import contextlib
@@ -22,6 +22,7 @@ from typing import NamedTuple
 import xxhash
 
 from placement.ids import DriveId
+from placement.metastore.ancestry import DriveLineage, Stamp
 from storage_node.formats.identity import DriveRejected, read_identity
 from storage_node.interface import LOST, DriveReport
 from storage_node.io.files import FileLayer, fsync_directory, read_small_file
@@ -32,6 +33,8 @@ STOP_TIMEOUT_SECONDS = 2.0
 """How long shutdown waits for the final marks, so that a hung drive cannot block it."""
 _BLOCK_SIZE_BYTES = 4096
 _FIELDS = struct.Struct("<4sH2x16sQQQI4x")
+_MARK_SIZE_BYTES = _FIELDS.size + 8
+_STAMP = struct.Struct("<Q8sQq")
 _MAGIC, _VERSION = b"OmdM", 1
 
 log = logging.getLogger("ostraka.metadata")
@@ -77,16 +80,42 @@ def decode_marks(data: bytes) -> list[MetadataMark]:
     return marks
 
 
+def encode_drive_lineage(lineage: DriveLineage, cluster_id: bytes) -> bytes:
+    data = bytes([len(lineage)]) + b"".join(_STAMP.pack(*stamp) for stamp in lineage)
+    return data + xxhash.xxh3_64_digest(cluster_id + data) if lineage else b""
+
+
+def decode_drive_lineage(data: bytes, cluster_id: bytes) -> DriveLineage:
+    """Return the cluster's newest intact lineage in a mark file, or () if there is none."""
+    lineages = []
+    for start in range(_MARK_SIZE_BYTES, len(data), _BLOCK_SIZE_BYTES):
+        end = start + 1 + data[start] * _STAMP.size
+        if xxhash.xxh3_64_digest(cluster_id + data[start:end]) == data[end : end + 8]:
+            lineages.append(tuple(map(Stamp._make, _STAMP.iter_unpack(data[start + 1 : end]))))
+    return max(lineages, key=lambda lineage: lineage[-1:], default=())
+
+
+def read_mark_and_lineage(
+    files: FileLayer, root: str, cluster_id: bytes
+) -> tuple[MetadataMark | None, DriveLineage]:
+    """Return the cluster's newest mark and lineage on a drive. Raises OSError."""
+    try:
+        data = read_small_file(files, f"{root}/{MARK_NAME}", 2 * _BLOCK_SIZE_BYTES)
+    except FileNotFoundError:
+        return None, ()
+    marks = [mark for mark in decode_marks(data) if mark.cluster_id == cluster_id]
+    return max(marks, default=None), decode_drive_lineage(data, cluster_id)
+
+
 def read_newest_mark(
     files: FileLayer, roots: Iterable[str], cluster_id: bytes
 ) -> MetadataMark | None:
     """Return the cluster's newest mark on the given drives, skipping unreadable ones."""
-    marks: list[MetadataMark] = []
+    marks = []
     for root in roots:
         with contextlib.suppress(OSError):
-            data = read_small_file(files, f"{root}/{MARK_NAME}", 2 * _BLOCK_SIZE_BYTES)
-            marks += [mark for mark in decode_marks(data) if mark.cluster_id == cluster_id]
-    return max(marks, default=None)
+            marks.append(read_mark_and_lineage(files, root, cluster_id)[0])
+    return max(filter(None, marks), default=None)
 
 
 def usable_drives_by_path(reports: Iterable[DriveReport]) -> dict[str, DriveId]:
@@ -108,42 +137,56 @@ class MetadataMarkWriter:
         self._is_in_place = is_in_place
         self._files = files
         self._writing: dict[str, threading.Thread] = {}
-        self._written: dict[str, MetadataMark] = {}
+        self._written: dict[str, bytes] = {}
         self._last_block: dict[str, int] = {}
         self._flushed_at: dict[str, float] = {}
         self.flushed: dict[DriveId, MetadataMark] = {}
         """The newest mark on stable storage, by drive. The writer threads update it."""
 
     def write(
-        self, mark: MetadataMark, drives: Mapping[str, DriveId], *, last: bool = False
+        self,
+        mark: MetadataMark,
+        drives: Mapping[str, DriveId],
+        lineages: Mapping[DriveId, DriveLineage] | None = None,
+        *,
+        last: bool = False,
     ) -> None:
         """Start writing `mark` to each drive that lacks it. `drives` is keyed by path."""
         for root, drive in drives.items():
             writing = self._writing.get(root)
             if writing is not None and writing.is_alive():
                 continue
-            if self._written.get(root) == mark and not last:
+            lineage = lineages[drive] if lineages else ()
+            data = encode_mark(mark) + encode_drive_lineage(lineage, mark.cluster_id)
+            if self._written.get(root) == data and not last:
                 continue
             thread = threading.Thread(
                 target=self._write,
-                args=(root, drive, mark, last),
+                args=(root, drive, mark, data, last),
                 name="metadata-mark",
                 daemon=True,
             )
             self._writing[root] = thread
             thread.start()
 
-    def finish(self, mark: MetadataMark, drives: Mapping[str, DriveId]) -> None:
+    def finish(
+        self,
+        mark: MetadataMark,
+        drives: Mapping[str, DriveId],
+        lineages: Mapping[DriveId, DriveLineage] | None = None,
+    ) -> None:
         end = time.monotonic() + STOP_TIMEOUT_SECONDS
         self._join_writer_threads(end)
-        self.write(mark, drives, last=True)
+        self.write(mark, drives, lineages, last=True)
         self._join_writer_threads(end)
 
     def _join_writer_threads(self, end: float) -> None:
         for thread in self._writing.values():
             thread.join(max(0.0, end - time.monotonic()))
 
-    def _write(self, root: str, drive: DriveId, mark: MetadataMark, last: bool) -> None:
+    def _write(
+        self, root: str, drive: DriveId, mark: MetadataMark, data: bytes, last: bool
+    ) -> None:
         try:
             fd = self._open(root, drive)
             if fd is None:
@@ -152,7 +195,7 @@ class MetadataMarkWriter:
                 if not self._is_in_place(drive):
                     return
                 block = self._last_block[root] = 1 - self._last_block.get(root, 1)
-                self._files.pwritev(fd, [encode_mark(mark)], block * _BLOCK_SIZE_BYTES)
+                self._files.pwritev(fd, [data], block * _BLOCK_SIZE_BYTES)
                 now = time.monotonic()
                 if last or now - self._flushed_at.get(root, 0.0) >= FLUSH_SECONDS:
                     self._files.fdatasync(fd)
@@ -160,7 +203,7 @@ class MetadataMarkWriter:
                     self.flushed[drive] = mark
             finally:
                 self._files.close(fd)
-            self._written[root] = mark
+            self._written[root] = data
         except (OSError, DriveRejected) as error:
             # If the drive is failing, its regular writes will detect that.
             log.info(

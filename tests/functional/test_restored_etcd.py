@@ -9,6 +9,14 @@ from pathlib import Path
 import pytest
 
 from ops.health.problems import Code
+from ops.health.result import State
+from placement.metastore.ancestry import DriveLineage
+from storage_node.formats.metadata_mark import (
+    MARK_NAME,
+    MetadataMark,
+    decode_drive_lineage,
+    decode_marks,
+)
 from tests.functional.conftest import error_of
 from tests.functional.store_states import copy_part
 from tests.probe.faults import start_again, start_all
@@ -114,6 +122,68 @@ def test_old_snapshot_deletes_nothing_until_later_objects_are_put_back_and_confi
     confirm(cluster)
     eventually(lambda: not shard_files(cluster, garbage), 90, "deletion does not resume")
     check_all(s3, older | newer)
+
+
+@pytest.mark.faults
+def test_fork_is_noticed_when_the_only_node_that_saw_the_other_history_returns(
+    cluster: LocalCluster, tmp_path: Path
+) -> None:
+    s3, oracle = client_of(cluster), HealthOracle.of_cluster(cluster)
+    restored = ("etcd1", "node2", "node3")
+
+    def newest_mark(node: str) -> MetadataMark:
+        return max(decode_marks((cluster.directory / node / "drive1" / MARK_NAME).read_bytes()))
+
+    def stamps() -> DriveLineage:
+        data = (cluster.directory / "node1" / "drive1" / MARK_NAME).read_bytes()
+        return decode_drive_lineage(data, newest_mark("node1").cluster_id)
+
+    eventually(
+        lambda: (
+            len(
+                [p for p in cluster.directory.glob(f"node*/drive*/{MARK_NAME}") if p.stat().st_size]
+            )
+            == 6
+        ),
+        90,
+    )
+    cluster.stop()
+    shared = stamps()
+    for name in restored:
+        copy_part(cluster.directory / name, tmp_path / name)
+    # Without a keeper, the metadata snapshots do not advance, which would reveal the restore.
+    keeper = cluster.members.pop("keeper")
+    start_all(cluster)
+
+    def is_stored_on_every_node() -> bool:
+        s3.put_object(Bucket=BUCKET, Key="lost", Body=b"lost")
+        return has_all_shards(cluster, "lost")
+
+    oracle.check(lambda health: health.writes_work, seconds=90)
+    eventually(is_stored_on_every_node, 90)
+    eventually(lambda: stamps() != shared, 90)
+    cluster.stop()
+    for name in restored:
+        shutil.rmtree(cluster.directory / name)
+        (tmp_path / name).rename(cluster.directory / name)
+    offline = cluster.members.pop("node1")
+    cluster.members["keeper"] = keeper
+    start_all(cluster)
+    cluster.members["node1"] = offline
+    oracle.check(lambda health: health.writes_work, seconds=90)
+    for number in range(newest_mark("node1").revision):
+        s3.put_object(Bucket=BUCKET, Key=f"other/{number}", Body=b"")
+
+    start_again(cluster, offline)
+    assert "has continued from an older state" in offline.output
+    health = oracle.check(lambda health: health.has(Code.METADATA_BEHIND), seconds=90)
+    assert health.state is not State.OK
+    assert error_of(s3.get_object, Bucket=BUCKET, Key="lost")[1] == 404
+    oracle.follow_advice(Code.DELETION_HELD, seconds=90)
+    eventually(lambda: has_all_shards(cluster, "lost"), 90, "the hold blocks repair")
+    confirm(cluster)
+    oracle.check(lambda health: health.state is State.OK, seconds=90)
+    assert s3.get_object(Bucket=BUCKET, Key="lost")["Body"].read() == b"lost"
 
 
 @pytest.mark.soak

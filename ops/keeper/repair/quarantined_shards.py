@@ -11,7 +11,7 @@ from functools import partial
 from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.repair.blob_repair import REPAIR_ERRORS, BlobRepair, BlobRepairs
 from ops.keeper.repair.placement_view import PlacementView
-from ops.keeper.repair.ranges.terms import RangeTerm
+from ops.keeper.repair.ranges.terms import DeletionHeld, RangeTerm
 from ops.keeper.repair.shard_scan import ShardLocation, locate_blobs
 from placement.ids import BlobId
 from placement.runtime.clock import Clock
@@ -48,6 +48,8 @@ class QuarantineRepair:
         self._clock = clock
         self._poll_at = 0.0
         self._failed: set[_Entry] = set()
+        self._held: set[_Entry] = set()
+        """The entries of this round that need no more repair, but may not be deleted yet."""
         self._attempted: set[_Entry] = set()
         """The entries that were tried since the rounds last reached the end of the lists."""
         self.unrepairable: set[BlobId] = set()
@@ -80,13 +82,14 @@ class QuarantineRepair:
             for entry in [e for e in entries if e not in self._attempted][:DAMAGED_PER_ROUND]
         ]
         self._attempted.update(chosen)
+        self._held.clear()
         if chosen:
             nodes = await term.fence()
             async with asyncio.TaskGroup() as group:
                 for entry in chosen:
                     await self._repairs.start(group, 0, partial(self._attempt, term, nodes, entry))
         self.unrepairable &= {shard.blob for _, shard in self._failed}
-        is_busy = not self._failed.issuperset(chosen)
+        is_busy = not (self._failed | self._held).issuperset(chosen)
         if not is_busy:
             self._poll_at = (
                 self._clock.monotonic() + POLL_SECONDS_PER_KEEPER * term.assignment.count
@@ -114,6 +117,9 @@ class QuarantineRepair:
             async with self._repairs.exclusive(shard.blob):
                 if location.node in nodes:
                     await self._repair(term, nodes, location, shard)
+        except DeletionHeld:
+            self._failed.discard(entry)
+            self._held.add(entry)
         except REPAIR_ERRORS as error:
             self._failed.add(entry)
             log.info(

@@ -35,7 +35,8 @@ from ops.processes.recovery_setting import follow_recovery_speed
 from ops.runtime.process_metrics import ProcessWatch
 from ops.store.cluster_settings import open_cluster
 from ops.store.drive_probe import run_on_drives
-from ops.store.metadata_age import RollbackDetector, read_metadata_state
+from ops.store.metadata_age import read_metadata_state
+from ops.store.rollback_detector import RollbackDetector
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
 from placement.membership.drive_paths import ServedDrive, record_drive_path
@@ -155,7 +156,9 @@ async def _serve_node(
         record = _node_record(options, await _listen(server, options), clock, randomness)
         server.name = node_server_name(record.name)  # the port may have been chosen just now
         await _listen_locally(server, options.cluster, record.address)
-        age = RollbackDetector(metastore, cluster.cluster_id, node.reports, node.is_in_place, clock)
+        age = RollbackDetector(
+            metastore, cluster.cluster_id, node.reports, node.is_in_place, clock, randomness
+        )
         await _retry_metadata_check(age.check)
         registrar = await _register_node(
             membership, record, node, clock, cluster.cluster_id, options.machine_addresses

@@ -32,12 +32,3 @@ class Witness:
         """Note a position that a standby has confirmed. Raises MetastoreUnavailable."""
         value = msgspec.msgpack.encode(list(position))
         await self._membership.txn(Txn((), (Put(WITNESS, value),)))
-
-
-def has_gone_back(known: LogPosition, newest: LogPosition, stored_token: int | None) -> bool:
-    """Return whether a log that ends at `newest` has lost the row `known`.
-
-    `stored_token` is the token of the log's row with that number. A row that is merely missing from
-    the middle was pruned.
-    """
-    return known.number > newest.number or stored_token not in (known.token, None)

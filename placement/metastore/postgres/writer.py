@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from placement.errors import MetastoreFull, MetastoreUnavailable, OutcomeUnknown, PlacementError
+from placement.metastore.ancestry import history_contains
 from placement.metastore.coalesce import WAITING_MAX
 from placement.metastore.history import RevisionHistory
 from placement.metastore.interface import (
@@ -47,7 +48,7 @@ from placement.metastore.postgres.ownership import is_by_elected_writer, mark_as
 from placement.metastore.postgres.reader import TRUSTED_AGE_SECONDS, DatabaseReader
 from placement.metastore.postgres.safety import require_safe_settings
 from placement.metastore.postgres.watches import LogWatches
-from placement.metastore.postgres.witness import Witness, has_gone_back
+from placement.metastore.postgres.witness import Witness
 from placement.metastore.transactions import check_txn
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
@@ -420,7 +421,11 @@ class MetadataWriter:
     async def _has_lost(self, known: LogPosition | None, newest: LogPosition) -> bool:
         if known is None:
             return False
-        return has_gone_back(known, newest, await self._database.read_token(known.number))
+        # Each row is a run of its own. The drives' lineages reveal a fork among the pruned rows.
+        token = await self._database.read_token(known.number)
+        run_ends = {token: min(known.number, newest.number)}
+        pruned_until = newest.number if token is None else None
+        return not history_contains(run_ends, known.token, known.number, trusted_until=pruned_until)
 
     async def _get_unconfirmed(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
         found = {kv.key: kv for kv in (await self._read(Query(keys=list(keys)))).found}

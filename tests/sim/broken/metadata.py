@@ -33,6 +33,7 @@ from gateway.objects.topology import Topology
 from ops.keeper.gc.orphan_candidates import CandidateFilter
 from ops.keeper.gc.write_windows import WriteWindowTracker
 from ops.keeper.jobs import BackgroundJobs
+from ops.store.rollback_detector import DriveLineages
 from placement.errors import OutcomeUnknown
 from placement.ids import BucketId
 from placement.metastore.interface import KeyValue, Put, Range, RangeResult, Txn
@@ -299,6 +300,12 @@ def restored_metadata_needs_no_confirmation(world: World) -> None:
 def metadata_rollback_is_ignored(world: World) -> None:
     """Ignore that etcd was rolled back, and delete the blobs that it no longer refers to."""
     MetadataMark.is_newer_than = lambda self, present: False
+
+
+@mutation("nothing is deleted if the metadata lacks a stamp that a drive has", "power")
+def metadata_fork_is_ignored(world: World) -> None:
+    """Trust restored metadata as soon as its counters have passed those on the drives."""
+    DriveLineages._needs_hold = lambda self, drive, recorded, state: False
 
 
 # -- unknown outcomes ----------------------------------------------------------------------------

@@ -213,7 +213,7 @@ PROMISES = (
     ),
     Promise(
         "metadata that is older than metadata seen earlier is treated as restored",
-        ("metadata_rollback_is_ignored",),
+        ("metadata_rollback_is_ignored", "metadata_fork_is_ignored"),
     ),
     Promise(
         "a rebuild restores the latest snapshot, and reports newer shards separately",

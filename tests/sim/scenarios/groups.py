@@ -5,6 +5,8 @@ import asyncio
 from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.records import GarbageRecord, decode
+from ops.store.metadata_age import read_metadata_state
+from ops.store.rollback_detector import DriveLineages
 from placement.metastore.interface import Range, prefix_end
 from tests.sim.checks import rebuild_mismatch
 from tests.sim.model import InvariantViolation
@@ -166,6 +168,35 @@ async def etcd_is_rolled_back(context: ScenarioContext) -> None:
             raise InvariantViolation(
                 f"blob {ref.blob.hex()} was deleted on the basis of older metadata"
             )
+    await context.confirm()
+
+
+@scenario("metadata_fork_is_ignored")
+async def etcd_is_rolled_back_and_overtakes_the_drives(context: ScenarioContext) -> None:
+    """No counter goes back, so only a drive's lineage shows that the metadata has lost a record."""
+    world, client = context.world, context.client()
+    await client.put(key="k0")
+    drive, state = await context.drive_of_some_shard(), await read_metadata_state(context.operator)
+    assert state is not None
+    # Simulated nodes write no mark files, so the script compares and stamps in their place.
+    node = DriveLineages(context.operator, state.record.cluster_id, world.process("stamps"))
+    node.on_drives[drive] = ()
+    await node.compare([drive], stamps=True)
+    (_, older), operations = world.etcd.backup(), list(world.history.operations)
+    await client.put(key="k1")
+    await node.compare([drive], stamps=True)
+    refs = await context.blobs_of()
+    revision, newer = world.etcd.backup()
+    snapshots = (keys.SNAPSHOT, keys.SNAPSHOT_PARTS)
+    forked = [kv for kv in older if not kv.key.startswith(snapshots)]
+    forked += [kv for kv in newer if kv.key.startswith(snapshots)]
+    await world.etcd.restore((revision + WRITTEN_SINCE, forked))
+    world.history.operations[:] = operations
+    await node.compare([drive])
+    await context.sleep(1.5 * SWEPT_SECONDS)
+    for ref in refs:
+        if len(context.drives_of(ref.blob)) < ref.k + ref.m:
+            raise InvariantViolation(f"blob {ref.blob.hex()} was deleted after a fork")
     await context.confirm()
 
 

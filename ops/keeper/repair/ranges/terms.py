@@ -30,6 +30,11 @@ from storage_node.interface import NodeInterface, ShardId, Superseded
 
 MayDelete = Callable[[], Awaitable[bool]]
 """Returns False while deletion is on hold, because the metadata may be older than the drives."""
+_ON_HOLD = "deletion is on hold"
+
+
+class DeletionHeld(ShardRebuildError):
+    """A surplus shard stays until an operator confirms the metadata."""
 
 
 @dataclass(slots=True, eq=False)
@@ -95,7 +100,8 @@ class RangeTerm:
             if deletion in self._queued:
                 self._queued.remove(deletion)
         if deletion.refusal is not None:
-            raise ShardRebuildError(f"a surplus shard was not deleted: {deletion.refusal}")
+            kind = DeletionHeld if deletion.refusal == _ON_HOLD else ShardRebuildError
+            raise kind(f"a surplus shard was not deleted: {deletion.refusal}")
 
     async def _delete_batch(self, batch: list[_Deletion]) -> None:
         try:
@@ -112,7 +118,7 @@ class RangeTerm:
 
     async def _refusal(self) -> str | None:
         if not await self._may_delete():
-            return "deletion is on hold"
+            return _ON_HOLD
         if not await self._roster.is_current(self.assignment):
             return "this keeper may no longer lead the range"
         return None

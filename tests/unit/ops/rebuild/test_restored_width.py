@@ -46,7 +46,12 @@ def clients_of(service: Service) -> Clients:
     rig = service.rig
     return cast(
         "Clients",
-        SimpleNamespace(metadata=rig.metadata, metastore=rig.memory, objects=service.store),
+        SimpleNamespace(
+            metadata=rig.metadata,
+            metastore=rig.memory,
+            objects=service.store,
+            topology=service.topology,
+        ),
     )
 
 
@@ -69,6 +74,7 @@ def test_restored_object_with_reduced_width_is_queued_for_reencoding(
         assert await recover_write(clients_of(service), unrecorded_write(service, "object")) == ""
         assert await service.body() == BODY
         assert len(await service.under(keys.REDUCED_WIDTH)) == queued
+        assert await service.under(keys.DAMAGE), "repair must look for missing shards"
 
     run(scenario)
 
@@ -90,6 +96,7 @@ def test_object_completed_from_a_restored_part_is_queued_for_reencoding(
         await service.complete(upload, [(1, etag)])
         assert await service.body() == BODY
         assert len(await service.under(keys.REDUCED_WIDTH)) == queued
+        assert await service.under(keys.DAMAGE), "repair must look for missing shards"
 
     run(scenario)
 

@@ -4,14 +4,15 @@ import asyncio
 import shutil
 
 from ops.store.map_store import MapStore
-from ops.store.metadata_age import RollbackDetector, read_metadata_state
+from ops.store.metadata_age import read_metadata_state
+from ops.store.rollback_detector import RollbackDetector
 from placement.balance import balance_map
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import Epoch, Slot
 from placement.membership.records import CLUSTER, cluster_record, encode
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
-from placement.runtime.clock import SystemClock
+from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
 from storage_node.interface import DriveCondition, DriveReport
 from tests.support.doubles.drive_directories import CLUSTER_ID, KEY, drive_in
@@ -38,7 +39,12 @@ def test_deletion_is_held_once_restored_drives_exceed_the_tolerance(tmp_path):
         async def is_held_after_running(*hosts):
             for host in hosts:
                 age = RollbackDetector(
-                    store, CLUSTER_ID, reports[host].copy, lambda _: True, SystemClock()
+                    store,
+                    CLUSTER_ID,
+                    reports[host].copy,
+                    lambda _: True,
+                    SystemClock(),
+                    SystemRandomness(),
                 )
                 await age.check()
                 age.start()

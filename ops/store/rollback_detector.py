@@ -1,0 +1,307 @@
+"""Compares the drives of a cluster's node with the metadata, in etcd or in PostgreSQL.
+
+The node commits a stamp to a drive's lineage in the metadata, and then copies the lineage to the
+drive. Nothing else changes that record. Metadata that lacks a drive's newest stamp has therefore
+lost commits, however many others it has taken since and however long the drive was offline.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+
+from gateway.metadata import keys
+from gateway.metadata.records import Record, RecordError, decode, encode
+from ops.store.drive_age import (
+    clear_restored_drive_reports,
+    find_restored_drives,
+    publish_drive_revisions,
+    report_restored_drives,
+    restored_drives_exceed_parity,
+)
+from ops.store.drive_probe import run_on_drives
+from ops.store.map_store import MapStore
+from ops.store.metadata_age import (
+    ATTEMPTS_MAX,
+    STATE_KEYS,
+    MetadataState,
+    build_divergence_hold,
+    decode_metadata_state,
+    hold_deletion,
+    hold_deletion_if_rolled_back,
+    read_metadata_state,
+)
+from placement.errors import MetastoreUnavailable
+from placement.ids import DriveId
+from placement.metastore.ancestry import DriveLineage, add_stamp, find_divergence_ms, has_lost_stamp
+from placement.metastore.interface import (
+    KeyValue,
+    Metastore,
+    Put,
+    Range,
+    Txn,
+    key_unchanged_condition,
+)
+from placement.runtime.clock import Clock, Randomness
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
+from storage_node.formats.metadata_mark import (
+    MetadataMark,
+    MetadataMarkWriter,
+    read_mark_and_lineage,
+    usable_drives_by_path,
+)
+from storage_node.interface import DriveReport
+from storage_node.io.files import OsFileLayer
+
+STAMP_SECONDS = 1.0
+"""How often a node stamps one of the drives whose shard count has changed."""
+CHECK_SECONDS = 5.0
+"""How often a node compares all its drives with the metadata."""
+PUBLISH_SECONDS = 30.0
+"""How often a node stamps all its drives, and records which revision they have flushed."""
+CLOSE_SECONDS = 2.0
+_RUN_ID_SIZE_BYTES = 8
+_DRIVES_PER_TXN = 32
+
+log = logging.getLogger("ostraka.metadata")
+
+
+class DriveLineageRecord(Record, frozen=True, kw_only=True):
+    """The metadata's copy of a drive's lineage."""
+
+    stamps: DriveLineage
+
+
+class DriveLineages:
+    """Compares and extends the lineages of a node's drives during one run of the node.
+
+    The caller fills `on_drives` with what it read from the drives, and writes changes back.
+    """
+
+    def __init__(self, metastore: Metastore, cluster_id: bytes, randomness: Randomness) -> None:
+        self._metastore = metastore
+        self._cluster_id = cluster_id
+        self._run = randomness.token(_RUN_ID_SIZE_BYTES)
+        self.on_drives: dict[DriveId, DriveLineage] = {}
+
+    async def compare(self, drives: Collection[DriveId], *, stamps: bool = False) -> None:
+        """Hold deletion if the metadata lacks a drive's stamp. With `stamps`, commit new ones.
+
+        Raises MetastoreUnavailable.
+        """
+        ordered = sorted(drives)
+        for start in range(0, len(ordered), _DRIVES_PER_TXN):
+            for _ in range(ATTEMPTS_MAX):
+                if await self._try_compare(ordered[start : start + _DRIVES_PER_TXN], stamps):
+                    break
+            else:
+                raise MetastoreUnavailable("other processes keep changing the drives' lineages")
+
+    async def _try_compare(self, drives: Sequence[DriveId], stamps: bool) -> bool:
+        """Return False if the metadata has changed, and must be read again."""
+        wanted = (*STATE_KEYS, keys.MAP_CURRENT, *map(keys.drive_lineage, drives))
+        results = await self._metastore.read([Range(key) for key in wanted])
+        found = [result.kvs[0] if result.kvs else None for result in results]
+        state = decode_metadata_state(found[: len(STATE_KEYS)], results[0].revision)
+        current_map, *stored = found[len(STATE_KEYS) :]
+        if state is None or state.record.cluster_id != self._cluster_id:
+            return True
+        if current_map is None or (state.rebuilt and state.rebuilt.running):
+            return True  # a rebuild or a migration may still delete the records
+        recorded = dict(zip(drives, map(_decode_lineage, stored), strict=True))
+        lost = [drive for drive in drives if self._needs_hold(drive, recorded[drive], state)]
+        if lost:
+            diverged_ms = min(find_divergence_ms(recorded[d], self.on_drives[d]) for d in lost)
+            if hold := build_divergence_hold(state, diverged_ms):
+                if (await self._metastore.txn(hold)).succeeded:
+                    log.error(
+                        "the metadata is older than the drives, or has continued from an older "
+                        "state (it lacks changes that drive %s has seen): nothing is deleted until "
+                        "you run `ostraka admin rebuild confirm`",
+                        lost[0].hex(),
+                    )
+                return False
+        if not stamps:
+            return True
+        incarnation = state.record.incarnation
+        stamped = {
+            d: add_stamp(recorded[d], self.on_drives[d], self._run, incarnation, state.as_of_ms)
+            for d in drives
+        }
+        unchanged = (
+            key_unchanged_condition(keys.drive_lineage(drive), kv.mod_revision if kv else 0)
+            for drive, kv in zip(drives, stored, strict=True)
+        )
+        puts = tuple(
+            Put(keys.drive_lineage(drive), encode(DriveLineageRecord(stamps=lineage)))
+            for drive, lineage in stamped.items()
+        )
+        result = await self._metastore.txn(Txn((*state.unchanged, *unchanged), puts))
+        if result.succeeded:
+            self.on_drives |= stamped
+        return result.succeeded
+
+    def _needs_hold(self, drive: DriveId, recorded: DriveLineage, state: MetadataState) -> bool:
+        on_drive, incarnation = self.on_drives[drive], state.record.incarnation
+        if not has_lost_stamp(recorded, on_drive, incarnation):
+            return False
+        # A confirmation covers the drives that were being served, but not those that return later.
+        is_confirmed = state.rebuilt is None and on_drive[-1].incarnation < incarnation
+        return not (is_confirmed and on_drive[-1].run == self._run)
+
+
+def _decode_lineage(stored: KeyValue | None) -> DriveLineage:
+    try:
+        return () if stored is None else decode(DriveLineageRecord, stored.value).stamps
+    except RecordError as error:
+        log.warning("the record of a drive's lineage cannot be read, and counts as lost: %s", error)
+        return ()
+
+
+class RollbackDetector:
+    """Detects whether the metadata or a node's drives were restored to an earlier state."""
+
+    def __init__(
+        self,
+        metastore: Metastore,
+        cluster_id: bytes,
+        reports: Callable[[], Sequence[DriveReport]],
+        is_in_place: Callable[[DriveId], bool],
+        clock: Clock,
+        randomness: Randomness,
+    ) -> None:
+        self._metastore = metastore
+        self._cluster_id = cluster_id
+        self._reports = reports
+        self._clock = clock
+        self._memory = MetadataMarkWriter(OsFileLayer(), is_in_place)
+        self._newest: MetadataMark | None = None
+        self._checked: dict[str, DriveId] = {}
+        """The drives in use whose stored revision was compared with etcd's, and may now be
+        overwritten.
+        """
+        self._lineages = DriveLineages(metastore, cluster_id, randomness)
+        self._stamped: dict[DriveId, int] = {}
+        """Each drive's shard count at its last stamp, least recent stamp first."""
+        self._unreadable: set[str] = set()
+        self._task: asyncio.Task[None] | None = None
+
+    async def check(self) -> None:
+        """Compare the metadata with the drives in use. Raises MetastoreUnavailable."""
+        in_use = usable_drives_by_path(self._reports())
+        self._checked = {p: drive for p, drive in self._checked.items() if in_use.get(p) == drive}
+        read = partial(run_on_drives, self._read_mark, in_use.keys() - self._checked.keys())
+        results = await asyncio.to_thread(read) if in_use != self._checked else {}
+        found = {path: result for path, result in results.items() if result is not None}
+        marks = {path: mark for path, (mark, _) in found.items() if mark is not None}
+        lineages = {drive: self._lineages.on_drives[drive] for drive in self._checked.values()}
+        self._stamped = {d: contents for d, contents in self._stamped.items() if d in lineages}
+        lineages |= {in_use[path]: lineage for path, (_, lineage) in found.items()}
+        self._lineages.on_drives = lineages
+        self._newest = max(filter(None, [self._newest, *marks.values()]), default=None)
+        await self._check_metadata()
+        await self._lineages.compare(lineages)
+        if marks:
+            await self._hold_deletion_if_restored(
+                {in_use[path]: mark for path, mark in marks.items()}
+            )
+        self._checked |= {path: in_use[path] for path in found}
+
+    def _read_mark(self, path: str) -> tuple[MetadataMark | None, DriveLineage] | None:
+        """Return None if the file is unreadable. It is then read again, and never overwritten."""
+        try:
+            return read_mark_and_lineage(OsFileLayer(), path, self._cluster_id)
+        except OSError as error:
+            if path not in self._unreadable:
+                self._unreadable.add(path)
+                log.warning("drive %s cannot be compared with the metadata: %s", path, error)
+            return None
+
+    async def _hold_deletion_if_restored(self, marks: Mapping[DriveId, MetadataMark]) -> None:
+        metastore = self._metastore
+        own = await find_restored_drives(metastore, marks)
+        if not own:
+            return
+        names = ", ".join(report.path for report in self._reports() if report.drive in own)
+        log.warning(
+            "drives hold older data than they once did, as after restoring a snapshot: %s", names
+        )
+        restored = await report_restored_drives(metastore, set(own), self._clock.now_ms())
+        cluster, _ = await MapStore(metastore).current()
+        if cluster is not None and await asyncio.to_thread(
+            restored_drives_exceed_parity, cluster, restored
+        ):
+            await hold_deletion(metastore)
+            await clear_restored_drive_reports(metastore)
+            log.error(
+                "%d drives are older than the metadata, more than scheme %s tolerates: nothing is "
+                "deleted. Go back to the drives' state with `ostraka admin rebuild cluster`, or "
+                "keep the metadata with `ostraka admin rebuild confirm`",
+                len(restored),
+                cluster.scheme,
+            )
+
+    async def _check_metadata(self) -> None:
+        await hold_deletion_if_rolled_back(self._metastore, self._newest)
+        current = await read_metadata_state(self._metastore)
+        if current is not None and current.mark.cluster_id == self._cluster_id:
+            self._newest = current.mark
+
+    def start(self) -> None:
+        """Start a task that runs `check` and updates the drives' marks periodically."""
+        self._task = start_restarting_task(self._run, self._clock, "checking the metadata's age")
+
+    async def _run(self) -> None:
+        check_at = self._clock.monotonic()
+        publish_at = check_at + PUBLISH_SECONDS
+        while True:
+            now = self._clock.monotonic()
+            with contextlib.suppress(MetastoreUnavailable):  # retried in the next round
+                if now >= check_at:
+                    await self.check()
+                    check_at = now + CHECK_SECONDS
+                await self._stamp_drives(is_all_due=now >= publish_at)
+                if now >= publish_at:
+                    await self._publish_flushed_marks()
+                    publish_at = now + PUBLISH_SECONDS
+            if self._newest is not None:
+                self._memory.write(self._newest, self._checked, self._lineages.on_drives)
+            await self._clock.sleep(STAMP_SECONDS)
+
+    async def _stamp_drives(self, *, is_all_due: bool) -> None:
+        """Stamp the new drives and one changed drive, so that a busy node writes only one key."""
+        contents = {
+            report.drive: report.shards
+            for report in self._reports()
+            if self._checked.get(report.path) == report.drive
+        }
+        changed = [d for d, before in self._stamped.items() if contents.get(d, before) != before]
+        due = [d for d in contents if is_all_due or d not in self._stamped or d in changed[:1]]
+        await self._lineages.compare(due, stamps=True)
+        for drive in due:
+            self._stamped.pop(drive, None)
+            self._stamped[drive] = contents[drive]
+
+    async def _publish_flushed_marks(self) -> None:
+        flushed = self._memory.flushed.copy()
+        if marks := {drive: flushed[drive] for drive in self._checked.values() if drive in flushed}:
+            await publish_drive_revisions(self._metastore, marks)
+
+    async def close(self) -> None:
+        """Stop the task, then store and publish the latest revision unless etcd does not respond."""
+        if self._task is None:
+            return
+        await cancel_and_wait(self._task)
+        with contextlib.suppress(MetastoreUnavailable, TimeoutError):
+            async with asyncio.timeout(CLOSE_SECONDS):
+                await self.check()
+                try:
+                    await self._stamp_drives(is_all_due=True)
+                finally:
+                    if self._newest is not None:
+                        lineages = self._lineages.on_drives
+                        await asyncio.to_thread(
+                            self._memory.finish, self._newest, self._checked, lineages
+                        )
+                await self._publish_flushed_marks()

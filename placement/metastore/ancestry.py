@@ -1,0 +1,79 @@
+"""Decides whether the metadata still contains a commit that was recorded outside it. No I/O.
+
+The counters of two histories cannot be compared. A commit is therefore identified by the random id
+of the *run* that made it, and its position in that run. A *lineage* lists where each run ended.
+`serve`, the nodes of a cluster and the PostgreSQL writer all use this rule. See decision 0052.
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple, TypeVar
+
+DRIVE_RUNS_MAX = 16
+"""The number of runs in a drive's lineage. Only a node that serves the drive adds one."""
+
+_Run = TypeVar("_Run")
+_Position = TypeVar("_Position", int, tuple[int, int])
+
+
+def history_contains(
+    run_ends: Mapping[_Run, _Position],
+    run: _Run,
+    position: _Position,
+    *,
+    trusted_until: _Position | None = None,
+) -> bool:
+    """Return whether a history contains the commit that `run` made at `position`.
+
+    An unlisted run belongs to another history, unless the caller has pruned its list up to
+    `trusted_until` and accepts the commits before that position.
+    """
+    end = run_ends.get(run, trusted_until)
+    return end is not None and position <= end
+
+
+class Stamp(NamedTuple):
+    """A commit that a node made for one of its drives. `number` increases with each stamp.
+
+    The metadata had all changes up to `as_of_ms` when the stamp was committed.
+    """
+
+    number: int
+    run: bytes
+    incarnation: int
+    as_of_ms: int
+
+
+DriveLineage = tuple[Stamp, ...]
+"""The last stamp of each recent run that served a drive of a cluster, with the newest last."""
+
+
+def has_lost_stamp(recorded: DriveLineage, on_drive: DriveLineage, incarnation: int) -> bool:
+    """Return whether metadata of this incarnation lacks the newest stamp on a drive.
+
+    A rebuild starts a later incarnation without any lineages, and holds deletion itself.
+    """
+    if not on_drive or (not recorded and on_drive[-1].incarnation < incarnation):
+        return False
+    run_ends = {stamp.run: stamp.number for stamp in recorded}
+    return not history_contains(run_ends, on_drive[-1].run, on_drive[-1].number)
+
+
+def find_divergence_ms(recorded: DriveLineage, on_drive: DriveLineage) -> int:
+    """Return a time up to which two lineages had the same history, or 0 if none is known."""
+    shared = [min(one, other) for one in recorded for other in on_drive if one.run == other.run]
+    return max(shared).as_of_ms if shared else 0
+
+
+def add_stamp(
+    recorded: DriveLineage, on_drive: DriveLineage, run: bytes, incarnation: int, as_of_ms: int
+) -> DriveLineage:
+    """Return the recorded lineage with a new stamp of `run`.
+
+    The result always contains the drive's newest stamp, because the drive may never receive the new
+    one. If the metadata had lost that stamp, deletion must already be on hold.
+    """
+    number = 1 + max((stamp.number for stamp in (*recorded, *on_drive)), default=0)
+    by_run = {stamp.run: stamp for stamp in recorded}
+    for stamp in (*on_drive[-1:], Stamp(number, run, incarnation, as_of_ms)):
+        by_run[stamp.run] = max(stamp, by_run.pop(stamp.run, stamp))
+    return tuple(by_run.values())[-DRIVE_RUNS_MAX:]
