@@ -4,10 +4,13 @@ import asyncio
 
 from gateway.metadata import keys
 from gateway.metadata.records import ObjectRecord, encode
-from ops.rebuild.newer_records import MissingRecord, update_missing_records
-from placement.metastore.interface import Put, Txn
+from ops.rebuild.drive_contents import find_snapshot_parts
+from ops.rebuild.newer_records import MissingRecord, find_missing_records, update_missing_records
+from ops.store.metadata_age import build_divergence_hold, read_metadata_state
+from placement.metastore.interface import DeleteRange, Put, Txn
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
+from tests.support.doubles.snapshot_store import CLUSTER_ID, run
 
 KEY = keys.OBJECTS + bytes(8) + b"key" + bytes([0, 1])
 
@@ -41,3 +44,26 @@ def test_only_versions_that_remain_on_the_drives_and_are_absent_are_named():
         assert [one.created_ms for one in missing.values()] == list(range(3, 100))
 
     asyncio.run(scenario())
+
+
+def test_a_copy_in_the_shorter_history_of_a_fork_is_named(monkeypatch):
+    async def scenario(store):
+        metastore = store.metastore
+        await store.work()
+        shared = await store.state()
+        await store.put({KEY: copied_version(1)})
+        await store.work()
+        await metastore.txn(Txn((), (DeleteRange(KEY), Put(keys.SNAPSHOT, encode(shared)))))
+        for _ in range(3):
+            await store.fill(1)
+            await store.work()
+        state = await read_metadata_state(metastore)
+        assert state is not None
+        await metastore.txn(build_divergence_hold(state, shared.logged_ms))
+        state = await read_metadata_state(metastore)
+        assert state is not None
+        found = await find_snapshot_parts(store.nodes, CLUSTER_ID, lambda _: None)
+        missing = await find_missing_records(store, state, found, print)
+        assert [one.key for one in missing] == ["key"]
+
+    run(scenario, monkeypatch)

@@ -53,8 +53,11 @@ class Rig:
         state = SnapshotState(chain=b"", number=now_ms, started_ms=1, logged=1, logged_ms=now_ms)
         await self.write(Put(keys.SNAPSHOT, encode(state)), Put(keys.MAP_CURRENT, b""))
 
+    async def state(self):
+        return await read_metadata_state(self.store)
+
     async def hold(self):
-        return (await read_metadata_state(self.store)).rebuilt
+        return (await self.state()).rebuilt
 
     async def run_node(self):
         """Start and stop the node, and return the deletion hold."""
@@ -70,6 +73,7 @@ class Rig:
     async def fork(self):
         """Lose a run of the node, and take all counters beyond those on the drive."""
         (backup,) = await self.store.get_many([self.key])
+        assert backup is not None
         await self.advance_to(20)
         assert not await self.run_node()
         await self.write(Put(self.key, backup.value))
@@ -165,7 +169,7 @@ def test_marks_of_an_earlier_release_raise_no_alarm(run):
             if not has_lineage:
                 (rig.path / MARK_NAME).unlink()
                 await rig.write(DeleteRange(rig.key))
-            mark = (await read_metadata_state(rig.store)).mark
+            mark = (await rig.state()).mark
             MetadataMarkWriter(OsFileLayer()).finish(mark, {str(rig.path): rig.drive})
             assert not await rig.run_node()
         assert not is_included_in_snapshot(rig.key)

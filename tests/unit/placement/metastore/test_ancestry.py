@@ -5,6 +5,7 @@ from hypothesis import strategies as st
 
 from placement.metastore.ancestry import (
     DRIVE_RUNS_MAX,
+    DriveLineage,
     add_stamp,
     find_divergence_ms,
     has_lost_stamp,
@@ -42,7 +43,8 @@ def test_a_fork_is_found_however_far_either_side_has_advanced(before, lost, othe
 
 @given(st.lists(st.integers(0, 2 * DRIVE_RUNS_MAX), max_size=20))
 def test_crashes_before_a_stamp_reaches_the_drive_raise_no_alarm(crash_loops):
-    recorded = on_drive = ()
+    recorded: DriveLineage = ()
+    on_drive: DriveLineage = ()
     for loop, crashes in enumerate(crash_loops):
         for crash in range(crashes + 1):
             recorded = add_stamp(recorded, on_drive, bytes([loop, crash]), 1, 0)

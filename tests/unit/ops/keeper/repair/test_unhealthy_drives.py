@@ -134,6 +134,17 @@ def test_unrepairable_damage_does_not_block_other_repairs(monkeypatch) -> None:
     run(scenario)
 
 
+def test_a_damaged_shard_that_only_awaits_deletion_is_no_pending_repair() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.repair.work()
+        cluster.repair.is_deletion_held = True
+        cluster.node.reported = [(DRIVES[0], ShardId(BlobId(bytes(16)), 0))]
+        assert not await cluster.repair.quarantine.work()
+        assert cluster.repair.quarantine.waiting == 0
+
+    run(scenario)
+
+
 def test_draining_drive_is_emptied_although_a_preferred_drive_is_full() -> None:
     """Otherwise the epoch stays open, and no drive can be added to a cluster that needs space."""
 
