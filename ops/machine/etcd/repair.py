@@ -14,7 +14,7 @@ from typing import Final
 from ops.errors import OperationFailed
 from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd.comparison import MemberComparison, compare_members, voting_members
-from ops.machine.etcd.crashes import CrashRecord, read_crashes
+from ops.machine.etcd.crashes import CrashRecord, ExitCause, read_crashes
 from ops.machine.etcd.gate import ClientGate
 from ops.machine.etcd.program import require_compatible_program
 from ops.processes.output import print_status
@@ -23,6 +23,10 @@ from placement.metastore.etcd import AlarmKind, EtcdMetastore, MemberStatus
 from placement.runtime.clock import Clock
 
 CRASHES_BEFORE_REPLACEMENT: Final = 3
+_STUCK_SECONDS: Final = 300.0
+"""How long a started member may fail to respond while the other members have a leader."""
+_STUCK_AFTER_MISMATCH_SECONDS: Final = 20.0
+"""The shorter limit for a member whose data differed from a peer's at its previous start."""
 _CONFIRMATIONS: Final = 3
 """The number of consecutive comparisons that a member must fail before it is removed."""
 _RETRY_SECONDS_MAX: Final = 30.0
@@ -58,6 +62,7 @@ class MemberRepair:
         self._compare_at = 0.0
         self._retry_seconds = 0.0
         self._closure: bytes | None = None
+        self._stuck_since = math.inf
 
     @property
     def is_verifying(self) -> bool:
@@ -80,8 +85,13 @@ class MemberRepair:
             self._closure, self._compare_at, self._retry_seconds = closure, 0.0, 0.0
         crashes = read_crashes(self._directory)
         self._crashes_seen = min(self._crashes_seen, crashes.count)
+        is_starting = own is not None and not own.reachable and closure is not None
+        if not (is_starting and any(member.leader for member in members)):
+            self._stuck_since = math.inf
+        elif is_stale or self._stuck_since == math.inf:
+            self._stuck_since = self._clock.monotonic()
         if own is not None and not own.reachable:
-            await self._remove_member_if_crash_looping(own, members, crashes)
+            await self._remove_member_if_failing(own, members, crashes)
             return
         if own is None or own.learner or is_stale:
             return
@@ -114,13 +124,24 @@ class MemberRepair:
                     await self._etcd.maintenance.disarm(alarm)
             print_status("etcd's members hold the same data: the CORRUPT alarm is cleared")
 
-    async def _remove_member_if_crash_looping(
+    def _describe_failure(self, crashes: CrashRecord) -> str:
+        """Return how this machine's unreachable member fails, or "" if it may still start."""
+        # Earlier crashes prove nothing: the operator may have repaired the data since.
+        if crashes.count - self._crashes_seen >= CRASHES_BEFORE_REPLACEMENT:
+            return f"keeps crashing ({crashes.reason})"
+        # If the other members were restored, this member's committed log contradicts the leader's.
+        # It then rejects all entries, and neither exits nor serves the requests for a comparison.
+        differs = crashes.cause is ExitCause.MISMATCH
+        limit_seconds = _STUCK_AFTER_MISMATCH_SECONDS if differs else _STUCK_SECONDS
+        is_stuck = self._clock.monotonic() - self._stuck_since > limit_seconds
+        return "does not catch up with the other members" if is_stuck else ""
+
+    async def _remove_member_if_failing(
         self, own: MemberStatus, members: Sequence[MemberStatus], crashes: CrashRecord
     ) -> None:
-        """Remove this machine's etcd member if it keeps crashing and fresh data would fix that."""
-        # Earlier crashes prove nothing: the operator may have repaired the data since.
-        is_looping = crashes.count - self._crashes_seen >= CRASHES_BEFORE_REPLACEMENT
-        if not is_looping and not own.learner:
+        """Remove this machine's etcd member if it cannot start and fresh data would fix that."""
+        failure = self._describe_failure(crashes)
+        if not failure and not own.learner:
             return
         try:
             await require_compatible_program(self._settings.etcd_program, members)
@@ -128,9 +149,9 @@ class MemberRepair:
             if own.learner:  # it can never start, and etcd allows only one learner
                 await self._etcd.member_api.remove(own.id)
             raise
-        if not is_looping:
+        if not failure:
             return
-        problem = f"etcd keeps crashing ({crashes.reason})"
+        problem = f"etcd {failure}"
         if obstacle := self._find_replacement_obstacle(own, members):
             raise OperationFailed(f"{problem}. It is not replaced, because {obstacle}")
         result = await self._compare(members)
@@ -138,7 +159,7 @@ class MemberRepair:
             result is not None
             and len(result.majority - {own.id}) > len(voting_members(members)) // 2
         ):
-            await self._remove(own, members, f"it keeps crashing ({crashes.reason})")
+            await self._remove(own, members, f"it {failure}")
         elif result is not None:
             raise OperationFailed(
                 f"{problem}. It is replaced as soon as a majority of the members is online and agrees:"

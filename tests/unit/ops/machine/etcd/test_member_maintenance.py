@@ -28,6 +28,7 @@ from ops.machine.etcd.crashes import (
     record_exit,
     write_crashes,
 )
+from ops.machine.etcd.gate import ClientGate
 from ops.machine.etcd.program import (
     describe_version_mismatch,
     etcd_environment,
@@ -41,6 +42,7 @@ from placement.metastore.etcd import Alarm, AlarmKind, MemberStatus
 from placement.metastore.etcd.maintenance import KeyValueHash
 from placement.runtime.clock import SystemClock
 from tests.support.doubles.machine_commands import error_of, fake_etcd
+from tests.support.doubles.manual_clock import ManualClock
 
 GOOD, BAD, WORSE = (KeyValueHash(number, 100, 50) for number in (1, 2, 3))
 GIB = 1 << 30
@@ -168,6 +170,39 @@ def test_a_crashing_member_is_removed_only_if_that_is_safe_and_helps(
     else:
         asyncio.run(repair.check(members))
     assert etcd.changes == ([] if advice else ["remove m1"])
+
+
+@pytest.mark.parametrize(
+    ("cause", "seconds", "obstacle", "is_removed"),
+    [
+        (ExitCause.MISMATCH, 30, "", True),
+        (ExitCause.OTHER, 30, "", False),
+        (ExitCause.OTHER, 600, "", True),
+        (ExitCause.MISMATCH, 600, "verified", False),
+        (ExitCause.MISMATCH, 600, "restarted", False),
+        (ExitCause.MISMATCH, 600, "no leader", False),
+    ],
+)
+def test_a_member_that_runs_but_never_responds_is_removed(
+    tmp_path, monkeypatch, cause, seconds, obstacle, is_removed
+):
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=GIB))
+    directory, clock = MachineDirectory(tmp_path), ManualClock()
+    (directory.etcd_data / "member").mkdir(parents=True)
+    program = fake_etcd(directory.etcd_data, "3.6.18")
+    settings = MachineSettings(name="m1", address="m1", drives=[], etcd_program=program)
+    members = [member(1, **OFFLINE), member(2, leader=True), member(3)]
+    etcd: Any = FakeEtcd(members)
+    write_crashes(directory, CrashRecord(cause))
+    closures = [b"1", b"2" if obstacle == "restarted" else b"1"]
+    monkeypatch.setattr(
+        ClientGate, "closure", lambda _: None if obstacle == "verified" else closures.pop(0)
+    )
+    repair = MemberRepair(directory, settings, etcd, clock)
+    asyncio.run(repair.check(members[:1] if obstacle == "no leader" else members))
+    clock.now += seconds
+    asyncio.run(repair.check(members))
+    assert etcd.changes == (["remove m1"] if is_removed else [])
 
 
 def maintain(name, members, turns=6):
