@@ -177,6 +177,7 @@ class _NodeStats(msgspec.Struct):
 
     now_ms: int = 0
     build: str = EARLIER_RELEASE
+    run: str = ""
     clients: list[tuple[str, str]] = []
     clients_without_database: list[str] = []
     empty_directories: dict[str, EmptyPath] = {}
@@ -187,6 +188,8 @@ class NodeSurvey(msgspec.Struct):
 
     clock_offsets: dict[str, float] = {}
     versions: dict[str, str] = {}
+    runs: dict[str, bytes] = {}
+    """The process that responded for each node. A new process responds before it has registered."""
     clients_without_database: set[str] = set()
     empty_directories: dict[str, EmptyPath] = {}
 
@@ -226,6 +229,8 @@ class NodeSurveyor:
                 continue
             stats, offset = response
             survey.versions[f"node {name}"] = stats.build
+            if stats.run:
+                survey.runs[name] = bytes.fromhex(stats.run)
             for client, build in stats.clients:
                 # Several gateways may run on one machine.
                 is_taken = survey.versions.setdefault(client, build) != build

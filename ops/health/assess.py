@@ -25,7 +25,12 @@ from ops.health.system_rules import (
     version_problems,
 )
 from ops.health.text import message_of
-from ops.health.tolerance import has_unverified_drives, placement_margins, tolerance_of
+from ops.health.tolerance import (
+    discount_restarted_drives,
+    has_unverified_drives,
+    placement_margins,
+    tolerance_of,
+)
 from placement.cluster_map import DriveState
 
 _RANKS: Final = {name.value: rank for rank, name in enumerate((*Severity, *Code))}
@@ -59,7 +64,10 @@ def assess(inputs: HealthInputs) -> Health:
     margins = placement_margins(cluster, inputs.earlier_maps, offline, keeper)
     tolerance = tolerance_of(inputs, cluster, drives, margins)
     assert tolerance.drives is not None
-    pending = max(keeper.repairs_pending, int(has_unverified_drives(keeper, drives)))
+    # A misplaced shard may put more of an object on one machine than the scheme tolerates.
+    is_misplaced = bool(keeper.misplaced_shards) and tolerance.machines == 0 < margins.machines
+    is_unverified = has_unverified_drives(keeper, drives)
+    pending = max(keeper.repairs_pending, int(is_unverified or is_misplaced))
     problems += [
         *readability_problems(inputs, cluster, drives, margins.drives),
         *drive_problems(inputs, cluster, drives, is_readable=margins.drives >= 0),
@@ -69,9 +77,11 @@ def assess(inputs: HealthInputs) -> Health:
         *history_problems(inputs, cluster, drives),
         *request_problems(inputs),
     ]
+    proven = discount_restarted_drives(inputs, cluster, drives, tolerance.drives)
     return _build_health(
         problems,
-        tolerance,
+        msgspec.structs.replace(tolerance, drives=proven),
+        unverified_tolerance=tolerance.drives - proven,
         repairs_pending=pending,
         drives_in_use=sum(drive.state is DriveState.UP for drive in cluster.drives),
         scheme=str(cluster.scheme),
@@ -83,6 +93,7 @@ def _build_health(
     tolerance: Tolerance,
     *,
     repairs_pending: int,
+    unverified_tolerance: int = 0,
     drives_in_use: int = 0,
     scheme: str = "",
 ) -> Health:
@@ -99,6 +110,7 @@ def _build_health(
         repairs_pending=repairs_pending,
         drives_in_use=drives_in_use,
         scheme=scheme,
+        unverified_tolerance=unverified_tolerance,
     )
 
 

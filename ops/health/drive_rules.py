@@ -72,7 +72,7 @@ def _offline_node_problems(inputs: HealthInputs, silent: Sequence[Drive]) -> Ite
     by_node = sorted(silent, key=lambda drive: drive.place.node)
     for node, group in groupby(by_node, lambda drive: drive.place.node):
         drives = list(group)
-        code = Code.NODE_UNREACHABLE if node in inputs.registered_nodes else Code.NODE_OFFLINE
+        code = Code.NODE_UNREACHABLE if node in inputs.node_runs.by_node else Code.NODE_OFFLINE
         yield problem(
             code, drives=_affected_drive_summaries(drives), node=node, host=drives[0].place.host
         )
@@ -86,7 +86,7 @@ def _node_replacement_advice(
     `drive out` is recommended only if the nodes are no longer registered and the other drives can
     hold their shards.
     """
-    if any(drive.place.node in inputs.registered_nodes for drive in silent):
+    if any(drive.place.node in inputs.node_runs.by_node for drive in silent):
         return
     lost_ids = {drive.place.drive_id for drive in lost}
     left = _count_remaining_drives(cluster, lost)

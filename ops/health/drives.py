@@ -16,6 +16,8 @@ class Drive:
     place: MapDrive
     report: DriveReport
     summary: AffectedDrive
+    has_restarted: bool
+    """Whether the drive is in use and readable, but its node has started since the last scan."""
 
     @property
     def is_lost(self) -> bool:
@@ -45,6 +47,8 @@ class Drive:
 def drives_of(inputs: HealthInputs, cluster: ClusterMap) -> list[Drive]:
     """Return every drive in the cluster map. A drive without a report counts as missing."""
     reports = {report.drive: report for report in inputs.reports}
+    scanned = inputs.keeper.scanned_runs
+    restarted = inputs.node_runs.restarted_drives(cluster, scanned) if scanned else frozenset()
     drives = []
     for place in cluster.drives:
         name = place.drive_id.hex()
@@ -57,5 +61,6 @@ def drives_of(inputs: HealthInputs, cluster: ClusterMap) -> list[Drive]:
             path = seen.path if report.reason == NODE_AWAY else report.path
             ago = None if seen.at_seconds is None else max(inputs.now_seconds - seen.at_seconds, 0)
             summary = AffectedDrive(name, path, seen.shards, ago)
-        drives.append(Drive(place, report, summary))
+        is_serving = report.condition in READABLE and place.state is not DriveState.OUT
+        drives.append(Drive(place, report, summary, is_serving and place.drive_id in restarted))
     return drives

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from ops.canary.result import CanaryResult
 from ops.health.keeper_findings import KeeperFindings
+from ops.keeper.repair.node_runs import NodeRuns
 from ops.keeper.writer_reports import WriterReport
 from placement.cluster_map import ClusterMap
 from placement.ids import DriveId
@@ -160,8 +161,8 @@ class HealthInputs:
     empty_directories: Mapping[DriveId, EmptyDirectory] = field(default_factory=dict)
     self_created_paths: frozenset[str] = frozenset()
     """The drive directories that `serve --drives N` created, which it refills if empty."""
-    registered_nodes: frozenset[str] = frozenset()
-    """Nodes whose lease in etcd is alive."""
+    node_runs: NodeRuns = field(default_factory=NodeRuns)
+    """The processes of the nodes whose lease in etcd is alive."""
     name_conflicts: Sequence[NameConflict] = ()
     unused_drives: int = 0
     """The number of registered drives that are not in the map."""

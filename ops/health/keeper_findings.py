@@ -1,5 +1,6 @@
 """The part of the keeper's published progress that health depends on."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from ops.keeper.job_status import BucketHistoryStatus, JobStatuses, RepairStatus, SweepStatus
@@ -16,6 +17,11 @@ class KeeperFindings:
     """The map epoch of the last complete scan. None means the current epoch."""
     verified_slots: frozenset[int] | None = None
     """The slots of the drives that were online throughout the last scan. None means all drives."""
+    scanned_runs: Mapping[str, bytes] = field(default_factory=dict)
+    """The process of each node during the last scan.
+
+    It is empty before the first scan, under `serve`, and for keepers of the first two releases.
+    """
     written_off_slots: frozenset[int] = frozenset()
     """The slots of failed drives that the last scan and the tolerances below exclude."""
     repairs_pending: int = 0
@@ -48,6 +54,7 @@ def keeper_findings_of(jobs: JobStatuses) -> KeeperFindings:
         has_scanned=bool(repair.epoch),
         scanned_epoch=repair.epoch,
         verified_slots=frozenset(repair.covered_slots),
+        scanned_runs=repair.scanned_runs,
         written_off_slots=frozenset(repair.written_off_slots),
         repairs_pending=repair.pending + (jobs.reencoding.pending if jobs.reencoding else 0),
         scan_objects_left=int(repair.left or 0),

@@ -41,7 +41,8 @@ def health_metric_families(health: Health) -> Iterator[Metric]:
         "Drives that can fail now without loss; never below 0. Absent while the metadata store does not respond.",
     )
     if health.tolerance.drives is not None:
-        remaining.add_metric([], max(health.tolerance.drives, 0))
+        # Alerts use this metric, and the scan after a restart of a large store takes hours.
+        remaining.add_metric([], max(health.tolerance.drives + health.unverified_tolerance, 0))
     writes = GaugeMetricFamily(
         "ostraka_write_quorum",
         "1 while writes work: m + 1 drives and the metadata store accept them. Otherwise 0.",

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ops.keeper.job_status import RepairStatus
+from ops.keeper.repair.node_runs import NodeRuns
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.failure_margins import margins_of
 from placement.ids import DriveId
@@ -98,22 +99,24 @@ def _why_cluster_is_unsettled(inputs: RestartInputs) -> str:
     if absent := nodes - inputs.nodes.keys():
         return f"node {min(absent)} is offline"
     traffic = {name: report for name, report in inputs.traffic.items() if name in nodes}
-    return _why_shards_are_unverified(inputs, nodes) or _why_gateways_are_behind(traffic)
+    return _why_shards_are_unverified(inputs) or _why_gateways_are_behind(traffic)
 
 
-def _why_shards_are_unverified(inputs: RestartInputs, nodes: set[str]) -> str:
+def _why_shards_are_unverified(inputs: RestartInputs) -> str:
     repair = inputs.repair
     if repair is None:
         return "no keeper is running"
     if any(inputs.condition_of(drive) is DriveCondition.RECOVERING for drive in inputs.in_use):
         return "a drive is rebuilding its index"
     online = {d.slot for d in inputs.in_use if inputs.condition_of(d) is DriveCondition.UP}
+    runs = NodeRuns.from_records(inputs.nodes, inputs.drives)
+    restarted = runs.restarted_drives(inputs.map, repair.scanned_runs)
     if (
         repair.due
         or repair.epoch < inputs.map.epoch
         or not online.issubset(repair.covered_slots)
         or not online.isdisjoint(inputs.marked_slots)
-        or any(repair.node_runs.get(name) != inputs.nodes[name].run.hex() for name in nodes)
+        or any(drive.drive_id in restarted for drive in inputs.in_use)
     ):
         return "the keeper has not finished checking the shards"
     if repair.misplaced_shards:

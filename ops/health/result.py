@@ -78,6 +78,8 @@ class Health(msgspec.Struct, frozen=True, kw_only=True):
     repairs_pending: int = 0
     drives_in_use: int = 0
     scheme: str = ""
+    unverified_tolerance: int = 0
+    """The amount by which `tolerance.drives` rises if the drives of restarted nodes prove complete."""
 
     def has(self, code: str) -> bool:
         return any(problem.code == code for problem in self.problems)

@@ -69,13 +69,14 @@ def tolerance_of(
     # Shards that are missing or not on their preferred drives may leave an object on fewer domains
     # than the map says.
     is_settled = spare == margins.drives and not keeper.misplaced_shards
-    is_settled = is_settled and not has_unverified_drives(keeper, drives)
 
     def of_domains(margin: int, count: int) -> int | None:
         if count < 2:
             return None
         if spare < 0:
             return -1
+        if has_unverified_drives(keeper, drives):
+            return 0
         if count == len(in_use):
             return spare
         return margin if is_settled else 0
@@ -90,8 +91,27 @@ def tolerance_of(
     return Tolerance(drives=spare, machines=machines, zones=zones, etcd_members=quorum)
 
 
+def discount_restarted_drives(
+    inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], presumed: int
+) -> int:
+    """Return how many drives can fail if the restarted ones turn out to have lost their shards.
+
+    `presumed` is the tolerance if they have lost none. A restart alone is no sign of unreadable
+    objects, so it never makes the result negative.
+    """
+    restarted = {drive.place.drive_id for drive in drives if drive.has_restarted}
+    for earlier in inputs.earlier_maps:  # the node of a new drive is new, and has not restarted
+        restarted &= {drive.drive_id for drive in earlier.drives}
+    if not restarted or presumed <= 0:
+        return presumed
+    whole, without = margins_of(cluster, frozenset()), margins_of(cluster, frozenset(restarted))
+    return max(presumed - (whole.drives - without.drives), 0)
+
+
 def has_unverified_drives(keeper: KeeperFindings, drives: Sequence[Drive]) -> bool:
     """Return whether a drive came online after the last scan, and so may lack its shards."""
+    if any(drive.has_restarted for drive in drives):
+        return True
     verified = keeper.verified_slots
     return verified is not None and any(
         drive.is_writable and drive.place.slot not in verified for drive in drives

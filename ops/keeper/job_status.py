@@ -117,6 +117,10 @@ class RepairStatus(JobRateStatus):
     keepers: int = 0
     """The number of keepers that share the repair work."""
 
+    @property
+    def scanned_runs(self) -> dict[str, bytes]:
+        return {name: bytes.fromhex(run) for name, run in self.node_runs.items()}
+
 
 class ShardMovesStatus(JobRateStatus):
     """Shard moves after a map change. `waits_for` lists the offline drives that block them."""

@@ -27,6 +27,7 @@ from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import FINISH_SECONDS
 from ops.keeper.repair.absent_drives import OfflineDriveMonitor
 from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
+from ops.keeper.repair.node_runs import NodeRuns
 from ops.keeper.repair.ranges.roster import REPAIR, ClusterRoster
 from ops.keeper.repair.repair import ClusterRoles
 from ops.keeper.repair.term_fence import TermFence
@@ -130,7 +131,7 @@ class ClusterJobs:
             ClusterRoster(clients.membership, leadership, run),
             awaited_drives=self.departures.waiting,
             scan_leadership=self._repair_leader_preconditions,
-            node_runs=lambda: {name: node.run for name, node in membership.nodes.items()},
+            node_runs=lambda: NodeRuns.from_records(membership.nodes, membership.drives),
         )
         self.duties = BackgroundJobs(clients, roles, encryption, cpu_pressure)
         self.duties.departures_status = lambda: msgspec.convert(

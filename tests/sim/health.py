@@ -17,12 +17,14 @@ from ops.health.inputs import HealthInputs, ObservedDatabase, ObservedEtcdState
 from ops.health.keeper_findings import keeper_findings_of
 from ops.health.result import Health, State
 from ops.keeper.job_status import read_job_statuses
+from ops.keeper.repair.node_runs import NodeRuns
 from ops.store.clients import Clients
 from placement.errors import MetastoreUnavailable
 from storage_node.formats.segment_record import shard_key
 from storage_node.interface import LOST
 from tests.sim.client import Connection, Response
 from tests.sim.members import SimGateway
+from tests.sim.model import InvariantViolation
 from tests.support.health_claims import Evidence, false_claims
 
 if TYPE_CHECKING:
@@ -77,6 +79,17 @@ class HealthWatch:
         await self._world.wait_until(
             "health shows the repaired cluster", why_not, 2 * SETTLE_SECONDS
         )
+
+    async def check_without_delay(self, seconds: float) -> None:
+        """Check for `seconds` that the claims about redundancy are true at every moment."""
+        world = self._world
+        end = world.loop.time() + seconds
+        while world.loop.time() < end:
+            health = await self._assess(world.gateways[0])
+            assert health is not None
+            if found := false_claims(health, Evidence(tolerance=real_tolerance(world))):
+                raise InvariantViolation("; ".join(found.values()))
+            await asyncio.sleep(0.1)
 
     async def _watch(self) -> None:
         while not self._is_stopping:
@@ -142,7 +155,7 @@ async def _observe(clients: Clients, canary: Canary) -> HealthInputs:
         earlier_maps=clients.topology.earlier_maps,
         reports=reports,
         keeper=keeper_findings_of(jobs),
-        registered_nodes=frozenset(clients.member.view.nodes),
+        node_runs=NodeRuns.from_records(clients.member.view.nodes, clients.member.view.drives),
         canary=canary.result(),
     )
 

@@ -25,6 +25,7 @@ from ops.health.keeper_findings import keeper_findings_of
 from ops.health.readiness import why_clock_is_unready, why_drives_are_unready
 from ops.keeper.job_status import JobStatuses, read_job_statuses
 from ops.keeper.repair.drive_last_seen import LastSeenDrives, read_last_seen
+from ops.keeper.repair.node_runs import NodeRuns
 from ops.monitoring.drive_counts import CommitTotals, drive_counts
 from ops.monitoring.metrics import DriveCounts, StoreCounts
 from ops.monitoring.process_counters import MonotonicCounters
@@ -93,6 +94,7 @@ class ClusterDeployment:
         )
         jobs, last_seen, machines, name_conflicts = records or _Published(JobStatuses(), {})
         hosts = {node.host for node in member.view.nodes.values()}
+        runs = NodeRuns.from_records(member.view.nodes, member.view.drives)
         placed = {drive.drive_id for drive in self._clients.topology.map.drives}
         etcd = summarize_etcd(
             statuses, responds=records is not None, holds_records=not database.holds_records
@@ -110,7 +112,7 @@ class ClusterDeployment:
             keeper=keeper_findings_of(jobs),
             last_seen=last_seen_of(last_seen, is_current=False),
             empty_directories=empty_directories_of(survey.empty_directories, last_seen),
-            registered_nodes=frozenset(member.view.nodes),
+            node_runs=replace(runs, by_node={**runs.by_node, **survey.runs}),
             name_conflicts=name_conflicts,
             unused_drives=len(member.view.drives.keys() - placed),
             clock_offsets=survey.clock_offsets,

@@ -13,6 +13,7 @@ from dataclasses import asdict, dataclass, field
 
 from gateway.objects.interface import Objects
 from ops.keeper.repair.blob_repair import BlobRepairs
+from ops.keeper.repair.node_runs import NodeRuns
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.quarantined_shards import QuarantineRepair
 from ops.keeper.repair.ranges.leader import RangeLeader
@@ -34,7 +35,7 @@ class ClusterRoles:
     """Returns the offline drives that may still come back."""
     scan_leadership: Callable[[], Sequence[Compare]] = tuple
     """Returns the preconditions that hold during this keeper's term as the shard scan's leader."""
-    node_runs: Callable[[], Mapping[str, bytes]] = dict
+    node_runs: Callable[[], NodeRuns] = NodeRuns
     """Returns a value for each node that changes when the node restarts."""
 
 

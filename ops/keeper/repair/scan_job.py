@@ -23,6 +23,7 @@ from gateway.objects.interface import Objects
 from ops.keeper.repair import damage_marks
 from ops.keeper.repair.blob_repair import BlobRepair, BlobRepairs
 from ops.keeper.repair.damaged_records import DamagedRecordRepair
+from ops.keeper.repair.node_runs import NodeRuns
 from ops.keeper.repair.placement_view import (
     PlacementView,
     count_misplaced,
@@ -39,7 +40,6 @@ from ops.keeper.repair.scan_state import (
     SavedScan,
     ScanFindings,
     load_scan,
-    restarted_drives,
     save_scan,
 )
 from ops.keeper.repair.shard_scan import (
@@ -162,7 +162,7 @@ class ShardScan:
         read_totals: Callable[[], Awaitable[KeeperReport]],
         on_request: Callable[[], None],
         led: Callable[[], Sequence[Compare]],
-        node_runs: Callable[[], Mapping[str, bytes]],
+        node_runs: Callable[[], NodeRuns],
     ) -> None:
         """`read_totals` adds up the current reports of all range leaders.
 
@@ -252,8 +252,7 @@ class ShardScan:
 
     def _has_node_restarted(self, view: PlacementView) -> bool:
         """Return whether a node with drives in use has started since the last scan began."""
-        started = dict(self._node_runs().items() - self.progress.node_runs.items())
-        return bool(started) and any(drive.node in started for drive in view.placement.map.drives)
+        return bool(self._node_runs().restarted_drives(view.placement.map, self.progress.node_runs))
 
     def _unwritable_slots(self, view: PlacementView) -> frozenset[bytes]:
         """Return the slots of drives that have been full or failed throughout the last two scans.
@@ -300,15 +299,16 @@ class ShardScan:
 
     def _resume(self, scan: _RunningScan, saved: SavedScan, view: PlacementView) -> bool:
         """Continue the scan of an earlier leader, and return False if that would be of no use."""
-        restarted, findings = restarted_drives(saved, self._node_runs(), view), saved.findings
-        if view.live <= restarted:
+        cluster, runs, findings = view.placement.map, self._node_runs(), saved.findings
+        uninterrupted = runs.uninterrupted_drives(cluster, saved.node_runs)
+        if view.live.isdisjoint(uninterrupted):
             return False
         self.progress.expected = saved.known or None
         if findings is not None and findings.epoch == view.placement.map.epoch:
-            findings.interrupted |= restarted
+            findings.interrupted |= {drive.drive_id for drive in cluster.drives} - uninterrupted
             findings.needs_retry |= findings.damaged_records > 0
             scan.findings, scan.began = findings, self._clock.monotonic()
-            scan.node_runs = self._node_runs()
+            scan.node_runs = runs.by_node
             scan.counter.add_totals(saved.totals)
             self.progress.examined = findings.examined
         return True
@@ -317,7 +317,7 @@ class ShardScan:
         saved = SavedScan(
             findings=scan.findings,
             totals=scan.counter.totals(),
-            node_runs=dict(self._node_runs()),
+            node_runs=dict(self._node_runs().by_node if scan.findings is None else scan.node_runs),
             known=self.progress.expected or 0,
         )
         self._is_saved = True
@@ -375,7 +375,7 @@ class ShardScan:
         if scan.findings is None:
             await self._delete_damage_marks()
             scan.findings, scan.began = ScanFindings.starting_from(self._view()), began
-            scan.node_runs = self._node_runs()
+            scan.node_runs = self._node_runs().by_node
         try:
             is_complete = await self._examine_pages(scan, scan.findings, began + STEP_SECONDS)
             scan.unreachable_since = None
@@ -480,6 +480,7 @@ class ShardScan:
         progress.written_off = (now.lost & findings.lost) - findings.offline
         progress.due = bool(now.live - progress.covered) or now.placement.map.epoch > findings.epoch
         progress.epoch, progress.node_runs = findings.epoch, scan.node_runs
+        progress.due |= self._has_node_restarted(now)
         progress.known, progress.expected = findings.examined, None
         progress.missing, progress.unreadable = findings.missing, findings.unreadable
         progress.unlisted, progress.tolerance = findings.unlisted, findings.tolerance

@@ -1,7 +1,7 @@
 """The state of a running shard scan, and its copy in the metadata, from which a new leader resumes."""
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
@@ -69,14 +69,6 @@ class SavedScan(Record, frozen=True, kw_only=True):
     totals: dict[int, tuple[int, int]]
     node_runs: dict[str, bytes]
     known: int
-
-
-def restarted_drives(
-    saved: SavedScan, runs: Mapping[str, bytes], view: PlacementView
-) -> set[DriveId]:
-    """Return the drives whose node may have restarted since the scan was saved."""
-    same = {name for name, run in runs.items() if saved.node_runs.get(name) == run}
-    return {drive.drive_id for drive in view.placement.map.drives if drive.node not in same}
 
 
 async def load_scan(metastore: Metastore) -> SavedScan | None:

@@ -146,14 +146,15 @@ async def _serve_node(
         stack.callback(setattr, health, "node", None)
         _reject_duplicate_drives(node.reports())
         stack.push_async_callback(follow_recovery_speed(metastore, node).close)
+        run = randomness.token(8)
         verbs = {
             **build_node_rpc_handlers(node),
             NodeVerb.ADOPT: build_adopt_drive_handler(node, membership, name, cluster.cluster_id),
-            NodeVerb.STATS: build_stats_handler(node, options.advertise_host, clock),
+            NodeVerb.STATS: build_stats_handler(node, options.advertise_host, run, clock),
         }
         server = RpcServer(verbs, name=node_server_name(name))
         stack.push_async_callback(server.close)
-        record = _node_record(options, await _listen(server, options), clock, randomness)
+        record = _node_record(options, await _listen(server, options), run, clock)
         server.name = node_server_name(record.name)  # the port may have been chosen just now
         await _listen_locally(server, options.cluster, record.address)
         age = RollbackDetector(
@@ -197,9 +198,7 @@ async def _listen(server: RpcServer, options: NodeOptions) -> int:
         ) from error
 
 
-def _node_record(
-    options: NodeOptions, port: int, clock: SystemClock, randomness: SystemRandomness
-) -> NodeRecord:
+def _node_record(options: NodeOptions, port: int, run: bytes, clock: SystemClock) -> NodeRecord:
     # Earlier releases ignore `ip`. Without TLS, they need no name and can use the IP address too.
     host = options.advertise_host if options.tls else options.advertise_ip or options.advertise_host
     return NodeRecord(
@@ -207,7 +206,7 @@ def _node_record(
         address=format_address(host, port),
         host=options.host,
         zone=options.zone,
-        run=randomness.token(8),
+        run=run,
         started_ms=clock.now_ms(),
         tls=options.tls is not None,
         boot_id="" if options.wire_only else read_boot_id(),

@@ -26,7 +26,7 @@ class _Client(NamedTuple):
 
 
 def build_stats_handler(
-    node: Node, own_host: str, clock: Clock
+    node: Node, own_host: str, run: bytes, clock: Clock
 ) -> Callable[[Request], Awaitable[None]]:
     """Return the `STATS` handler. It also reports on the connected gateways, which are not
     registered anywhere else.
@@ -44,6 +44,7 @@ def build_stats_handler(
         )
         details = {
             "build": build,
+            "run": run.hex(),
             "clients": sorted({(name, one.build) for name, one in clients}),
             "clients_without_database": [name for name, one in clients if not one.has_database],
             "empty_directories": msgspec.to_builtins(empty),

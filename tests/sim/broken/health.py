@@ -8,6 +8,7 @@ detect.
 from ops.canary.canary import Canary
 from ops.canary.result import CanaryResult
 from ops.health import assess
+from ops.keeper.repair.node_runs import NodeRuns
 from tests.sim.broken.registry import mutation
 
 
@@ -33,3 +34,9 @@ def unreadable_objects_are_ignored(world):
 def the_canary_is_ignored(world):
     """Base health only on what etcd, the nodes and the keeper report."""
     Canary.result = lambda self: CanaryResult()
+
+
+@mutation("a scan does not vouch for a node that has restarted since", "fair")
+def scan_outlives_a_restart(world):
+    """Trust the last scan for as long as the drives are not seen offline."""
+    NodeRuns.restarted_drives = lambda *_: frozenset()

@@ -261,6 +261,7 @@ PROMISES = (
             "tolerance_ignores_offline_drives",
             "unreadable_objects_are_ignored",
             "the_canary_is_ignored",
+            "scan_outlives_a_restart",
         ),
     ),
     # Bucket history (ops/decisions/0082-bucket-history.md)

@@ -1,5 +1,7 @@
 """Scenarios: faults that last long enough for a false claim of the health function to count."""
 
+import copy
+
 from gateway.metadata import keys
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import Put
@@ -43,4 +45,30 @@ async def commits_fail_while_every_report_is_good(context: ScenarioContext) -> N
     await context.sleep(SETTLE_SECONDS + 15)
     metastore.txn = commit  # type: ignore[method-assign]
     await watch.stop()
+    await watch.check_when_settled()
+
+
+@scenario("scan_outlives_a_restart", nodes=3)
+async def node_returns_from_a_snapshot_within_its_lease(context: ScenarioContext) -> None:
+    """The node is never seen offline, and the keeper's last report says that all is well."""
+    world, host = context.world, "node2"
+    (name,), (drive,) = world.mounts[host], context.faults.of_host(host)
+    world.nodes[host].kill(power=True)
+    snapshot = copy.deepcopy(world.disks[name])
+    await context.nemesis.restart(host, at_once=True)
+    await context.sleep(5.0)
+    watch = HealthWatch(world)
+    await watch.start()
+    await watch.stop()
+    await watch.check_when_settled()
+
+    context.cut("keeper0", host)
+    world.nodes[host].kill(power=True)
+    snapshot.lose_power(loses_all=True)  # puts back the snapshot's index, which is a real file
+    world.disks[name] = snapshot
+    world.ledger.record_lost_drive(drive)
+    world.start_node(host)
+    await world.nodes[host].ready
+    await watch.check_without_delay(5.0)
+    await context.heal()
     await watch.check_when_settled()

@@ -36,6 +36,7 @@ from ops.health.result import Tolerance
 from ops.health.text import headline_of
 from ops.keeper.job_status import JobStatuses
 from ops.keeper.repair.drive_last_seen import LastSeenDrive
+from ops.keeper.repair.node_runs import NodeRuns
 from ops.runtime.documentation import page_path
 from ops.text.language import languages, set_language
 from placement.failure_margins import margins_of, worst_case_margins
@@ -228,7 +229,7 @@ def test_an_offline_node_may_be_a_network_fault():
     assert commands(cluster("uu uu nn")) == [], "four drives cannot hold 4+2"
     assert "add another machine" in problem_of(cluster("uu uu nn"), "machine_needed").message
     assert "drive out" in commands(cluster("uu uu uu nn"))[0]
-    registered = cluster("uu uu uu nn", registered_nodes=frozenset({"m4:9100"}))
+    registered = cluster("uu uu uu nn", node_runs=NodeRuns({"m4:9100": b"1"}))
     assert "firewall" in problem_of(registered, "node_unreachable").message
     assert commands(registered) == []
 

@@ -9,6 +9,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
 from ops.keeper.repair import scan_job
 from ops.keeper.repair import shard_scan as inventory
+from ops.keeper.repair.node_runs import NodeRuns
 from ops.keeper.repair.repair import ClusterRoles
 from ops.keeper.repair.scan_state import load_scan
 from placement.buffer import Buffer
@@ -110,7 +111,7 @@ def test_object_deleted_while_the_scan_waits_does_not_count_as_lost() -> None:
 
 
 def _keeper_with_node_run(cluster: Cluster, run_id: bytes) -> SteppedRepair:
-    return cluster.new_keeper(roles=ClusterRoles(node_runs=lambda: {"local": run_id}))
+    return cluster.new_keeper(roles=ClusterRoles(node_runs=lambda: NodeRuns({"local": run_id})))
 
 
 @pytest.mark.parametrize("has_node_restarted", [False, True])
@@ -175,3 +176,32 @@ def test_shard_locations_are_queried_from_all_nodes_concurrently() -> None:
         assert found.missing == (0, 1)
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("has_leader_changed", [False, True])
+def test_scan_is_repeated_if_a_node_restarted_during_it(
+    monkeypatch: pytest.MonkeyPatch, has_leader_changed: bool
+) -> None:
+    monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
+    monkeypatch.setattr(inventory, "BLOBS_PER_NODE", 1)
+    monkeypatch.setattr(scan_job, "STEP_SECONDS", 0.0)
+    monkeypatch.setattr(scan_job, "SAVE_SECONDS", 0.0)
+
+    async def scenario(cluster: Cluster) -> None:
+        runs = {"local": b"1"}
+        keeper = cluster.new_keeper(roles=ClusterRoles(node_runs=lambda: NodeRuns(dict(runs))))
+        while keeper.progress.examined < 10:
+            await keeper.scan.work()
+            await keeper.finish_passes()
+        runs["local"] = b"2"
+        for drive in cluster.node.drives.values():  # the scan has already passed this object
+            drive.shards = {s: v for s, v in drive.shards.items() if s.blob != cluster.refs[0].blob}
+        await keeper.scan.work()
+        if has_leader_changed:
+            keeper = _keeper_with_node_run(cluster, b"2")
+        while keeper.progress.due:
+            await keeper.scan.work()
+            await keeper.finish_passes()
+        assert keeper.progress.unreadable == 1
+
+    run(scenario)
