@@ -36,12 +36,26 @@ class FailureMargins(NamedTuple):
     zones: int
 
 
+class DriveLocation(NamedTuple):
+    """The zone and the machine in which a drive is."""
+
+    drive: DriveId
+    zone: str
+    host: str
+
+
 def weakest_margins(margins: Iterable[FailureMargins]) -> FailureMargins:
     return FailureMargins(*map(min, zip(*margins, strict=True)))
 
 
-def margins_of(cluster: ClusterMap, offline: frozenset[DriveId]) -> FailureMargins:
-    """Return how many more failures objects placed by this map survive, under any scheme."""
+def margins_of(
+    cluster: ClusterMap, offline: frozenset[DriveId], locations: Iterable[DriveLocation] = ()
+) -> FailureMargins:
+    """Return how many more failures objects placed by this map survive, under any scheme.
+
+    `locations` says where drives are now. A drive that was moved keeps its place in the map, and
+    so its shards, but fails together with its new machine.
+    """
     drives = tuple(drive for drive in cluster.drives if takes_writes(drive))
     if not drives:
         return FailureMargins(-1, -1, -1)
@@ -50,12 +64,16 @@ def margins_of(cluster: ClusterMap, offline: frozenset[DriveId]) -> FailureMargi
         widest_scheme_that_fits(scheme, len(drives)) or Scheme(1, len(drives) - 1)
         for scheme in (cluster.scheme, *(scheme for _, scheme in cluster.classes))
     )
+    mapped = {one.drive_id: DriveLocation(one.drive_id, one.zone, one.host) for one in drives}
+    moved = frozenset(one for one in locations if mapped.get(one.drive, one) != one)
     if len(drives) * cluster.partition_count > _RANKINGS_MAX:
         bound = weakest_margins(worst_case_margins(drives, scheme, offline) for scheme in schemes)
         if bound.drives >= 0:
-            return bound
+            uncounted = offline | {one.drive for one in moved}
+            rest = weakest_margins(worst_case_margins(drives, one, uncounted) for one in schemes)
+            return FailureMargins(bound.drives, max(rest.machines, 0), max(rest.zones, 0))
     return _compute_table_margins(
-        _build_partition_table(drives, cluster.partition_count, schemes), offline
+        _build_partition_table(drives, cluster.partition_count, schemes, moved), offline
     )
 
 
@@ -92,11 +110,17 @@ class _PartitionTable:
     """The preferred drives of every partition, as indexes into `_drives`."""
 
     def __init__(
-        self, drives: Sequence[MapDrive], partition_count: int, schemes: frozenset[Scheme]
+        self,
+        drives: Sequence[MapDrive],
+        partition_count: int,
+        schemes: frozenset[Scheme],
+        moved: frozenset[DriveLocation],
     ) -> None:
         field = DriveRanking(drives)
         self._drives = field.drives
-        self._domains = (field.hosts, field.zones)
+        moved_to = {one.drive: (one.zone, one.host) for one in moved}
+        hosts = [moved_to.get(one.drive_id, (one.zone, one.host)) for one in field.drives]
+        self._domains: tuple[Sequence[Hashable], ...] = (hosts, [zone for zone, _ in hosts])
         self._schemes = schemes
         self._width = max(scheme.width for scheme in schemes)
         self._homes = array("I")
@@ -162,9 +186,12 @@ def _losses_survived(shards_by_domain: Iterable[int], spare: int) -> int:
 
 @lru_cache(maxsize=_MAPS_CACHED)
 def _build_partition_table(
-    drives: tuple[MapDrive, ...], partition_count: int, schemes: frozenset[Scheme]
+    drives: tuple[MapDrive, ...],
+    partition_count: int,
+    schemes: frozenset[Scheme],
+    moved: frozenset[DriveLocation],
 ) -> _PartitionTable:
-    return _PartitionTable(drives, partition_count, schemes)
+    return _PartitionTable(drives, partition_count, schemes, moved)
 
 
 @lru_cache(maxsize=2 * _MAPS_CACHED)

@@ -61,7 +61,7 @@ def assess(inputs: HealthInputs) -> Health:
         return _build_health(problems, Tolerance(etcd_members=margin), repairs_pending=1)
     drives = drives_of(inputs, cluster)
     offline = {drive.place.drive_id for drive in drives if not drive.is_readable}
-    margins = placement_margins(cluster, inputs.earlier_maps, offline, keeper)
+    margins = placement_margins(inputs, cluster, offline)
     tolerance = tolerance_of(inputs, cluster, drives, margins)
     assert tolerance.drives is not None
     # A misplaced shard may put more of an object on one machine than the scheme tolerates.

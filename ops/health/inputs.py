@@ -10,6 +10,7 @@ from ops.keeper.writer_reports import WriterReport
 from placement.cluster_map import ClusterMap
 from placement.ids import DriveId
 from placement.membership.conflicts import NameConflict
+from placement.membership.records import DriveRecord
 from placement.metastore.postgres.statistics import DatabaseStatistics
 from storage_node.interface import DriveReport
 
@@ -163,6 +164,7 @@ class HealthInputs:
     """The drive directories that `serve --drives N` created, which it refills if empty."""
     node_runs: NodeRuns = field(default_factory=NodeRuns)
     """The processes of the nodes whose lease in etcd is alive."""
+    registered_drives: Sequence[DriveRecord] = ()
     name_conflicts: Sequence[NameConflict] = ()
     unused_drives: int = 0
     """The number of registered drives that are not in the map."""

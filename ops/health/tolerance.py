@@ -7,27 +7,27 @@ from ops.health.inputs import HealthInputs, LocalMetadata, ObservedEtcdState
 from ops.health.keeper_findings import KeeperFindings
 from ops.health.result import Tolerance
 from placement.cluster_map import ClusterMap, DriveState
-from placement.failure_margins import FailureMargins, margins_of, weakest_margins
+from placement.failure_margins import DriveLocation, FailureMargins, margins_of, weakest_margins
 from placement.ids import DriveId
 
 
 def placement_margins(
-    cluster: ClusterMap,
-    earlier_maps: Sequence[ClusterMap],
-    offline: Collection[DriveId],
-    keeper: KeeperFindings,
+    inputs: HealthInputs, cluster: ClusterMap, offline: Collection[DriveId]
 ) -> FailureMargins:
     """Return how many more failures the store survives, judging by where the cluster maps place
     shards.
 
     Unlike the keeper's count, this also covers objects that were written after the last scan.
     """
+    keeper, locations = inputs.keeper, _locations_of(inputs, cluster)
     # Once a scan has run under the current map, its count covers whatever was not moved.
     is_scan_current = keeper.scanned_epoch is None or keeper.scanned_epoch >= cluster.epoch
-    maps = [cluster, *(() if is_scan_current else earlier_maps)]
+    maps = [cluster, *(() if is_scan_current else inputs.earlier_maps)]
     known = {drive.drive_id for drive in cluster.drives}
     replaced = {drive.drive_id for one in maps for drive in one.drives} - known
-    margins = weakest_margins([margins_of(one, frozenset(offline) | replaced) for one in maps])
+    margins = weakest_margins(
+        [margins_of(one, frozenset(offline) | replaced, locations) for one in maps]
+    )
     written_off = {d.drive_id for d in cluster.drives if d.slot in keeper.written_off_slots}
     # A scan also writes off drives whose shards it could not rebuild.
     is_rebuilt = not keeper.unreadable_blobs
@@ -38,6 +38,16 @@ def placement_margins(
     drives = max(margins.drives, margins_of(cluster, frozenset()).drives - others)
     floor = 0 if drives >= 0 else -1
     return FailureMargins(drives, max(margins.machines, floor), max(margins.zones, floor))
+
+
+def _locations_of(inputs: HealthInputs, cluster: ClusterMap) -> list[DriveLocation]:
+    """Return where the drives in use are registered, or else where the map has them."""
+    now = {record.drive: (record.zone, record.host) for record in inputs.registered_drives}
+    return [
+        DriveLocation(drive.drive_id, *now.get(drive.drive_id, (drive.zone, drive.host)))
+        for drive in cluster.drives
+        if drive.state is not DriveState.OUT
+    ]
 
 
 def drive_loss_margin_for_restart(cluster: ClusterMap, drives: Sequence[Drive]) -> int:
@@ -65,7 +75,7 @@ def tolerance_of(
         spare = min(spare, -1)
     if isinstance(metadata, LocalMetadata):
         return Tolerance(drives=min(spare, max(drive_loss_margin_for_restart(cluster, drives), 0)))
-    in_use = [drive.place for drive in drives if drive.place.state is not DriveState.OUT]
+    in_use = _locations_of(inputs, cluster)
     # Shards that are missing or not on their preferred drives may leave an object on fewer domains
     # than the map says.
     is_settled = spare == margins.drives and not keeper.misplaced_shards

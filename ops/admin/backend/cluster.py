@@ -113,6 +113,7 @@ class ClusterDeployment:
             last_seen=last_seen_of(last_seen, is_current=False),
             empty_directories=empty_directories_of(survey.empty_directories, last_seen),
             node_runs=replace(runs, by_node={**runs.by_node, **survey.runs}),
+            registered_drives=list(member.view.drives.values()),
             name_conflicts=name_conflicts,
             unused_drives=len(member.view.drives.keys() - placed),
             clock_offsets=survey.clock_offsets,
