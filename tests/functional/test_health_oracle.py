@@ -174,3 +174,28 @@ def test_the_tolerance_and_the_advice_of_up(tmp_path):
         assert (health.state, health.tolerance.machines) == (State.DEGRADED, 0)
         first.kill()
         oracle.check(lambda health: health.state is State.UNAVAILABLE)
+
+
+@pytest.mark.soak
+def test_each_machine_can_stop_once_the_previous_one_is_back_from_a_snapshot(tmp_path):
+    with killed_at_the_end(new_machines(tmp_path, 3)) as machines:
+        start_cluster(machines)
+        credentials = machines[0].state / "credentials.json"
+        oracles = [HealthOracle.of_machine(machine, credentials) for machine in machines]
+        for machine, oracle in zip(machines, oracles[1:] + oracles[:1], strict=True):
+            oracle.check_machine_can_stop(machine.stop)
+            for drive in machine.drives:
+                shutil.copytree(drive, drive.with_suffix(".snapshot"))
+            machine.up().await_output("ready http://")
+        oracles[0].check(is_ok, seconds=120)
+        fill(machines[0].client(credentials), 40)
+        for number, restored in enumerate(machines):
+            oracle, stopped = oracles[number - 1], machines[number - 2]
+            oracle.check(is_ok, seconds=120)
+            restored.kill()
+            for drive in restored.drives:
+                shutil.rmtree(drive)
+                drive.with_suffix(".snapshot").rename(drive)
+            restored.up()
+            oracle.check_machine_can_stop(stopped.stop)
+            stopped.up().await_output("ready http://")

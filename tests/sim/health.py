@@ -6,10 +6,10 @@ shards that are really on the drives.
 """
 
 import asyncio
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from gateway.metadata import keys
-from gateway.metadata.records import BlobRef
 from ops.admin.drives.views import cluster_drive_reports
 from ops.canary.canary import Canary
 from ops.health import assess
@@ -20,6 +20,7 @@ from ops.keeper.job_status import read_job_statuses
 from ops.keeper.repair.node_runs import NodeRuns
 from ops.store.clients import Clients
 from placement.errors import MetastoreUnavailable
+from placement.failure_margins import margins_of
 from storage_node.formats.segment_record import shard_key
 from storage_node.interface import LOST
 from tests.sim.client import Connection, Response
@@ -71,7 +72,7 @@ class HealthWatch:
 
         async def why_not() -> str | None:
             health = await self._assess(self._world.gateways[0])
-            real = real_tolerance(self._world)
+            real = _inspect_redundancy(self._world).tolerance
             if health is not None and (health.state, health.tolerance.drives) == (State.OK, real):
                 return None
             return f"the real tolerance is {real}, and health is {health}"
@@ -87,7 +88,7 @@ class HealthWatch:
         while world.loop.time() < end:
             health = await self._assess(world.gateways[0])
             assert health is not None
-            if found := false_claims(health, Evidence(tolerance=real_tolerance(world))):
+            if found := false_claims(health, _inspect_redundancy(world)):
                 raise InvariantViolation("; ".join(found.values()))
             await asyncio.sleep(0.1)
 
@@ -102,14 +103,13 @@ class HealthWatch:
         if health is None:
             self._false_since.clear()
             return
-        tolerance, now = real_tolerance(world), world.loop.time()
+        redundancy, now = _inspect_redundancy(world), world.loop.time()
+        tolerance = redundancy.tolerance
         read, write = await asyncio.gather(
             self._connection.send(gateway, "GET", f"{BUCKET}/kept"),
             self._connection.send(gateway, "PUT", f"{BUCKET}/new", bytes(SIZE_BYTES)),
         )
-        evidence = Evidence(
-            read_error=_error_of(read), write_error=_error_of(write), tolerance=tolerance
-        )
+        evidence = replace(redundancy, read_error=_error_of(read), write_error=_error_of(write))
         found = false_claims(health, evidence)
         problems = " ".join(problem.code for problem in health.problems)
         world.log_event(f"health {health.state} {health.tolerance.drives}/{tolerance} {problems}")
@@ -155,6 +155,7 @@ async def _observe(clients: Clients, canary: Canary) -> HealthInputs:
         earlier_maps=clients.topology.earlier_maps,
         reports=reports,
         keeper=keeper_findings_of(jobs),
+        registered_drives=list(clients.member.view.drives.values()),
         node_runs=NodeRuns.from_records(clients.member.view.nodes, clients.member.view.drives),
         canary=canary.result(),
     )
@@ -171,29 +172,38 @@ async def _observe_database(clients: Clients) -> ObservedDatabase:
     return ObservedDatabase(holds_records=True)
 
 
-def real_tolerance(world: "World") -> int | None:
-    """Return how many more drives the weakest blob in use can lose, by looking at the drives.
+def _inspect_redundancy(world: "World") -> Evidence:
+    """Find out from the drives which failures the blobs in use survive.
 
     A shard with a flipped bit counts until its node has noticed: nobody could know earlier.
     """
     drives = [
-        instance.node._drives[report.drive]
-        for instance in world.nodes.values()
+        (host, instance.node._drives[report.drive])
+        for host, instance in world.nodes.items()
         if instance.node is not None and instance.process.alive
         for report in instance.node.reports()
         if report.condition not in LOST
     ]
-
-    def tolerance_of(ref: BlobRef) -> int:
+    host_of = {drive.id: host for host, drive in drives}
+    tolerances, needed_hosts = [], set[str]()
+    for ref in world.ledger.blobs_in_use().values():
         held = [
             (index, drive.id)
             for index in range(ref.k + ref.m)
-            for drive in drives
+            for _, drive in drives
             if drive.find(shard_key(ref.blob, index)) is not None
         ]
-        return min(len({index for index, _ in held}), len({drive for _, drive in held})) - ref.k
-
-    return min(map(tolerance_of, world.ledger.blobs_in_use().values()), default=None)
+        tolerances.append(min(len({i for i, _ in held}), len({d for _, d in held})) - ref.k)
+        needed_hosts.update(
+            host for host in world.nodes if len({i for i, d in held if host_of[d] != host}) < ref.k
+        )
+    cluster = world.observer.topology.map
+    is_as_mapped = all(host_of.get(one.drive_id, one.host) == one.host for one in cluster.drives)
+    return Evidence(
+        tolerance=min(tolerances, default=None),
+        machine_loss_error=f"reads fail without {min(needed_hosts)}" if needed_hosts else "",
+        is_built_to_lose_a_machine=is_as_mapped and margins_of(cluster, frozenset()).machines > 0,
+    )
 
 
 def _error_of(response: Response) -> str | None:

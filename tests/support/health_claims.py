@@ -19,6 +19,10 @@ class Evidence:
     """Why a new object could not be written, or "" if all writes succeeded."""
     tolerance: int | None = None
     """How many more drives the weakest object can lose."""
+    machine_loss_error: str | None = None
+    """What fails without one of the machines, or "" if nothing does."""
+    is_built_to_lose_a_machine: bool = True
+    """False if the layout of the drives cannot survive that. Such a store may still be `ok`."""
 
 
 def false_claims(health: Health, evidence: Evidence) -> dict[str, str]:
@@ -36,4 +40,9 @@ def false_claims(health: Health, evidence: Evidence) -> dict[str, str]:
     claimed, real = health.tolerance.drives, evidence.tolerance
     if claimed is not None and real is not None and claimed > max(real, -1):
         found["tolerance"] = f"the tolerance is said to be {claimed}, but it is {real}"
+    if error := evidence.machine_loss_error:
+        if health.state is State.OK and evidence.is_built_to_lose_a_machine:
+            found["restart"] = f"the state is ok, but {error}"
+        if (health.tolerance.machines or 0) > 0:
+            found["machines"] = f"one machine is said to be dispensable, but {error}"
     return found

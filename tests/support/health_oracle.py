@@ -1,7 +1,7 @@
 """Checks that `ostraka admin status` tells the truth about a running store.
 
-`check` is cheap, and belongs after every fault that a test injects. `check_tolerance` and
-`follow_advice` change the store, and are for scenario tests.
+`check` is cheap, and belongs after every fault that a test injects. `check_tolerance`,
+`check_machine_can_stop` and `follow_advice` change the store, and are for scenario tests.
 """
 
 import contextlib
@@ -27,7 +27,7 @@ from ops.health.result import Health, State
 from tests.support.aws_session import SESSION
 from tests.support.health_claims import Evidence, false_claims
 from tests.support.local_cluster import LocalCluster
-from tests.support.machines import PORT
+from tests.support.machines import PORT, START_SECONDS
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
 
 if TYPE_CHECKING:
@@ -89,7 +89,7 @@ class HealthOracle:
         deadline = time.monotonic() + (seconds or SETTLE_SECONDS)
         while True:
             is_last_try = time.monotonic() > deadline
-            health = self._health()
+            health = self.read_health()
             if isinstance(health, str):
                 wrong = f"status does not work: {health}"
             elif not until(health):
@@ -128,6 +128,27 @@ class HealthOracle:
         self.check(has_recovered, seconds=4 * SETTLE_SECONDS)
         return claimed
 
+    def await_ok(self, *, poll_seconds: float) -> Health:
+        """Return the first health whose state is `ok`, without testing it."""
+        deadline = time.monotonic() + START_SECONDS
+        while isinstance(health := self.read_health(), str) or health.state is not State.OK:
+            assert time.monotonic() < deadline, f"the state does not become ok\n{health}"
+            time.sleep(poll_seconds)
+        return health
+
+    def check_machine_can_stop(self, stop: Callable[[], object]) -> None:
+        """Call `stop` as soon as the state is `ok`, and assert that no request fails afterwards.
+
+        `stop` must stop a machine other than this oracle's. Status gets no time to correct itself,
+        and no request is retried, because a rolling upgrade acts on the first `ok`.
+        """
+        health = self.await_ok(poll_seconds=0.1)
+        stop()
+        error = self._read_error(reads_all=True) or self._write_error()
+        evidence = Evidence(machine_loss_error=error and f"without one machine, {error}")
+        found = false_claims(health, evidence)
+        assert not found, f"{'; '.join(found.values())}\n{health}"
+
     def follow_advice(self, code: str, *, seconds: float = 0) -> str:
         """Wait for a problem, and run its command in a shell exactly as status prints it.
 
@@ -162,7 +183,8 @@ class HealthOracle:
     def _status(self, *options: str) -> Any:
         return CliRunner().invoke(admin, ["status", *self.options, *options], env=self.environment)
 
-    def _health(self) -> Health | str:
+    def read_health(self) -> Health | str:
+        """Return the health that status reports now, or the output of a failed command."""
         done = self._status("--json")
         return health_in(json.loads(done.stdout)) if done.stdout else f"{done.output} {done}"
 

@@ -5,6 +5,8 @@ detect.
 # Mutations replace attributes of modules and classes, which mypy rejects.
 # mypy: disable-error-code="attr-defined,assignment,misc,method-assign,arg-type"
 
+from dataclasses import replace
+
 from ops.canary.canary import Canary
 from ops.canary.result import CanaryResult
 from ops.health import assess
@@ -40,3 +42,18 @@ def the_canary_is_ignored(world):
 def scan_outlives_a_restart(world):
     """Trust the last scan for as long as the drives are not seen offline."""
     NodeRuns.restarted_drives = lambda *_: frozenset()
+
+
+@mutation("the state is ok only while any one machine can stop", "fair")
+def state_ignores_pending_scans(world):
+    """Report the right tolerance, but no problem while drives await their scan."""
+    assess.keeper_problems = lambda *_: ()
+
+
+@mutation("the tolerance of machines follows the drives to where they are now", "fair")
+def moved_drives_count_at_their_former_machine(world):
+    """Take each drive's machine from the cluster map alone."""
+    placement_margins = assess.placement_margins
+    assess.placement_margins = lambda inputs, *rest: placement_margins(
+        replace(inputs, registered_drives=()), *rest
+    )

@@ -262,6 +262,8 @@ PROMISES = (
             "unreadable_objects_are_ignored",
             "the_canary_is_ignored",
             "scan_outlives_a_restart",
+            "state_ignores_pending_scans",
+            "moved_drives_count_at_their_former_machine",
         ),
     ),
     # Bucket history (ops/decisions/0082-bucket-history.md)

@@ -48,7 +48,7 @@ async def commits_fail_while_every_report_is_good(context: ScenarioContext) -> N
     await watch.check_when_settled()
 
 
-@scenario("scan_outlives_a_restart", nodes=3)
+@scenario("scan_outlives_a_restart", "state_ignores_pending_scans", nodes=3)
 async def node_returns_from_a_snapshot_within_its_lease(context: ScenarioContext) -> None:
     """The node is never seen offline, and the keeper's last report says that all is well."""
     world, host = context.world, "node2"
@@ -72,3 +72,19 @@ async def node_returns_from_a_snapshot_within_its_lease(context: ScenarioContext
     await watch.check_without_delay(5.0)
     await context.heal()
     await watch.check_when_settled()
+
+
+@scenario("moved_drives_count_at_their_former_machine", nodes=3)
+async def drive_moves_to_a_machine_with_another_shard(context: ScenarioContext) -> None:
+    """With 2+1, the machine that now has two drives can no longer be lost."""
+    world, hosts = context.world, ("node1", "node2")
+    watch = HealthWatch(world)
+    await watch.start()
+    await watch.stop()
+    for host in hosts:
+        await world.nodes[host].shut_down()
+        world.nodes[host].kill(power=False)
+    world.mounts["node1"].append(world.mounts["node2"].pop())
+    await context.nemesis.restart("node1", at_once=True)
+    await watch.check_when_settled()
+    await watch.check_without_delay(1.0)
