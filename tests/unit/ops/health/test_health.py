@@ -224,6 +224,12 @@ def test_a_restart_is_not_critical_but_a_lasting_loss_is():
     assert severity("uu uu xx", 1) == "critical"
 
 
+def test_unreachable_etcd_names_the_way_out_of_a_lost_majority():
+    """A lone member that has restarted serves no client, so not even the members can be listed."""
+    inputs = cluster(THREE, metadata=ObservedEtcdState(responds=False))
+    assert "`ostraka up --alone`" in problem_of(inputs, "etcd_unreachable").message
+
+
 def test_an_offline_node_may_be_a_network_fault():
     assert "network" in problem_of(cluster("uu uu nn"), "node_offline").message
     assert commands(cluster("uu uu nn")) == [], "four drives cannot hold 4+2"
