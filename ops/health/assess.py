@@ -65,7 +65,9 @@ def assess(inputs: HealthInputs) -> Health:
     tolerance = tolerance_of(inputs, cluster, drives, margins)
     assert tolerance.drives is not None
     # A misplaced shard may put more of an object on one machine than the scheme tolerates.
-    is_misplaced = bool(keeper.misplaced_shards) and tolerance.machines == 0 < margins.machines
+    # While deletion is held, the count also has the harmless originals of shards that have moved.
+    is_moving = bool(keeper.misplaced_shards) and not keeper.is_deletion_held
+    is_misplaced = is_moving and tolerance.machines == 0 < margins.machines
     is_unverified = has_unverified_drives(keeper, drives)
     pending = max(keeper.repairs_pending, int(is_unverified or is_misplaced))
     problems += [

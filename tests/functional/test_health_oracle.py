@@ -2,6 +2,7 @@
 commands that it recommends.
 """
 
+import asyncio
 import random
 import shutil
 
@@ -10,8 +11,9 @@ import pytest
 
 from ops.health.problems import Code
 from ops.health.result import State
+from ops.store.metadata_age import hold_deletion
 from tests.support import health_oracle
-from tests.support.cluster_clients import client_of
+from tests.support.cluster_clients import client_of, run_as_member
 from tests.support.health_oracle import HealthOracle, taken_away
 from tests.support.local_cluster import LocalCluster
 from tests.support.machines import killed_at_the_end, new_machines, start_cluster
@@ -199,3 +201,21 @@ def test_each_machine_can_stop_once_the_previous_one_is_back_from_a_snapshot(tmp
             restored.up()
             oracle.check_machine_can_stop(stopped.stop)
             stopped.up().await_output("ready http://")
+
+
+@pytest.mark.faults
+def test_restart_and_hold_are_reported_without_waiting_for_the_keeper(tmp_path):
+    cluster = LocalCluster(tmp_path, etcd_members=1, nodes=1, drives_per_node=3, gateways=1)
+    try:
+        oracle = HealthOracle.of_cluster(cluster.start())
+        oracle.await_ok(poll_seconds=0.3)
+        cluster.members["keeper"].kill()  # its last report stays until its lease expires
+        cluster.members["node1"].kill()
+        cluster.members["node1"].start()
+        cluster.members["node1"].await_output("ready ")
+        assert not is_ok(oracle.check(lambda health: health.reads_work, seconds=120))
+
+        asyncio.run(run_as_member(cluster, lambda clients: hold_deletion(clients.metastore)))
+        oracle.check(lambda health: health.has(Code.DELETION_HELD))
+    finally:
+        cluster.stop()

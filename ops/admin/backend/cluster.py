@@ -21,7 +21,7 @@ from ops.admin.observations import (
     summarize_etcd,
 )
 from ops.health.inputs import HealthInputs
-from ops.health.keeper_findings import keeper_findings_of
+from ops.health.keeper_findings import KeeperFindings, keeper_findings_of
 from ops.health.readiness import why_clock_is_unready, why_drives_are_unready
 from ops.keeper.job_status import JobStatuses, read_job_statuses
 from ops.keeper.repair.drive_last_seen import LastSeenDrives, read_last_seen
@@ -31,6 +31,7 @@ from ops.monitoring.metrics import DriveCounts, StoreCounts
 from ops.monitoring.process_counters import MonotonicCounters
 from ops.runtime.process_metrics import MetadataStats, ProcessWatch
 from ops.store.clients import Clients
+from ops.store.metadata_age import read_metadata_state
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.membership.conflicts import NameConflict, read_name_conflicts
 from placement.membership.movable_records import MovableRecords
@@ -93,11 +94,20 @@ class ClusterDeployment:
             self._surveyor.survey(),
         )
         jobs, last_seen, machines, name_conflicts = records or _Published(JobStatuses(), {})
+        keeper, etcd_responds = keeper_findings_of(jobs), records is not None
+        if etcd_responds and database.responds:
+            try:
+                keeper = await self._add_current_hold(keeper)
+            except MetastoreUnavailable:
+                if database.holds_records:
+                    database = replace(database, responds=False)
+                else:
+                    etcd_responds = False
         hosts = {node.host for node in member.view.nodes.values()}
         runs = NodeRuns.from_records(member.view.nodes, member.view.drives)
         placed = {drive.drive_id for drive in self._clients.topology.map.drives}
         etcd = summarize_etcd(
-            statuses, responds=records is not None, holds_records=not database.holds_records
+            statuses, responds=etcd_responds, holds_records=not database.holds_records
         )
         inputs = HealthInputs(
             metadata=replace(
@@ -108,8 +118,8 @@ class ClusterDeployment:
             database=replace(
                 database, processes_without_url=sorted(survey.clients_without_database)
             ),
-            reports=reports if records and database.responds else (),
-            keeper=keeper_findings_of(jobs),
+            reports=reports if etcd_responds and database.responds else (),
+            keeper=keeper,
             last_seen=last_seen_of(last_seen, is_current=False),
             empty_directories=empty_directories_of(survey.empty_directories, last_seen),
             node_runs=replace(runs, by_node={**runs.by_node, **survey.runs}),
@@ -162,6 +172,17 @@ class ClusterDeployment:
             self._commits.record(process.name, process.commits)
         counts.commits = (self._commits.total("metadata"),)
         counts.metadata_reads = self._commits.total("reads")
+
+    async def _add_current_hold(self, keeper: KeeperFindings) -> KeeperFindings:
+        """Add a hold on deletion that no keeper has reported yet. Raises MetastoreUnavailable.
+
+        A node or a writer places the hold before it serves older metadata, seconds before that report.
+        """
+        state = await read_metadata_state(self._clients.metastore)
+        if state is None or state.rebuilt is None or state.rebuilt.running:
+            return keeper
+        is_behind = keeper.is_metadata_behind or state.rebuilt.behind
+        return replace(keeper, is_deletion_held=True, is_metadata_behind=is_behind)
 
     async def _read_published(self) -> _Published | None:
         """Read the published records. Return None if etcd does not respond."""
