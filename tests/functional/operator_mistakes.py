@@ -5,16 +5,14 @@ prints advice, which the test then follows literally. The checks use only the sn
 directory came from and the writes acknowledged in that snapshot.
 """
 
+import os
 import random
 import re
 import shlex
 import shutil
 import time
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-
-from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.functional.store_states import (
     BUCKET,
@@ -27,9 +25,11 @@ from tests.functional.store_states import (
     drive_options,
     fingerprint,
     paused,
+    read_objects,
 )
 from tests.support import warm_start
 from tests.support.health_oracle import check_health
+from tests.support.sampling import sample_cases
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
 from tests.support.waiting import eventually
 
@@ -46,7 +46,7 @@ FAILED_STARTS_MAX = 4
 
 @dataclass(frozen=True)
 class Mistake:
-    """An operator mistake. `kind` names the `CaseRunner` method that applies it."""
+    """An operator mistake. `kind` names the method of the runner that applies it."""
 
     kind: str
     parts: tuple[str, ...] = ()
@@ -64,6 +64,13 @@ class Case:
     choice: int = 0
     unnoticed_seconds: float = 0.0
     """How long the store keeps running after the mistakes. It checks its drives every second."""
+
+
+def select_seeds(total, sample):
+    """Return MISTAKES_COUNT seeds from MISTAKES_SEED on, or by default a sample of `total` seeds."""
+    first = int(os.environ.get("MISTAKES_SEED", "0"))
+    count = int(os.environ.get("MISTAKES_COUNT", "0"))
+    return range(first, first + count) or sample_cases(range(first, first + total), sample)
 
 
 def generate(seed):
@@ -201,7 +208,7 @@ class CaseRunner:
         if confirm := re.search(r"`(ostraka admin rebuild confirm [^`]+)`", self.store.output):
             self._run_command(confirm[1])
         self._check(seen, expected)
-        self._await_sweep()
+        await_sweeps(self.store, 60)
         written = random.Random(0).randbytes(40_000)
         self.store.client().put_object(Bucket=BUCKET, Key="afterwards", Body=written)
         self.store.kill() if self.case.choice % 2 else self.store.stop()
@@ -234,7 +241,7 @@ class CaseRunner:
         else:
             time.sleep(self.case.unnoticed_seconds)
             allowed = [objects, *(state.objects for state in self._states())]
-            for key, body in _read(impatient, objects).items():
+            for key, body in read_objects(impatient, objects).items():
                 assert body is None or any(body == one.get(key) for one in allowed), key
         self.store.kill() if self.case.choice % 2 else self.store.stop()
 
@@ -283,15 +290,6 @@ class CaseRunner:
     def _run_command(self, command):
         result = warm_start.run(shlex.split(command)[1:], CLEAN_ENVIRONMENT, 60)
         assert result.returncode == 0, f"`{command}` fails: {result.stderr}"
-
-    def _await_sweep(self):
-        """Wait for two sweeps: the first quarantines orphans, and the second deletes them."""
-
-        def passes():
-            return self.store.admin("status")["duties"]["sweep"]["passes"]
-
-        goal = passes() + 2
-        eventually(lambda: passes() >= goal, 60, "the sweep does not run")
 
     # -- checks -----------------------------------------------------------------------------------
 
@@ -367,20 +365,17 @@ class CaseRunner:
     def _read_all(self):
         s3 = self.store.client()
         listed = s3.list_objects_v2(Bucket=BUCKET).get("Contents", [])
-        return _read(s3, [entry["Key"] for entry in listed])
+        return read_objects(s3, [entry["Key"] for entry in listed])
 
 
-def _read(s3, keys):
-    """Return the objects' bodies, with None for those that cannot be read."""
+def await_sweeps(store, seconds):
+    """Wait for two sweeps: the first quarantines orphans, and the second deletes them."""
 
-    def read(key):
-        try:
-            return s3.get_object(Bucket=BUCKET, Key=key)["Body"].read()
-        except (BotoCoreError, ClientError):
-            return None
+    def passes():
+        return store.admin("status")["duties"].get("sweep", {}).get("passes", 0)
 
-    with ThreadPoolExecutor(len(keys) or 1) as threads:
-        return dict(zip(keys, threads.map(read, keys), strict=True))
+    goal = passes() + 2
+    eventually(lambda: passes() >= goal, seconds, "the sweep does not run")
 
 
 def _try_start(store):

@@ -13,10 +13,12 @@ import os
 import random
 import shutil
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
 import xxhash
+from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.support.signals import signal_group
 from tests.support.store_process import StoreProcess
@@ -90,6 +92,19 @@ def change(store, objects, name):
             objects[key] = chance.randbytes(size)
             s3.put_object(Bucket=BUCKET, Key=key, Body=objects[key])
     return objects
+
+
+def read_objects(s3, keys):
+    """Return the objects' bodies, with None for those that cannot be read."""
+
+    def read(key):
+        try:
+            return s3.get_object(Bucket=BUCKET, Key=key)["Body"].read()
+        except (BotoCoreError, ClientError):
+            return None
+
+    with ThreadPoolExecutor(len(keys) or 1) as threads:
+        return dict(zip(keys, threads.map(read, keys), strict=True))
 
 
 class States:

@@ -5,23 +5,15 @@ A sample of the 200 generated cases runs, unless ALL_CASES=1 is set. Repeat one 
     MISTAKES_SEED=17 MISTAKES_COUNT=1 .venv/bin/pytest -m soak -k generated tests/functional/test_operator_mistakes.py
 """
 
-import os
 import shutil
 
 import pytest
 
-from tests.functional.operator_mistakes import Case, Mistake, generate, run_case
+from tests.functional.operator_mistakes import Case, Mistake, generate, run_case, select_seeds
 from tests.functional.store_states import BUCKET, DIR, DRIVES, States, change, copy_part, paused
-from tests.support.sampling import sample_cases
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(300)
-
-FIRST_SEED = int(os.environ.get("MISTAKES_SEED", "0"))
-COUNT = int(os.environ.get("MISTAKES_COUNT", "0"))
-SEEDS = range(FIRST_SEED, FIRST_SEED + COUNT) or sample_cases(
-    range(FIRST_SEED, FIRST_SEED + 200), 20
-)
 
 
 @pytest.fixture(scope="module")
@@ -112,6 +104,6 @@ def test_a_few_generated_mistakes(states, seed):
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", select_seeds(200, 20))
 def test_generated_mistakes(states, seed):
     print(f"seed {seed}: {run_case(states, generate(seed)) or 'served'}")
