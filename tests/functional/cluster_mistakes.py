@@ -51,7 +51,7 @@ UNSETTLED = (
     Code.ETCD_MEMBER_DOWN,
     Code.ETCD_VOTERS_MISSING,
 )
-"""Problems that must end by themselves. The operator decides nothing about data before then."""
+"""Problems that must end automatically. The operator decides nothing about data before then."""
 
 
 def run_case(states, case):
@@ -202,8 +202,8 @@ class ClusterCaseRunner:
                 health = self._recover()
         await_sweeps(self._running()[0], SETTLE_SECONDS)
         if health.state is State.OK:
-            *_, asked, stopped = (self._running() * 3)[: self.case.choice + 2]
-            self._oracle(asked).check_machine_can_stop(stopped.stop)
+            *_, observer, stopped = (self._running() * 3)[: self.case.choice + 2]
+            self._oracle(observer).check_machine_can_stop(stopped.stop)
         else:
             self.steps.append("unreadable objects reported")
         lost = self._find_missing() - self.destroyed

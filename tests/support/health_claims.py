@@ -20,7 +20,7 @@ class Evidence:
     tolerance: int | None = None
     """How many more drives the weakest object can lose."""
     machine_loss_error: str | None = None
-    """What fails without one of the machines, or "" if nothing does."""
+    """The error of a request without one of the machines, or "" if no request fails."""
     is_built_to_lose_a_machine: bool = True
     """False if the layout of the drives cannot survive that. Such a store may still be `ok`."""
 
