@@ -44,7 +44,7 @@ def generate(seed):
     is_restored = any(kind.startswith("restore") for kind in kinds)
     can_serve = {"wipe_etcd", "drop_database"}.isdisjoint(kinds)
     late = intact if is_restored and can_serve and rng.random() < 0.5 else ""
-    later_writes = rng.choice((0, 5, 300)) if late else 0
+    later_writes = rng.choice((300, 5, 0)) if late else 0
     return ClusterCase(is_on_postgres, condition, mistakes, late, later_writes, rng.randrange(6))
 
 
