@@ -15,6 +15,8 @@ EARLIER_RELEASE = "an earlier release"
 """The build ID reported for a process that is too old to send one."""
 WITH_DATABASE = "+database"
 """Ends the role in the name of a gateway or keeper that was started with `--metadata`."""
+COMMAND_ROLE = "admin"
+"""The role of `ostraka admin` commands, and of other connections that nodes must not count."""
 _PACKAGES = ("placement", "storage_node", "gateway", "ops")
 _FEATURE_LEVEL = re.compile(r"\+f([0-9]{1,9})\.")
 

@@ -17,7 +17,7 @@ from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
-from ops.build import WITH_DATABASE, process_name_for_nodes
+from ops.build import COMMAND_ROLE, WITH_DATABASE, process_name_for_nodes
 from ops.config.errors import ConfigError
 from ops.config.process_settings import NODE, ClusterSettings, EncryptionSettings, ProcessSettings
 from ops.errors import OperationFailed
@@ -33,6 +33,7 @@ from placement.rpc.client import RpcClient
 from placement.rpc.sockets import local_socket_name
 from placement.runtime.clock import Randomness, SystemClock, SystemRandomness
 from storage_node.interface import NodeInterface
+from storage_node.rpc.bulk_connection import BulkConnection
 from storage_node.rpc.client import RemoteNodeClient
 from storage_node.rpc.local_node import LocalNodeClient, SameHostNodeClient
 from storage_node.rpc.node_directory import NodeDirectory
@@ -310,13 +311,18 @@ def node_client_factory(
     from ops.store.cluster_settings import node_endpoint  # `serve` does not need the etcd client
 
     name = process_name_for_nodes(name)
+    # Rolling restarts compare the nodes' numbers of gateway connections, so only one may count.
+    bulk_name = process_name_for_nodes(COMMAND_ROLE)
 
     def dial(node: NodeRecord) -> NodeInterface:
         is_own = node.address == own_node_address
         local = local_socket_name(machine_directory, node.address) if is_own else ""
         endpoint = node_endpoint(node, cluster_key, tls, local)
         rpc = RpcClient.dial(endpoint, name=name, randomness=randomness)
-        client = SameHostNodeClient(rpc) if is_own else RemoteNodeClient(rpc)
+        bulk = BulkConnection(
+            lambda: RpcClient.dial(endpoint, name=bulk_name, randomness=randomness)
+        )
+        client = SameHostNodeClient(rpc) if is_own else RemoteNodeClient(rpc, bulk)
         client.background = background
         return client
 

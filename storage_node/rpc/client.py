@@ -29,6 +29,7 @@ from storage_node.interface import (
     Superseded,
 )
 from storage_node.rpc import wire
+from storage_node.rpc.bulk_connection import BULK_SIZE_BYTES_MIN, BulkConnection
 from storage_node.rpc.send_window import SendWindow
 from storage_node.rpc.wire import MessageDecoder, NodeVerb
 from storage_node.scrub_step import ScrubRequest, ScrubResult
@@ -84,7 +85,11 @@ _ERRORS: dict[int, type[PeerUnavailable]] = {
 
 
 class NodeClient:
-    """Implements `NodeInterface` over one RPC connection. Failures raise PeerUnavailable."""
+    """Implements `NodeInterface` over RPC. Failures raise PeerUnavailable.
+
+    With a `bulk` connection, large and background transfers of shard data use that connection.
+    Staged shards still belong to the main connection, which opens and commits them.
+    """
 
     shares_files = True
     """Whether this process can write directly to the node's temporary shard files."""
@@ -98,7 +103,8 @@ class NodeClient:
     is_probe = False
     """Whether this client's requests are excluded from the node's client traffic."""
 
-    def __init__(self, rpc: RpcClient) -> None:
+    def __init__(self, rpc: RpcClient, bulk: BulkConnection | None = None) -> None:
+        self._bulk = bulk
         self._rpc = rpc
         self._window = SendWindow()
 
@@ -120,12 +126,14 @@ class NodeClient:
         *,
         background: bool = False,
         timeout_seconds: float = TIMEOUT_SECONDS,
+        is_bulk: bool = False,
     ) -> Reply:
         priority = None
         if background or (self.background and verb not in _NEVER_BACKGROUND):
             priority, timeout_seconds = self.priority, BACKGROUND_TIMEOUT_SECONDS
+        rpc = await self._bulk.choose(self._rpc) if is_bulk and self._bulk else self._rpc
         try:
-            return await self._rpc.call(
+            return await rpc.call(
                 verb,
                 header,
                 payload,
@@ -141,7 +149,7 @@ class NodeClient:
         self, verb: NodeVerb, header: bytes, payload: Sequence[Buffer], drive: DriveId
     ) -> Reply:
         async with self._window.reserve(drive, len(header) + sum(map(len, payload))):
-            return await self._call(verb, header, payload, background=True)
+            return await self._call(verb, header, payload, background=True, is_bulk=True)
 
     async def put(
         self,
@@ -154,7 +162,8 @@ class NodeClient:
         if shards and (background or self.background):
             reply = await self._write_in_background(NodeVerb.PUT, message, payload, shards[0].drive)
         else:
-            reply = await self._call(NodeVerb.PUT, message, payload)
+            is_bulk = sum(map(len, payload)) >= BULK_SIZE_BYTES_MIN
+            reply = await self._call(NodeVerb.PUT, message, payload, is_bulk=is_bulk)
         return wire.decode_outcomes(reply.header, len(shards))
 
     async def open(
@@ -191,7 +200,7 @@ class NodeClient:
         if self.background:
             reply = await self._write_in_background(NodeVerb.APPEND, header, payload, drive)
         else:
-            reply = await self._call(NodeVerb.APPEND, header, payload)
+            reply = await self._call(NodeVerb.APPEND, header, payload, is_bulk=True)
         return wire.decode_outcomes(reply.header, 1)[0]
 
     async def commit(self, shards: Sequence[CommitShardRequest]) -> tuple[ShardOutcome, ...]:
@@ -240,7 +249,8 @@ class NodeClient:
 
     async def _get_batch(self, reads: Sequence[GetShardRequest]) -> list[Buffer | ShardOutcome]:
         message = [(r.drive, r.shard.blob, r.shard.index, r.offset, r.length) for r in reads]
-        reply = await self._call(NodeVerb.GET, wire.encode(message))
+        is_bulk = self.background or sum([read.length for read in reads]) >= BULK_SIZE_BYTES_MIN
+        reply = await self._call(NodeVerb.GET, wire.encode(message), is_bulk=is_bulk)
         sizes = _read_sizes(reply.header)
         if len(sizes) != len(reads):
             raise ProtocolError("the node returned the wrong number of read results")
@@ -386,6 +396,8 @@ class NodeClient:
 
     async def close(self) -> None:
         await self._rpc.close()
+        if self._bulk is not None:
+            await self._bulk.close()
 
 
 class RemoteNodeClient(NodeClient):

@@ -44,6 +44,7 @@ class UnregisteredNode(NodeClient):
         *,
         background: bool = False,
         timeout_seconds: float = 0.0,
+        is_bulk: bool = False,
     ) -> Reply:
         raise PeerUnavailable(f"node {self._name} is not registered")
 

@@ -12,6 +12,7 @@ from dataclasses import replace
 
 import msgspec
 
+from ops.build import COMMAND_ROLE
 from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
@@ -23,7 +24,6 @@ from ops.health.restarts import (
 )
 from ops.keeper.job_status import read_job_statuses
 from ops.keeper.repair.damage_marks import read_marks
-from ops.processes.node.stats import COMMAND_ROLE
 from ops.store.cluster_settings import node_endpoint, node_tls_context
 from ops.store.map_store import MapStore
 from placement.errors import MetastoreUnavailable, PeerUnavailable

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ops.build import WITH_DATABASE, build_id, parse_process_name
+from ops.build import COMMAND_ROLE, WITH_DATABASE, build_id, parse_process_name
 from ops.health.restarts import NodeTraffic
 from ops.store.empty_directories import EmptyDirectoryFinder
 from placement.rpc.server import Request, RpcServer
@@ -13,8 +13,6 @@ from placement.runtime.clock import Clock
 from storage_node.node import Node
 from storage_node.rpc import wire
 
-COMMAND_ROLE = "admin"
-"""The role of `ostraka admin` commands and other brief connections."""
 _GATEWAY = "gateway"
 
 
