@@ -12,6 +12,7 @@ from array import array
 from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 from functools import lru_cache
+from operator import attrgetter
 from typing import NamedTuple
 
 from placement.cluster_map import ClusterMap, MapDrive
@@ -159,6 +160,23 @@ class _PartitionTable:
                 )
                 found.add(FailureMargins(spare, machines, zones))
         return weakest_margins(found)
+
+
+def is_spread_as_well(drives: Sequence[MapDrive], preferred: Sequence[MapDrive], m: int) -> bool:
+    """Return whether shards on `drives` survive lost hosts and zones as well as on `preferred`.
+
+    The worst loss of one domain, and of as many domains as `preferred` survives with `m` parity
+    shards, must not cost more shards.
+    """
+    for domain_of in (attrgetter("host"), attrgetter("zone")):
+        actual, allowed = (
+            sorted(Counter(map(domain_of, some)).values(), reverse=True)
+            for some in (drives, preferred)
+        )
+        losses = range(1, max(_losses_survived(allowed, m), 1) + 1)
+        if any(sum(actual[:lost]) > sum(allowed[:lost]) for lost in losses):
+            return False
+    return True
 
 
 def _domain_margin(domains: Sequence[Hashable], spare: int) -> int:

@@ -112,7 +112,7 @@ class Node:
         self._committer = Committer(flusher, watchdog, cpu_pressure=cpu_pressure)
         self._terms = FencingTerms()
         run = NodeProcessRun(int.from_bytes(randomness.token(4), "little") | 1, clock.monotonic())
-        self._stager = ShardStager(files, flusher, watchdog, self._committer, run)
+        self.stager = ShardStager(files, flusher, watchdog, self._committer, run)
         self._supervisor = DriveSupervisor(
             config,
             files,
@@ -187,7 +187,7 @@ class Node:
         await self._supervisor.remove_drive(slot)
 
     def _drop_drive(self, drive: Drive) -> None:
-        self._stager.drop_drive(drive)
+        self.stager.drop_drive(drive)
         self.budget.drop_drive(drive.id)
 
     @property
@@ -220,7 +220,7 @@ class Node:
         for task in list(self._tasks):
             await asyncio.wait([task])
         await self._supervisor.stop()
-        await self._stager.close()
+        await self.stager.close()
         await self._committer.close()
         await self._supervisor.close()
         self._flusher.close()
@@ -397,28 +397,28 @@ class Node:
         if not opening.cancelled() and opening.exception() is None:
             opened = opening.result()
             if isinstance(opened, StagedShard):
-                self._stager.abort([opened.token])
+                self.stager.abort([opened.token])
 
     async def _open_shard(self, drive_id: DriveId, shard: ShardId) -> StagedShard | ShardOutcome:
         drive = self._drives.get(drive_id)
         if drive is None:
             return ShardOutcome.DRIVE_FAILED
-        opened = await self._stager.open(drive, shard)
+        opened = await self.stager.open(drive, shard)
         return opened if isinstance(opened, ShardOutcome) else StagedShard(drive_id, shard, *opened)
 
     async def append(self, token: int, payload: Buffer) -> ShardOutcome:
-        return await self._stager.append(token, payload)
+        return await self.stager.append(token, payload)
 
     async def commit(self, shards: Sequence[CommitShardRequest]) -> tuple[ShardOutcome, ...]:
         """Commit staged shards. The commit runs to completion even if the caller stops waiting."""
         if any(len(s.envelope) > ENVELOPE_SIZE_BYTES_MAX for s in shards):
             raise ValueError("the shard's header exceeds the maximum size")
         return await self._run_shielded(
-            self._stager.commit([(s.token, s.envelope, s.length) for s in shards])
+            self.stager.commit([(s.token, s.envelope, s.length) for s in shards])
         )
 
     def abort(self, tokens: Sequence[int]) -> None:
-        self._stager.abort(tokens)
+        self.stager.abort(tokens)
 
     async def _run_shielded(self, work: Coroutine[Any, Any, T]) -> T:
         task = asyncio.get_running_loop().create_task(work)
@@ -662,7 +662,7 @@ class Node:
 
     def stats(self) -> NodeStats:
         drives, now_ms = self._drives.values(), self._clock.now_ms()
-        return collect_stats(self._committer, drives, self._stager, now_ms)
+        return collect_stats(self._committer, drives, self.stager, now_ms)
 
 
 async def _classify_missing_shard(

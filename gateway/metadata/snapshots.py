@@ -58,6 +58,7 @@ _EXCLUDED_PREFIXES = (
     keys.WINDOWS,
     keys.WINDOWED,
     keys.LONG_READS,
+    keys.SLOW_HARDWARE,
     keys.CANARY,
 )
 

@@ -78,7 +78,7 @@ class BlobReader:
         """The failures while fetching the current batch of stripes. Earlier ones are forgotten,
         because a long read outlives node restarts and shard moves.
         """
-        self._bad: list[ShardSource] = []
+        self._bad: list[tuple[ShardSource, ShardOutcome]] = []
         self._degraded = False
         self._read_ahead: dict[ShardSource, _Request] = {}
         self._next_step: ReadStep | None = None
@@ -113,8 +113,11 @@ class BlobReader:
             self.close()
         if next_step is not None and fetch.awaited_sources:
             await self._start_read_ahead(next_step, fetch.awaited_sources)
-        for location in self._bad:
-            self._context.report(location, self.blob)
+        for location, outcome in self._bad:
+            if not (
+                outcome is ShardOutcome.MISSING and self._context.topology.is_slow(location.drive)
+            ):
+                self._context.report(location, self.blob)
         self._bad.clear()
         if not self._degraded and (self._failed or self._lacks_data_shards(step, fragments)):
             self._degraded = True
@@ -166,7 +169,7 @@ class BlobReader:
         if outcome is ShardOutcome.DRIVE_FAILED:
             self._context.topology.record_outcome(location.drive, outcome)
         else:
-            self._bad.append(location)
+            self._bad.append((location, outcome))
             # Report this even if the read fails, so that status knows. With several stripes, the
             # quarantine would take the shard's intact stripes from a blob that needs them.
             if outcome is ShardOutcome.DAMAGED and self.geometry.stripes == 1:
@@ -189,7 +192,7 @@ class BlobReader:
         """Return the error for a blob of which only `good_count` shards could be read."""
         text = f"only {good_count} of the {self.geometry.k} required shards can be read"
         offline = {location.drive for location in self._failed} - {
-            location.drive for location in self._bad
+            location.drive for location, _ in self._bad
         }
         offline |= self._context.topology.offline
         if good_count + len(offline) >= self.geometry.k:

@@ -68,6 +68,8 @@ hang on a stuck drive.
 """
 _BLOB_ID_SIZE_BYTES = 16
 _IDS_PER_BATCH = 32
+ID_DRAWS_MAX = 16
+"""How many ids are tried for a new blob in search of a partition without slow drives."""
 
 
 class ObjectStore:
@@ -228,7 +230,7 @@ class ObjectStore:
         if joint is None or not isinstance(blob, StagedBytes):
             return None
         plan = blob.plan
-        if plan.node != joint.node or plan.skipped_slots or blob.stored:
+        if plan.node != joint.node or plan.skipped_slots or plan.avoided_slots or blob.stored:
             return None
         if plan.reduced_width:
             self.counts.degraded_writes += 1
@@ -352,9 +354,22 @@ class ObjectStore:
     ) -> tuple[BlobId, WritePlan, Compare]:
         """Return a new blob id, its write plan, and the condition that the map is unchanged.
 
-        The commit must use that condition even if a newer map is known by then. Blobs of metadata
-        snapshots get ids that end in `SNAPSHOT_ID_SUFFIX`.
+        The commit must use that condition even if a newer map is known by then. An id whose
+        partition has no slow drive is best, because its shards never have to move.
         """
+        topology, slow = self._topology, self._topology.slow_slots
+        for _ in range(ID_DRAWS_MAX):
+            blob = self._draw_blob_id(group)
+            plan = topology.plan_write(blob, size_bytes, scheme)
+            if plan is None:
+                raise _too_few_drives_error(topology, scheme)
+            if not slow or slow.isdisjoint([d.slot for d in (*plan.preferred, *plan.targets)]):
+                break
+        assert plan is not None
+        return blob, plan, topology.map_compare
+
+    def _draw_blob_id(self, group: GroupId | None) -> BlobId:
+        """Return a random id, which ends in `SNAPSHOT_ID_SUFFIX` for a metadata snapshot."""
         if not self._ids:
             # One system call for many ids.
             self._ids = self._randomness.token(_BLOB_ID_SIZE_BYTES * _IDS_PER_BATCH)
@@ -362,10 +377,7 @@ class ObjectStore:
         self._ids = self._ids[_BLOB_ID_SIZE_BYTES:]
         if group is not None and group.endswith(SNAPSHOT_ID_SUFFIX):
             blob = BlobId(blob[: -len(SNAPSHOT_ID_SUFFIX)] + SNAPSHOT_ID_SUFFIX)
-        plan = self._topology.plan_write(blob, size_bytes, scheme)
-        if plan is None:
-            raise _too_few_drives_error(self._topology, scheme)
-        return blob, plan, self._topology.map_compare
+        return blob
 
     async def _stage_files(
         self,
@@ -422,10 +434,15 @@ class ObjectStore:
         plan = blob.plan
         assert blob.window is not None, "commit() sets the write window first"
         displaced = blob.failed_slots if isinstance(blob, StagedBytes) else ()
+        compares: tuple[Compare, ...] = (blob.map_compare, blob.window)
+        if plan.avoided_slots:
+            # A drive's recovery starts a scan, so only a later commit needs a mark.
+            compares += (self._topology.slow_hardware_compare,)
+            displaced += tuple(s for s in plan.avoided_slots if s not in self._topology.slow_slots)
         if len(stored) == plan.scheme.width and not plan.skipped_slots and not displaced:
             if plan.reduced_width:
                 self.counts.degraded_writes += 1
-            return StoredBlob(blob.ref, (blob.map_compare, blob.window), (), plan.reduced_width)
+            return StoredBlob(blob.ref, compares, (), plan.reduced_width)
         if not marks_in_commit:
             self.counts.degraded_writes += 1
         quorum = check_quorum(plan, stored)
@@ -434,7 +451,6 @@ class ObjectStore:
             if len(stored) >= blob.ref.k or isinstance(blob, StagedBytes):
                 raise WriteQuorumMissed(text)
             raise NotEnoughDrives(text)
-        compares = [blob.map_compare, blob.window]
         puts: list[Put] = []
         # Also mark a drive whose shard went elsewhere: the shard must move back, and may exist on
         # both.
@@ -445,8 +461,8 @@ class ObjectStore:
                 puts = [Put(keys.damage(partition, slot), keys.DAMAGE_MARK_VALUE) for slot in slots]
             else:
                 marks = await self._topology.ensure_damage_marks(partition, slots)
-                compares += map(exists, marks)
-        return StoredBlob(blob.ref, tuple(compares), tuple(puts), plan.reduced_width)
+                compares += tuple(map(exists, marks))
+        return StoredBlob(blob.ref, compares, tuple(puts), plan.reduced_width)
 
     def _write_buffers(self, scheme: Scheme) -> WriteBuffers:
         """Return the buffer pools for large writes, creating larger ones if `scheme` needs it.

@@ -18,11 +18,13 @@ from gateway.domain.storage.poll_schedule import PollSchedule
 from gateway.domain.storage.write_plan import (
     COPIES_SIZE_BYTES_MAX,
     WritePlan,
+    avoid_slow_drives,
     plan_write,
     scheme_for_blob_size,
 )
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, decode
+from gateway.metadata.slow_hardware import SlowHardwareRecord, decode_slow_hardware
 from gateway.metadata.transactions.write_windows import is_open, window_compare
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.errors import (
@@ -66,6 +68,7 @@ SLOW_SECONDS = 5.0
 _MAPS = b"m/"
 _CURRENT = Range(keys.MAP_CURRENT)
 _WINDOWS = Range(keys.WINDOWS, prefix_end(keys.WINDOWS), keys_only=True)
+_SLOW = Range(keys.SLOW_HARDWARE)
 _MAPS_PER_READ = 64
 _WRITABLE = (DriveCondition.UP, DriveCondition.RECOVERING)
 
@@ -115,6 +118,11 @@ class Topology:
         self._failed_at: dict[DriveId, float] = {}
         self._full_at: dict[DriveId, float] = {}
         self._slow_until: dict[DriveId, float] = {}
+        self.slow_hardware = SlowHardwareRecord()
+        self.slow_hardware_compare = absent(keys.SLOW_HARDWARE)
+        """The transaction condition that `slow_hardware` is still current."""
+        self.slow_slots: frozenset[Slot] = frozenset()
+        """The slots of the drives that `slow_hardware` includes."""
         self.loads = DriveLoads()
         """The estimated load of each drive, from reads and from the nodes' reports."""
         self._writable: frozenset[Slot] = frozenset()
@@ -211,6 +219,10 @@ class Topology:
         """The drives that their own nodes report as unusable."""
         return self._lost
 
+    def is_slow(self, drive: DriveId) -> bool:
+        """Return whether writes avoid a drive, so that its shards may be on spares."""
+        return drive in self._drives and self._drives[drive].slot in self.slow_slots
+
     def partition(self, blob: BlobId) -> Partition:
         return partition_of(blob, self._current_placement.map.partition_count)
 
@@ -254,6 +266,9 @@ class Topology:
         if plan is None:
             order = self._current_placement.write_order_for_width(partition, cache.fitting.width)
             plan = plan_write(cache.target, cache.fitting, order, self._writable)
+            # Until a rebalance ends, repair moves every shard to its preferred drive.
+            if self.slow_slots and not self.map.open_epochs:
+                plan = avoid_slow_drives(plan, order, self._writable, self.slow_slots)
             cache.plans[partition] = plan
         return plan
 
@@ -411,7 +426,9 @@ class Topology:
         """Load every cluster map still in use, and return the revision to watch from."""
         known = self._read_revision
         for _ in range(8):
-            found_current, found_windows = await self._metastore.read([_CURRENT, _WINDOWS])
+            found_current, found_windows, found_slow = await self._metastore.read(
+                [_CURRENT, _WINDOWS, _SLOW]
+            )
             if not found_current.kvs:
                 raise MetastoreUnavailable(
                     "there is no cluster map yet: not all machines have joined,"
@@ -427,6 +444,11 @@ class Topology:
             if found_current.revision < self._read_revision != known:
                 return found_current.revision  # a concurrent call loaded a newer state
             earlier = [by_epoch[e] for e in newest.open_epochs if e in by_epoch]
+            slow = next(iter(found_slow.kvs), None)
+            self.slow_hardware = decode_slow_hardware(slow)
+            self.slow_hardware_compare = key_unchanged_condition(
+                keys.SLOW_HARDWARE, slow.mod_revision if slow else 0
+            )
             self._adopt_maps(newest, earlier, by_epoch)
             self._read_revision = found_current.revision
             self._map_revision = current.mod_revision
@@ -522,6 +544,9 @@ class Topology:
                 recovering.add(drive.drive_id)
             elif registered and condition in LOST:
                 lost.add(drive.drive_id)
+        if changed:
+            slow_drives = filter(self.slow_hardware.includes, self.map.drives)
+            self.slow_slots = frozenset(drive.slot for drive in slow_drives)
         if changed or writable != self._writable:
             self._writable = frozenset(writable)
             eligible = [
@@ -529,7 +554,7 @@ class Topology:
             ]
             self._writable_count = len([drive for drive in eligible if drive.slot in writable])
             self._plans.clear()
-        self._unhealthy = frozenset(unhealthy)
+        self._unhealthy = self.slow_slots | unhealthy
         self._recovering, self._lost = frozenset(recovering), frozenset(lost)
 
     async def _watch_cluster_map(self) -> None:
@@ -539,7 +564,7 @@ class Topology:
                 revision = await self._load_cluster_maps()
                 watch = self._metastore.watch(_MAPS, prefix_end(_MAPS), start_revision=revision + 1)
                 async for batch in watch:
-                    if any(_is_map_or_window_key(event.kv.key) for event in batch.events):
+                    if any(_is_topology_key(event.kv.key) for event in batch.events):
                         await self._load_cluster_maps()
             except MetadataFormatTooNew as error:
                 _log.error("%s", error)
@@ -554,5 +579,5 @@ class Topology:
             await self.poll_due_nodes()
 
 
-def _is_map_or_window_key(key: bytes) -> bool:
-    return key == keys.MAP_CURRENT or key.startswith(keys.WINDOWS)
+def _is_topology_key(key: bytes) -> bool:
+    return key in (keys.MAP_CURRENT, keys.SLOW_HARDWARE) or key.startswith(keys.WINDOWS)

@@ -39,6 +39,7 @@ _JOB_LABELS: Final = {
     "departures": "offline drive watch",
     "quarantine": "orphan quarantine",
     "ranges": "rebuild",
+    "speeds": "speed check",
     "uploads": "upload cleanup",
 }
 """Plain names for the background jobs whose own name is not clear."""

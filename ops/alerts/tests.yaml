@@ -663,6 +663,20 @@ tests:
               summary: 's: the metadata has used 90% of its quota'
               runbook_url: ops/runbooks/OstrakaEtcdHeadroom.md
       - {eval_time: 50m, alertname: OstrakaEtcdHeadroom}
+  # A drive is slow for a quarter of an hour.
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_drive_slow{job="s",instance="a",drive="/d1"}', values: '0x5 1x15 0x10'}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: OstrakaHardwareSlow}
+      - eval_time: 15m
+        alertname: OstrakaHardwareSlow
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'warning'}
+            exp_annotations:
+              summary: 's: a node or drive is far slower than its peers'
+              runbook_url: ops/runbooks/OstrakaHardwareSlow.md
+      - {eval_time: 25m, alertname: OstrakaHardwareSlow}
   # Flushes of etcd's log are slow.
   - interval: 1m
     input_series:

@@ -33,13 +33,17 @@ DRIVES = Dashboard(
             "State and capacity",
             (
                 Panel(
-                    title="Unavailable drives",
-                    description="1 for each drive that is failed, missing or full.",
+                    title="Unavailable and slow drives",
+                    description="1 for each drive that is failed, missing, full or slow.",
                     queries=(
                         Query(
                             "max by (drive, state) (ostraka_drive_state"
                             '{job=~"$job",drive=~"$drive",state!~"up|recovering"})',
                             "{{drive}} {{state}}",
+                        ),
+                        Query(
+                            'max by (drive) (ostraka_drive_slow{job=~"$job",drive=~"$drive"})',
+                            "{{drive}} slow",
                         ),
                     ),
                     maximum=1,

@@ -27,6 +27,7 @@ def drive_problems(
         yield from _node_replacement_advice(inputs, cluster, lost, silent)
     elif lost and is_readable:
         yield _drive_out_advice(inputs, cluster, lost)
+    yield from _slowness_problems(inputs, drives)
     yield from _space_problems(inputs, cluster, drives)
     if recovering := [d for d in drives if d.report.condition is DriveCondition.RECOVERING]:
         yield problem(Code.DRIVES_RECOVERING, drives=_affected_drive_summaries(recovering))
@@ -66,6 +67,17 @@ def _lost_drive_problem(inputs: HealthInputs, drive: Drive, *, may_replace: bool
     options = () if empty.is_mount else ("--no-mount",)
     command = admin_command(inputs, "drive", "adopt", path, *options)
     return problem(Code.DRIVE_EMPTY, drives=[drive.summary], machine=machine, command=command)
+
+
+def _slowness_problems(inputs: HealthInputs, drives: Sequence[Drive]) -> Iterator[Problem]:
+    online = [drive for drive in drives if not drive.is_lost and not drive.is_declared_lost]
+    for node in inputs.slow_hardware.nodes:
+        if own := [drive for drive in online if drive.place.node == node]:
+            summaries = _affected_drive_summaries(own)
+            yield problem(Code.NODE_SLOW, drives=summaries, node=node, host=own[0].place.host)
+    for drive in online:
+        if drive.place.drive_id in inputs.slow_hardware.drives:
+            yield problem(Code.DRIVE_SLOW, drives=[drive.summary])
 
 
 def _offline_node_problems(inputs: HealthInputs, silent: Sequence[Drive]) -> Iterator[Problem]:

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from gateway.metadata.slow_hardware import SlowHardwareRecord
 from ops.canary.result import CanaryResult
 from ops.health.keeper_findings import KeeperFindings
 from ops.keeper.repair.node_runs import NodeRuns
@@ -166,6 +167,7 @@ class HealthInputs:
     """The processes of the nodes whose lease in etcd is alive."""
     registered_drives: Sequence[DriveRecord] = ()
     name_conflicts: Sequence[NameConflict] = ()
+    slow_hardware: SlowHardwareRecord = field(default_factory=SlowHardwareRecord)
     unused_drives: int = 0
     """The number of registered drives that are not in the map."""
     clock_offsets: Mapping[str, float] = field(default_factory=dict)

@@ -1,13 +1,14 @@
 """The Prometheus metrics that are derived from a store's health."""
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 from prometheus_client.core import GaugeMetricFamily, Metric
 
-from ops.health.problems import KINDS
+from ops.health.problems import KINDS, Code
 from ops.health.result import Health, State
+from storage_node.interface import DriveReport
 
 
 def health_metric_families(health: Health) -> Iterator[Metric]:
@@ -49,3 +50,16 @@ def health_metric_families(health: Health) -> Iterator[Metric]:
         value=float(health.writes_work),
     )
     yield from (state, problems, tolerance, remaining, writes)
+
+
+def slow_drive_family(health: Health, reports: Iterable[DriveReport]) -> Metric:
+    family = GaugeMetricFamily(
+        "ostraka_drive_slow",
+        "1 while the drive or its node is far slower than its peers. Otherwise 0.",
+        labels=["drive"],
+    )
+    problems = [one for one in health.problems if one.code in (Code.NODE_SLOW, Code.DRIVE_SLOW)]
+    slow = {drive.id for one in problems for drive in one.drives}
+    for report in reports:
+        family.add_metric([report.path], float(report.drive.hex() in slow))
+    return family

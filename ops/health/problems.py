@@ -57,6 +57,8 @@ class Code(StrEnum):
     DELETION_HELD = auto()
     METADATA_BEHIND = auto()
     DRIVES_FULL = auto()
+    NODE_SLOW = auto()
+    DRIVE_SLOW = auto()
     METADATA_DISK_ALMOST_FULL = auto()
     METADATA_SPACE_LOW = auto()
     METADATA_MOVE_ADVISED = auto()
@@ -170,6 +172,8 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.DELETION_HELD: ProblemKind(_WARNING, _NONE, "drives", "OstrakaMetadataHeld"),
     Code.METADATA_BEHIND: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaMetadataHeld"),
     Code.DRIVES_FULL: ProblemKind(_WARNING, _DEGRADED, "space", "OstrakaDriveFull"),
+    Code.NODE_SLOW: ProblemKind(_WARNING, _NONE, "network", "OstrakaHardwareSlow"),
+    Code.DRIVE_SLOW: ProblemKind(_WARNING, _NONE, "drives", "OstrakaHardwareSlow"),
     Code.METADATA_DISK_ALMOST_FULL: ProblemKind(
         _CRITICAL, _DEGRADED, "space", "OstrakaMetadataFull"
     ),

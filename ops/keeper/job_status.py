@@ -311,6 +311,7 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     "sightings".
     """
     sizes: JobStatus | None = None
+    speeds: JobStatus | None = None
     rewinds: JobStatus | None = None
     history: JobStatus | None = None
     progress: JobStatus | None = None

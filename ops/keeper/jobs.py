@@ -55,6 +55,7 @@ from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.keeper.replication.replicator import Replicator, remote_client_factory
 from ops.keeper.runner import Job, Keeper
 from ops.keeper.scrub.scrub import Scrub
+from ops.keeper.speeds import monitor as speeds
 from ops.store.clients import Clients, build_context
 from ops.store.map_store import MapStore
 from ops.store.metadata_age import DeletionGuard
@@ -154,6 +155,7 @@ class BackgroundJobs:
                 d.drive_id for d in clients.topology.map.drives if d.state is not DriveState.OUT
             ),
         )
+        self.speeds = speeds.SpeedMonitor(clients.metastore, nodes, clients.topology, clients.clock)
         self.failures: dict[str, JobStatus] = {}
         """The runner records each job's failures here."""
         self.departures_status: Callable[[], OfflineDrivesStatus | None] = lambda: None
@@ -172,8 +174,9 @@ class BackgroundJobs:
         live = frozenset(d.drive_id for d in topology.map.drives if d.slot in topology.writable)
         recovering = topology.recovering
         waits = self._waits() | recovering
+        slow = frozenset(d.drive_id for d in topology.map.drives if d.slot in topology.slow_slots)
         return PlacementView(
-            topology.placement, live - recovering, waits, topology.lost, topology.earlier_maps
+            topology.placement, live - recovering, waits, topology.lost, topology.earlier_maps, slow
         )
 
     def readable_drives(self) -> frozenset[DriveId]:
@@ -384,6 +387,13 @@ class BackgroundJobs:
             Job("uploads", self.ended_uploads.work, every_seconds=60.0, first_after_seconds=5.0),
             Job("sightings", self.last_seen.work, SIGHTING_SECONDS, first_after_seconds=1.0),
             Job("sizes", self.sizes.work, every_seconds=60.0, first_after_seconds=10.0),
+            Job(
+                speeds.NAME,
+                self.speeds.work,
+                speeds.EVERY_SECONDS,
+                first_after_seconds=speeds.EVERY_SECONDS,
+                drop=self.speeds.forget,
+            ),
             Job("accounting", self.accounting.work, every_seconds=PUBLISH_SECONDS),
             Job("lifecycle", self.lifecycle.work, every_seconds=self.lifecycle.every_seconds),
             Job(

@@ -32,6 +32,7 @@ from ops.keeper.repair.ranges.roster import REPAIR, ClusterRoster
 from ops.keeper.repair.repair import ClusterRoles
 from ops.keeper.repair.term_fence import TermFence
 from ops.keeper.runner import Job, Keeper
+from ops.keeper.speeds import monitor as speeds
 from ops.processes.admin_port import AdminApiPort
 from ops.processes.keeper import BUFFERS
 from ops.processes.output import print_status, set_log_role
@@ -172,7 +173,11 @@ class ClusterJobs:
             if job.name == "moves" and not await self._fence.is_intact():
                 await self._leadership.resign(name)  # no epoch could be closed in this term
                 return False
-            return await self._run_while_leader(name, work)
+            has_more = await self._run_while_leader(name, work)
+            if name == speeds.NAME and self.duties.speeds.should_step_aside:
+                await self._leadership.resign(name)
+                await self._clients.clock.sleep(speeds.STEP_ASIDE_SECONDS)
+            return has_more
 
         job.work = led
         return job

@@ -36,6 +36,7 @@ from storage_node.io.flush import Flusher
 from storage_node.io.flush_deadlines import FlushWatchdog
 
 STAGED_COUNT_MAX = 4096
+_PROBE_BLOCK = b"\xa5" * 4096
 _RUN_SHIFT = 32
 """The upper 32 bits of a staged shard's token identify the node run. The rest is a counter."""
 REMOVAL_TIMEOUT_SECONDS = 20.0
@@ -92,8 +93,12 @@ class ShardStager:
         self._last_token = run.token << _RUN_SHIFT
         self._opening = 0
         self._removals: set[asyncio.Task[None]] = set()
+        self._probes: dict[str, asyncio.Task[float | None]] = {}
+        """The running `time_flush` of each drive, by the drive's directory."""
 
     async def close(self) -> None:
+        if self._probes:
+            await asyncio.wait(list(self._probes.values()))
         while self._removals:
             await asyncio.wait(list(self._removals))
 
@@ -159,6 +164,45 @@ class ShardStager:
         dropped = [self._staged.pop(t) for t in tokens if t in self._staged]
         for staged in dropped:
             self._remove(staged.drive, staged.path)
+
+    async def time_flush(self, drive: Drive) -> float | None:
+        """Flush one block of a temporary file, and return the seconds, or None on failure.
+
+        The flush is not part of a commit group, so it does not delay the writes to other drives.
+        """
+        if not drive.health.is_writable:
+            return None
+        if (probe := self._probes.get(drive.root)) is None:
+            probe = self._probes[drive.root] = asyncio.create_task(self._flush_probe_file(drive))
+            probe.add_done_callback(lambda _: self._probes.pop(drive.root))
+        return await asyncio.shield(probe)
+
+    async def _flush_probe_file(self, drive: Drive) -> float | None:
+        self._last_token += 1
+        path, files = f"{drive.root}/{TMP}/{self._last_token:x}", self._files
+
+        def work() -> int:
+            fd = files.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+            try:
+                files.pwritev(fd, [_PROBE_BLOCK], 0)
+            except BaseException:
+                files.close(fd)
+                raise
+            return fd
+
+        try:
+            fd = await drive.calls("writing a test file", work, drive.close_fd_in_thread)
+        except OSError as error:
+            drive.health.handle_error(error)
+            self._remove(drive, path)
+            return None
+        flush = self._flusher.flush([fd])
+        await self._watchdog.wait(flush)
+        drive.close_fd_in_thread(fd)
+        if (failure := flush.errors[0]) is not None:
+            drive.health.handle_flush_error(failure)
+        self._remove(drive, path)
+        return flush.seconds[0] if failure is None else None
 
     def drop_drive(self, drive: Drive) -> None:
         for token in [t for t, s in self._staged.items() if s.drive is drive]:

@@ -51,6 +51,7 @@ _read_reports: MessageDecoder[list[wire.DriveReportMessage]] = MessageDecoder(
     list[wire.DriveReportMessage]
 )
 _read_scrubbed: MessageDecoder[ScrubResult] = MessageDecoder(ScrubResult)
+_read_seconds: MessageDecoder[float] = MessageDecoder(float)
 _read_reason: MessageDecoder[str] = MessageDecoder(str)
 _read_error_code = MessageDecoder[tuple[str, dict[str, int | str]]](
     tuple[str, dict[str, int | str]]
@@ -393,6 +394,17 @@ class NodeClient:
 
     async def stats(self) -> NodeStats:
         return _read_counters((await self._call(NodeVerb.STATS, wire.encode(None))).header)
+
+    async def echo(self, size_bytes: int) -> None:
+        """Send this many bytes to the node and receive them back. Raises NodeTooOld.
+
+        They use the main connection, so that they do not wait for this process's bulk data.
+        """
+        await self._call(NodeVerb.ECHO, wire.encode(None), [bytes(size_bytes)])
+
+    async def time_flush(self, drive: DriveId) -> float:
+        """Return the seconds that a drive takes to flush one block. Raises NodeTooOld."""
+        return _read_seconds((await self._call(NodeVerb.TIME_FLUSH, wire.encode(drive))).header)
 
     async def close(self) -> None:
         await self._rpc.close()

@@ -44,6 +44,7 @@ _read_delete_surplus: MessageDecoder[wire.DeleteSurplusMessage] = MessageDecoder
 _read_list: MessageDecoder[wire.ListMessage] = MessageDecoder(wire.ListMessage)
 _read_shard: MessageDecoder[wire.ShardTuple] = MessageDecoder(wire.ShardTuple)
 _read_drives: MessageDecoder[list[DriveId]] = MessageDecoder(list[DriveId])
+_read_drive: MessageDecoder[DriveId] = MessageDecoder(DriveId)
 _read_scrub: MessageDecoder[tuple[bytes, ScrubRequest]] = MessageDecoder(tuple[bytes, ScrubRequest])
 _read_limit: MessageDecoder[int] = MessageDecoder(int)
 _read_reports: MessageDecoder[wire.ReportsMessage] = MessageDecoder(wire.ReportsMessage)
@@ -77,6 +78,8 @@ def build_node_rpc_handlers(node: Node) -> Mapping[int, Handler]:
         NodeVerb.DAMAGED: _with_error_frames(handlers.damaged),
         NodeVerb.REPORTS: _with_error_frames(handlers.reports),
         NodeVerb.STATS: _with_error_frames(handlers.stats),
+        NodeVerb.ECHO: _with_error_frames(handlers.echo),
+        NodeVerb.TIME_FLUSH: _with_error_frames(handlers.time_flush),
     }
 
 
@@ -280,6 +283,17 @@ class _NodeHandlers:
 
     async def stats(self, request: Request) -> None:
         request.reply(wire.encode(self._node.stats()))
+
+    async def echo(self, request: Request) -> None:
+        await request.connection.wait_until_writable()
+        request.reply(wire.encode(None), [request.payload])
+
+    async def time_flush(self, request: Request) -> None:
+        drive = self._node.drives[_read_drive(request.header)]
+        if (seconds := await self._node.stager.time_flush(drive)) is None:
+            request.fail(NodeErrorCode.NO_SUCH_DRIVE, "the drive does not accept writes")
+        else:
+            request.reply(wire.encode(seconds))
 
     def _staged_tokens(self, connection: Connection) -> set[int]:
         """Return the tokens of a connection's staged shards, which are aborted when it closes."""

@@ -66,6 +66,9 @@ class NodeVerb(IntEnum):
     CLIENT_READS = 30
     """Names the drives that a gateway has just read directly (see `direct_read_notices`)."""
     SCRUB = 31
+    ECHO = 32
+    """Returns the request's payload, so that a keeper can time the link to the node."""
+    TIME_FLUSH = 33
 
 
 class NodeErrorCode(IntEnum):

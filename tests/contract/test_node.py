@@ -491,3 +491,14 @@ def test_a_background_client_marks_its_work_and_nothing_that_status_needs(
             assert not seen[NodeVerb.STATS]
 
     play(tmp_path, kind, scenario)
+
+
+def test_speed_probes_leave_no_file(tmp_path: Path) -> None:
+    async def scenario(client: NodeClient, drives: list[DriveId], node: Node) -> None:
+        await client.echo(256 << 10)
+        assert min(await asyncio.gather(*map(client.time_flush, drives * 2))) >= 0
+        with pytest.raises(PeerUnavailable):
+            await client.time_flush(DriveId(bytes(16)))
+
+    play(tmp_path, NodeClient, scenario)
+    assert not list(tmp_path.rglob("tmp/*"))

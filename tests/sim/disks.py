@@ -37,6 +37,7 @@ class Disk(SimFiles):
         super().__init__(directory, seed)
         self.name = name
         self.slow_flushes = False
+        self.added_flush_seconds = 0.0
         self.errno = 0
         self.mkdir(f"/{name}")
         top = self.open("/", 0)
@@ -199,6 +200,7 @@ class DelayedFlusher:
             seconds = self._process.random.uniform(0.0002, 0.004)
             if disk is not None and disk.slow_flushes:
                 seconds = self._process.random.uniform(0.0, 8.0)
+            seconds += disk.added_flush_seconds if disk is not None else 0.0
             loop.call_later(seconds, self._end, flush, position, fd, position >= len(data))
         return flush
 

@@ -14,6 +14,8 @@ from gateway.operations.registry import OPERATIONS
 from gateway.s3.authentication import SignatureClaim
 from gateway.s3.message import Principal, S3Request
 from gateway.s3.signature import UNSIGNED_PAYLOAD, VerifiedSignature
+from ops.keeper.runner import Keeper
+from ops.keeper.speeds import monitor as speeds
 from ops.processes.keeper_command import ClusterJobs
 from ops.processes.node.drives import UNASSIGNED_SLOT
 from ops.processes.node.process import _publish_drives_until, _register_node
@@ -277,7 +279,13 @@ class SimKeeper:
         sweep = self.jobs.duties.sweep
         sweep.every_seconds = min(sweep.every_seconds, self._sweep_seconds)
         keeper = self.jobs.keeper()
+        (self._speed_check,) = [job for job in keeper._jobs if job.name == speeds.NAME]
+        keeper._jobs.remove(self._speed_check)
         for job in keeper._jobs:
             job.every_seconds = min(job.every_seconds, self._sweep_seconds)
             job.first_after_seconds = min(job.first_after_seconds, 5.0)
         await keeper.run()
+
+    def start_speed_check(self) -> None:
+        """Start the job that finds slow hardware, which only scenarios keep slow for long enough."""
+        self.process.start(Keeper([self._speed_check], self.process).run())

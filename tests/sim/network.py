@@ -7,6 +7,7 @@ connection breaks, the caller does not know whether the call was executed.
 
 import asyncio
 import logging
+import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
@@ -46,6 +47,11 @@ class Network:
         self.slow = 0.0
         """Fraction of messages that are delayed by up to a few seconds."""
         self.delayed_calls: list[DelayedCall] = []
+        self.bytes_per_second: dict[str, float] = {}
+        """The rates of slow links, by the name of the process."""
+
+    def transfer_seconds(self, size_bytes: int, *ends: Process) -> float:
+        return size_bytes / min(self.bytes_per_second.get(end.name, math.inf) for end in ends)
 
     def can_reach(self, one: str, other: str) -> bool:
         return frozenset((one, other)) not in self.cut
@@ -167,6 +173,7 @@ class Link:
         lost = not network.can_reach(process.name, server.process.name)
         if not lost:
             at = max(loop.time() + network.delay(process), self._sent_until)
+            at += network.transfer_seconds(len(data), process, server.process)
             self._sent_until = at
             arguments = (server, self._connection, verb, header, data, priority, is_job, pending)
             delayed = network.match_delayed_call(verb, process)
@@ -227,6 +234,7 @@ class Link:
             if not process.alive or not network.can_reach(process.name, self._process.name):
                 return
             at = max(network.loop.time() + network.delay(process), self._replied_until)
+            at += network.transfer_seconds(len(body), process, self._process)
             self._replied_until = at
             result = error if error is not None else (head, body)
             network.loop.call_at(at, _settle, pending, result, context=self._process.context)

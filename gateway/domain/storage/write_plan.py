@@ -7,10 +7,12 @@ the skipped drives.
 """
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 
 from placement.cluster_map import MapDrive
+from placement.failure_margins import is_spread_as_well
+from placement.hashing import SPREAD_MAX
 from placement.ids import DriveId, Slot
 from placement.schemes import Scheme
 
@@ -34,6 +36,8 @@ class WritePlan:
     """The node that has all the target drives, or "" if they are on several nodes."""
     preferred: tuple[MapDrive, ...] = ()
     """The drives that the partition's order prefers, whether or not they are writable."""
+    avoided_slots: tuple[Slot, ...] = ()
+    """The preferred drives that are writable but slow, and whose shards go to spares."""
 
     @property
     def min_shards(self) -> int:
@@ -67,9 +71,35 @@ def plan_write(
     if left_out:
         spare = (drive for drive in islice(order, scheme.width, None) if drive.slot in writable)
         targets = tuple([drive if drive.slot in writable else next(spare) for drive in preferred])
-    nodes = {drive.node for drive in targets}
-    node = nodes.pop() if len(nodes) == 1 else ""
-    return WritePlan(scheme, targets, left_out, scheme.k < target.k, node, preferred)
+    return WritePlan(scheme, targets, left_out, scheme.k < target.k, _sole_node(targets), preferred)
+
+
+def avoid_slow_drives(
+    plan: WritePlan, order: Sequence[MapDrive], writable: Collection[Slot], slow: Collection[Slot]
+) -> WritePlan:
+    """Replace all slow drives of a plan with spares, or return the plan if that costs redundancy.
+
+    At most m shards go to spares, so that readers still find k shards without a search.
+    """
+    scheme = plan.scheme
+    avoided = tuple([drive.slot for drive in plan.targets if drive.slot in slow])
+    if not 0 < len(avoided) <= scheme.m or plan.skipped_slots:
+        return plan
+    chosen = [drive for drive in plan.targets if drive.slot not in slow]
+    for drive in islice(order, scheme.width, SPREAD_MAX):
+        is_usable = drive.slot in writable and drive.slot not in slow
+        if is_usable and is_spread_as_well([*chosen, drive], plan.targets, scheme.m):
+            chosen.append(drive)
+        if len(chosen) == scheme.width:
+            spares = iter(chosen[-len(avoided) :])
+            targets = tuple([next(spares) if d.slot in slow else d for d in plan.targets])
+            return replace(plan, targets=targets, node=_sole_node(targets), avoided_slots=avoided)
+    return plan
+
+
+def _sole_node(drives: Sequence[MapDrive]) -> str:
+    nodes = {drive.node for drive in drives}
+    return nodes.pop() if len(nodes) == 1 else ""
 
 
 def replacement_drives(

@@ -191,6 +191,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the clocks of the machines differ"
           runbook_url: ops/runbooks/OstrakaClockSkew.md
+      - alert: OstrakaHardwareSlow
+        expr: max by (job) (ostraka_drive_slow) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a node or drive is far slower than its peers"
+          runbook_url: ops/runbooks/OstrakaHardwareSlow.md
       - alert: OstrakaProcessStalls
         expr: max by (job, instance, process) (ostraka_event_loop_lag_seconds) > 1
         for: 10m

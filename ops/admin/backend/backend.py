@@ -90,6 +90,7 @@ class AdminBackend:
             failed_reads=self._failed_reads.recent(clock.monotonic()),
             map=topology.map,
             earlier_maps=topology.earlier_maps,
+            slow_hardware=topology.slow_hardware,
         )
         # A new map costs CPU time once: neither block the event loop with that, nor do it twice.
         async with self._assess_lock:

@@ -9,6 +9,7 @@ from gateway.metadata.records import BlobRef
 from ops.keeper.repair.relocation import relocatable_shards
 from ops.keeper.repair.shard_scan import LocatedBlob, ShardLocation
 from placement.cluster_map import ClusterMap, MapDrive
+from placement.failure_margins import is_spread_as_well
 from placement.hashing import Placement, takes_writes
 from placement.ids import BlobId, DriveId
 
@@ -19,7 +20,7 @@ class PlacementView:
 
     `live` drives accept writes. `awaited` drives are offline but may return, so their shards are not
     rebuilt elsewhere. `lost` drives are reported as unusable by their own nodes. `earlier_maps` are
-    those whose shards may not all have moved yet.
+    those whose shards may not all have moved yet. `slow` drives are avoided by writes.
     """
 
     placement: Placement
@@ -27,6 +28,11 @@ class PlacementView:
     awaited: frozenset[DriveId] = frozenset()
     lost: frozenset[DriveId] = frozenset()
     earlier_maps: tuple[ClusterMap, ...] = ()
+    slow: frozenset[DriveId] = frozenset()
+
+    @cached_property
+    def drives_by_id(self) -> Mapping[DriveId, MapDrive]:
+        return {drive.drive_id: drive for drive in self.placement.map.drives}
 
     @cached_property
     def staying(self) -> frozenset[DriveId]:
@@ -50,8 +56,10 @@ def target_drives(
     view: PlacementView, blob: LocatedBlob, order: Sequence[MapDrive]
 ) -> dict[int, MapDrive]:
     """Map shard indexes to their preferred drives, if those accept writes or already hold the
-    shard.
+    shard. A blob that safely avoids slow drives has no targets until they recover.
     """
+    if view.slow and _avoids_slow_drives(view, blob, order):
+        return {}
     drives_by_index = blob.drives_by_index
     return {
         index: drive
@@ -59,6 +67,26 @@ def target_drives(
         if drive.drive_id in view.live
         or (drive.drive_id in drives_by_index.get(index, ()) and drive.drive_id not in view.awaited)
     }
+
+
+def _avoids_slow_drives(view: PlacementView, blob: LocatedBlob, order: Sequence[MapDrive]) -> bool:
+    """Return whether a blob is complete and in place, except for spares in place of slow drives.
+
+    The conditions are those under which a write chooses such spares (`avoid_slow_drives`).
+    """
+    m, width = blob.ref.m, blob.ref.k + blob.ref.m
+    held = [at.drive for index in range(width) for at in blob.shards.get(index, ())]
+    if view.placement.map.open_epochs or blob.missing:
+        return False
+    if not len(held) == len(view.staying.intersection(held)) == width:
+        return False
+    preferred = order[:width]
+    avoided = {d.drive_id for d, at in zip(preferred, held, strict=True) if d.drive_id != at}
+    return (
+        0 < len(avoided) <= m
+        and avoided <= view.slow
+        and is_spread_as_well([view.drives_by_id[drive] for drive in held], preferred, m)
+    )
 
 
 def movable_targets(blob: LocatedBlob, targets: Mapping[int, MapDrive]) -> dict[int, MapDrive]:

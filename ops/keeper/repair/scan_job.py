@@ -190,6 +190,8 @@ class ShardScan:
         self._moved_some = False
         self._needs_retry = False
         self._retry_at = 0.0
+        self._slow: frozenset[DriveId] = frozenset()
+        """The drives that have been slow at some time since the last scan began."""
         self._writable_at_last_scan: frozenset[DriveId] = frozenset()
         """The drives that accepted writes when the last complete scan began."""
         self._writable_at_previous_scan: frozenset[DriveId] = frozenset()
@@ -217,8 +219,12 @@ class ShardScan:
         # An offline drive is no longer covered, so it is scanned again when it returns.
         self.progress.covered &= view.live
         self.progress.written_off &= view.lost
+        self._slow |= view.slow
         scan = self._scan
         if scan is None:
+            # A drive that is no longer slow lacks the shards that writes have put on spares.
+            self.progress.covered -= self._slow - view.slow
+            self._slow = view.slow
             if not (self.progress.due or await self._is_needed(view)):
                 return False
             self.progress.due = True

@@ -1,4 +1,4 @@
-"""Runs the agent's etcd maintenance: integrity (repair.py) and space (space.py).
+"""Runs the agent's etcd maintenance: integrity, space and the choice of a leader.
 
 These loops are independent of the agent's main loop, which needs an etcd that already serves
 clients.
@@ -8,12 +8,14 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
 from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd.repair import MemberRepair
+from ops.machine.etcd.slow_leader import hand_over_if_slow
 from ops.machine.etcd.space import SpaceMaintenance
 from ops.store.cluster_settings import etcd_options
 from placement.errors import PlacementError
@@ -21,6 +23,7 @@ from placement.metastore.etcd import EtcdMetastore, MemberStatus
 from placement.runtime.clock import SystemClock, SystemRandomness
 
 CHECK_SECONDS = 2.0
+LEADER_CHECK_SECONDS = 10.0
 _VERIFYING_SECONDS: Final = 0.3
 REPORT_AFTER_SECONDS = 10.0
 """A problem is logged only if it occurs again after this long. Most are transient."""
@@ -40,7 +43,9 @@ async def maintain_etcd(directory: MachineDirectory, settings: MachineSettings) 
     space = SpaceMaintenance(settings.name, etcd, clock)
 
     async def repeat(
-        check: Callable[[Sequence[MemberStatus]], Awaitable[None]], is_urgent: Callable[[], bool]
+        check: Callable[[Sequence[MemberStatus]], Awaitable[None]],
+        is_urgent: Callable[[], bool],
+        seconds: float = CHECK_SECONDS,
     ) -> None:
         problems = _ProblemLog(clock)
         while True:
@@ -49,12 +54,14 @@ async def maintain_etcd(directory: MachineDirectory, settings: MachineSettings) 
                     await check(await etcd.maintenance.statuses())
             except (OperationFailed, PlacementError, ConfigError, ValueError, OSError) as error:
                 problems.note(str(error))
-            await asyncio.sleep(_VERIFYING_SECONDS if is_urgent() else CHECK_SECONDS)
+            await asyncio.sleep(_VERIFYING_SECONDS if is_urgent() else seconds)
 
     try:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(repeat(repair.check, lambda: repair.is_verifying))
             tasks.create_task(repeat(space.check, lambda: False))
+            hand_over = partial(hand_over_if_slow, settings.name, etcd)
+            tasks.create_task(repeat(hand_over, lambda: False, LEADER_CHECK_SECONDS))
     finally:
         await etcd.close()
 

@@ -31,6 +31,8 @@ _METRICS_SIZE_BYTES_MAX: Final = 4 << 20
 _QUOTA_METRIC: Final = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)\n", re.MULTILINE)
 _ALARM_TEXT: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(NOSPACE|CORRUPT)")
 _HASH_KV: Final = "/etcdserverpb.Maintenance/HashKV"
+_MOVE_LEADER: Final = "/etcdserverpb.Maintenance/MoveLeader"
+_MOVE_LEADER_SECONDS: Final = 10.0
 _DEFRAGMENT: Final = "/etcdserverpb.Maintenance/Defragment"
 
 
@@ -186,6 +188,11 @@ class Maintenance:
         of its data.
         """
         await self._call_on_new_connection(address, _DEFRAGMENT, b"", timeout_seconds)
+
+    async def move_leader(self, address: str, successor_id: int) -> None:
+        """Ask the leader at `address` to transfer its leadership. Raises MemberCallFailed."""
+        request = pb.MoveLeaderRequest(targetID=successor_id).SerializeToString()
+        await self._call_on_new_connection(address, _MOVE_LEADER, request, _MOVE_LEADER_SECONDS)
 
     async def close(self) -> None:
         await self._close_connections_except(set())

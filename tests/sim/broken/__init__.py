@@ -8,6 +8,7 @@ from tests.sim.broken import (
     postgres,
     quotas,
     shards,
+    speeds,
     uploads,
 )
 from tests.sim.broken.registry import MUTATIONS, POSTGRES, SINGLE_DRIVE, Mutation
@@ -24,5 +25,6 @@ __all__ = [
     "postgres",
     "quotas",
     "shards",
+    "speeds",
     "uploads",
 ]

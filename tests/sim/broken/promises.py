@@ -266,6 +266,22 @@ PROMISES = (
             "moved_drives_count_at_their_former_machine",
         ),
     ),
+    # Slow hardware (ops/decisions/0085-slow-hardware.md)
+    Promise(
+        "a keeper on a slow machine lets another one measure", ("slow_keepers_keep_measuring",)
+    ),
+    Promise(
+        "writes and repair avoid slow drives",
+        (
+            "writes_use_slow_drives",
+            "blob_ids_ignore_slow_drives",
+            "repair_moves_shards_to_slow_drives",
+        ),
+    ),
+    Promise(
+        "shards return to a drive that is no longer slow",
+        ("recovered_drives_start_no_scan", "late_commits_ignore_a_recovery"),
+    ),
     # Bucket history (ops/decisions/0082-bucket-history.md)
     Promise(
         "a key's past states and the change feed follow the order of the commits, not the clocks",

@@ -10,6 +10,7 @@ from tests.sim.scenarios import (
     outcomes,
     quotas,
     reads,
+    speeds,
     uploads,
     writes,
 )
@@ -28,6 +29,7 @@ __all__ = [
     "outcomes",
     "quotas",
     "reads",
+    "speeds",
     "uploads",
     "writes",
 ]

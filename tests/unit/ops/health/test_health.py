@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from gateway.metadata.slow_hardware import SlowHardwareRecord
 from ops.admin.doctor import CHECKS
 from ops.admin.observations import (
     FailedReadTracker,
@@ -30,6 +31,7 @@ from ops.health.inputs import (
     ObservedEtcdState,
 )
 from ops.health.keeper_findings import KeeperFindings, keeper_findings_of
+from ops.health.metrics import slow_drive_family
 from ops.health.problems import KINDS, Code
 from ops.health.readiness import why_clock_is_unready
 from ops.health.result import Tolerance
@@ -228,6 +230,19 @@ def test_unreachable_etcd_names_the_way_out_of_a_lost_majority():
     """A lone member that has restarted serves no client, so not even the members can be listed."""
     inputs = cluster(THREE, metadata=ObservedEtcdState(responds=False))
     assert "`ostraka up --alone`" in problem_of(inputs, "etcd_unreachable").message
+
+
+def test_slow_hardware_is_named_while_it_is_online():
+    first = cluster("uu uu uu uu").reports[0]
+    slow = SlowHardwareRecord(nodes=("m4:9100",), drives=(first.drive,))
+    inputs = cluster("uu uu uu uu", slow_hardware=slow)
+    assert "m4" in problem_of(inputs, "node_slow").message
+    assert first.path in problem_of(inputs, "drive_slow").message
+    assert assess(inputs).state == "ok"
+    samples = slow_drive_family(assess(inputs), inputs.reports).samples
+    assert [sample.value for sample in samples] == [1, 0, 0, 0, 0, 0, 1, 1]
+    offline = assess(cluster("xu uu uu nn", slow_hardware=slow))
+    assert not [one for one in offline.problems if one.code.endswith("_slow")]
 
 
 def test_an_offline_node_may_be_a_network_fault():

@@ -1,0 +1,1 @@
+"""Finds the drives and nodes that stay far slower than their peers."""
