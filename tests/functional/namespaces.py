@@ -73,6 +73,14 @@ class Namespaces:
         """Undo `cut`."""
         self._set_neighbors("del", first, second)
 
+    def limit_link(self, number: int, rate: str) -> None:
+        """Limit a machine's link in both directions, to a rate such as `10mbit`."""
+        limit = ["root", "tbf", "rate", rate, "burst", "64kb", "latency", "50ms"]
+        for name, device in ((self._name(number), "eth0"), (self._hub, f"port{number}")):
+            subprocess.run(
+                ["tc", "-n", name, "qdisc", "replace", "dev", device, *limit], check=True
+            )
+
     def _set_neighbors(self, verb: str, first: int, second: int, *words: str) -> None:
         for here, there in ((first, second), (second, first)):
             device = "eth0" if here else "bridge"
