@@ -58,7 +58,7 @@ def offline_drives_in_use(topology: DriveOrders) -> frozenset[DriveId]:
 def has_too_many_offline(ref: BlobRef, topology: DriveOrders, offline: frozenset[DriveId]) -> bool:
     """Return whether more than m of a blob's preferred drives are offline.
 
-    Deleting it now would leave so many shards that the sweep would suspect a lost record.
+    Deleting it now would leave enough shards for the sweep to suspect a lost record.
     """
     width = ref.k + ref.m
     return len(offline) > ref.m and any(

@@ -43,7 +43,7 @@ def other_peer_addresses(
 def find_duplicate_member(directory: MachineDirectory, settings: MachineSettings) -> str:
     """Return another host on which this machine's etcd member is running, or "" if none is found."""
 
-    def ask(peer: tuple[str, int]) -> str:
+    def query(peer: tuple[str, int]) -> str:
         # A peer that is offline must not prevent the start, because it may need this member's vote.
         with contextlib.suppress(*PEER_ERRORS), connect(directory, *peer) as connection:
             own = parse_members(get(connection, "/members", {})).get(settings.name)
@@ -55,7 +55,7 @@ def find_duplicate_member(directory: MachineDirectory, settings: MachineSettings
         return ""
 
     with ThreadPoolExecutor() as threads:
-        return max(threads.map(ask, other_peer_addresses(directory, settings)), default="")
+        return max(threads.map(query, other_peer_addresses(directory, settings)), default="")
 
 
 def identify_machine(directory: MachineDirectory, host: str, port: int) -> str:
