@@ -93,7 +93,7 @@ class SharedCluster:
     def lend(self, request: pytest.FixtureRequest) -> Iterator[list[Machine]]:
         """Yield the machines to one test, which must leave them running or call `close`.
 
-        The cluster of a failed test is not lent again.
+        Each test begins in the state `ok`. The cluster of a failed test is not lent again.
         """
         if not self.machines:
             machines = new_machines(self._folders.mktemp("cluster"), 3)
@@ -102,6 +102,9 @@ class SharedCluster:
                 machine.constants = dict(self._constants)
             start_cluster(machines)
             self.objects, self.machines = Objects(machines[0]), machines
+        for machine in self.machines:
+            machine.await_output("ready http://")
+        self.objects.await_ok(self.machines[0])
         failures = request.session.testsfailed
         yield self.machines
         if request.session.testsfailed != failures:
