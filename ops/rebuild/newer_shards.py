@@ -12,7 +12,10 @@ from dataclasses import dataclass
 
 import msgspec
 
+from gateway.domain.encryption import EncryptionKind
 from gateway.domain.storage_classes import BlobLayout, RecordedScheme, has_too_few_data_shards
+from gateway.kms import vault
+from gateway.kms.interface import KeyNotFound, KeyUnusable
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import MetadataError
@@ -20,6 +23,7 @@ from gateway.metadata.multipart import uploads
 from gateway.metadata.records import (
     BlobRef,
     BucketRecord,
+    EncryptionEnvelope,
     ObjectRecord,
     PartRecord,
     RecordError,
@@ -253,12 +257,31 @@ async def recover_write(clients: Clients, item: UnrecordedWrite) -> str:
     if not item.bucket:
         return "its bucket is not known"
     try:
+        if key_id := await _find_lost_master_key(clients, item):
+            return f"only a rebuild restores the master key that encrypted it ({key_id})"
         bucket = await clients.metadata.bucket(item.bucket, await _owner_of(clients, item.bucket))
         if item.kind == "part":
             return await _recover_part(clients, bucket, item)
         return await _recover_object(clients, bucket, item)
     except (MetadataError, RecordError) as error:
         return str(error)
+
+
+async def _find_lost_master_key(clients: Clients, item: UnrecordedWrite) -> str:
+    """Return the id of a write's master key if the metadata lacks the version that it needs."""
+    encoded = item.envelope.record
+    record = decode(PartRecord, encoded) if item.kind == "part" else decode(ObjectRecord, encoded)
+    if not record.encryption:
+        return ""
+    encryption = decode(EncryptionEnvelope, record.encryption)
+    wrapped = encryption.wrapped_key
+    if encryption.kind == EncryptionKind.SSE_C.value or wrapped.startswith(vault.PREFIX):
+        return ""
+    try:
+        await clients.keys.unwrap_data_key(encryption.key_id, wrapped, encryption.context.encode())
+    except (KeyNotFound, KeyUnusable):
+        return encryption.key_id
+    return ""
 
 
 async def _recover_object(clients: Clients, bucket: BucketEntry, item: UnrecordedWrite) -> str:

@@ -1,4 +1,4 @@
-"""A rebuild marks objects that were stored on too few drives."""
+"""Objects and parts that are restored from their shards: reduced widths and lost master keys."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -6,8 +6,11 @@ from typing import cast
 
 import pytest
 
+from gateway.context import KeyServices
+from gateway.kms.ring import STORE_KEY, KeyRing
 from gateway.metadata import keys
 from gateway.metadata.records import PartRecord, decode
+from gateway.metadata.sealing import SealingKey
 from ops.rebuild.newer_shards import UnrecordedWrite, recover_write
 from ops.store.clients import Clients
 from placement.ids import UploadId
@@ -111,5 +114,38 @@ def test_damaged_record_fails_only_its_own_part(run: Run) -> None:
         await lose(service, keys.part(UploadId(upload_key[-16:]), 1))
         await service.rig.memory.txn(Txn((), (Put(upload_key, b"\xff"),)))
         assert await recover_write(clients_of(service), unrecorded_write(service, "part", 1))
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("master_key", ["kept", "lost", "created again"])
+def test_an_object_that_cannot_be_decrypted_is_named_and_not_restored(run, master_key):
+    async def scenario(service):
+        rig, clients = service.rig, clients_of(service)
+        before, clients.keys = (
+            KeyRing(
+                rig.memory,
+                sealing_key=SealingKey(bytes(32)),
+                clock=rig.clock,
+                randomness=rig.randomness,
+            )
+            for _ in range(2)
+        )
+        service.context.encryption = KeyServices(before, before, at_rest=True)
+        await service.call("PutObject", "PUT", "key", BODY)
+        entry = await rig.metadata.buckets.read_unchecked("bucket")
+        await lose(service, entry.object_key("key"))
+        if master_key != "kept":
+            await rig.memory.txn(Txn((), (DeleteRange(keys.kms_key(STORE_KEY)),)))
+        if master_key == "created again":
+            await clients.keys.new_data_key(STORE_KEY, b"")
+
+        reason = await recover_write(clients, unrecorded_write(service, "object"))
+
+        if master_key == "kept":
+            assert (reason, await service.body()) == ("", BODY)
+        else:
+            assert STORE_KEY in reason
+            assert await service.record() is None
 
     run(scenario)
