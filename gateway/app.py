@@ -306,6 +306,7 @@ class Gateway:
             virtual_host=address.virtual_host,
             tls_version=http.tls_version,
             host_id=http.host_id,
+            prefers_stream=http.prefers_stream,
         )
 
     def _error_response(self, http: HttpRequest, error: Exception) -> S3Response:

@@ -152,6 +152,7 @@ class WebsiteEndpoint:
             request_id=http.request_id,
             secure=http.secure,
             remote=http.remote,
+            prefers_stream=http.prefers_stream,
         )
         operation = _READ_OPERATIONS[method]
         request.principal = attach_authorizer(

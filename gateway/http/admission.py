@@ -1,6 +1,38 @@
 """Admission control: limits a worker's concurrent requests and the memory for their bodies."""
 
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+STREAM_ABOVE_UNSENT_BYTES: Final = 8 << 20
+"""While more than this waits for clients in whole bodies, new responses should be streamed."""
+
+
+class StalledResponse(NamedTuple):
+    """A response that has waited for its client since the previous check of the timeouts.
+
+    `body_bytes` is 0 for a stream, whose data has a budget of its own.
+    """
+
+    received_monotonic: float
+    body_bytes: int
+    abort: Callable[[], object]
+
+
+def select_excess_responses(
+    stalled: Iterable[StalledResponse], *, count_max: int, body_bytes_max: int
+) -> Iterator[StalledResponse]:
+    """Yield the stalled responses that exceed the limits.
+
+    The oldest are kept. Otherwise clients that retry would displace each other, and none would finish.
+    """
+    count = body_bytes = 0
+    for response in sorted(stalled, key=attrgetter("received_monotonic")):
+        if count < count_max and body_bytes + response.body_bytes <= body_bytes_max:
+            count, body_bytes = count + 1, body_bytes + response.body_bytes
+        else:
+            yield response
 
 
 @dataclass(slots=True)
@@ -20,6 +52,8 @@ class AdmissionControl:
     requests: int = 0
     body_bytes: int = 0
     rejected_total: int = 0
+    unsent_body_bytes: int = 0
+    """The size of the whole response bodies that wait for their clients."""
 
     def body_memory_cost_bytes(self, size_bytes: int | None) -> int:
         """Return the memory charged for a body of this length, which is None for a chunked body."""

@@ -58,6 +58,8 @@ class HttpRequest(msgspec.Struct, eq=False):
     request_id: str
     host_id: str = ""
     tls_version: str = ""
+    prefers_stream: bool = False
+    """Whether many clients are slow, so that a whole body might stay in memory for long."""
     # Set by the application for the logs.
     operation: str = ""
     bucket: str = ""

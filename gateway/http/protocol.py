@@ -12,6 +12,7 @@ from enum import Enum
 from typing import Any, Protocol, cast
 
 from gateway.http import error_responses
+from gateway.http.admission import STREAM_ABOVE_UNSENT_BYTES, StalledResponse
 from gateway.http.body import RequestBody
 from gateway.http.deadlines import ProgressDeadline
 from gateway.http.error_responses import ErrorResponse, InvalidHttpError
@@ -266,6 +267,13 @@ class HttpProtocol(asyncio.BufferedProtocol):
         if self._deadline.has_expired(now, self._timeout_tracking_state(), progress, limit):
             self._handle_timeout(unsent=bool(unsent))
 
+    def check_stall(self) -> StalledResponse | None:
+        """Return the current response if it has waited for the client since the previous call."""
+        body_bytes = self._writer.check_stall()
+        if body_bytes is None or self._request is None:
+            return None
+        return StalledResponse(self._request.received_monotonic, body_bytes, self._abort)
+
     def _timeout_tracking_state(self) -> object:
         """Return a value that identifies the connection's current state for timeout tracking."""
         unsent, pending = bool(self._writer.unsent_bytes()), bool(self._pending)
@@ -361,6 +369,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
             worker.new_request_id(),
             worker.host_id,
             client.tls_version,
+            worker.admission.unsent_body_bytes > STREAM_ABOVE_UNSENT_BYTES,
         )
         if self._eof_received and body is not None and not body.complete:
             self._fail_body(error_responses.INCOMPLETE_BODY)
@@ -480,7 +489,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         await next_stage()
         if not self._writer.is_drained:
             await require_task()
-            await self._writer.drain()
+            await self._writer.drain(len(body))
         return True
 
     def _prepare_head(self, request: HttpRequest, response: S3Response) -> bytes | None:

@@ -44,6 +44,8 @@ class ResponseWriter:
 
     __slots__ = (
         "_admission",
+        "_body_bytes",
+        "_checked_waiter",
         "_gathers",
         "_is_kernel_limited",
         "_loop",
@@ -69,6 +71,8 @@ class ResponseWriter:
         self._paused = False
         self._lost = False
         self._waiter: asyncio.Future[None] | None = None
+        self._checked_waiter: asyncio.Future[None] | None = None
+        self._body_bytes = 0
         self._written_bytes = 0
         self._gathers = False
 
@@ -113,17 +117,28 @@ class ResponseWriter:
         """Whether the transport's buffer is empty, or so small that there is no need to wait."""
         return not self._paused
 
-    async def drain(self) -> None:
-        """Wait until the write buffer drains. Raise ClientDisconnected if the client is gone."""
+    async def drain(self, body_bytes: int = 0) -> None:
+        """Wait until the write buffer drains. Raise ClientDisconnected if the client is gone.
+
+        `body_bytes` is the size of the whole body that stays in memory until then.
+        """
         if not self._paused:
             return
         if self._lost:
             raise ClientDisconnected
         self._waiter = self._loop.create_future()
+        self._body_bytes = body_bytes
+        self._admission.unsent_body_bytes += body_bytes
         try:
             await self._waiter
         finally:
-            self._waiter = None
+            self._waiter = self._checked_waiter = None
+            self._admission.unsent_body_bytes -= body_bytes
+
+    def check_stall(self) -> int | None:
+        """Return the `body_bytes` of a drain that has lasted since the previous call, or None."""
+        previous, self._checked_waiter = self._checked_waiter, self._waiter
+        return None if previous is None or previous.done() else self._body_bytes
 
     async def write_stream(
         self, request: HttpRequest, head: bytes, stream: ResponseStream, *, chunked: bool = False

@@ -19,7 +19,11 @@ class HttpSettings:
     """Maximum connections. Beyond it, idle ones are closed, or else the new one is rejected."""
     descriptors_max: int = 1 << 20
     """The process's descriptor limit. A quarter is reserved for files and other sockets."""
-    requests_max: int = 1024
+    requests_max: int = 1280
+    stalled_responses_max: int = 1024
+    """Further responses that wait for their clients are aborted, to leave room for fast clients."""
+    stalled_body_bytes_max: int = 32 * 1024 * 1024
+    """The same for the size of their bodies, apart from streams. TLS doubles this memory."""
     body_memory_bytes_max: int = 256 * 1024 * 1024
     body_memory_request_bytes_max: int = 4 * 1024 * 1024
     """The largest body that an operation buffers completely, which is CompleteMultipartUpload's."""

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import Protocol
 
-from gateway.http.admission import AdmissionControl
+from gateway.http.admission import AdmissionControl, StalledResponse, select_excess_responses
 from gateway.http.body import NoBody
 from gateway.http.error_responses import SLOW_DOWN, ErrorResponse
 from gateway.http.message import Application, FinishedCallback, HttpRequest, OverloadHandler
@@ -34,6 +34,10 @@ class Connection(Protocol):
 
     def sweep(self, now: float) -> None:
         """Enforce the connection's timeouts."""
+        ...
+
+    def check_stall(self) -> StalledResponse | None:
+        """Return the current response if it has waited for the client since the previous call."""
         ...
 
     def idle_since(self) -> float | None:
@@ -158,3 +162,17 @@ class WorkerState:
         now = self.clock.monotonic()
         for connection in list(self.connections):
             connection.sweep(now)
+        self._abort_excess_responses()
+
+    def _abort_excess_responses(self) -> None:
+        excess = list(
+            select_excess_responses(
+                filter(None, (connection.check_stall() for connection in self.connections)),
+                count_max=self.settings.stalled_responses_max,
+                body_bytes_max=self.settings.stalled_body_bytes_max,
+            )
+        )
+        for response in excess:
+            response.abort()
+        if excess:
+            logger.warning("aborted %d responses, because too many clients are slow", len(excess))

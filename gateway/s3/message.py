@@ -193,6 +193,8 @@ class S3Request(msgspec.Struct):
     """True if the Host header named the bucket."""
     tls_version: str = ""
     host_id: str = ""
+    prefers_stream: bool = False
+    """Whether many clients are slow, so that a whole body might stay in memory for long."""
 
     def get_header(self, name: str) -> str | None:
         """Return a header's value, also looking in a presigned URL's query for x-amz- headers."""

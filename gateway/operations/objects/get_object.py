@@ -43,6 +43,8 @@ from placement.runtime.stages import next_stage, require_task
 
 _ATTEMPTS_MAX = 3
 """Maximum attempts to read an object whose blob turns out to be replaced or unreadable."""
+_ALWAYS_WHOLE_BYTES_MAX = 32 << 10
+"""A body of up to this size takes no more memory than a stream does."""
 
 
 class ReadObjectInput(msgspec.Struct, frozen=True, gc=False):
@@ -58,6 +60,7 @@ class ReadObjectInput(msgspec.Struct, frozen=True, gc=False):
     with_checksum: bool
     version: bytes | None = None
     encryption: RequestedEncryption | None = None
+    prefers_stream: bool = False
 
 
 class ResponseRange(msgspec.Struct, frozen=True, gc=False):
@@ -115,6 +118,7 @@ def _decode(request: S3Request) -> ReadObjectInput:
         headers.get("x-amz-checksum-mode", "").upper() == "ENABLED",
         version,
         parse_encryption_headers(request),
+        request.prefers_stream,
     )
 
 
@@ -159,7 +163,7 @@ async def get_object(
                 window = _resolve_byte_range(params, record)
             else:
                 window = await _resolve_part(context, params.part_number, record)
-            body = await _read_body(context, record, window, data_key)
+            body = await _read_body(context, params, record, window, data_key)
             await next_stage()
             expiration = _expiration_header_value(entry, current, params) if entry.lifecycle else ""
             return ReadObjectResult(record, params, window, version, body, expiration)
@@ -234,10 +238,15 @@ def _no_such_part(number: int, count: int) -> S3Error:
 
 
 async def _read_body(
-    context: Context, record: ObjectRecord, window: ResponseRange, data_key: bytes | None
+    context: Context,
+    params: ReadObjectInput,
+    record: ObjectRecord,
+    window: ResponseRange,
+    data_key: bytes | None,
 ) -> bytes | ResponseStream:
     """Read a range as bytes if available at once, or as a stream with a verified first chunk."""
-    if data_key is None and record.data is not None:
+    is_streamed = params.prefers_stream and window.length > _ALWAYS_WHOLE_BYTES_MAX
+    if data_key is None and record.data is not None and not is_streamed:
         whole = context.objects.read_now(record.data)
         if whole is None:
             whole = await context.objects.read_small(record.data)
