@@ -178,6 +178,13 @@ def later(
         directory, cluster, restore=put_back, only=only or (), as_json=as_json
     )
     if not as_json:
+        print_message(
+            "The list is incomplete: copied, renamed and multipart objects may be missing from it."
+            if counts.is_incomplete
+            else "Objects that were copied or renamed in the last 30 seconds before the loss cannot"
+            " be listed.",
+            err=True,
+        )
         message = f"{counts.found} found"
         if put_back:
             message += f", {counts.restored} put back, {counts.skipped} left"
@@ -202,6 +209,8 @@ class RestoreCounts:
     found: int = 0
     restored: int = 0
     skipped: int = 0
+    is_incomplete: bool = False
+    """Whether the drives' copy of the metadata could not be compared in full."""
     is_on_postgres: bool = False
 
 
@@ -230,6 +239,11 @@ def list_or_restore_orphans(
 
     async def work() -> RestoreCounts:
         counts = RestoreCounts()
+
+        def report_gap(reason: str) -> None:
+            counts.is_incomplete = True
+            _print_progress(reason)
+
         async with connect_store(*store) as clients:
             counts.is_on_postgres = not clients.shares_store
             found: list[UnrecordedWrite] = []
@@ -257,7 +271,7 @@ def list_or_restore_orphans(
                 _print_object(item.to_json() | {"refused": skip_reason}, as_json=as_json)
             if state and parts:
                 for record in await find_missing_records(
-                    clients, state, parts.result(), _print_progress
+                    clients, state, parts.result(), report_gap
                 ):
                     if not only or f"{record.bucket}/{record.key}" in only:
                         counts.found += 1
