@@ -396,10 +396,12 @@ def test_the_command_survives_kill_with_tls_and_logs_no_secret(tmp_path, certifi
             process = subprocess.Popen(command, env=CLEAN_ENVIRONMENT | variables, stderr=log)
             stack.callback(process.wait)
             stack.callback(process.kill)
-            return process
+            # A shared connection might still lead to the process that was killed.
+            options = [("grpc.use_local_subchannel_pool", 1)]
+            channel = stack.enter_context(grpc.insecure_channel(f"unix://{path}", options))
+            return process, CosiClient(channel)
 
-        cosi = CosiClient(stack.enter_context(grpc.insecure_channel(f"unix://{path}")))
-        process = start()
+        process, cosi = start()
         failure = failure_of(cosi.create, "pots")
         assert failure.code() is StatusCode.UNAVAILABLE
         assert "CERTIFICATE_VERIFY_FAILED" in failure.details()
@@ -408,7 +410,7 @@ def test_the_command_survives_kill_with_tls_and_logs_no_secret(tmp_path, certifi
         for _ in range(2):
             process.kill()
             process.wait()
-            process = start(SSL_CERT_FILE=str(certificate[0]))
+            process, cosi = start(SSL_CERT_FILE=str(certificate[0]))
             cosi.create("pots", quota="1Gi")
             grants.append(cosi.grant("pots", "potter"))
         assert grants[0] == grants[1]
