@@ -14,6 +14,7 @@ import msgspec
 
 from gateway.domain.encryption import EncryptionKind
 from gateway.domain.storage_classes import BlobLayout, RecordedScheme, has_too_few_data_shards
+from gateway.domain.versions import ENABLED
 from gateway.kms import vault
 from gateway.kms.interface import KeyNotFound, KeyUnusable
 from gateway.metadata import keys
@@ -291,6 +292,8 @@ async def _recover_object(clients: Clients, bucket: BucketEntry, item: Unrecorde
     bucket, present = await clients.metadata.lookup(bucket.name, item.key, owner)
     if present is not None and present.record.modified_ms > record.modified_ms:
         return "a newer object has the same key"
+    if record.version_id and bucket.record.versioning != ENABLED:
+        return "it would replace other versions: enable versioning on its bucket, and repeat this"
     assert record.data is not None
     # Skip the map check: the shards are already stored, and repair moves them to their preferred
     # drives.

@@ -25,6 +25,7 @@ from ops.runtime.documentation import page_path, recovery_page
 from ops.store.file_owner import switch_to_directory_owner
 from ops.store.running_store import find_running_stores
 from ops.text.units import size_text
+from placement.errors import PeerUnavailable
 
 rebuild_app = typer.Typer(help="Rebuild lost metadata from the drives.", no_args_is_help=True)
 RunningStoreDir = Annotated[
@@ -279,7 +280,13 @@ def list_or_restore_orphans(
                         _print_object(record.to_json(), as_json=as_json)
         return counts
 
-    return run(work)
+    async def work_on_all_nodes() -> RestoreCounts:
+        try:
+            return await work()
+        except PeerUnavailable as error:
+            raise OperationFailed(f"{error}. Start that node, and repeat the command") from error
+
+    return run(work_on_all_nodes)
 
 
 def _print_object(item: dict[str, Any], *, as_json: bool) -> None:

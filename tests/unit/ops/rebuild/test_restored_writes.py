@@ -1,15 +1,17 @@
-"""Objects and parts that are restored from their shards: reduced widths and lost master keys."""
+"""Objects and parts that are restored from their shards: reduced widths and lost settings."""
 
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
 
 import pytest
+from msgspec.structs import replace
 
 from gateway.context import KeyServices
+from gateway.domain.versions import ENABLED
 from gateway.kms.ring import STORE_KEY, KeyRing
 from gateway.metadata import keys
-from gateway.metadata.records import PartRecord, decode
+from gateway.metadata.records import BucketRecord, PartRecord, decode, encode
 from gateway.metadata.sealing import SealingKey
 from ops.rebuild.newer_shards import UnrecordedWrite, recover_write
 from ops.store.clients import Clients
@@ -147,5 +149,29 @@ def test_an_object_that_cannot_be_decrypted_is_named_and_not_restored(run, maste
         else:
             assert STORE_KEY in reason
             assert await service.record() is None
+
+    run(scenario)
+
+
+def test_a_version_is_not_restored_into_a_bucket_that_has_lost_its_versioning(run):
+    async def set_versioning(service, status):
+        key = keys.bucket("bucket")
+        (stored,) = await service.rig.memory.get_many([key])
+        record = replace(decode(BucketRecord, stored.value), versioning=status)
+        await service.rig.memory.txn(Txn((), (Put(key, encode(record)),)))
+        return await service.context.metadata.buckets.read_unchecked("bucket")
+
+    async def scenario(service):
+        entry = await set_versioning(service, ENABLED)
+        await service.call("PutObject", "PUT", "key", BODY)
+        version_id = (await service.record()).version_id
+        await lose(service, entry.object_key("key"))
+        clients, write = clients_of(service), unrecorded_write(service, "object")
+        await set_versioning(service, "")
+        assert "enable versioning" in await recover_write(clients, write)
+        assert await service.record() is None
+        await set_versioning(service, ENABLED)
+        assert await recover_write(clients, write) == ""
+        assert (await service.record()).version_id == version_id
 
     run(scenario)
