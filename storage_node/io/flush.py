@@ -118,6 +118,8 @@ class AioFlusher:
         """Create the AIO context. Raises OSError or ImportError if AIO is unavailable."""
         from caio import linux_aio
 
+        if not hasattr(linux_aio, "Context"):  # caio exports None if the kernel rejects its probe
+            raise ImportError("the kernel does not provide it")
         self._operation = linux_aio.Operation
         self._context: Any = linux_aio.Context(_AIO_DEPTH)
         self._loop = loop

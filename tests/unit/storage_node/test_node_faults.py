@@ -442,6 +442,16 @@ def test_without_linux_aio_threads_take_over(
     asyncio.run(scenario())
 
 
+def test_threads_take_over_if_caio_found_no_linux_aio(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        monkeypatch.setattr("caio.linux_aio", None)
+        flusher = open_flusher(FaultyFiles())
+        assert isinstance(flusher, ThreadFlusher)
+        flusher.close()
+
+    asyncio.run(scenario())
+
+
 def test_flushes_that_aio_does_not_take_are_done_by_threads(tmp_path: Path) -> None:
     async def scenario() -> None:
         files = FaultyFiles()
