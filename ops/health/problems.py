@@ -169,7 +169,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.POSTGRES_LAST_STANDBY: _POSTGRES_RISK,
     Code.METADATA_WRITER_FAILS: _POSTGRES_RISK._replace(effect=_DEGRADED),
     Code.SWEEP_HALTED: ProblemKind(_CRITICAL, _DEGRADED, "drives", "OstrakaSweepHalted"),
-    Code.DELETION_HELD: ProblemKind(_WARNING, _NONE, "drives", "OstrakaMetadataHeld"),
+    Code.DELETION_HELD: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaMetadataHeld"),
     Code.METADATA_BEHIND: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaMetadataHeld"),
     Code.DRIVES_FULL: ProblemKind(_WARNING, _DEGRADED, "space", "OstrakaDriveFull"),
     Code.NODE_SLOW: ProblemKind(_WARNING, _NONE, "network", "OstrakaHardwareSlow"),

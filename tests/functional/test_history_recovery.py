@@ -89,8 +89,8 @@ def test_a_snapshot_survives_lost_drives_and_a_metadata_rebuild(tmp_path: Path) 
         rebuild("directory", str(store.directory), "--missing", "2")
         s3 = store.start().client()
         assert contents(s3, snapshot) == before
-        await_repair(store, 3, 4)
         rebuild("confirm", "--dir", str(store.directory))
+        await_repair(store, 3, 4)
 
         shards = count_shards(store)
         store.admin("bucket", "snapshot", "delete", "plain", "then")

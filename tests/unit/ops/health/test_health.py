@@ -90,7 +90,7 @@ def test_each_fault_sets_the_state_and_changes_the_summary():
         (machine("uuuuuu", keeper=KeeperFindings(unreadable_blobs=40)), "unavailable", "objects_unreadable"),
         (machine("uuuuuu", keeper=KeeperFindings(damaged_records=1)), "unavailable", "records_damaged"),
         (machine("uuuuuu", keeper=KeeperFindings(counted_tolerance=0)), "degraded", "no_redundancy_left"),
-        (machine("uuuuuu", keeper=KeeperFindings(is_deletion_held=True)), "ok", "deletion_held"),
+        (machine("uuuuuu", keeper=KeeperFindings(is_deletion_held=True)), "degraded", "deletion_held"),
         (machine("uuuuuu", keeper=KeeperFindings(is_metadata_behind=True)), "degraded", "metadata_behind"),
         (machine("uuuuuu", canary=CanaryResult(write=failed)), "read-only", "canary_write_failed"),
         (machine("uuuuuu", canary=CanaryResult(read=failed)), "unavailable", "canary_read_failed"),
