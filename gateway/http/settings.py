@@ -23,7 +23,7 @@ class HttpSettings:
     stalled_responses_max: int = 1024
     """Further responses that wait for their clients are aborted, to leave room for fast clients."""
     stalled_body_bytes_max: int = 32 * 1024 * 1024
-    """The same for the size of their bodies, apart from streams. TLS doubles this memory."""
+    """Limit on the whole bodies of stalled responses. TLS doubles their memory."""
     body_memory_bytes_max: int = 256 * 1024 * 1024
     body_memory_request_bytes_max: int = 4 * 1024 * 1024
     """The largest body that an operation buffers completely, which is CompleteMultipartUpload's."""

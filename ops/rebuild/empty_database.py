@@ -17,6 +17,7 @@ from ops.keeper.writer_reports import read_writer_reports
 from ops.rebuild.restore import RebuildIdentity
 from ops.store.database_records import has_buckets
 from placement.errors import MetastoreUnavailable, PlacementError
+from placement.membership.leadership import LEASE_SECONDS
 from placement.membership.movable_records import MovableRecords
 from placement.membership.records import (
     CLUSTER,
@@ -33,6 +34,8 @@ from placement.metastore.interface import KeyValue, Metastore, Put, Range, Txn, 
 WAIT_SECONDS: Final = 60
 """How long a command waits for a metadata writer to serve the database."""
 _POLL_SECONDS: Final = 0.25
+_LEASE_END_SECONDS: Final = 1.5 * LEASE_SECONDS
+"""etcd extends all leases by a few seconds when it elects a leader."""
 _REQUEST: Final = PROGRESS + b"empty-database"
 
 
@@ -83,15 +86,19 @@ async def read_requested_records(membership: Metastore) -> list[KeyValue]:
 async def _require_idle_keepers(membership: Metastore) -> None:
     """Refuse if keepers run their jobs, which would act on the incomplete records.
 
-    A keeper that has started without finding a cluster map runs only its writer.
+    A keeper that has started without finding a cluster map runs only its writer. A keeper that was
+    killed seems to run its jobs until its lease expires.
     """
-    leaders = await membership.range(Range(LEADERS, prefix_end(LEADERS), keys_only=True))
-    if any(not WRITER.startswith(kv.key) for kv in leaders.kvs):
-        raise OperationFailed(
-            "keepers are running their jobs, so the records in PostgreSQL cannot be replaced. If "
-            "the database is lost, stop the gateways, create an empty database, and restart the "
-            "keepers, or `ostraka up` on every machine"
-        )
+    for _ in range(int(_LEASE_END_SECONDS / _POLL_SECONDS)):
+        leaders = await membership.range(Range(LEADERS, prefix_end(LEADERS), keys_only=True))
+        if all(WRITER.startswith(kv.key) for kv in leaders.kvs):
+            return
+        await asyncio.sleep(_POLL_SECONDS)
+    raise OperationFailed(
+        "keepers are running their jobs, so the records in PostgreSQL cannot be replaced. If "
+        "the database is lost, stop the gateways, create an empty database, and restart the "
+        "keepers, or `ostraka up` on every machine"
+    )
 
 
 async def _wait_for_database(membership: Metastore, records: MovableRecords) -> None:

@@ -44,8 +44,9 @@ def test_lost_database_is_rebuilt_from_the_drives(cluster: RecoveringCluster) ->
     cluster.empty_database()
     with pytest.raises(ClusterFailed, match="keepers are running their jobs"):
         cluster.admin(*cluster.rebuild_arguments)
-    for name in ("gateway1", "keeper", "node1"):
+    for name in ("gateway1", "node1"):
         cluster.members[name].stop()
+    cluster.members["keeper"].kill()  # its jobs keep their leases for a while
     cluster.run("keeper", "node1", "gateway1")
     cluster.await_log("keeper", "ostraka admin rebuild cluster")
     cluster.admin(*cluster.rebuild_arguments)
