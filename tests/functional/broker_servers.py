@@ -157,6 +157,7 @@ class MosquittoServer(BrokerServer):
             f"allow_anonymous true\npersistence true\npersistence_location {self.folder}/\n"
             "user root\nautosave_interval 1\n"
         )
+        self._packets: set[tuple[int, bytes]] = set()
         self._received: list[bytes] = []
 
     def command(self) -> list[str]:
@@ -184,10 +185,19 @@ class MosquittoServer(BrokerServer):
         from paho.mqtt.enums import CallbackAPIVersion
 
         client = Client(CallbackAPIVersion.VERSION2, "test", clean_session=False)
-        client.on_message = lambda *args: self._received.append(args[2].payload)
+        client.on_message = lambda *args: self._record(args[2])
         client.connect("127.0.0.1", self.port)
         client.loop_start()
         return client
+
+    def _record(self, message: Any) -> None:
+        """Skip a packet that the broker resends because this client left before acknowledging it.
+
+        An event that was published twice has two packet IDs, and so counts twice.
+        """
+        if (packet := (message.mid, message.payload)) not in self._packets:
+            self._packets.add(packet)
+            self._received.append(message.payload)
 
     def _leave(self, client: Any) -> None:
         client.disconnect()
