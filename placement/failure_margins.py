@@ -70,8 +70,12 @@ def margins_of(
     if len(drives) * cluster.partition_count > _RANKINGS_MAX:
         bound = weakest_margins(worst_case_margins(drives, scheme, offline) for scheme in schemes)
         if bound.drives >= 0:
-            uncounted = offline | {one.drive for one in moved}
-            rest = weakest_margins(worst_case_margins(drives, one, uncounted) for one in schemes)
+            rest = bound
+            if moved:
+                uncounted = offline | {one.drive for one in moved}
+                rest = weakest_margins(
+                    worst_case_margins(drives, one, uncounted) for one in schemes
+                )
             return FailureMargins(bound.drives, max(rest.machines, 0), max(rest.zones, 0))
     return _compute_table_margins(
         _build_partition_table(drives, cluster.partition_count, schemes, moved), offline

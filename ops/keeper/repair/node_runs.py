@@ -39,7 +39,8 @@ class NodeRuns:
         self, cluster: ClusterMap, scanned: Mapping[str, bytes]
     ) -> frozenset[DriveId]:
         """Return the drives whose node is registered, and has not restarted since a scan."""
-        return self._drives_of(cluster, set(self.by_node)) - self.restarted_drives(cluster, scanned)
+        unchanged = {name for name, run in self.by_node.items() if scanned.get(name) == run}
+        return self._drives_of(cluster, unchanged)
 
     def _drives_of(self, cluster: ClusterMap, nodes: set[str]) -> frozenset[DriveId]:
         return frozenset(
