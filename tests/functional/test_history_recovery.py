@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from ops.config.environment import CANARY_SECONDS
+from ops.health.problems import KINDS, Code
 from tests.functional.sample_objects import fill
 from tests.support import warm_start
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
@@ -42,13 +43,16 @@ def lose_drives(store: StoreProcess, *numbers: int) -> None:
         shutil.rmtree(store.directory / f"drive{number}")
 
 
-def await_repair(store: StoreProcess, *numbers: int) -> None:
+def await_repair(store: StoreProcess, *numbers: int, remaining: tuple[Code, ...] = ()) -> None:
+    """Wait until repair has ended, and only the `remaining` problems keep the state from `ok`."""
     for number in numbers:
         (store.directory / f"drive{number}").mkdir(exist_ok=True)
 
     def is_repaired() -> bool:
         status = store.admin("status")
-        return bool(status["state"] == "ok" and not status["repairs_pending"])
+        codes = {one["code"] for one in status["health"]["problems"] if KINDS[one["code"]].effect}
+        expected = ("degraded" if remaining else "ok", set(remaining), 0)
+        return (status["state"], codes, status["repairs_pending"]) == expected
 
     eventually(is_repaired, 120)
 
@@ -89,8 +93,9 @@ def test_a_snapshot_survives_lost_drives_and_a_metadata_rebuild(tmp_path: Path) 
         rebuild("directory", str(store.directory), "--missing", "2")
         s3 = store.start().client()
         assert contents(s3, snapshot) == before
+        await_repair(store, 3, 4, remaining=(Code.DELETION_HELD,))
         rebuild("confirm", "--dir", str(store.directory))
-        await_repair(store, 3, 4)
+        await_repair(store)
 
         shards = count_shards(store)
         store.admin("bucket", "snapshot", "delete", "plain", "then")
