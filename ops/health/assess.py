@@ -1,5 +1,6 @@
 """The health function. Status, doctor, the console, metrics and alerts all show its result."""
 
+from collections.abc import Iterator
 from typing import Final
 
 import msgspec
@@ -57,7 +58,7 @@ def assess(inputs: HealthInputs) -> Health:
             else None
         )
         if inputs.database.holds_records and inputs.database.responds:
-            problems += request_problems(inputs)
+            problems += _problems_without_etcd(inputs)
         return _build_health(problems, Tolerance(etcd_members=margin), repairs_pending=1)
     drives = drives_of(inputs, cluster)
     offline = {drive.place.drive_id for drive in drives if not drive.is_readable}
@@ -88,6 +89,16 @@ def assess(inputs: HealthInputs) -> Health:
         drives_in_use=sum(drive.state is DriveState.UP for drive in cluster.drives),
         scheme=str(cluster.scheme),
     )
+
+
+def _problems_without_etcd(inputs: HealthInputs) -> Iterator[Problem]:
+    """Yield why requests fail while they continue on PostgreSQL and the last known nodes."""
+    if (cluster := inputs.map) is not None:
+        drives = drives_of(inputs, cluster)
+        offline = {drive.place.drive_id for drive in drives if not drive.is_readable}
+        margins = placement_margins(inputs, cluster, offline)
+        yield from readability_problems(inputs, cluster, drives, margins.drives)
+    yield from request_problems(inputs)
 
 
 def _build_health(

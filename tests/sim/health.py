@@ -146,6 +146,9 @@ async def _observe(clients: Clients, canary: Canary) -> HealthInputs:
         return HealthInputs(
             metadata=ObservedEtcdState(responds=False),
             database=await _observe_database(clients),
+            map=clients.topology.map,
+            earlier_maps=clients.topology.earlier_maps,
+            reports=await cluster_drive_reports(clients),
             canary=canary.result(),
         )
     reports = await cluster_drive_reports(clients)

@@ -109,6 +109,7 @@ class ClusterDeployment:
         etcd = summarize_etcd(
             statuses, responds=etcd_responds, holds_records=not database.holds_records
         )
+        serves_requests = database.responds if database.holds_records else etcd_responds
         inputs = HealthInputs(
             metadata=replace(
                 etcd,
@@ -118,7 +119,7 @@ class ClusterDeployment:
             database=replace(
                 database, processes_without_url=sorted(survey.clients_without_database)
             ),
-            reports=reports if etcd_responds and database.responds else (),
+            reports=reports if serves_requests else (),
             keeper=keeper,
             last_seen=last_seen_of(last_seen, is_current=False),
             empty_directories=empty_directories_of(survey.empty_directories, last_seen),

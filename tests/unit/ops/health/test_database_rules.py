@@ -93,6 +93,13 @@ def test_each_state_of_the_database_has_one_problem(inputs, state, problems):
     assert ", ".join(f"{one.severity} {one.code}" for one in health.problems) == problems
 
 
+@pytest.mark.parametrize(("drives", "reads_work"), [("uu uu nn", True), ("uu ux nn", False)])
+def test_offline_drives_count_while_requests_continue_without_etcd(drives, reads_work):
+    database = ObservedDatabase(holds_records=True)
+    health = assess(cluster(drives, metadata=etcd(responds=False), database=database))
+    assert health.reads_work == reads_work
+
+
 def test_an_unsafe_setting_is_quoted():
     (problem,) = assess(on_postgres(writer(problem=UNSAFE), responds=False)).problems
     assert UNSAFE in problem.message
