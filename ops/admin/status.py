@@ -7,7 +7,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from ops.health.inputs import NODE_AWAY, HealthInputs, ObservedEtcdState
+from ops.health.inputs import REASONS_WITHOUT_PATH, HealthInputs, ObservedEtcdState
 from ops.health.problems import Code, problem
 from ops.health.result import Health, State, Tolerance
 from ops.keeper.job_status import JobStatuses
@@ -143,7 +143,7 @@ def _records_status(status: Status) -> RecordsStatus | None:
 def _drive_status(report: DriveReport, state: DriveState, inputs: HealthInputs) -> DriveStatus:
     seen = inputs.last_seen.get(report.drive) if report.condition in LOST else None
     return DriveStatus(
-        path=seen.path if seen and report.reason == NODE_AWAY else report.path,
+        path=seen.path if seen and report.reason in REASONS_WITHOUT_PATH else report.path,
         id=report.drive.hex(),
         state=report.condition.value,
         map_state=state.value,

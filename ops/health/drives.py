@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from ops.health.inputs import NODE_AWAY, HealthInputs
+from ops.health.inputs import NODE_AWAY, REASONS_WITHOUT_PATH, HealthInputs
 from ops.health.result import AffectedDrive
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.hashing import takes_writes
@@ -58,7 +58,7 @@ def drives_of(inputs: HealthInputs, cluster: ClusterMap) -> list[Drive]:
         summary = AffectedDrive(name, report.path, report.shards)
         if report.condition in LOST and (seen := inputs.last_seen.get(place.drive_id)):
             # A node that responds knows the current path, which may differ from the remembered one.
-            path = seen.path if report.reason == NODE_AWAY else report.path
+            path = seen.path if report.reason in REASONS_WITHOUT_PATH else report.path
             ago = None if seen.at_seconds is None else max(inputs.now_seconds - seen.at_seconds, 0)
             summary = AffectedDrive(name, path, seen.shards, ago)
         is_serving = report.condition in READABLE and place.state is not DriveState.OUT

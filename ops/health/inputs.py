@@ -17,6 +17,9 @@ from storage_node.interface import DriveReport
 
 NODE_AWAY = "its node is offline"
 """The `reason` in the report of a drive whose node does not respond."""
+NOT_ON_NODE = "its node no longer has it"
+"""The `reason` for a drive that no node has registered, although its last node responds."""
+REASONS_WITHOUT_PATH = (NODE_AWAY, NOT_ON_NODE)
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,6 +40,7 @@ class Code(StrEnum):
     NODE_OFFLINE = auto()
     NODE_UNREACHABLE = auto()
     DRIVE_OFFLINE = auto()
+    DRIVE_NOT_FOUND = auto()
     DRIVE_DIRECTORY_LOST = auto()
     DRIVE_EMPTY = auto()
     DRIVE_UNMOUNTED = auto()
@@ -155,6 +156,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.NODE_OFFLINE: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaNodeDead"),
     Code.NODE_UNREACHABLE: ProblemKind(_WARNING, _DEGRADED, "network", "OstrakaNodeDead"),
     Code.DRIVE_OFFLINE: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaDriveDead"),
+    Code.DRIVE_NOT_FOUND: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaDriveDead"),
     Code.DRIVE_DIRECTORY_LOST: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaDriveDead"),
     Code.DRIVE_EMPTY: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaDriveDead"),
     Code.DRIVE_UNMOUNTED: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaDriveDead"),

@@ -280,6 +280,9 @@ class ClusterCaseRunner:
             self._run_command(problem.command)
             self._run_command(shlex.split(problem.values["confirm"]))
             self._await_end_of(problem)
+        elif health.has(Code.DRIVE_NOT_FOUND) and (problem := problems.get(Code.DRIVES_OPTIONAL)):
+            self._run_command(problem.command)
+            self._await_end_of(problem)
         elif problem := problems.get(Code.SWEEP_HALTED):
             self._run_command(shlex.split(problem.values["restore"]))
             self._run_command(shlex.split(problem.values["resume"]))

@@ -8,7 +8,7 @@ import msgspec
 
 from ops.admin.drives.models import DriveInfo
 from ops.admin.errors import Notice
-from ops.health.inputs import NODE_AWAY
+from ops.health.inputs import NODE_AWAY, NOT_ON_NODE
 from ops.store.clients import Clients
 from ops.store.drive_reports import collect_drive_reports
 from placement.cluster_map import MapDrive
@@ -20,6 +20,7 @@ from storage_node.interface import DriveCondition, DriveReport
 
 _NOTICE_CODES: Final = (
     (NODE_AWAY, "node_offline"),
+    (NOT_ON_NODE, "not_on_node"),
     (interface.DIRECTORY_MISSING, "directory_missing"),
     (interface.DIRECTORY_EMPTY, "directory_missing"),
     (interface.DIRECTORY_REPLACED, "directory_replaced"),
@@ -104,28 +105,31 @@ async def cluster_drive_reports(clients: Clients) -> tuple[DriveReport, ...]:
     A drive that no node reports has the condition `missing`.
     """
     reports = await _node_reports(clients)
-    return tuple(
-        _report_with_node_path(drive, reports.get(drive.drive_id))
-        for drive in clients.topology.map.drives
-    )
+    assert clients.member is not None
+    records = clients.member.view.drives
+    responding = {records[drive].node for drive in reports}
+
+    def report_of(drive: MapDrive) -> DriveReport:
+        if report := reports.get(drive.drive_id):
+            return msgspec.structs.replace(report, path=f"{drive.node}:{report.path}")
+        is_gone = drive.node in responding and drive.drive_id not in records
+        reason = NOT_ON_NODE if is_gone else NODE_AWAY
+        # The path is unknown, so the id keeps the names of a node's drives distinct.
+        name = f"{drive.node}:{drive.drive_id.hex()[:12]}"
+        return DriveReport(drive.drive_id, name, DriveCondition.MISSING, 0, 0, 0, 0, 0, reason)
+
+    return tuple(map(report_of, clients.topology.map.drives))
 
 
 async def _node_reports(clients: Clients) -> dict[DriveId, DriveReport]:
     assert clients.member is not None
+    reports = await collect_drive_reports(clients.live_nodes)
     records = clients.member.view.drives
     return {
         report.drive: report
-        for name, report in await collect_drive_reports(clients.live_nodes)
+        for name, report in reports
         if (record := records.get(report.drive)) is not None and record.node == name
     }
-
-
-def _report_with_node_path(drive: MapDrive, report: DriveReport | None) -> DriveReport:
-    if report is None:
-        # The path is unknown, so the id keeps the names of a node's drives distinct.
-        name = f"{drive.node}:{drive.drive_id.hex()[:12]}"
-        return DriveReport(drive.drive_id, name, DriveCondition.MISSING, 0, 0, 0, 0, 0, NODE_AWAY)
-    return msgspec.structs.replace(report, path=f"{drive.node}:{report.path}")
 
 
 def _build_drive_view(

@@ -1,15 +1,18 @@
 """The health function: states, tolerance, problems and recommended commands."""
 
+import asyncio
 import itertools
 import random
 import time
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from gateway.metadata.slow_hardware import SlowHardwareRecord
 from ops.admin.doctor import CHECKS
+from ops.admin.drives.views import cluster_drive_reports
 from ops.admin.observations import (
     FailedReadTracker,
     NodeSurvey,
@@ -243,6 +246,19 @@ def test_slow_hardware_is_named_while_it_is_online():
     assert [sample.value for sample in samples] == [1, 0, 0, 0, 0, 0, 1, 1]
     offline = assess(cluster("xu uu uu nn", slow_hardware=slow))
     assert not [one for one in offline.problems if one.code.endswith("_slow")]
+
+
+def test_a_running_node_is_not_blamed_for_a_drive_that_it_no_longer_has():
+    inputs = cluster("uu uu uuu")
+    nodes = {f"m{n + 1}:9100": inputs.reports[2 * n : 2 * n + 2] for n in range(3)}
+    clients = Mock()
+    clients.topology.map = inputs.map
+    clients.member.view.drives = {drive.drive_id: drive for drive in inputs.map.drives[:6]}
+    clients.live_nodes = {n: Mock(reports=AsyncMock(return_value=nodes[n])) for n in nodes}
+    reports = asyncio.run(cluster_drive_reports(clients))
+    inputs = replace(inputs, reports=reports, node_runs=NodeRuns(dict.fromkeys(nodes, b"1")))
+    assert "m3:9100 is running" in problem_of(inputs, "drive_not_found").message
+    assert "drive out" in commands(inputs)[0]
 
 
 def test_an_offline_node_may_be_a_network_fault():
