@@ -25,7 +25,7 @@ from ops.config.credentials import validate_credentials
 from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
 from ops.machine import certificates
-from ops.machine.directory import EtcdBootstrap, MachineDirectory, MachineSettings
+from ops.machine.directory import EtcdBootstrap, MachineDirectory, MachineSettings, StateFile
 from ops.machine.etcd.maintenance import maintain_etcd
 from ops.machine.etcd.membership import (
     MemberAction,
@@ -90,9 +90,10 @@ async def run_agent(
     ready()  # at once, so that the supervisor also detects a hang while the agent waits for etcd
     settings = directory.settings()
     assert settings is not None
+    state = StateFile(directory)
     works = (
-        _reconcile_and_admit(directory, settings),
-        maintain_etcd(directory, settings),
+        _reconcile_and_admit(directory, settings, state),
+        maintain_etcd(directory, settings, state),
         stop.wait(),
     )
     tasks = [asyncio.ensure_future(work) for work in works]
@@ -104,14 +105,16 @@ async def run_agent(
             raise outcome
 
 
-async def _reconcile_and_admit(directory: MachineDirectory, settings: MachineSettings) -> None:
+async def _reconcile_and_admit(
+    directory: MachineDirectory, settings: MachineSettings, state: StateFile
+) -> None:
     clock = SystemClock()
     registered = threading.Event()
     start_relays(directory, settings, registered)
     stores = await _connect_to_cluster(directory, settings, clock)
     membership, metastore, cluster = stores
-    _record_key_hash(directory, cluster)
-    agent = Agent(directory, settings, membership, metastore, cluster.cluster_id)
+    _record_key_hash(directory, state, cluster)
+    agent = Agent(directory, settings, state, membership, metastore, cluster.cluster_id)
     join_server = JoinServer(directory, clock, agent.check_join_request)
     try:
         try:
@@ -125,13 +128,12 @@ async def _reconcile_and_admit(directory: MachineDirectory, settings: MachineSet
         await stores.close()
 
 
-def _record_key_hash(directory: MachineDirectory, cluster: ClusterRecord) -> None:
+def _record_key_hash(directory: MachineDirectory, state: StateFile, cluster: ClusterRecord) -> None:
     """Store the cluster key's hash, so that a damaged key file can be detected without etcd."""
     try:
-        key, state = directory.cluster_key.read_bytes(), directory.state()
-        if not state.key_hash and matches_cluster_key(cluster, key):
-            key_hash = hashlib.sha256(key).hexdigest()
-            directory.write_state(msgspec.structs.replace(state, key_hash=key_hash))
+        key = directory.cluster_key.read_bytes()
+        if not state.current.key_hash and matches_cluster_key(cluster, key):
+            state.update(key_hash=hashlib.sha256(key).hexdigest())
     except OSError as error:  # the next start tries again
         _log.warning("cannot record the hash of the cluster key: %s", error)
 
@@ -166,6 +168,7 @@ class Agent:
         self,
         directory: MachineDirectory,
         settings: MachineSettings,
+        state: StateFile,
         membership: EtcdMetastore,
         metastore: Metastore,
         cluster_id: bytes,
@@ -177,7 +180,7 @@ class Agent:
         self._clock = SystemClock()
         self._view = MembershipView(membership, self._clock)
         self._maps = MapStore(metastore)
-        self._state = directory.state()
+        self._state = state
         self._absences = OfflineMachines(self._clock, settings.grace)
         self._last_status = self._last_error = ""
         self._error_since = 0.0
@@ -269,8 +272,8 @@ class Agent:
         own = await self._register(own)
         self._is_registered = True
         machines[own.name] = own
-        if (others := machine_addresses(machines.values(), own.name)) != self._state.others:
-            self._update_state(others=others)
+        if (others := machine_addresses(machines.values(), own.name)) != self._state.current.others:
+            self._state.update(others=others)
         await self._view.load()
         # Run both concurrently: etcd may reject a change for minutes, and the map for hours.
         done = await gather_all(
@@ -280,10 +283,6 @@ class Agent:
 
     def _renew_certificate(self) -> None:
         renew_certificate(self._directory, self._settings, self._clock.now_ns())
-
-    def _update_state(self, **changes: object) -> None:
-        self._state = msgspec.structs.replace(self._state, **changes)
-        self._directory.write_state(self._state)
 
     async def _register(self, known: MachineRecord | None) -> MachineRecord:
         settings = self._settings
@@ -296,11 +295,13 @@ class Agent:
             etcd_members=settings.etcd_members,
         )
         if known is not None and known.address not in (record.address, *settings.former_addresses):
+            self._state.update(is_name_taken=True)
             await self._forget_member_if_replaced()
             raise OperationFailed(
                 f"another machine, at {known.address}, has taken the name {record.name}. To use this one again, stop"
                 f" it, move {self._directory.path} away and run `ostraka up --join TOKEN --name OTHER` with its drives"
             )
+        self._state.update(is_name_taken=False)
         if settings.former_addresses:
             await self._update_etcd_peer_urls()
         if record != known:
@@ -316,14 +317,14 @@ class Agent:
 
         A clone's member has the same ID, so the two would disrupt each other. The data is kept.
         """
-        if self._state.etcd is None:
+        if self._state.current.etcd is None:
             return
         await self._view.load()
         is_running = any(node.host == self._settings.name for node in self._view.nodes.values())
         url = self._settings.etcd_url("etcd peers")
         members = await self._membership.member_api.all()
         if is_running and not any(url in member.peer_urls for member in members):
-            self._update_state(etcd=None)
+            self._state.update(etcd=None)
 
     async def _update_etcd_peer_urls(self) -> None:
         api = self._membership.member_api
@@ -367,11 +368,11 @@ class Agent:
             self._archive_etcd_data()
             members = await api.add_learner(own.etcd_peer_url)
         if step.action in (MemberAction.ADD, MemberAction.START):
-            self._update_state(
+            self._state.update(
                 etcd=EtcdBootstrap(state="existing", members=initial_cluster_option(own, members))
             )
         elif step.action is MemberAction.FORGET:
-            self._update_state(etcd=None)
+            self._state.update(etcd=None)
             # The supervisor stops the member. Its data is moved aside later, by the next ADD.
         elif step.action is MemberAction.REMOVE:
             await api.remove(step.remove)
@@ -382,10 +383,10 @@ class Agent:
 
     def _can_run_etcd_member(self) -> bool:
         """Return whether this machine's etcd member can run, and record when it first has data."""
-        start = self._state.etcd
+        start = self._state.current.etcd
         if start is not None and not start.has_run and self._directory.has_etcd_data():
-            self._update_state(etcd=msgspec.structs.replace(start, has_run=True))
-        return self._directory.has_startable_etcd_member(self._state)
+            self._state.update(etcd=msgspec.structs.replace(start, has_run=True))
+        return self._directory.has_startable_etcd_member(self._state.current)
 
     def _lost_machines(self, machines: dict[str, MachineRecord]) -> set[str]:
         online = {node.host for node in self._view.nodes.values()} | {self._settings.name}
@@ -405,11 +406,11 @@ class Agent:
         if cluster_map is None:
             await self._create_first_map(machines)
             return True
-        if not self._state.mapped:
-            self._update_state(mapped=True)
+        if not self._state.current.mapped:
+            self._state.update(mapped=True)
         own = [d for d in self._view.drives.values() if d.host == self._settings.name]
         known = {drive.drive_id for drive in cluster_map.drives} | set(
-            map(bytes.fromhex, self._state.placed)
+            map(bytes.fromhex, self._state.current.placed)
         )
         new = [drive for drive in own if drive.drive not in known]
         if new:
@@ -418,9 +419,9 @@ class Agent:
                 "added new drives, and shards will be moved to them: "
                 f"{', '.join(d.path for d in new)}"
             )
-        placed = sorted({drive.drive.hex() for drive in own} | set(self._state.placed))
-        if placed != self._state.placed:
-            self._update_state(placed=placed)
+        placed = sorted({drive.drive.hex() for drive in own} | set(self._state.current.placed))
+        if placed != self._state.current.placed:
+            self._state.update(placed=placed)
         return bool(new)
 
     async def _create_first_map(self, machines: dict[str, MachineRecord]) -> None:

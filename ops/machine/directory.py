@@ -114,6 +114,8 @@ class MachineState(msgspec.Struct, frozen=True, kw_only=True):
     etcd: EtcdBootstrap | None = None
     mapped: bool = False
     """Whether the cluster has a map, which the gateway and the keeper need."""
+    is_name_taken: bool = False
+    """Whether another machine has taken this one's name, and with it the name of its keeper."""
     placed: list[str] = []
     """The drives that were ever added to the map. A removed drive is not added again."""
     others: dict[str, str] = {}
@@ -355,3 +357,18 @@ def _read_settings(file: Path) -> MachineSettings | None:
         raise ConfigError(f"{file} cannot be read: {error.strerror}") from error
     except ValueError as error:
         raise ConfigError(f"{file} is damaged ({error}). Run `ostraka up` to repair it") from error
+
+
+class StateFile:
+    """The machine's state in the agent's process, which is the only one that changes it."""
+
+    def __init__(self, directory: MachineDirectory) -> None:
+        self._directory = directory
+        self.current = directory.state()
+
+    def update(self, **changes: object) -> None:
+        """Change fields of the state. The supervisor then acts on them. Raises OSError."""
+        state = msgspec.structs.replace(self.current, **changes)
+        if state != self.current:
+            self._directory.write_state(state)
+            self.current = state

@@ -13,7 +13,7 @@ from typing import Final
 
 from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
-from ops.machine.directory import MachineDirectory, MachineSettings
+from ops.machine.directory import MachineDirectory, MachineSettings, StateFile
 from ops.machine.etcd.repair import MemberRepair
 from ops.machine.etcd.slow_leader import hand_over_if_slow
 from ops.machine.etcd.space import SpaceMaintenance
@@ -32,14 +32,16 @@ _PROBLEMS_MAX: Final = 100
 _log = logging.getLogger("ostraka.machine")
 
 
-async def maintain_etcd(directory: MachineDirectory, settings: MachineSettings) -> None:
+async def maintain_etcd(
+    directory: MachineDirectory, settings: MachineSettings, state: StateFile
+) -> None:
     """Check the integrity and the free space of etcd's members until cancelled."""
     clock = SystemClock()
     options = replace(
         etcd_options(directory.cluster_settings()), maintenance_ignores_hostnames=True
     )
     etcd = EtcdMetastore(options, clock=clock, randomness=SystemRandomness())
-    repair = MemberRepair(directory, settings, etcd, clock)
+    repair = MemberRepair(directory, settings, etcd, clock, partial(state.update, etcd=None))
     space = SpaceMaintenance(settings.name, etcd, clock)
 
     async def repeat(
@@ -50,7 +52,7 @@ async def maintain_etcd(directory: MachineDirectory, settings: MachineSettings) 
         problems = _ProblemLog(clock)
         while True:
             try:
-                if directory.state().etcd is not None:
+                if state.current.etcd is not None:
                     await check(await etcd.maintenance.statuses())
             except (OperationFailed, PlacementError, ConfigError, ValueError, OSError) as error:
                 problems.note(str(error))

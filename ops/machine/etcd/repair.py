@@ -1,14 +1,14 @@
 """Verifies this machine's etcd member after each start, and removes a damaged member so that it is
 replaced.
 
-Removal is the only step taken here. The agent then finds that its machine has no member, moves the
-old data aside, joins as a learner and is promoted (membership.py). So there is no progress to
-record, and a machine that is killed during a replacement continues it at its next start.
+Removing or stopping it is the only step taken here. The agent then finds that its machine has no
+member, moves the old data aside, joins as a learner and is promoted (membership.py). So there is no
+progress to record, and a machine that is killed during a replacement continues it at its next start.
 """
 
 import math
 import shutil
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from ops.errors import OperationFailed
@@ -48,7 +48,9 @@ class MemberRepair:
         settings: MachineSettings,
         etcd: EtcdMetastore,
         clock: Clock,
+        stop_member: Callable[[], None],
     ) -> None:
+        self._stop_member = stop_member
         self._directory = directory
         self._settings = settings
         self._etcd = etcd
@@ -86,7 +88,7 @@ class MemberRepair:
         crashes = read_crashes(self._directory)
         self._crashes_seen = min(self._crashes_seen, crashes.count)
         is_starting = own is not None and not own.reachable and closure is not None
-        if not (is_starting and any(member.leader for member in members)):
+        if not (is_starting and any(member.has_leader for member in members)):
             self._stuck_since = math.inf
         elif is_stale or self._stuck_since == math.inf:
             self._stuck_since = self._clock.monotonic()
@@ -209,4 +211,10 @@ class MemberRepair:
                 f"replacing etcd member {member.name} from the other members: {reason}. Its old data is kept on its"
                 " machine, in etcd/removed-*"
             )
-        await self._etcd.member_api.remove(member.id)
+        if any(one.leader for one in compared if one is not member):
+            await self._etcd.member_api.remove(member.id)
+        else:
+            # This machine's member is the leader. If its log contradicts what the others have
+            # committed, they follow it but accept no entries, not even the one that removes it.
+            print_status("stopping that member first, so that the others elect a leader")
+            self._stop_member()

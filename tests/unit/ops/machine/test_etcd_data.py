@@ -13,7 +13,7 @@ from ops.errors import OperationFailed
 from ops.machine import agent
 from ops.machine import directory as machine_folder
 from ops.machine.children import Machine
-from ops.machine.directory import MachineDirectory
+from ops.machine.directory import MachineDirectory, StateFile
 from ops.machine.set_up import bootstrap_etcd
 from placement.membership.records import MachineRecord
 from placement.metastore.etcd import EtcdMember
@@ -32,7 +32,7 @@ def put_etcd_data(directory: MachineDirectory, content: str) -> None:
 def test_only_the_data_of_the_last_removed_member_is_kept(tmp_path: Path) -> None:
     directory, settings = first_machine(tmp_path)
     metastore: Any = MemoryMetastore(SystemClock())
-    keeping = agent.Agent(directory, settings, metastore, metastore, b"")
+    keeping = agent.Agent(directory, settings, StateFile(directory), metastore, metastore, b"")
     (directory.path / "etcd.removed-1").mkdir()  # the location used by early releases
     for number in (1, 2):
         put_etcd_data(directory, str(number))
@@ -58,7 +58,7 @@ def test_member_with_missing_data_does_not_start_an_empty_cluster(
     """The disk may be unmounted, or an operator may have deleted damaged data."""
     directory, settings = first_machine(tmp_path)
     metastore: Any = MemoryMetastore(SystemClock())
-    here = agent.Agent(directory, settings, metastore, metastore, b"")
+    here = agent.Agent(directory, settings, StateFile(directory), metastore, metastore, b"")
     machine = Machine(directory, settings)
     assert here._can_run_etcd_member()  # a member that has not run yet
     assert "etcd" in machine._wanted_programs()
@@ -129,7 +129,7 @@ def test_machine_waits_for_the_etcd_disk_to_be_mounted(
     directory, settings = first_machine(tmp_path)
     monkeypatch.setattr("ops.machine.etcd.program.read_etcd_version", lambda _: "3.6.18")
     store: Any = Store(SystemClock())
-    here = agent.Agent(directory, settings, store, store, b"")
+    here = agent.Agent(directory, settings, StateFile(directory), store, store, b"")
     put_etcd_data(directory, "all keys")
     assert not asyncio.run(here._reconcile_member(own, {"m1": own}))
     shutil.rmtree(directory.etcd_data / "member")

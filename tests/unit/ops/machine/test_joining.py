@@ -16,7 +16,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord
 from gateway.metadata.records import encode as encode_record
 from ops.machine import agent, certificates, tokens
-from ops.machine.directory import MachineDirectory, MachineSettings
+from ops.machine.directory import MachineDirectory, MachineSettings, StateFile
 from ops.machine.joining import JoinDeferred, JoinRequest, JoinResponse, JoinServer, request_join
 from ops.machine.set_up import new_token, refresh_members
 from ops.machine.tokens import JoinToken, TokenRejected
@@ -241,7 +241,7 @@ def test_machine_marked_as_leaving_can_join_again(tmp_path: Path) -> None:
 
     async def scenario() -> None:
         metastore: Any = MemoryMetastore(SystemClock())
-        here = agent.Agent(directory, settings, metastore, metastore, b"")
+        here = agent.Agent(directory, settings, StateFile(directory), metastore, metastore, b"")
         known = MachineRecord(name="m2", address="10.0.0.2", drives=1, etcd_peer_url="")
         for leaving in (False, True):
             record = encode(msgspec.structs.replace(known, leaving=leaving))
@@ -275,11 +275,13 @@ def test_restart_cancels_an_interrupted_leave(
             await here._reconcile()
             return (await read_machines(metastore))["m1"].leaving
 
-        here = agent.Agent(directory, settings, metastore, metastore, b"")
+        here = agent.Agent(directory, settings, StateFile(directory), metastore, metastore, b"")
         assert not await is_leaving(here)
         assert await is_leaving(here)  # `leave` started in the meantime
         directory.mark_left()
-        assert await is_leaving(agent.Agent(directory, settings, metastore, metastore, b""))
+        assert await is_leaving(
+            agent.Agent(directory, settings, StateFile(directory), metastore, metastore, b"")
+        )
 
     asyncio.run(scenario())
 
@@ -308,7 +310,7 @@ def test_drives_are_placed_while_etcd_rejects_a_member(
             Put(keys.MAP_CURRENT, current),
         )
         await metastore.txn(Txn((), puts))
-        here = agent.Agent(directory, settings, metastore, metastore, b"")
+        here = agent.Agent(directory, settings, StateFile(directory), metastore, metastore, b"")
         monkeypatch.setattr(here, "_reconcile_member", refused)
         with pytest.raises(OutcomeUnknown):
             await here._reconcile()

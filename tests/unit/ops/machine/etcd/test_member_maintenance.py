@@ -81,6 +81,9 @@ class FakeEtcd:
     async def remove(self, member_id):
         self.changes.append(f"remove m{member_id}")
 
+    def stop(self):
+        self.changes.append("stop")
+
     async def defragment(self, address):
         self.changes.append(f"defragment {address[:2]}")
 
@@ -153,13 +156,13 @@ def test_a_crashing_member_is_removed_only_if_that_is_safe_and_helps(
     settings = MachineSettings(name="m1", address="m1", drives=[], etcd_program=program)
     members = [
         member(1, **OFFLINE, **case.get("own", {})),
-        member(2),
+        member(2, leader=True),
         member(3, **case.get("third", {})),
         *case.get("more", ()),
     ]
     etcd: Any = FakeEtcd(members, case.get("hashes"))
     write_crashes(directory, CrashRecord(ExitCause.DATA, "panic: before the restart", 5))
-    repair = MemberRepair(directory, settings, etcd, SystemClock())
+    repair = MemberRepair(directory, settings, etcd, SystemClock(), etcd.stop)
     asyncio.run(repair.check(members))
     assert etcd.changes == []
 
@@ -198,11 +201,29 @@ def test_a_member_that_runs_but_never_responds_is_removed(
     monkeypatch.setattr(
         ClientGate, "closure", lambda _: None if obstacle == "verified" else closures.pop(0)
     )
-    repair = MemberRepair(directory, settings, etcd, clock)
+    repair = MemberRepair(directory, settings, etcd, clock, etcd.stop)
     asyncio.run(repair.check(members[:1] if obstacle == "no leader" else members))
     clock.now += seconds
     asyncio.run(repair.check(members))
     assert etcd.changes == (["remove m1"] if is_removed else [])
+
+
+@pytest.mark.parametrize("own", [{"leader": True}, OFFLINE])
+def test_a_leader_from_another_history_is_stopped_because_it_cannot_commit_its_removal(
+    tmp_path, monkeypatch, own
+):
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=GIB))
+    monkeypatch.setattr(ClientGate, "closure", lambda _: b"1")
+    directory, clock = MachineDirectory(tmp_path), ManualClock()
+    program = fake_etcd(tmp_path, "3.6.18")
+    settings = MachineSettings(name="m1", address="m1", drives=[], etcd_program=program)
+    members = [member(1, **own), member(2), member(3)]
+    etcd: Any = FakeEtcd(members, {"m1": BAD})
+    repair = MemberRepair(directory, settings, etcd, clock, etcd.stop)
+    for _ in range(4):
+        asyncio.run(repair.check(members))
+        clock.now += 120
+    assert etcd.changes == ["stop"]
 
 
 def maintain(name, members, turns=6):
