@@ -222,7 +222,7 @@ def keeper(
     try:
         settings = cluster.settings_with(database)
         writer_settings = writer.settings(settings)
-        options = keeper_options(settings, s3, bind, admin_port, grace)
+        options = keeper_options(settings, s3, bind, admin_port, grace, socket.gethostname())
     except (ConfigError, ValueError) as error:
         raise exit_with_error(error) from None
     raise typer.Exit(run_keeper_and_writer(options, writer_settings))

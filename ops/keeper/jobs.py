@@ -393,6 +393,9 @@ class BackgroundJobs:
                 speeds.EVERY_SECONDS,
                 first_after_seconds=speeds.EVERY_SECONDS,
                 drop=self.speeds.forget,
+                step_aside_seconds=lambda: (
+                    speeds.STEP_ASIDE_SECONDS if self.speeds.should_step_aside else 0
+                ),
             ),
             Job("accounting", self.accounting.work, every_seconds=PUBLISH_SECONDS),
             Job("lifecycle", self.lifecycle.work, every_seconds=self.lifecycle.every_seconds),

@@ -23,7 +23,8 @@ class Job:
     """A periodic job. `work` does one bounded step, and returns True if more is due at once.
 
     `drop` cancels whatever the job keeps running between steps. A job that paces itself has a
-    `rest_factor` of 0.
+    `rest_factor` of 0. `step_aside_seconds` returns how long its leader should leave it to other
+    keepers, or 0.
     """
 
     name: str
@@ -32,6 +33,7 @@ class Job:
     first_after_seconds: float = 0.0
     drop: Callable[[], Awaitable[None]] | None = None
     rest_factor: float = REST_FACTOR
+    step_aside_seconds: Callable[[], float] | None = None
 
 
 class Keeper:

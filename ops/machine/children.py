@@ -127,7 +127,7 @@ class Machine:
         wanted |= {"agent": self._run_agent, "node": self._run_node}
         if state.mapped:
             wanted["gateway"] = self._run_gateway
-        if state.mapped or settings.database is not None:
+        if (state.mapped or settings.database is not None) and not state.is_name_taken:
             wanted["keeper"] = self._run_keeper
         return wanted
 
@@ -203,7 +203,9 @@ class Machine:
         if settings.s3.audit_log != "-":
             _discard_stdout()
         port = settings.internal_port("keeper")
-        options = keeper_options(cluster, settings.s3, settings.bind, port, settings.grace)
+        options = keeper_options(
+            cluster, settings.s3, settings.bind, port, settings.grace, settings.name
+        )
         writer = None
         if settings.database is not None:
             writer = WriterSettings(

@@ -32,7 +32,6 @@ from ops.keeper.repair.ranges.roster import REPAIR, ClusterRoster
 from ops.keeper.repair.repair import ClusterRoles
 from ops.keeper.repair.term_fence import TermFence
 from ops.keeper.runner import Job, Keeper
-from ops.keeper.speeds import monitor as speeds
 from ops.processes.admin_port import AdminApiPort
 from ops.processes.keeper import BUFFERS
 from ops.processes.output import print_status, set_log_role
@@ -73,15 +72,21 @@ class KeeperOptions:
     settings: ProcessSettings
     listener: socket.socket
     grace_seconds: float
+    host: str
 
     @property
     def name(self) -> str:
-        """The keeper's name in elections."""
-        return f"{socket.gethostname()}:{self.listener.getsockname()[1]}"
+        """The keeper's name in elections and reports, which must be unique in the cluster."""
+        return f"{self.host}:{self.listener.getsockname()[1]}"
 
 
 def keeper_options(
-    cluster: ClusterSettings, s3: S3Options, bind: str, admin_port: int, grace_seconds: float
+    cluster: ClusterSettings,
+    s3: S3Options,
+    bind: str,
+    admin_port: int,
+    grace_seconds: float,
+    host: str,
 ) -> KeeperOptions:
     """Validate a keeper's options and open its admin port. Raises ConfigError.
 
@@ -102,6 +107,7 @@ def keeper_options(
         msgspec.structs.replace(settings, cluster=cluster, workers=0, region=""),
         open_port(bind, admin_port, "--admin-port"),
         grace_seconds,
+        host,
     )
 
 
@@ -174,9 +180,9 @@ class ClusterJobs:
                 await self._leadership.resign(name)  # no epoch could be closed in this term
                 return False
             has_more = await self._run_while_leader(name, work)
-            if name == speeds.NAME and self.duties.speeds.should_step_aside:
+            if job.step_aside_seconds and (seconds := job.step_aside_seconds()):
                 await self._leadership.resign(name)
-                await self._clients.clock.sleep(speeds.STEP_ASIDE_SECONDS)
+                await self._clients.clock.sleep(seconds)
             return has_more
 
         job.work = led

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import signal
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -284,6 +285,8 @@ def test_machines_that_join_inherit_the_database(tmp_path, postgres):
 
             suspend(writer_pid(first))
             second.await_output("serving the records")
+            # Both machines have the same host name, as cloned virtual machines often do.
+            assert re.search(r"m2:\d+ is now the leader for the job writer", second.output)
 
             password.unlink()
             (tmp_path / "ca.pem").unlink()

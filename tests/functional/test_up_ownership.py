@@ -1,6 +1,7 @@
 """Status reports a machine of `ostraka up` that has lost its place in the cluster."""
 
 import shutil
+import socket
 from contextlib import closing
 
 import pytest
@@ -49,6 +50,11 @@ def test_state_is_degraded_until_a_replaced_etcd_member_votes(cluster, machines)
     eventually(lambda: voter_ids(first).keys() == {"m1", "m2", "m3"}, START_SECONDS)
 
 
+def is_listening(address):
+    with socket.socket() as client:
+        return client.connect_ex(address) == 0
+
+
 def test_copy_at_a_machines_former_address_stays_out(cluster, machines, tmp_path):
     first, _, third = machines
     third.stop()
@@ -71,5 +77,7 @@ def test_copy_at_a_machines_former_address_stays_out(cluster, machines, tmp_path
         assert values["owner"] == third.address
         assert values["newcomer"].startswith(f"{copy.address}:")
         assert "another process has registered" not in third.output
+        keeper = (copy.address, settings.internal_port("keeper"))
+        eventually(lambda: not is_listening(keeper), START_SECONDS, "the copy runs a keeper")
     assert database_of(copy).stat().st_mtime_ns == modified_ns, "the copy has started its etcd"
     cluster.objects.await_ok(first)
