@@ -1,4 +1,4 @@
-"""Detects mistakes in paths: typos, missing mounts and unexpanded ranges."""
+"""Detects mistakes in paths: typos, missing mounts, unexpanded ranges and MinIO's directories."""
 
 import itertools
 import os
@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from ops.runtime.mounts import is_mount_point, unescape_mount_path
+from storage_node.formats.identity import MINIO_MARKER, minio_data_message
 
 ENTRIES_MAX = 10_000
 """The maximum number of directory entries to search for a similar name."""
@@ -79,6 +80,21 @@ def find_similar_directory(path: Path, marker: str) -> Path | None:
         intended = ancestor.joinpath(name, *rest)
         if is_typo(missing, name) and (intended / marker).is_file():
             return intended
+    return None
+
+
+def describe_minio_conflict(path: Path) -> str | None:
+    """Return an error message if `path` is MinIO's data directory or would be a bucket in it.
+
+    Hidden directories are not buckets. A store that already exists at `path` is never a conflict,
+    even if it has lost its marker.
+    """
+    if any(os.path.isfile(path / name) for name in ("cluster.key", "metadata/metadata.sqlite")):
+        return None
+    real = Path(os.path.realpath(path))
+    for directory in (real,) if real.name.startswith(".") else (real, real.parent):
+        if os.path.lexists(directory / MINIO_MARKER):
+            return minio_data_message(str(directory))
     return None
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from ops.config.cluster_ports import PORTS
 from ops.config.errors import ConfigError, build_listen_error
-from ops.config.mistyped_paths import find_missing_mount
+from ops.config.mistyped_paths import describe_minio_conflict, find_missing_mount
 from ops.machine.commands import etcd_host
 from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.moving import (
@@ -39,6 +39,8 @@ def check_new_machine(start: StartPlan) -> None:
     if (point := find_missing_mount(start.directory.etcd_data)) is not None:
         raise ConfigError(f"nothing is mounted at {point}. Run `mount {point}` first")
     if not start.converts_store:
+        if conflict := describe_minio_conflict(start.directory.path):
+            raise ConfigError(conflict)
         _require_usable_drives(
             settings.drives, allow_used=options.join is not None or options.restore is not None
         )

@@ -20,7 +20,11 @@ from enum import Enum
 from pathlib import Path
 from typing import Any
 
-from ops.config.mistyped_paths import find_missing_mount, find_similar_directory
+from ops.config.mistyped_paths import (
+    describe_minio_conflict,
+    find_missing_mount,
+    find_similar_directory,
+)
 from ops.config.serve import DRIVES_DEFAULT, DRIVES_MAX, DriveSetting, assign_slots, default_drives
 from ops.store.drive_matching import (
     DriveMismatch,
@@ -360,6 +364,8 @@ def _reject_mistaken_path(path: Path) -> None:
             f"{path} is a drive of a store, not a store directory: pass the store's directory "
             "instead"
         )
+    if conflict := describe_minio_conflict(path):
+        raise StoreDirectoryError(conflict)
     if (point := find_missing_mount(path)) is not None:
         raise StoreDirectoryError(f"nothing is mounted at {point}: run `mount {point}` first")
     if (meant := find_similar_directory(path, MigrationStage.SERVED.value)) is not None:
@@ -411,11 +417,9 @@ def holds_drive(path: Path) -> bool:
     if IDENTITY_NAME in names:
         return True
     if names - ALLOWED_IN_EMPTY_DRIVE:
-        raise StoreDirectoryError(
-            f"drive {path} is not empty: name an empty directory on it",
-            "drive_not_empty",
-            path=str(path),
-        )
+        conflict = describe_minio_conflict(path)
+        message = conflict or f"drive {path} is not empty: name an empty directory on it"
+        raise StoreDirectoryError(message, "drive_not_empty", path=str(path))
     if not os.access(path, os.W_OK | os.X_OK):
         raise StoreDirectoryError(
             f"drive {path} cannot be written to: `chown` it to the store's user",

@@ -12,6 +12,7 @@ from storage_node.formats.identity import (
     ALLOWED_IN_EMPTY_DRIVE,
     IDENTITY_NAME,
     IDENTITY_SIZE_BYTES_MAX,
+    MINIO_MARKER,
     DriveFromNewerMetadata,
     DriveIdentity,
     DriveRejected,
@@ -21,6 +22,7 @@ from storage_node.formats.identity import (
     check_identity,
     create_identity,
     decode_identity,
+    minio_data_message,
     read_identity,
     record_incarnation,
     rewrite_identity,
@@ -215,6 +217,8 @@ def _create_or_adopt(
     if not ALLOWED_IN_EMPTY_DRIVE.issuperset(names):
         restored = _restore_identity(files, directory)
         if restored is None:
+            if MINIO_MARKER in names:
+                raise ForeignDriveContent(minio_data_message(path))
             raise ForeignDriveContent(f"{path} is not empty and is not an Ostraka drive.")
         log.warning("%s/%s was missing and has been restored", path, IDENTITY_NAME)
         return restored

@@ -12,6 +12,7 @@ from storage_node.io.files import FileLayer, read_small_file, write_atomically
 IDENTITY_NAME = "ostraka.drive"
 ALLOWED_IN_EMPTY_DRIVE = frozenset({"lost+found", f"{IDENTITY_NAME}.new"})
 """The names that a directory may contain and still count as an empty drive."""
+MINIO_MARKER = ".minio.sys"
 FORMAT_VERSION = 1
 IDENTITY_SIZE_BYTES_MAX = 64 << 10
 
@@ -75,6 +76,14 @@ class DriveIdentity:
         if self.replaces is not None:
             fields["replaces"] = self.replaces.hex()
         return (json.dumps(with_checksum(fields), indent=1) + "\n").encode()
+
+
+def minio_data_message(path: str) -> str:
+    """Return the error message for a directory that contains `MINIO_MARKER`."""
+    return (
+        f"{path} holds MinIO's data ({MINIO_MARKER}), which Ostraka cannot use in place: choose a "
+        "directory outside it, keep MinIO running, and copy the data with `ostraka import MINIO_URL`"
+    )
 
 
 def decode_identity(data: bytes, path: str) -> DriveIdentity:

@@ -15,7 +15,7 @@ def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]
     monkeypatch.chdir(tmp_path)
     for name in ("OSTRAKA_ROOT_ACCESS_KEY", "OSTRAKA_ROOT_SECRET_KEY", "OSTRAKA_ETCD"):
         monkeypatch.delenv(name, raising=False)
-    for directory in ("store", "d1", "d2", "used"):
+    for directory in ("store", "d1", "d2", "used", "minio", "minio/.minio.sys"):
         (tmp_path / directory).mkdir()
     (tmp_path / "store/ostraka.json").write_text("{}")
     (tmp_path / "used/letters.txt").touch()
@@ -51,6 +51,11 @@ def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]
             "d3 is not a directory: give the mount point of a drive",
         ),
         ("serve new --drive d1 --drive used", "used is not empty: name an empty directory"),
+        ("serve minio", "`ostraka import MINIO_URL`"),
+        ("serve minio/new", "`ostraka import MINIO_URL`"),
+        ("serve new --drive minio", "`ostraka import MINIO_URL`"),
+        ("up --dir minio --drive d1", "`ostraka import MINIO_URL`"),
+        ("up --dir new --drive minio", "`ostraka import MINIO_URL`"),
         ("serve new --drive d{3...1}", "must count upwards"),
         ("serve new --drive d1 --drive d1", "two --drive options name the same directory"),
         ("serve new --drives 2 --drive d1", "either --drives N or --drive PATH"),

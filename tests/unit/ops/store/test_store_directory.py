@@ -47,6 +47,27 @@ def test_new_root_key_stays_pending_until_a_start_has_printed_it(tmp_path: Path)
     assert root_credentials(directory, None, SystemRandomness()) == (made, False)
 
 
+def test_existing_store_in_minio_directory_opens_even_without_its_marker(tmp_path: Path) -> None:
+    created = open_directory(
+        tmp_path, (DriveSetting(f"{tmp_path}/drive1", may_adopt=True),), SystemRandomness()
+    )
+    identity = replace(IDENTITY, cluster_id=created.cluster_id)
+    (tmp_path / "drive1" / IDENTITY_NAME).write_bytes(identity.encode())
+    write_marker(created)
+    os.close(created.lock)
+    (tmp_path / ".minio.sys").mkdir()
+    for _ in range(2):
+        opened = open_directory(tmp_path, (), SystemRandomness())
+        os.close(opened.lock)
+        assert opened.cluster_id == created.cluster_id
+        (tmp_path / "ostraka.json").unlink(missing_ok=True)
+
+
+def test_hidden_directory_can_share_a_disk_with_minio(tmp_path: Path) -> None:
+    (tmp_path / ".minio.sys").mkdir()
+    os.close(open_directory(tmp_path / ".ostraka", (), SystemRandomness()).lock)
+
+
 def flip_digit(file: Path, name: str) -> None:
     """Flip one bit in the value of the named field."""
     data = bytearray(file.read_bytes())

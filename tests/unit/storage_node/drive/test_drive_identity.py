@@ -271,6 +271,13 @@ def test_new_drive_with_foreign_contents_is_rejected(tmp_path: Path) -> None:
         serve(tmp_path)
 
 
+def test_new_drive_with_minio_data_points_to_the_import(tmp_path: Path) -> None:
+    (tmp_path / "drive2" / ".minio.sys").mkdir(parents=True)
+    with pytest.raises(DriveRejected, match="ostraka import"):
+        serve(tmp_path)
+    assert [each.name for each in (tmp_path / "drive2").iterdir()] == [".minio.sys"]
+
+
 def test_drive_missing_at_startup_is_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
