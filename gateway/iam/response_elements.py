@@ -43,14 +43,26 @@ def entity_element(entity: IamEntity, *, with_tags: bool = False) -> Element:
 def key_element(user: str, key: AccessKeyRecord) -> dict[str, str]:
     """Describe an access key, without its secret."""
     expiration = {"ExpirationDate": format_iso8601(key.expires_ms)} if key.expires_ms else {}
+    details = {}
+    if account := key.service_account:
+        details = {
+            "ServiceAccount": "true",
+            "Name": account.name,
+            "Description": account.description,
+        }
     return {
         "UserName": user,
         "AccessKeyId": key.access_key,
         "Status": "Active" if key.is_active else "Inactive",
         "CreateDate": format_iso8601(key.created_ms),
         **expiration,
-        **({"ServiceAccount": "true"} if key.service_account else {}),
+        **{name: _replace_unprintable(text) for name, text in details.items() if text},
     }
+
+
+def _replace_unprintable(text: str) -> str:
+    """Replace unprintable characters with spaces, because XML parsers reject control characters."""
+    return "".join(each if each.isprintable() else " " for each in text)
 
 
 def tag_elements(record: IamRecord) -> list[Element]:

@@ -9,6 +9,7 @@ from urllib.parse import unquote
 from fastapi import Request, Response
 from fastapi.responses import JSONResponse, RedirectResponse
 
+from gateway.s3.headers import METADATA_PREFIX
 from gateway.s3.xml import document, element
 from ops.console.copies import ObjectRef, copy_object, make_version_current, md5_header, move_object
 from ops.console.forms import (
@@ -29,6 +30,7 @@ from ops.console.views.previews import (
     csp_with_origin,
     decode_text,
 )
+from ops.console.views.user_metadata import decode_metadata
 from ops.text.language import translate
 from placement.runtime.clock import Clock
 
@@ -342,7 +344,11 @@ def delete_prompt(ref: ObjectRef, headers: dict[str, str]) -> str:
 def headers_not_shown_elsewhere(headers: dict[str, str]) -> list[tuple[str, str]]:
     """Return the object's headers that the page does not display elsewhere."""
     hidden = (*_HIDDEN_HEADERS, *_HEADERS_WITH_OWN_FIELD)
-    return [(name, value) for name, value in sorted(headers.items()) if name not in hidden]
+    return [
+        (name, decode_metadata(value) if name.startswith(METADATA_PREFIX) else value)
+        for name, value in sorted(headers.items())
+        if name not in hidden
+    ]
 
 
 def object_fingerprint(headers: Mapping[str, str], extra: object) -> str:
