@@ -15,6 +15,7 @@ import msgspec
 
 from gateway.domain.policy.minio import translation
 from gateway.domain.policy.spelling import describe_misspelled_action
+from gateway.minio_admin.encryption import DecryptionError, decrypt_message
 from gateway.minio_admin.import_items import IMPORT_PATH, ImportItem, ImportResult, ItemKind
 from ops.importing.endpoints import Endpoint
 from ops.importing.entries import Entry, Outcome
@@ -23,6 +24,7 @@ from ops.importing.identities_export import (
     EXPORT_SIZE_BYTES_MAX,
     InvalidExport,
     MinioIdentities,
+    ServiceAccountInfo,
     parse_export,
 )
 from placement.runtime.clock import SystemClock
@@ -44,16 +46,23 @@ class _Rejected(Exception):
 
 
 def import_identities(
-    source: Endpoint, destination: Endpoint, *, export_file: Path | None, dry_run: bool
+    source: Endpoint,
+    destination: Endpoint,
+    *,
+    is_minio: bool,
+    export_file: Path | None,
+    dry_run: bool,
 ) -> Iterator[Entry]:
     """Copy the source's identities, and delete those that it has lost since an earlier import.
 
+    `is_minio` says whether the source's S3 API behaves like MinIO's. That makes a blocked admin API
+    a failure, but is not enough to trust an export.
     `export_file` replaces the request to the source's admin API. Failures are reported as entries.
     """
     try:
         if export_file is not None:
             archive = _read_export(export_file)
-        elif _is_minio(client := MinioAdminClient(source)):
+        elif _has_admin_api(client := MinioAdminClient(source), is_expected=is_minio):
             archive = _download_export(client)
         else:
             reason = (
@@ -63,7 +72,12 @@ def import_identities(
             yield Entry(*_ALL, Outcome.NOTE, reason)
             return
         caller_key = source.credentials.access_key
-        exported = parse_export(archive, caller_key=caller_key, now_ms=SystemClock().now_ms())
+        exported = parse_export(
+            archive,
+            caller_key=caller_key,
+            now_ms=SystemClock().now_ms(),
+            find_info=lambda key: _find_service_account(source, key),
+        )
         copier = _Copier(MinioAdminClient(destination), _identify(source), dry_run=dry_run)
         yield from copier.run(exported)
         yield from _general_notes(exported, caller_key, destination)
@@ -72,10 +86,12 @@ def import_identities(
 
 
 def verify_identities(
-    source: Endpoint, destination: Endpoint, *, export_file: Path | None
+    source: Endpoint, destination: Endpoint, *, is_minio: bool, export_file: Path | None
 ) -> Iterator[Entry]:
-    """Compare every identity, including its secret, and yield UNCHANGED or LEFT_BEHIND for it."""
-    for entry in import_identities(source, destination, export_file=export_file, dry_run=True):
+    """Compare every identity, including its secret, and report differences as LEFT_BEHIND."""
+    for entry in import_identities(
+        source, destination, is_minio=is_minio, export_file=export_file, dry_run=True
+    ):
         if entry.outcome in _VERIFICATION_FAILURES:
             reason = f"{_VERIFICATION_FAILURES[entry.outcome]} {entry.reason}".rstrip()
             yield entry._replace(outcome=Outcome.LEFT_BEHIND, reason=reason)
@@ -94,7 +110,7 @@ def translate_bucket_policy(document: str) -> str:
         raise ValueError(f"The policy cannot be translated: {str(error).rstrip('.')}.") from error
 
 
-def _is_minio(source: MinioAdminClient) -> bool:
+def _has_admin_api(source: MinioAdminClient, *, is_expected: bool = False) -> bool:
     """Return whether the source proves to be MinIO. Raises _Rejected if that cannot be determined.
 
     On any other store, the paths of the admin API name objects in the bucket `minio`, which may
@@ -105,7 +121,7 @@ def _is_minio(source: MinioAdminClient) -> bool:
     code, message = response.error
     if (response.status, code) == _MINIO_REJECTION:
         return True
-    if response.server.startswith("MinIO") or response.status in (429, 500, 502, 503, 504):
+    if is_expected or response.status in (429, 500, 502, 503, 504):
         raise _Rejected(
             f"The source did not respond as MinIO's admin API does. {message.rstrip('.')}. If a "
             "proxy blocks /minio/admin, use MinIO's own address or --iam-export."
@@ -121,6 +137,22 @@ def _download_export(minio: MinioAdminClient) -> bytes:
     raise _Rejected(f"The source did not export its identities. {response.error[1]}{advice}")
 
 
+def _find_service_account(source: Endpoint, access_key: str) -> ServiceAccountInfo | None:
+    """Return MinIO's details of a service account, or None if the source does not reveal them.
+
+    Only a server that knows the caller's secret can encrypt the response, so no probe is needed.
+    """
+    query = {"accessKey": access_key}
+    response = MinioAdminClient(source).request("GET", "info-service-account", query)
+    if response.status != 200:
+        return None
+    try:
+        document = decrypt_message(source.credentials.secret_key, response.body)
+        return msgspec.json.decode(document, type=ServiceAccountInfo)
+    except (DecryptionError, msgspec.DecodeError):
+        return None
+
+
 def _identify(source: Endpoint) -> str:
     """Return the source's deployment ID, or its URL if it is not MinIO or does not reveal the ID.
 
@@ -128,7 +160,7 @@ def _identify(source: Endpoint) -> str:
     """
     client = MinioAdminClient(source)
     with contextlib.suppress(_Rejected, ValueError, KeyError, TypeError):
-        if _is_minio(client):
+        if _has_admin_api(client):
             return f"MinIO {json.loads(client.request('GET', 'info').body)['deploymentID']}"
     return source.url
 

@@ -22,10 +22,9 @@ class AdminUnreachable(Exception):
 
 
 class AdminResponse(NamedTuple):
-    """A response of the admin API. `server` is its Server header."""
+    """A response of the admin API."""
 
     status: int
-    server: str
     body: bytes
 
     @property
@@ -60,7 +59,7 @@ class MinioAdminClient:
             response = asyncio.run(send())
         except RemoteRequestError as error:
             raise AdminUnreachable(f"{self._endpoint.url} cannot be reached: {error}.") from error
-        return AdminResponse(response.status, response.headers.get("server", ""), response.body)
+        return AdminResponse(response.status, response.body)
 
     def encrypt(self, body: bytes) -> bytes:
         """Encrypt a request body that contains secrets."""

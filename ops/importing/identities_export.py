@@ -3,6 +3,7 @@
 import io
 import zipfile
 import zlib
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
@@ -17,6 +18,11 @@ EXPORT_SIZE_BYTES_MAX: Final = 256 << 20
 _EXTERNAL: Final = (
     "It belongs to an LDAP or OpenID identity, which has no user in MinIO. Create a user for it, "
     "or a role for its OpenID provider."
+)
+_UNKNOWN_EXPIRY: Final = (
+    "It may have an expiry time, which this MinIO release does not export, so it is not copied or "
+    "updated. Import from MinIO's own address with a key that has admin:ListServiceAccounts, or "
+    "upgrade MinIO to RELEASE.2024-04-18 or later and export again."
 )
 _EXTERNAL_CLAIMS: Final = frozenset({"ldapUser", "roleArn", "sub", "iss"})
 _NEVER: Final = "0001-01-01"
@@ -49,9 +55,28 @@ class _ServiceAccount(msgspec.Struct, rename="camel"):
     status: str
     session_policy: Any = None
     claims: dict[str, Any] | None = None
-    name: str = ""
+    name: str | None = None
+    comment: str | None = None
     description: str = ""
     expiration: str | None = None
+
+    @property
+    def may_hide_expiry(self) -> bool:
+        """Whether the exporting release may have expiry times that it does not export.
+
+        Releases since 2024-04-18 export a time even for permanent keys. Every release with expiry
+        times (since 2023-02-27) exports the field `comment` or `name`, even if it is empty.
+        """
+        return not self.expiration and (self.name, self.comment) != (None, None)
+
+
+class ServiceAccountInfo(msgspec.Struct):
+    """The fields of `info-service-account` that older exports lack. Permanent keys have no time."""
+
+    name: str = ""
+    comment: str = ""
+    description: str = ""
+    expiration: str = _NEVER
 
 
 @dataclass
@@ -66,16 +91,23 @@ class MinioIdentities:
 
     def names(self) -> set[tuple[str, str]]:
         """Return the kind and name of every identity that is valid in MinIO."""
-        unusable = (each for each in self.remarks if each.outcome is Outcome.LEFT_BEHIND)
+        unusable = (each for each in self.remarks if each.outcome is not Outcome.NOTE)
         names = {(each.kind, each.name) for each in unusable}
         return names | {(each.kind, each.name) for each in self.items}
 
 
-def parse_export(archive: bytes, *, caller_key: str, now_ms: int) -> MinioIdentities:
+def parse_export(
+    archive: bytes,
+    *,
+    caller_key: str,
+    now_ms: int,
+    find_info: Callable[[str], ServiceAccountInfo | None] = lambda _: None,
+) -> MinioIdentities:
     """Parse an export. Raises InvalidExport.
 
     The export does not name MinIO's root. `caller_key` is the access key with which the import
     reads the source. It is root's key if it is neither a user nor a service account.
+    `find_info` is called with the access key of each service account whose expiry time is unknown.
     """
     try:
         with zipfile.ZipFile(io.BytesIO(archive)) as files:
@@ -121,6 +153,9 @@ def parse_export(archive: bytes, *, caller_key: str, now_ms: int) -> MinioIdenti
     ]
     root = None if caller_key in users or caller_key in accounts else caller_key
     for name, account in sorted(accounts.items()):
+        if account.may_hide_expiry and (info := find_info(name)) is not None:
+            account.expiration, account.name = info.expiration, info.name
+            account.description = info.description or info.comment
         converted = _convert_service_account(name, account, account.parent in users, root, now_ms)
         if isinstance(converted, ImportItem):
             result.items.append(converted)
@@ -167,6 +202,8 @@ def _convert_service_account(
             "with root's access key."
         )
         return Entry(kind, name, Outcome.LEFT_BEHIND, reason)
+    if account.may_hide_expiry:
+        return Entry(kind, name, Outcome.UNVERIFIED, _UNKNOWN_EXPIRY)
     return ImportItem(
         kind,
         name,
@@ -175,6 +212,6 @@ def _convert_service_account(
         is_enabled=account.status not in ("off", "disabled"),
         parent=account.parent if has_user else None,
         expires_ms=expires_ms,
-        label=account.name,
+        label=account.name or "",
         description=account.description,
     )

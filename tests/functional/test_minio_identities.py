@@ -59,6 +59,19 @@ def test_user_named_like_an_email_address_works_as_in_minio(
     assert signed_in.is_redirect
 
 
+def test_console_shows_the_name_and_description_of_a_service_account(
+    admin: AdminApi, account: dict[str, str], console: str
+) -> None:
+    admin.add_user("described", SECRET)
+    details = {"targetUser": "described", "name": "nightly-job", "description": "<b>Jürgen\x01"}
+    admin("PUT", "add-service-account", details)
+    with httpx.Client(base_url=console, trust_env=False) as browser:
+        browser.post("/login", data={name: account[name] for name in ("access_key", "secret_key")})
+        page = browser.get("/identity/user", params={"name": "described"}).text
+    assert "nightly-job" in page
+    assert "&lt;b&gt;Jürgen" in page
+
+
 def test_attaching_is_all_or_nothing_and_can_be_repeated(admin: AdminApi) -> None:
     admin.add_user("twelve", SECRET)
     names = [f"Team {number:02}" for number in range(12)]
@@ -205,14 +218,16 @@ def test_import_catches_up_and_keeps_what_ostraka_created(
             for name, content in export.items():
                 files.writestr(f"iam-assets/{name}.json", json.dumps(content))
         outcomes: dict[Outcome, set[str]] = {each: set() for each in Outcome}
-        for entry in import_identities(source, destination, export_file=archive, dry_run=dry_run):
+        for entry in import_identities(
+            source, destination, is_minio=False, export_file=archive, dry_run=dry_run
+        ):
             assert SECRET not in entry.reason
             outcomes[entry.outcome].add(entry.name)
         time.sleep(PROPAGATION_SECONDS)
         return outcomes
 
     def failures() -> set[str]:
-        entries = verify_identities(source, destination, export_file=archive)
+        entries = verify_identities(source, destination, is_minio=False, export_file=archive)
         return {each.name for each in entries if each.outcome is Outcome.LEFT_BEHIND}
 
     admin.add_user("imp-native", "another secret")

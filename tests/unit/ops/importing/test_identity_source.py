@@ -7,22 +7,25 @@ import zipfile
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
+from gateway.minio_admin.encryption import decrypt_message, encrypt_message
 from ops.importing.endpoints import Endpoint
 from ops.importing.entries import Entry, Outcome
-from ops.importing.identities import import_identities
+from ops.importing.identities import import_identities, verify_identities
 from tests.support.minio_admin import endpoint_of
 
 MINIO_ERROR = json.dumps({"Code": "XMinioAdminVersionMismatch", "Message": "no"}).encode()
 
 
-def export_with_one_user() -> bytes:
+def export_with_one_user(**accounts: object) -> bytes:
     empty = ("policies", "groups", "svcaccts", "user_mappings", "group_mappings")
     files: dict[str, object] = {name: {} for name in (*empty, "stsuser_mappings")}
     files["users"] = {"ann": {"secretKey": "a long secret", "status": "enabled"}}
+    files["svcaccts"] = accounts
     content = io.BytesIO()
     with zipfile.ZipFile(content, "w") as archive:
         for name, document in files.items():
@@ -36,14 +39,20 @@ class Stores(ThreadingHTTPServer):
     name = ""
     unknown = (404, b"")
     origin = ""
+    export = export_with_one_user()
+    info = (403, b"")
+    imported = b"{}"
+    last_item: dict[str, Any]
 
     @property
     def endpoint(self) -> Endpoint:
         return endpoint_of(f"http://127.0.0.1:{self.server_address[1]}", "key", "a long secret")
 
-    def run_import(self, export_file: Path | None = None) -> list[Entry]:
+    def run_import(self, export_file: Path | None = None, *, is_minio: bool = False) -> list[Entry]:
         both = self.endpoint, self.endpoint
-        return list(import_identities(*both, export_file=export_file, dry_run=True))
+        return list(
+            import_identities(*both, is_minio=is_minio, export_file=export_file, dry_run=True)
+        )
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -53,16 +62,19 @@ class Handler(BaseHTTPRequestHandler):
         url = urlsplit(self.path)
         if origin := parse_qs(url.query).get("origin"):
             self.server.origin = origin[0]
-            self.respond(200, b"{}")
+            self.respond(200, self.server.imported)
         elif url.path.endswith("/export-iam"):
-            self.respond(200, export_with_one_user())
+            self.respond(200, self.server.export)
+        elif self.path.endswith("/info-service-account?accessKey=job"):
+            self.respond(*self.server.info)
         elif url.path.endswith("/v3/info"):
             self.respond(200, b'{"deploymentID": "one"}')
         else:
             self.respond(*self.server.unknown)
 
     def do_PUT(self) -> None:
-        self.rfile.read(int(self.headers["Content-Length"]))
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        self.server.last_item = json.loads(decrypt_message("a long secret", body))
         self.respond(200, b'{"is_new": true, "differences": []}')
 
     def respond(self, status: int, body: bytes) -> None:
@@ -73,7 +85,7 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def stores() -> Iterator[Stores]:
     with Stores(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
@@ -95,7 +107,7 @@ def test_minio_is_recognized_behind_a_proxy_that_replaces_its_server_header(stor
         ("Ceph", (404, b'{"Code": "NoSuchKey", "Message": ""}'), Outcome.NOTE),
         ("Ceph", (404, MINIO_ERROR), Outcome.NOTE),  # a website's error document
         ("nginx", (426, b"<html>"), Outcome.NOTE),
-        ("MinIO", (200, MINIO_ERROR), Outcome.LEFT_BEHIND),
+        ("MinIO", (200, MINIO_ERROR), Outcome.NOTE),
         ("nginx", (502, b"<html>"), Outcome.LEFT_BEHIND),
     ],
 )
@@ -113,3 +125,54 @@ def test_an_object_cannot_name_the_deployment_whose_identities_are_replaced(
     (tmp_path / "export.zip").write_bytes(export_with_one_user())
     assert Entry("user", "ann", Outcome.COPIED) in stores.run_import(tmp_path / "export.zip")
     assert stores.origin == stores.endpoint.url
+
+
+def test_blocked_admin_api_of_minio_is_a_failure(stores: Stores) -> None:
+    stores.name, stores.unknown = "nginx", (403, b"<html>")
+    (entry,) = stores.run_import(is_minio=True)
+    assert entry[:3] == ("identities", "all", Outcome.LEFT_BEHIND)
+
+
+def export_service_account(stores: Stores, **fields: str) -> None:
+    account = {"parent": "ann", "secretKey": "a long secret", "status": "on", **fields}
+    stores.unknown, stores.export = (426, MINIO_ERROR), export_with_one_user(job=account)
+
+
+def info_response(**fields: str) -> tuple[int, bytes]:
+    body = json.dumps(fields).encode()
+    return 200, encrypt_message(
+        "a long secret", body, salt=bytes(32), nonce=bytes(8), use_pbkdf2=True
+    )
+
+
+@pytest.mark.parametrize(("field", "copied_as"), [("comment", "description"), ("name", "label")])
+def test_expiry_that_the_export_omits_is_requested(
+    stores: Stores, field: str, copied_as: str
+) -> None:
+    export_service_account(stores, **{field: ""})
+    stores.info = info_response(expiration="2100-01-01T00:00:00Z", **{field: "nightly"})
+    stores.run_import()
+    assert stores.last_item["expires_ms"] == 4_102_444_800_000
+    assert stores.last_item[copied_as] == "nightly"
+    stores.info = info_response()
+    assert Entry("service account", "job", Outcome.COPIED) in stores.run_import()
+    assert "expires_ms" not in stores.last_item
+
+
+@pytest.mark.parametrize("info", [(403, b""), (200, b"{}")])
+def test_key_with_unknown_expiry_is_neither_copied_nor_deleted(
+    stores: Stores, info: tuple[int, bytes]
+) -> None:
+    export_service_account(stores, name="")
+    stores.info, stores.imported = info, b'{"service account": ["job"]}'
+    verified = verify_identities(stores.endpoint, stores.endpoint, is_minio=True, export_file=None)
+    for entries in (stores.run_import(), verified):
+        assert [each.outcome for each in entries if each.name == "job"] == [Outcome.UNVERIFIED]
+
+
+@pytest.mark.parametrize("fields", [{}, {"name": "", "expiration": "1970-01-01T00:00:00Z"}])
+def test_older_and_newer_exports_prove_that_a_key_is_permanent(
+    stores: Stores, fields: dict[str, str]
+) -> None:
+    export_service_account(stores, **fields)
+    assert Entry("service account", "job", Outcome.COPIED) in stores.run_import()
