@@ -207,7 +207,9 @@ class S3Client:
         }
         if self._credentials.session_token:
             signed["x-amz-security-token"] = self._credentials.session_token
+        signed.pop("accept-encoding", None)  # proxies rewrite it, as Google's does
         sent = {
+            **headers,
             **signed,
             "authorization": authorization_header(self._credentials, method, target, signed),
             "user-agent": headers.get("user-agent", USER_AGENT),

@@ -1,4 +1,4 @@
-"""The messages with which `ostraka import` copies identities into an account."""
+"""The messages with which `ostraka import` checks a store and copies identities into it."""
 
 from enum import StrEnum
 from typing import Final
@@ -6,7 +6,17 @@ from typing import Final
 import msgspec
 
 IMPORT_PATH: Final = "ostraka/imported-identities"
-"""The route of these messages within MinIO's admin API."""
+"""The route of the identities within MinIO's admin API."""
+SPACE_PATH: Final = "ostraka/import-space"
+KMS_CHECK_PATH: Final = "ostraka/check-kms-key"
+POLICY_CHECK_PATH: Final = "ostraka/check-bucket-policy"
+
+
+class StoreSpace(msgspec.Struct, frozen=True):
+    """The disks that accept shards, and the schemes by storage class. "" is the default class."""
+
+    free_bytes_of_disks: list[int]
+    schemes: dict[str, str]
 
 
 class ItemKind(StrEnum):

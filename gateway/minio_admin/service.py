@@ -18,7 +18,15 @@ from gateway.iam.action import CallHttpContext
 from gateway.iam.provider_keys import ProviderKeys
 from gateway.iam.service import read_signed_body
 from gateway.metadata.errors import TooMuchContention
-from gateway.minio_admin import groups, imports, policies, service_accounts, store, users
+from gateway.minio_admin import (
+    groups,
+    import_checks,
+    imports,
+    policies,
+    service_accounts,
+    store,
+    users,
+)
 from gateway.minio_admin.caller import MinioCaller
 from gateway.minio_admin.encryption import (
     NONCE_SIZE_BYTES,
@@ -27,7 +35,12 @@ from gateway.minio_admin.encryption import (
     decrypt_message,
     encrypt_message,
 )
-from gateway.minio_admin.import_items import IMPORT_PATH
+from gateway.minio_admin.import_items import (
+    IMPORT_PATH,
+    KMS_CHECK_PATH,
+    POLICY_CHECK_PATH,
+    SPACE_PATH,
+)
 from gateway.minio_admin.request import MinioAdminRequest
 from gateway.s3 import sigv4
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
@@ -117,6 +130,9 @@ _STORE_ROUTES: Final[
     ("GET", "info"): store.server_info,
     ("PUT", "set-bucket-quota"): store.set_bucket_quota,
     ("GET", "get-bucket-quota"): store.get_bucket_quota,
+    ("GET", SPACE_PATH): import_checks.read_space,
+    ("PUT", KMS_CHECK_PATH): import_checks.check_kms_key,
+    ("PUT", POLICY_CHECK_PATH): import_checks.check_bucket_policy,
 }
 """Requests that only the store's root may make, so that no account can lift its own quotas."""
 _SUBJECT_PARAMETERS: Final = ("accessKey", "bucket", "group", "name", "policyName", "userOrGroup")

@@ -50,7 +50,14 @@ from placement.metastore.interface import (
 from placement.runtime.clock import Clock, aligned_pause
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 from placement.schemes import Scheme, widest_scheme_that_fits
-from storage_node.interface import LOST, READABLE, DriveCondition, NodeInterface, ShardOutcome
+from storage_node.interface import (
+    LOST,
+    READABLE,
+    DriveCondition,
+    DriveReport,
+    NodeInterface,
+    ShardOutcome,
+)
 
 _log = logging.getLogger("ostraka.topology")
 
@@ -375,6 +382,11 @@ class Topology:
         condition = self._conditions.get(drive.drive_id)
         return condition is None or condition.value != record.condition
 
+    async def read_drive_reports(self) -> list[DriveReport]:
+        """Ask every node for the state of its drives. Nodes that do not respond are left out."""
+        polls = [self._poll_node(name, node) for name, node in self._nodes.items()]
+        return [report for reports in await asyncio.gather(*polls) for report in reports]
+
     async def _poll_nodes(self, names: Sequence[str]) -> None:
         nodes = [(name, self._nodes[name]) for name in names]
         if len(nodes) == 1:
@@ -387,14 +399,14 @@ class Topology:
         self.loads.decay(self._drives)
         self._recompute_health()
 
-    async def _poll_node(self, name: str, node: NodeInterface) -> None:
+    async def _poll_node(self, name: str, node: NodeInterface) -> Sequence[DriveReport]:
         requested_at = self._clock.monotonic()
         try:
             async with asyncio.timeout(POLL_SECONDS_MAX):
                 reports = await node.reports()
         except (PeerUnavailable, TimeoutError):
             self.record_unreachable(name)
-            return
+            return ()
         for report in reports:
             if self._is_served_elsewhere(name, report.drive):
                 continue
@@ -405,6 +417,7 @@ class Topology:
                     del times[report.drive]
                 elif report.drive in times:
                     self._schedule.request(name)
+        return reports
 
     def _is_served_elsewhere(self, node: str, drive: DriveId) -> bool:
         """Return whether another node serves the drive, so that `node` has a stale copy."""

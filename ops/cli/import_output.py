@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import os
+import select
 import shutil
 import sys
 from dataclasses import asdict, astuple
@@ -10,6 +12,7 @@ from typing import Final
 import typer
 
 from ops.cli.admin.output import escape_unprintable, print_message, print_table
+from ops.importing.deletions import DeletionQuestion
 from ops.importing.entries import Entry, Outcome
 from ops.importing.report import VERSION, Phase, Progress, Report
 from ops.text.units import duration_text, size_text
@@ -23,6 +26,7 @@ _LABELS: Final = {
     Outcome.DELETED: ("Deleted", "To delete"),
     Outcome.UNCHANGED: ("Verified", "Identical"),
     Outcome.LEFT_BEHIND: ("Left behind", "Cannot copy"),
+    Outcome.UNVERIFIED: ("Unverified", "Cannot verify"),
     Outcome.NOTE: ("Note", "Note"),
 }
 """The label of each outcome in an import and in a dry run."""
@@ -56,6 +60,22 @@ class ImportOutput:
         self._verbose = verbose
         self._has_entries = False
         self._shows_progress = False
+        self._is_asking = False
+
+    async def confirm_deletion(self, question: DeletionQuestion) -> bool:
+        """Ask on the terminal, while the transfers in progress continue."""
+        self._clear_progress()
+        typer.echo(
+            f"Up to {question.deleted:,} of the {question.total:,} versions in {question.bucket} are"
+            " gone from the source. Ostraka may have their only copy. Delete them? [y/N] ",
+            err=True,
+            nl=False,
+        )
+        self._is_asking = True
+        while not select.select([0], [], [], 0)[0]:  # noqa: ASYNC110 - a thread would delay Ctrl-C
+            await asyncio.sleep(0.1)
+        self._is_asking = False
+        return os.read(0, 1024).strip().lower() in (b"y", b"yes")
 
     async def show_progress(self) -> None:
         """Show the progress until cancelled: on one line of a terminal, or else as a log."""
@@ -68,6 +88,8 @@ class ImportOutput:
                 if progress is not self.report.progress:
                     progress, began = self.report.progress, before
                 text = progress_text(progress, clock() - began)
+                if self._is_asking:
+                    continue
                 if is_terminal:
                     width = shutil.get_terminal_size().columns - 1
                     typer.echo(_CLEAR_LINE + text[:width], err=True, nl=False, color=True)
@@ -87,22 +109,31 @@ class ImportOutput:
                 "buckets": {name: asdict(counts) for name, counts in report.buckets.items()},
                 "items": report.items,
                 "left_behind": report.left_behind,
+                "unverified": report.unverified,
+                "deleted": report.deleted,
+                "complete": not (self._dry_run or error or report.left_behind or report.unverified),
+                "excluded": report.excluded,
+                "space": report.space and asdict(report.space),
                 "error": error or None,
             }
             start = "" if self._has_entries else '{"entries": ['
             typer.echo(f"{start}], {json.dumps(summary)[1:]}")
         elif not error:
             self._print_tables()
+            if space := report.space:
+                needed, free = size_text(space.needed_bytes), size_text(space.free_bytes)
+                print_message(f"Space needed, with parity: {needed}. Space free: {free}.")
             print_message(self._conclusion())
 
     def _print_tables(self) -> None:
-        outcomes = [each for each in _LABELS if each is not Outcome.NOTE]
+        outcomes = [each for each in _LABELS if each not in (Outcome.NOTE, Outcome.UNVERIFIED)]
         labels = [self._label(each) for each in outcomes]
-        if self.report.items:
-            rows = (
-                [kind, *(f"{counts[each]:,}" for each in outcomes)]
-                for kind, counts in self.report.items.items()
-            )
+        rows = [
+            [kind, *(f"{counts[each]:,}" for each in outcomes)]
+            for kind, counts in self.report.items.items()
+            if any(counts[each] for each in outcomes)
+        ]
+        if rows:
             print_table(["Item", *labels], rows)
         rows_of_buckets = []
         for name, counts in self.report.buckets.items():
@@ -115,23 +146,34 @@ class ImportOutput:
             print_table(["Versions in", *labels], rows_of_buckets)
 
     def _conclusion(self) -> str:
-        left_behind = self.report.left_behind
-        items = f"{left_behind:,} item{'' if left_behind == 1 else 's'}"
+        report = self.report
+        missing = report.left_behind - (report.unverified - report.limits)
+        items, unverified = _count(missing, "item"), _count(report.unverified, "item")
         if self._dry_run:
             text = f"Dry run: nothing was changed. {items} cannot be copied."
-        elif left_behind:
-            text = f"Incomplete: {items} left behind, for the reasons above."
+            text += f" {unverified} cannot be verified." if report.unverified else ""
+        elif missing:
+            also = f" and {unverified} unverified" if report.unverified else ""
+            text = f"Incomplete: {items} left behind{also}, for the reasons above."
+        elif report.unverified:
+            text = f"Unverified: {unverified} could not be checked, for the reasons above. The rest was copied."
         else:
             text = "Complete: both stores were compared, and nothing was left behind."
-        if kept := sum(counts.only_in_ostraka for counts in self.report.buckets.values()):
+        if report.excluded:
+            text += f" Not included: {', '.join(report.excluded)}."
+        if kept := sum(counts.only_in_ostraka for counts in report.buckets.values()):
             text += f" Versions that exist only in Ostraka, and are kept: {kept:,}."
-        return text
+        return f"{text} {self.describe_deletions()}"
+
+    def describe_deletions(self) -> str:
+        others = sum(counts[Outcome.DELETED] for counts in self.report.items.values())
+        also = f" and {_count(others, 'other item')}" if others else ""
+        return f"{self._label(Outcome.DELETED)}: {_count(self.report.deleted, 'version')}{also}."
 
     def _print_entry(self, entry: Entry) -> None:
         is_planned = self._dry_run and entry.kind != VERSION
-        if not (
-            entry.outcome in (Outcome.NOTE, Outcome.LEFT_BEHIND) or is_planned or self._verbose
-        ):
+        is_remark = entry.outcome in (Outcome.NOTE, Outcome.LEFT_BEHIND, Outcome.UNVERIFIED)
+        if not (is_remark or is_planned or self._verbose):
             return
         self._clear_progress()
         if self._as_json:
@@ -152,6 +194,10 @@ class ImportOutput:
         if self._shows_progress:
             typer.echo(_CLEAR_LINE, err=True, nl=False, color=True)
             self._shows_progress = False
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 def _entry_text(label: str, entry: Entry) -> str:

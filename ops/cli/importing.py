@@ -1,13 +1,15 @@
-"""The command `ostraka import`. Its modules are loaded only when it runs, because boto3 is large."""
+"""The command `ostraka import`. Its modules are loaded only when it runs."""
 
 import asyncio
 import gc
 import os
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from gateway.s3.addressing import is_bucket_name
 from gateway.s3.signing import SigningCredentials
 from ops.cli.cluster import exit_with_error
 from ops.config.credentials import credentials_from_environment, source_credentials_from_environment
@@ -15,7 +17,8 @@ from ops.config.environment import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_base_url
 from ops.config.quantities import parse_size
-from ops.importing.endpoints import Endpoint
+from ops.importing.endpoints import REGION, Endpoint, Keys, read_profile_keys
+from ops.processes.node.process import expand_drive_paths
 from ops.store.running_store import find_running_stores
 from placement.runtime.malloc import tune_allocator
 from placement.runtime.tls import TlsFiles, client_context
@@ -34,18 +37,39 @@ def import_store(
     source: Annotated[str, typer.Argument(metavar="SOURCE", help="URL of the store to copy from.")],
     bucket: Annotated[
         list[str] | None,
-        typer.Option(metavar="NAME", help="Bucket to import. Repeat for several (default: all)."),
+        typer.Option(
+            metavar="NAME",
+            help="Bucket to import, or OLD=NEW to rename it. Repeat for several (default: all).",
+        ),
     ] = None,
     skip: Annotated[
         list[str] | None,
         typer.Option(
             metavar="NAME",
-            help="Leave out `identities`, or a bucket setting such as `lifecycle`. Repeatable.",
+            help="Leave out `identities`, `versions`, `object-tags`, or a bucket setting such as "
+            "`lifecycle`. Repeatable.",
         ),
     ] = None,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="List what would be copied and what cannot be.")
     ] = False,
+    no_delete: Annotated[
+        bool, typer.Option("--no-delete", help="Keep the objects that were deleted in SOURCE.")
+    ] = False,
+    same_source: Annotated[
+        bool,
+        typer.Option("--same-source", help="Treat earlier imports into a bucket as from SOURCE."),
+    ] = False,
+    source_drive: Annotated[
+        list[str] | None,
+        typer.Option(metavar="DIR", help="Drive of MinIO to search for unlisted keys. Repeatable."),
+    ] = None,
+    keys_from: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE", help="Keys that SOURCE does not list, as lines of BUCKET/KEY."
+        ),
+    ] = None,
     directory: Annotated[
         Path | None,
         typer.Option(
@@ -66,6 +90,12 @@ def import_store(
     source_region: Annotated[
         str, typer.Option(metavar="NAME", help="Region of SOURCE, if it does not name one itself.")
     ] = _DEFAULT_REGION,
+    source_profile: Annotated[
+        str, typer.Option(metavar="NAME", help="Profile of the aws CLI with the keys of SOURCE.")
+    ] = "",
+    requester_pays: Annotated[
+        bool, typer.Option("--requester-pays", help="Accept the charges for reading from SOURCE.")
+    ] = False,
     bucket_export: Annotated[
         Path | None,
         typer.Option(
@@ -89,50 +119,59 @@ def import_store(
     """Copy buckets, objects and users from MinIO or another S3 store.
 
     The source's keys come from OSTRAKA_SOURCE_ACCESS_KEY and OSTRAKA_SOURCE_SECRET_KEY. Repeat the
-    command to resume or to catch up. The exit status is 1 if anything was left behind.
+    command to resume or to catch up. The exit status is 1 if anything was left behind, or was
+    hidden from those keys.
     """
     import uvloop
 
     from ops.cli.import_output import ImportOutput
+    from ops.importing.report import Phase
     from ops.importing.run import SKIPPABLE, ImportOptions
-    from ops.importing.stores import ImportFailure
+    from ops.importing.stores import ImportFailure, ImportStopped
 
+    output, problem = ImportOutput(as_json=as_json, dry_run=dry_run, verbose=verbose), ""
+    is_attended = os.isatty(0) and os.isatty(2) and not as_json
     try:
         if not 1 <= transfers <= _TRANSFERS_MAX:
             raise ConfigError(f"--transfers must be 1 to {_TRANSFERS_MAX}")
         if unknown := set(skip or ()) - set(SKIPPABLE):
             raise ConfigError(f"--skip takes {', '.join(SKIPPABLE)}, not {min(unknown)!r}")
-        origin = _source_endpoint(source, source_region, source_ca_file)
+        origin = _source_endpoint(source, source_region, source_ca_file, source_profile)
         destination = _find_destination(directory, endpoint, ca_file)
         if origin.url == destination.url:
             raise ConfigError(f"{origin.url} is both SOURCE and the store to copy to")
         options = ImportOptions(
-            source=origin,
+            source=replace(origin, is_requester_paying=requester_pays),
             destination=destination,
             state_directory=_state_directory(),
-            buckets=frozenset(bucket or ()),
+            buckets=_parse_buckets(bucket or []),
             skipped=frozenset(skip or ()),
             bucket_export=bucket_export,
             iam_export=iam_export,
             transfers=transfers,
             bytes_per_second=_parse_bandwidth(bandwidth),
             dry_run=dry_run,
+            no_delete=no_delete,
+            confirm_deletion=output.confirm_deletion if is_attended else None,
+            is_same_source=same_source,
+            source_drives=_expand_drives(source_drive or []),
+            keys_file=keys_from,
         )
     except ConfigError as error:
         raise exit_with_error(error) from None
-    output, problem = ImportOutput(as_json=as_json, dry_run=dry_run, verbose=verbose), ""
     tune_allocator()
-    gc.freeze()  # collections would otherwise scan boto3 and the other modules again and again
+    gc.freeze()  # collections would otherwise scan all modules again and again
     gc.set_threshold(_GC_THRESHOLD)
     try:
         uvloop.run(_run_with_progress(options, output))
-    except ImportFailure as failure:
+    except (ImportFailure, ImportStopped) as failure:
         problem = str(failure)
     except KeyboardInterrupt:
         problem = "The import was interrupted. Repeat the command to resume."
     output.print_summary(problem)
     if problem:
-        raise exit_with_error(problem, status=1)
+        deletions = output.describe_deletions() if output.report.phase is not Phase.PLAN else ""
+        raise exit_with_error(f"{problem} {deletions}".rstrip(), status=1)
     raise typer.Exit(1 if output.report.left_behind else 0)
 
 
@@ -146,15 +185,41 @@ async def _run_with_progress(options: "ImportOptions", output: "ImportOutput") -
         progress.cancel()
 
 
-def _source_endpoint(url: str, region: str, ca_file: Path | None) -> Endpoint:
+def _source_endpoint(url: str, region: str, ca_file: Path | None, profile: str) -> Endpoint:
     if "@" in url:  # do not echo the keys
         raise ConfigError("SOURCE must not contain keys. Put them into the environment")
     check_base_url("SOURCE", url or " ")
-    if not (region.isascii() and region.replace("-", "").replace("_", "").isalnum()):
+    if not REGION.fullmatch(region):
         raise ConfigError(f"--source-region must be like eu-west-1, not {region!r}")
-    keys, token = source_credentials_from_environment(os.environ)
-    credentials = SigningCredentials(keys.access_key, str(keys.secret_key), region, str(token))
-    return Endpoint(url.rstrip("/"), credentials, _checked_ca_file(ca_file))
+
+    def read_keys() -> Keys:
+        if profile:
+            return read_profile_keys(profile)
+        keys, token = source_credentials_from_environment(os.environ)
+        return keys.access_key, str(keys.secret_key), str(token)
+
+    access_key, secret_key, token = read_keys()
+    credentials = SigningCredentials(access_key, secret_key, region, token)
+    return Endpoint(url.rstrip("/"), credentials, _checked_ca_file(ca_file), read_keys=read_keys)
+
+
+def _parse_buckets(values: list[str]) -> dict[str, str]:
+    """Return the names of the buckets in the source, by their names in Ostraka."""
+    buckets: dict[str, str] = {}
+    for value in values:
+        old, is_renamed, new = value.partition("=")
+        if not old or "/" in value or (is_renamed and not is_bucket_name(new)):
+            raise ConfigError(f"--bucket takes NAME or OLD=NEW with valid names, not {value!r}")
+        if buckets.setdefault(new or old, old) != old:
+            raise ConfigError(f"--bucket gives two buckets the name {new or old}")
+    return buckets
+
+
+def _expand_drives(patterns: list[str]) -> tuple[Path, ...]:
+    try:
+        return tuple(map(Path, expand_drive_paths(patterns)))
+    except ValueError as error:
+        raise ConfigError(f"--source-drive: {error}") from None
 
 
 def _find_destination(directory: Path | None, endpoint: str, ca_file: Path | None) -> Endpoint:

@@ -17,6 +17,7 @@ from ops.config.environment import (
     SOURCE_SECRET_KEY,
     SOURCE_SECRET_KEY_FILE,
     SOURCE_SESSION_TOKEN,
+    SOURCE_SESSION_TOKEN_FILE,
     reject_unknown_variables,
 )
 from ops.config.errors import ConfigError
@@ -74,7 +75,7 @@ def source_credentials_from_environment(environ: Mapping[str, str]) -> tuple[Cre
     reject_unknown_variables(environ)
     access_key = _read_key(environ, SOURCE_ACCESS_KEY, SOURCE_ACCESS_KEY_FILE)
     secret_key = _read_key(environ, SOURCE_SECRET_KEY, SOURCE_SECRET_KEY_FILE)
-    token = environ.get(SOURCE_SESSION_TOKEN, "").rstrip()
+    token = _read_key(environ, SOURCE_SESSION_TOKEN, SOURCE_SESSION_TOKEN_FILE) or ""
     if not access_key or not secret_key:
         raise ConfigError(
             f"set {SOURCE_ACCESS_KEY} and {SOURCE_SECRET_KEY} to the keys of the source, each"

@@ -15,12 +15,15 @@ class Outcome(StrEnum):
     """The user should know about this item, but nothing is missing."""
     LEFT_BEHIND = "left_behind"
     """The item is missing or different in the destination, so the command fails."""
+    UNVERIFIED = "unverified"
+    """The source did not reveal the item, so it may be missing in the destination."""
 
 
 class Entry(NamedTuple):
     """The outcome for one item. `kind` is a singular noun, such as "user" or "bucket setting".
 
-    `reason` is a complete sentence that explains a NOTE or LEFT_BEHIND. It never contains a secret.
+    `reason` is a complete sentence that explains one of the last three outcomes. It never contains
+    a secret.
     """
 
     kind: str

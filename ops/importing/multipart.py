@@ -18,7 +18,8 @@ from gateway.http_client.s3_client import RemoteResponse
 from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType
 from gateway.s3.headers import parse_digits
 from gateway.s3.xml import document, element
-from ops.importing.listings import BucketPair, key_decoder, list_pages
+from ops.importing.listings import BucketPair
+from ops.importing.pages import key_decoder, list_pages
 from ops.importing.stores import ImportFailure, parse_xml, run_together
 from ops.importing.throttle import Throttle
 from ops.importing.versions import STORAGE_CLASS, SourceVersion, part_count
@@ -31,6 +32,10 @@ DAMAGED_IN_SOURCE: Final = (
 )
 _CONCURRENT_PARTS: Final = 8
 _MD5_ETAG: Final = re.compile("[0-9a-f]{32}(-[0-9]+)?")
+
+
+class AlteredData(ImportFailure):
+    """The source sent other bytes than it has listed."""
 
 
 class MissingStorageClass(Exception):
@@ -54,14 +59,29 @@ def reporting_missing_class(headers: Mapping[str, str]) -> Iterator[None]:
 
 def read_headers(version: SourceVersion) -> dict[str, str]:
     """Return the headers that read a version's checksum, and fail if it has been overwritten."""
-    return {"if-match": f'"{version.etag}"', "x-amz-checksum-mode": "ENABLED"}
+    headers = {"if-match": f'"{version.etag}"', "x-amz-checksum-mode": "ENABLED"}
+    return {**headers, "accept-encoding": "gzip"} if version.accepts_gzip else headers
 
 
 def require_size(response: RemoteResponse, size_bytes: int) -> None:
     """Raise ImportFailure if a response announces a body of another size."""
     announced = response.headers.get("content-length", str(size_bytes))
     if announced != str(size_bytes):
-        raise ImportFailure(f"The source sent {announced} bytes instead of {size_bytes}.")
+        raise AlteredData(f"The source sent {announced} bytes instead of {size_bytes}.")
+
+
+async def counted(pieces: AsyncIterator[bytes], size_bytes: int) -> AsyncIterator[bytes]:
+    """Pass on a body of unannounced size. Its last piece is withheld unless the size is right."""
+    held, received = b"", 0
+    async for piece in pieces:
+        if (received := received + len(piece)) > size_bytes:
+            break
+        if held:
+            yield held
+        held = piece
+    if received != size_bytes:
+        raise AlteredData(f"The source did not send the {size_bytes} bytes that it lists.")
+    yield held
 
 
 class _StoredPart(NamedTuple):
@@ -124,7 +144,7 @@ class Uploads:
         else:
             etag = await upload.copy_ranges()
         if is_verifiable and checksum is None and etag not in (None, version.etag):
-            raise ImportFailure(DAMAGED_IN_SOURCE)
+            raise AlteredData(DAMAGED_IN_SOURCE)
         await upload.complete(identity)
 
     async def _can_read_parts(self, version: SourceVersion) -> bool:
@@ -134,8 +154,8 @@ class Uploads:
             return count == 1 and version.size_bytes <= PART_SIZE_BYTES_MAX
         query = [*version.query, ("partNumber", "1")]
         try:
-            response = await bucket.source.request(
-                "HEAD", bucket.name, version.key, query, read_headers(version)
+            response = await bucket.source.store.request(
+                "HEAD", bucket.source.name, version.key, query, read_headers(version)
             )
         except ImportFailure as failure:
             if failure.status in (HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_IMPLEMENTED):
@@ -147,7 +167,7 @@ class Uploads:
         """Yield the key, id and digest of each upload that an import from this source started."""
         bucket, query = self._bucket, [("uploads", ""), ("encoding-type", "url")]
         async for page in list_pages(
-            bucket.destination, bucket.name, "", query, bucket.import_headers
+            bucket.destination, bucket.name, "", query, bucket.import_headers()
         ):
             for upload in page.iter("Upload"):
                 if (digest := upload.findtext("Import")) is not None:
@@ -200,9 +220,9 @@ class _Upload:
         try:
             await self._copy_missing_parts([None] * count)
         except ImportFailure as failure:
-            if failure.code != "InvalidPartNumber":
+            if failure.code not in ("InvalidPartNumber", "InvalidRange"):
                 raise
-            # MinIO cannot serve the parts by number if their numbers have gaps.
+            # MinIO cannot serve the parts by number if one is empty or their numbers have gaps.
             self._parts.clear()
             await self._copy_missing_parts(await self._read_part_ranges())
         etags = [bytes.fromhex(part.etag) for _, part in sorted(self._parts.items())]
@@ -247,7 +267,9 @@ class _Upload:
             "x-amz-object-attributes": "ObjectParts",
             "x-amz-max-parts": str(PART_NUMBER_MAX),
         }
-        response = await bucket.source.request("GET", bucket.name, version.key, query, headers)
+        response = await bucket.source.store.request(
+            "GET", bucket.source.name, version.key, query, headers
+        )
         parts = parse_xml(response.body).iter("Part")
         sizes = [parse_digits(part.findtext("Size", ""), 18) or 0 for part in parts]
         if (len(sizes), sum(sizes)) != (part_count(version.etag), version.size_bytes):
@@ -273,9 +295,14 @@ class _Upload:
                 yield piece
 
         async def attempt() -> RemoteResponse:
+            query = [("partNumber", str(number)), ("uploadId", self._id)]
+            if byte_range == range(0):  # no Range header selects nothing
+                return await bucket.destination.send("PUT", bucket.name, version.key, query)
             async with (
                 self._throttle.streams,
-                bucket.source.download(bucket.name, version.key, selection, headers) as (
+                bucket.source.store.download(
+                    bucket.source.name, version.key, selection, headers
+                ) as (
                     response,
                     pieces,
                 ),
@@ -285,8 +312,7 @@ class _Upload:
                 if is_hashed:
                     pieces = hashed(pieces)
                 if "content-length" not in response.headers:
-                    raise ImportFailure("The source sent a part without its length.")
-                query = [("partNumber", str(number)), ("uploadId", self._id)]
+                    raise AlteredData("The source sent a part without its length.")
                 body, size_bytes = self._throttle.paced(pieces), response.headers["content-length"]
                 return await bucket.destination.send(
                     "PUT", bucket.name, version.key, query, {}, body, int(size_bytes)

@@ -3,16 +3,23 @@
 import asyncio
 from typing import Final
 
-from gateway.domain.encryption import KEY_ID
+from ops.importing.deletions import DeletionGuard
 from ops.importing.entries import Entry, Outcome
-from ops.importing.listings import BucketPair, merged_keys
-from ops.importing.plan import Action, Step, compare_states, plan_key
-from ops.importing.report import VERSION, Phase, Report
-from ops.importing.stores import ImportFailure, run_together
-from ops.importing.throttle import Throttle
+from ops.importing.listings import BucketPair, merged_keys, stored_versions_of
+from ops.importing.plan import Action, Step, compare_states, plan_current_object, plan_key
+from ops.importing.report import CONTENT, VERSION, Phase, Report
+from ops.importing.source.listing import (
+    current_objects,
+    source_keys,
+    source_versions_of,
+    sum_current_keys,
+)
+from ops.importing.source.unlisted_keys import UnlistedKeys
+from ops.importing.stores import ImportFailure, ImportStopped, run_together
 from ops.importing.transfers import Transfers
-from ops.importing.versions import SourceVersion, StoredVersion, kms_key_name
+from ops.importing.versions import SourceVersion, StoredVersion, state_of
 
+UNLISTED_KEYS: Final = "unlisted keys"
 _QUEUED_KEYS_MAX: Final = 1000
 """Enough keys to keep the workers busy while the next pages are listed."""
 _NEEDS_REQUESTS: Final = frozenset({Action.COPY, Action.UPDATE, Action.COMPARE, Action.DELETE})
@@ -27,15 +34,17 @@ _OUTCOMES: Final = {
     Action.UPDATE: Outcome.UPDATED,
     Action.DELETE: Outcome.DELETED,
 }
-_NOT_VERSIONED: Final = "The bucket has no versioning in Ostraka yet. Repeat the import."
 _NEW_ETAG: Final = "It has a new ETag, because the source's cannot be computed from its data."
 _NEW_IDS: Final = "Its versions get new ids. Only UUIDs and Ostraka's own ids can be kept."
+_NAME_IT: Final = f"{_REPEAT} Otherwise, name the missing keys with --keys-from."
+_SHARED: Final = "It grants access to others. Grant that with a bucket policy, and give --skip acl."
+_ONLY_CURRENT: Final = "A name reveals only the current version. From MinIO, give --source-drive."
 
 
 async def count_missing(bucket: BucketPair) -> tuple[int, int]:
     """Return the number of versions that remain to be copied, and their size in bytes."""
     count = size_bytes = 0
-    async for source, stored in merged_keys(bucket, with_metadata=False):
+    async for source, stored in merged_keys(bucket, source_keys(bucket.source)):
         for step in plan_key(source, stored):
             if step.action is Action.COPY and step.source is not None:
                 count, size_bytes = count + 1, size_bytes + step.source.size_bytes
@@ -49,74 +58,204 @@ class ObjectPass:
     """
 
     def __init__(
-        self, bucket: BucketPair, report: Report, throttle: Throttle, *, is_versioned: bool
+        self,
+        bucket: BucketPair,
+        report: Report,
+        transfers: Transfers,
+        deletions: DeletionGuard,
+        unlisted: UnlistedKeys,
     ) -> None:
         self.is_interrupted = False
         """Whether a version was left behind that another run may well copy."""
+        self.stored_bytes = 0
+        """The size of the versions in Ostraka that the plan neither replaces nor deletes."""
         self._bucket = bucket
         self._report = report
         self._counts = report.buckets[bucket.name]
-        self._transfers = Transfers(bucket, throttle, report.add)
-        self._is_versioned = is_versioned
+        self._transfers = transfers
+        self._deletions = deletions
+        self._unlisted = unlisted
+        self._queue: asyncio.Queue[list[Step] | None] = asyncio.Queue(_QUEUED_KEYS_MAX)
+        self._key_sum = 0
+        """The hashes of the current keys in the first listing, less those in the second."""
+        self._named_key_sum = 0
+        self._has_second_listing = False
 
     async def run(self, workers: int) -> None:
         """Process all keys. Raises ImportFailure if a listing fails."""
-        is_copying, uploads = self._report.phase is Phase.COPY, self._transfers.uploads
-        if is_copying:
-            await uploads.find_interrupted()
-        queue: asyncio.Queue[list[Step] | None] = asyncio.Queue(_QUEUED_KEYS_MAX)
-        await run_together(self._plan(queue, workers), *(self._work(queue) for _ in range(workers)))
-        if is_copying and not self.is_interrupted:
+        jobs, uploads = [self._plan, *[self._work] * workers], self._transfers.uploads
+        if self._report.phase is not Phase.COPY:
+            await run_together(*(job() for job in jobs), self._list_again())
+            # The second listing may have the keys that the user named, or lack them too.
+            if self._has_second_listing and self._key_sum not in (0, -self._named_key_sum):
+                await self._report_omitted_keys()
+            return
+        await uploads.find_interrupted()
+        try:
+            await run_together(*(job() for job in jobs))
+        except ImportStopped as stop:
+            if stop.is_full:
+                await uploads.abort_unfinished()
+            raise
+        if not self.is_interrupted:
             await uploads.abort_unfinished()
 
-    async def _plan(self, queue: asyncio.Queue[list[Step] | None], workers: int) -> None:
-        async for source, stored in merged_keys(self._bucket, with_metadata=True):
-            steps = plan_key(source, stored)
-            if any(step.action in _NEEDS_REQUESTS for step in steps):
-                await queue.put(steps)
-            else:
-                for step in steps:
-                    self._record(step)
-        for _ in range(workers):
-            await queue.put(None)
+    async def _plan(self) -> None:
+        bucket, is_verifying = self._bucket, self._report.phase is Phase.VERIFY
+        unlisted = await self._unlisted.find(bucket.source.name)
+        listing = source_keys(bucket.source, with_metadata=True, is_shifted=is_verifying)
+        async for source, stored in merged_keys(bucket, listing):
+            if source:
+                unlisted.discard(source[0].key)
+                self._key_sum += 0 if source[0].is_marker else hash(source[0].key)
+            elif stored[0].key in unlisted:
+                continue
+            await self._plan_key(source, stored)
+        for key in sorted(unlisted):
+            try:
+                await self._plan_unlisted_key(key)
+            except ImportFailure as failure:
+                version = SourceVersion(key, "", b"", 0)
+                self._record(Step(Action.REJECT, version, reason=str(failure)))
+        await self._queue.put(None)
 
-    async def _work(self, queue: asyncio.Queue[list[Step] | None]) -> None:
-        while (steps := await queue.get()) is not None:
+    async def _plan_unlisted_key(self, key: str) -> None:
+        source, is_complete = await self._unlisted.read_versions(self._bucket.source, key)
+        stored = await stored_versions_of(self._bucket, key)
+        if not is_complete and self._transfers.features.is_versioned:
+            self._report.tally(Outcome.UNVERIFIED, "unlisted versions", _ONLY_CURRENT, key)
+        elif not (is_complete or source or stored):
+            raise ImportFailure("The source has no such object. Correct the file of --keys-from.")
+        if source and not source[0].is_marker:
+            self._named_key_sum += hash(key)
+        await self._plan_key(source, stored)
+
+    async def _plan_key(self, source: list[SourceVersion], stored: list[StoredVersion]) -> None:
+        if self._bucket.source.lists_versions:
+            steps = plan_key(source, stored)
+        else:
+            is_hidden = bool(self._bucket.source.why_versions_are_hidden)
+            is_versioned = self._transfers.features.is_versioned
+            steps = plan_current_object(
+                source,
+                stored,
+                may_delete=not is_hidden,
+                may_replace=not (is_hidden and is_versioned),
+            )
+        if any(step.action in _NEEDS_REQUESTS for step in steps):
+            await self._queue.put(steps)
+        else:
+            for step in steps:
+                self._record(step)
+
+    async def _list_again(self) -> None:
+        try:
+            key_sum = await sum_current_keys(self._bucket.source)
+        except ImportFailure as failure:
+            advice = " The key needs s3:ListBucket." if failure.is_denied else ""
+            self._doubt_listing(f"A second listing could not confirm it. {failure}{advice}")
+            return
+        self._has_second_listing = key_sum is not None
+        self._key_sum -= key_sum or 0
+
+    async def _report_omitted_keys(self) -> None:
+        """Name the current objects that only the second listing has, and that Ostraka lacks."""
+        self._doubt_listing(f"Two listings of the source disagree. {_NAME_IT}")
+        if self._report.phase is Phase.PLAN:
+            return
+        bucket = self._bucket
+        async for source, stored in merged_keys(bucket, current_objects(bucket.source)):
+            is_missing = source and all(each.etag != source[0].etag for each in stored)
+            if is_missing and not self._report.is_left_behind(f"{bucket.name}/{source[0].key}"):
+                reason = f"Only a second listing has it. {_NAME_IT}"
+                self._record(Step(Action.REJECT, source[0], reason=reason))
+
+    def _doubt_listing(self, reason: str) -> None:
+        name = f"{self._bucket.name}: listing"
+        if self._report.phase is Phase.PLAN:  # the source is normally in use during a dry run
+            self._report.add_limit(CONTENT, name, reason)
+        else:
+            self._report.add(Entry(CONTENT, name, Outcome.UNVERIFIED, reason))
+
+    async def _work(self) -> None:
+        while (steps := await self._queue.get()) is not None:
             for step in steps:
                 try:
                     self._record(await self._perform(step))
                 except ImportFailure as failure:
                     self.is_interrupted |= failure.is_transient
                     self._record(step._replace(action=Action.REJECT, reason=str(failure)))
+        self._queue.put_nowait(None)  # for the next worker
 
     async def _perform(self, step: Step) -> Step:
         """Resolve what the listings left open, apply the step if copying, and return it."""
-        transfers, source, stored = self._transfers, step.source, step.stored
-        if source is None:
-            assert stored is not None
-            if step.action is Action.DELETE and not await transfers.is_gone(stored):
-                return step._replace(action=Action.KEEP)
-        elif step.action is Action.COMPARE:
-            assert stored is not None
-            step = compare_states(source, stored, await transfers.read_state(source))
-        if self._report.phase is not Phase.COPY:
-            return step
+        transfers, phase = self._transfers, self._report.phase
         match step:
-            case Step(Action.COPY, SourceVersion() as source):
-                if source.token and not self._is_versioned:
-                    raise ImportFailure(_NOT_VERSIONED, is_transient=True)
-                if stored is not None and self._is_versioned:
-                    await transfers.delete(stored)
-                await transfers.copy(source, step.order)
-            case Step(Action.UPDATE, SourceVersion() as source, StoredVersion() as stored):
-                await transfers.update(source, stored)
             case Step(Action.DELETE, None, StoredVersion() as stored):
-                await transfers.delete(stored)
+                if not await transfers.is_gone(stored):
+                    return await self._compare_unlisted(stored)
+                if not await self._allows(step):
+                    return Step(Action.IGNORE, stored=stored)
+                if phase is Phase.COPY:
+                    await transfers.delete(stored)
+            case Step(Action.COPY, SourceVersion() as source):
+                if not await self._allows(step):
+                    return Step(Action.IGNORE, stored=step.stored)
+                if phase is Phase.COPY:
+                    await transfers.copy(source, step)
+                elif phase is Phase.PLAN:
+                    await transfers.rehearse(source, step.stored)
+                    await self._check_acl(source)
+            case Step(
+                Action.COMPARE | Action.UPDATE, SourceVersion() as source, StoredVersion() as stored
+            ):
+                await self._check_acl(source)
+                return await self._follow_state(source, stored)
         return step
+
+    async def _allows(self, step: Step) -> bool:
+        if step.is_destructive and self._report.phase is Phase.COPY:
+            return await self._deletions.allows_one(self._bucket)
+        return not (step.is_destructive and self._deletions.is_forbidden)
+
+    async def _compare_unlisted(self, stored: StoredVersion) -> Step:
+        """Compare a version that the source still has, although the listing skipped it."""
+        source = self._bucket.source
+        listed = [] if source.store.is_minio else await source_versions_of(source, stored.key)
+        for step in plan_key([each for each in listed if each.token == stored.token], [stored]):
+            if step.source is not None:
+                return await self._perform(step)
+        return Step(Action.KEEP, stored=stored)
+
+    async def _follow_state(self, source: SourceVersion, stored: StoredVersion) -> Step:
+        """Compare the tags and lock, and update them.
+
+        The verification updates them too, because a copy sees only what the headers of a GET show.
+        """
+        state = await self._transfers.attributes.read_state(source, stored)
+        step, phase = compare_states(source, stored, state_of(*state)), self._report.phase
+        if step.action is not Action.UPDATE:
+            return step
+        await self._transfers.update(stored, state, is_rehearsal=phase is Phase.PLAN)
+        if phase is Phase.VERIFY:
+            self._counts.updated += 1
+            for now in await stored_versions_of(self._bucket, stored.key):
+                if now.full_id == stored.full_id:
+                    return compare_states(source, now, state_of(*state))
+        return step
+
+    async def _check_acl(self, version: SourceVersion) -> None:
+        is_due = self._report.phase is not Phase.COPY and not version.is_marker
+        if is_due and await self._transfers.attributes.has_grants(version):
+            self._report.add(
+                Entry("object ACL", self._name_of(version), Outcome.LEFT_BEHIND, _SHARED)
+            )
 
     def _record(self, step: Step) -> None:
         report, counts, action = self._report, self._counts, step.action
         report.progress.compared += 1
+        if step.stored is not None and action not in (Action.COPY, Action.DELETE):
+            self.stored_bytes += step.stored.size_bytes
         if report.phase is Phase.VERIFY and action in _DIFFERENCES:
             step = step._replace(reason=_DIFFERENCES[action])
             action = Action.REJECT
@@ -126,7 +265,7 @@ class ObjectPass:
             self._add(step, Outcome.LEFT_BEHIND, step.reason)
         elif action in _OUTCOMES:
             counts.updated += action is Action.UPDATE
-            counts.deleted += action is Action.DELETE
+            counts.deleted += action is Action.DELETE or step.is_destructive
             if action is Action.COPY and step.source is not None:
                 self._record_copy(step.source)
             self._add(step, _OUTCOMES[action])
@@ -137,22 +276,17 @@ class ObjectPass:
                 self._add(step, Outcome.NOTE, step.reason or _NEW_ETAG)
 
     def _record_copy(self, version: SourceVersion) -> None:
-        report = self._report
-        report.progress.copied += 1
+        self._report.progress.copied += 1
         self._counts.copied += 1
         self._counts.copied_bytes += version.size_bytes
         if not version.keeps_id:
-            report.add(Entry("bucket", self._bucket.name, Outcome.NOTE, _NEW_IDS))
-        if report.phase is Phase.PLAN and (key_id := (version.headers or {}).get(KEY_ID)):
-            reason = (
-                "Objects use this key. It must exist in Ostraka: `ostraka admin kms-key create`."
-            )
-            report.add(Entry("KMS key", kms_key_name(key_id), Outcome.NOTE, reason))
+            self._report.add(Entry("bucket", self._bucket.name, Outcome.NOTE, _NEW_IDS))
 
     def _add(self, step: Step, outcome: Outcome, reason: str = "") -> None:
         version = step.source or step.stored
         assert version is not None
+        self._report.add(Entry(VERSION, self._name_of(version), outcome, reason))
+
+    def _name_of(self, version: SourceVersion | StoredVersion) -> str:
         name = f"{self._bucket.name}/{version.key}"
-        if version.token:
-            name += f"?versionId={version.version_id}"
-        self._report.add(Entry(VERSION, name, outcome, reason))
+        return f"{name}?versionId={version.version_id}" if version.token else name

@@ -5,10 +5,7 @@ from enum import Enum, auto
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from gateway.domain.encryption import CUSTOMER_ALGORITHM
 from gateway.domain.imports import VersionOrigin
-from gateway.s3.errors import S3Error
-from gateway.s3.headers import user_metadata
 from ops.importing.versions import SourceVersion, StoredVersion, state_of
 
 _ORDER_GAP: Final = 1000
@@ -25,8 +22,9 @@ _OUT_OF_ORDER: Final = (
     "The versions of this key are in a different order in Ostraka. Delete them there and repeat "
     "the import."
 )
-_CUSTOMER_KEY: Final = (
-    "It is encrypted with a client's key (SSE-C). Copy it with a client that has the key."
+_REPLACES_HIDDEN: Final = (
+    "It would replace a version that the source may still have. Use a key that can list versions, "
+    "or give --skip versions."
 )
 
 
@@ -51,7 +49,8 @@ class Step(NamedTuple):
     """One action on a version.
 
     A COPY creates the version at `order`, and its `stored` is an outdated version with the same id.
-    `reason` explains a REJECT, or remarks on a KEEP or IGNORE.
+    `reason` explains a REJECT, or remarks on a KEEP or IGNORE. A destructive step removes what may
+    be the only copy, with no newer data in its place. `source_id` is the mark that a COPY must use.
     """
 
     action: Action
@@ -59,6 +58,8 @@ class Step(NamedTuple):
     stored: StoredVersion | None = None
     order: int = 0
     reason: str = ""
+    is_destructive: bool = False
+    source_id: bytes = b""
 
 
 def plan_key(source: Sequence[SourceVersion], stored: Sequence[StoredVersion]) -> list[Step]:
@@ -72,7 +73,7 @@ def plan_key(source: Sequence[SourceVersion], stored: Sequence[StoredVersion]) -
     matches = {
         each.token: by_token[each.token]
         for each in versions
-        if each.token in by_token and _is_same_version(each, by_token[each.token])
+        if each.token in by_token and is_same_version(each, by_token[each.token])
     }
     others = [each for each in stored if each.token not in matches]
     # A lifecycle marker would hide a newly copied version. It stays if it hides a client's version.
@@ -88,6 +89,7 @@ def plan_key(source: Sequence[SourceVersion], stored: Sequence[StoredVersion]) -
     current = next((each for each in stored if each.token not in removable), None)
     if current is not None and (current.token in matches or current.origin is VersionOrigin.IMPORT):
         current = None  # an import may supersede it
+    mark = next((each.source_id for each in stored if each.origin is VersionOrigin.IMPORT), b"")
     steps = []
     for version, order in zip(versions, _assign_orders(versions, matches, others), strict=True):
         same_id = by_token.pop(version.token, None)
@@ -99,16 +101,37 @@ def plan_key(source: Sequence[SourceVersion], stored: Sequence[StoredVersion]) -
             current is not None and order > current.order
         ):
             steps.append(Step(Action.REJECT, version, reason=WRITTEN_IN_OSTRAKA))
-        elif reason := _known_obstacle(version):
-            steps.append(Step(Action.REJECT, version, reason=reason))
         else:
-            steps.append(Step(Action.COPY, version, same_id, order))
+            erases = version.is_marker and same_id is not None and not same_id.is_marker
+            steps.append(Step(Action.COPY, version, same_id, order, "", erases, mark))
     for each in reversed(by_token.values()):
         if each.token in removable:
-            steps.append(Step(Action.DELETE, stored=each))
+            is_undeletion = each.is_marker and bool(versions)
+            steps.append(Step(Action.DELETE, stored=each, is_destructive=not is_undeletion))
         else:
             reason = CHANGED_IN_OSTRAKA if each.origin is VersionOrigin.IMPORT else ""
             steps.append(Step(Action.IGNORE, stored=each, reason=reason))
+    return steps
+
+
+def plan_current_object(
+    source: Sequence[SourceVersion],
+    stored: Sequence[StoredVersion],
+    *,
+    may_delete: bool,
+    may_replace: bool,
+) -> list[Step]:
+    """Like `plan_key` for a listing without versions, which says nothing about older ones."""
+    if source and stored and is_same_version(source[0], stored[0]):
+        source = [source[0]._replace(token=stored[0].token)]
+    steps = []
+    for step in plan_key(source, stored):
+        if step.action is Action.DELETE and step.stored and (step.stored.token or not may_delete):
+            steps.append(Step(Action.IGNORE, stored=step.stored))
+        elif step.action is Action.COPY and step.stored and not may_replace:
+            steps.append(Step(Action.REJECT, step.source, reason=_REPLACES_HIDDEN))
+        else:
+            steps.append(step)
     return steps
 
 
@@ -123,9 +146,11 @@ def compare_states(version: SourceVersion, stored: StoredVersion, state: bytes) 
     return Step(Action.REJECT, version, stored, reason=_CHANGED_IN_BOTH)
 
 
-def _is_same_version(version: SourceVersion, stored: StoredVersion) -> bool:
+def is_same_version(version: SourceVersion, stored: StoredVersion) -> bool:
+    """Return whether the time and the content match. A time from a header has no milliseconds."""
+    earlier_ms, later_ms = sorted((version.modified_ms, stored.modified_ms))
     return (
-        version.modified_ms == stored.modified_ms
+        (earlier_ms == later_ms or earlier_ms == later_ms - later_ms % 1000)
         and version.is_marker == stored.is_marker
         and (
             version.is_marker
@@ -140,19 +165,6 @@ def _plan_existing(version: SourceVersion, stored: StoredVersion) -> Step:
     if version.headers is None or version.tags is None:
         return Step(Action.COMPARE, version, stored)
     return compare_states(version, stored, state_of(version.headers, version.tags))
-
-
-def _known_obstacle(version: SourceVersion) -> str:
-    """Return why the version cannot be copied, if its listing already shows that, or else ""."""
-    if version.headers is None:
-        return ""
-    if CUSTOMER_ALGORITHM in version.headers:
-        return _CUSTOMER_KEY
-    try:
-        user_metadata(version.headers)
-    except S3Error:
-        return "Its user metadata exceeds S3's limit of 2 KiB. Shorten it in the source."
-    return ""
 
 
 def _assign_orders(

@@ -1,19 +1,70 @@
 """Reads and sets bucket quotas through MinIO's admin API, which Ostraka serves too."""
 
+import asyncio
 import json
+from typing import Final
 
-from ops.importing.stores import ADMIN_HEADERS, Store
+from ops.importing.setting_history import SettingHistory, WrittenSetting
+from ops.importing.setting_rules import QUOTA, digest_of, translate_quota
+from ops.importing.stores import ImportFailure, Store
+
+QUOTA_ADVICE: Final = "Raise the quota in Ostraka, and repeat the import."
 
 
 async def read_quota(store: Store, bucket: str) -> bytes:
     """Return a bucket's quota as MinIO's JSON document. Raises ImportFailure."""
-    path, query = "admin/v3/get-bucket-quota", [("bucket", bucket)]
-    return (await store.request("GET", "minio", path, query, ADMIN_HEADERS)).body
+    return await store.admin("GET", "get-bucket-quota", [("bucket", bucket)])
 
 
 async def write_quota(store: Store, bucket: str, size_bytes: int) -> None:
     """Set a bucket's quota, or remove it if `size_bytes` is 0. Raises ImportFailure."""
-    path, query = "admin/v3/set-bucket-quota", [("bucket", bucket)]
-    await store.request(
-        "PUT", "minio", path, query, ADMIN_HEADERS, json.dumps({"size": size_bytes}).encode()
-    )
+    body = json.dumps({"size": size_bytes}).encode()
+    await store.admin("PUT", "set-bucket-quota", [("bucket", bucket)], body)
+
+
+class ImportedQuota:
+    """Lifts the quota that an earlier run set, because MinIO lets a bucket exceed its quota.
+
+    If the import is killed meanwhile, the next run sets it again. All methods raise ImportFailure.
+    """
+
+    def __init__(self, store: Store, bucket: str, history: SettingHistory | None) -> None:
+        self._store = store
+        self._bucket = bucket
+        self._history = history
+        self._lifted = b""
+        self._lock = asyncio.Lock()
+
+    async def read_binding_limit(self) -> int:
+        """Return the quota in bytes if `lift` would leave it in place, or else 0."""
+        quota, is_imported = await self._read()
+        return 0 if is_imported else int(quota or 0)
+
+    async def lift(self) -> bool:
+        """Remove the quota if an import set it, and return whether it is removed."""
+        async with self._lock:
+            if not self._lifted and self._history is not None:
+                quota, is_imported = await self._read()
+                if is_imported:
+                    self._history.set(QUOTA.name, WrittenSetting(digest_of(QUOTA, quota), ""))
+                    self._lifted = quota
+                    await write_quota(self._store, self._bucket, 0)
+        return bool(self._lifted)
+
+    async def restore(self) -> None:
+        if self._lifted and self._history is not None:
+            await write_quota(self._store, self._bucket, int(self._lifted))
+            self._history.set(QUOTA.name, WrittenSetting(digest_of(QUOTA, self._lifted)))
+
+    async def _read(self) -> tuple[bytes, bool]:
+        if self._history is None:
+            return b"", False
+        try:
+            quota = translate_quota(await read_quota(self._store, self._bucket))
+        except ImportFailure as failure:
+            if failure.is_denied:  # only root manages quotas
+                return b"", False
+            raise
+        return quota, bool(quota) and digest_of(QUOTA, quota) == self._history.get(
+            QUOTA.name
+        ).written

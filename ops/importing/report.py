@@ -13,6 +13,7 @@ from typing import Final
 from ops.importing.entries import Entry, Outcome
 
 VERSION: Final = "version"
+CONTENT: Final = "bucket content"
 _REMEMBERED_MAX: Final = 10_000
 """The number of failures and notes that are remembered, which bounds memory."""
 _EARLY_WARNINGS_MAX: Final = 10
@@ -21,7 +22,7 @@ _VERSION_COST_BYTES: Final = 256 << 10
 
 
 class Phase(Enum):
-    """The passes of an import. Only COPY changes anything."""
+    """The passes of an import. PLAN changes nothing."""
 
     PLAN = "Planning"
     COPY = "Copying"
@@ -66,6 +67,14 @@ class Progress:
         return max(0, total - done) * elapsed_seconds / done if done else None
 
 
+@dataclass(slots=True)
+class Space:
+    """The space on Ostraka's drives that a dry run would fill, with parity, and what is free."""
+
+    needed_bytes: int
+    free_bytes: int
+
+
 class Report:
     """The result of an import. `on_entry` gets each final entry, and `on_failure` early warnings."""
 
@@ -77,6 +86,15 @@ class Report:
         self.items: defaultdict[str, Counter[Outcome]] = defaultdict(Counter)
         """The outcomes of all items other than versions, by kind."""
         self.left_behind = 0
+        """The number of items that make the command fail, because they are or may be missing."""
+        self.unverified = 0
+        self.limits = 0
+        """The number of unverified items that do not make the command fail."""
+        self.excluded: list[str] = []
+        """What the comparison does not cover, mostly because the user left it out."""
+        self.space: Space | None = None
+        self._tallies: dict[tuple[Outcome, str], tuple[int, str, str]] = {}
+        self._keys_left_behind: set[str] = set()
         self._on_entry = on_entry
         self._on_failure = on_failure
         self._failures: dict[tuple[str, str], str] = {}
@@ -86,6 +104,15 @@ class Report:
     @property
     def phase(self) -> Phase:
         return self.progress.phase
+
+    @property
+    def deleted(self) -> int:
+        """The number of deleted versions."""
+        return sum(counts.deleted for counts in self.buckets.values())
+
+    def is_left_behind(self, path: str) -> bool:
+        """Return whether a version of BUCKET/KEY is known to have been reported."""
+        return path in self._keys_left_behind
 
     def begin(self, phase: Phase) -> None:
         """Start a phase. The verification will compare about as many versions as the copy did."""
@@ -100,15 +127,38 @@ class Report:
         if self.phase is Phase.COPY:
             if entry.outcome is Outcome.LEFT_BEHIND:
                 self._remember_failure(entry)
-            if entry.outcome in (Outcome.LEFT_BEHIND, Outcome.UNCHANGED):
+            if entry.outcome in (Outcome.LEFT_BEHIND, Outcome.UNCHANGED, Outcome.UNVERIFIED):
                 return
+        if entry.outcome is Outcome.UNVERIFIED:
+            self.left_behind += 1
+            self.unverified += 1
         if entry.outcome is Outcome.LEFT_BEHIND:
             self.left_behind += 1
             entry = entry._replace(reason=self._failures.get(entry[:2], entry.reason))
+            if len(self._keys_left_behind) < _REMEMBERED_MAX:
+                self._keys_left_behind.add(entry.name.partition("?versionId=")[0])
         if entry.kind != VERSION:
             self.items[entry.kind][entry.outcome] += 1
         if entry.outcome is not Outcome.UNCHANGED:
             self._on_entry(entry)
+
+    def add_limit(self, kind: str, name: str, reason: str) -> None:
+        """Record an unverified item that no ordinary run can check, so that scripts do not fail."""
+        if self.phase is not Phase.COPY:
+            self.add(Entry(kind, name, Outcome.UNVERIFIED, reason))
+            self.left_behind -= 1
+            self.limits += 1
+
+    def tally(self, outcome: Outcome, subject: str, reason: str, key: str) -> None:
+        """Count a version of the current bucket for an entry that `add_tallies` records."""
+        count, reason, first_key = self._tallies.get((outcome, subject), (0, reason, key))
+        self._tallies[outcome, subject] = count + 1, reason, min(first_key, key)
+
+    def add_tallies(self, bucket: str) -> None:
+        for (outcome, subject), (count, reason, key) in self._tallies.items():
+            scope = f"This concerns {key!r}" + (f" and {count - 1:,} more" if count > 1 else "")
+            self.add(Entry(CONTENT, f"{bucket}: {subject}", outcome, f"{scope}. {reason}"))
+        self._tallies.clear()
 
     def _add_note(self, entry: Entry) -> None:
         if entry not in self._notes:

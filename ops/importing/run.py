@@ -5,7 +5,8 @@ Both stores are compared afresh by every run, so resuming and catching up need n
 
 import asyncio
 import contextlib
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
@@ -13,54 +14,83 @@ from typing import Final
 from gateway.s3.addressing import is_bucket_name
 from gateway.s3.xml import document, element
 from ops.importing import identities, setting_rules
+from ops.importing.deletions import Confirm, DeletionGuard
+from ops.importing.destination import BucketFeatures, DestinationChecks
 from ops.importing.endpoints import Endpoint
 from ops.importing.entries import Entry, Outcome
-from ops.importing.listings import BucketPair, list_pages
-from ops.importing.objects import ObjectPass, count_missing
-from ops.importing.report import Phase, Report
+from ops.importing.listings import BucketPair
+from ops.importing.objects import UNLISTED_KEYS, ObjectPass, count_missing
+from ops.importing.pages import list_buckets
+from ops.importing.quotas import QUOTA_ADVICE, ImportedQuota
+from ops.importing.report import CONTENT, Phase, Report
 from ops.importing.setting_history import SettingHistory
-from ops.importing.setting_rules import NEED_ALL_OBJECTS, VERSIONING, digest_of
+from ops.importing.setting_rules import LOCK, NEED_ALL_OBJECTS
 from ops.importing.settings import SettingsPass
-from ops.importing.source_buckets import SourceBuckets, read_bucket_export
-from ops.importing.stores import ImportFailure, Store
+from ops.importing.source.bucket import OBJECT_TAGS, VERSIONS, SourceBucket
+from ops.importing.source.identity import recognize_earlier_imports, remember_marks, source_id_of
+from ops.importing.source.minio import (
+    Statements,
+    is_always_allowed,
+    read_bucket_export,
+    read_own_policy,
+)
+from ops.importing.source.unlisted_keys import UnlistedKeys
+from ops.importing.stores import ImportFailure, ImportStopped, Store, StoreKind
 from ops.importing.throttle import Throttle
+from ops.importing.transfers import Transfers
 
 IDENTITIES: Final = "identities"
-SKIPPABLE: Final = (IDENTITIES, *(setting.name for setting in setting_rules.AFTER_OBJECTS))
+SKIPPABLE: Final = (
+    IDENTITIES,
+    VERSIONS,
+    OBJECT_TAGS,
+    LOCK.name,
+    *(setting.name for setting in setting_rules.AFTER_OBJECTS),
+)
 _BUCKET: Final = "bucket"
 _COUNT_AFTER_SECONDS: Final = 5.0
 """A copy that takes longer than this is worth another listing, to estimate the time remaining."""
 _POSTPONED: Final = "It is set once the bucket's objects have been copied. Repeat the import."
+_OTHER_SOURCE: Final = (
+    "{count:,} versions were imported from a bucket that may or may not be this one. If it is, give "
+    "--same-source, so that changes and deletions follow. Otherwise, give --no-delete."
+)
+_SOME_BUCKETS: Final = (
+    "MinIO may list only some of its buckets for this key. Use root's key, or give --bucket."
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ImportOptions:
-    """The options of an import. No `buckets` means all. `skipped` holds names from SKIPPABLE."""
+    """The options of an import. `skipped` holds names from SKIPPABLE.
+
+    `buckets` maps names in Ostraka to names in the source, and is empty to import all buckets.
+    """
 
     source: Endpoint
     destination: Endpoint
     state_directory: Path
-    buckets: frozenset[str] = frozenset()
+    buckets: Mapping[str, str] = field(default_factory=dict)
     skipped: frozenset[str] = frozenset()
     bucket_export: Path | None = None
     iam_export: Path | None = None
     transfers: int = 32
     bytes_per_second: int = 0
     dry_run: bool = False
+    no_delete: bool = False
+    confirm_deletion: Confirm | None = None
+    is_same_source: bool = False
+    source_drives: tuple[Path, ...] = ()
+    keys_file: Path | None = None
 
 
 async def run_import(options: ImportOptions, report: Report) -> None:
-    """Import and verify, or only plan. Raises ImportFailure if a store cannot be used at all."""
-    export = {} if options.bucket_export is None else read_bucket_export(options.bucket_export)
+    """Import and verify, or only plan. Raises ImportFailure or ImportStopped if it ends early."""
     with contextlib.ExitStack() as stack:
         source = stack.enter_context(contextlib.closing(Store("The source", options.source)))
         destination = stack.enter_context(contextlib.closing(Store("Ostraka", options.destination)))
-        await source.connect()
-        await destination.connect()
-        if not destination.is_ostraka:
-            raise ImportFailure(f"{options.destination.url} is not Ostraka. Check --endpoint.")
-        buckets = stack.enter_context(contextlib.closing(SourceBuckets(source, export)))
-        run = _Import(options, report, source, destination, buckets)
+        run = _Import(options, report, source, destination)
+        await run.connect()
         for phase in (Phase.PLAN,) if options.dry_run else (Phase.COPY, Phase.VERIFY):
             report.begin(phase)
             if IDENTITIES not in options.skipped:
@@ -77,53 +107,140 @@ class _Import:
         report: Report,
         source: Store,
         destination: Store,
-        source_buckets: SourceBuckets,
     ) -> None:
         self._options = options
         self._report = report
         self._source = source
         self._destination = destination
-        self._source_buckets = source_buckets
+        self._export = read_bucket_export(options.bucket_export) if options.bucket_export else {}
+        self._unlisted = UnlistedKeys(options.source_drives, options.keys_file)
+        self._checks = DestinationChecks(destination, report)
+        self._minio_policy: Statements = ()
+        self._deletions: dict[str, DeletionGuard] = {}
         self._throttle = Throttle(options.transfers, options.bytes_per_second, self._count_bytes)
         self._histories: dict[Path, SettingHistory] = {}
+
+    async def connect(self) -> None:
+        """Establish what both stores are, and what the comparison will cover."""
+        options, source, excluded = self._options, self._source, self._report.excluded
+        await source.connect()
+        await self._destination.connect()
+        if not self._destination.is_ostraka:
+            raise ImportFailure(
+                f"{options.destination.url} is not Ostraka, or a proxy blocks its /minio/admin. "
+                "Check --endpoint."
+            )
+        await self._unlisted.check_coverage(source)
+        if source.is_minio:
+            self._minio_policy = await read_own_policy(source)
+        if options.dry_run:
+            await self._checks.measure_space()
+        has_identities = source.is_minio or options.iam_export
+        excluded += sorted(options.skipped if has_identities else options.skipped | {IDENTITIES})
+        if options.buckets:
+            excluded.append("other buckets")
+        elif not source.is_minio:
+            excluded.append("buckets that are not listed for this key")
 
     async def process_identities(self) -> None:
         report, file = self._report, self._options.iam_export
         report.progress.subject = IDENTITIES
+        is_minio = self._source.is_minio
         stores = self._source.endpoint, self._destination.endpoint
         if report.phase is Phase.VERIFY:
-            entries = identities.verify_identities(*stores, export_file=file)
+            entries = identities.verify_identities(*stores, export_file=file, is_minio=is_minio)
         else:
             is_dry_run = report.phase is Phase.PLAN
-            entries = identities.import_identities(*stores, export_file=file, dry_run=is_dry_run)
+            entries = identities.import_identities(
+                *stores, export_file=file, dry_run=is_dry_run, is_minio=is_minio
+            )
         while (entry := await asyncio.to_thread(next, entries, None)) is not None:
             report.add(entry)
 
     async def process_buckets(self) -> None:
         report, wanted = self._report, self._options.buckets
-        source_ids, existing = await self._source_buckets.source_ids(), await self._list_buckets()
-        for name in sorted(wanted - source_ids.keys()):
-            report.add(
-                Entry(_BUCKET, name, Outcome.LEFT_BEHIND, "The source lists no such bucket.")
-            )
-        for name in () if wanted else sorted(existing.keys() - source_ids.keys()):
+        listed, existing = await self._list_source(), await list_buckets(self._destination)
+        for name in () if wanted else sorted(existing.keys() - listed.keys()):
             reason = "It exists only in Ostraka. An import never deletes a bucket."
             report.add(Entry(_BUCKET, name, Outcome.NOTE, reason))
-        buckets = [
-            BucketPair(name, source_id, self._source, self._destination)
-            for name, source_id in source_ids.items()
-            if name in wanted or not wanted
-        ]
+        buckets = []
+        for name in sorted(wanted or listed):
+            source_name = wanted.get(name, name)
+            with self._working_on(name):
+                buckets.append(await self._open(name, source_name, listed.get(source_name, "")))
         counting = asyncio.create_task(self._count_work(buckets))
         try:
             for bucket in buckets:
-                report.progress.subject = bucket.name
-                try:
+                with self._working_on(bucket.name):
                     await self._process_bucket(bucket, existing.get(bucket.name))
-                except ImportFailure as failure:
-                    report.add(Entry(_BUCKET, bucket.name, Outcome.LEFT_BEHIND, str(failure)))
         finally:
             counting.cancel()
+        if buckets and self._unlisted.why_incomplete:
+            scope = buckets[0].name if len(buckets) == 1 else "all"
+            report.add_limit(CONTENT, f"{scope}: {UNLISTED_KEYS}", self._unlisted.why_incomplete)
+        self._checks.report_missing_space()
+
+    @contextlib.contextmanager
+    def _working_on(self, name: str) -> Iterator[None]:
+        self._report.progress.subject = name
+        try:
+            yield
+        except ImportFailure as failure:
+            self._report.add(Entry(_BUCKET, name, Outcome.LEFT_BEHIND, str(failure)))
+        self._report.add_tallies(name)
+
+    async def _list_source(self) -> dict[str, str]:
+        """Return the creation times of the buckets that the source lists, by name."""
+        wanted = self._options.buckets
+        try:
+            listed = await list_buckets(self._source)
+        except ImportFailure as failure:
+            if not failure.is_denied:
+                raise
+            if not wanted:
+                advice = "The key needs s3:ListAllMyBuckets, unless you give --bucket."
+                raise failure.with_advice(advice) from None
+            listed = {}
+        self._unlisted.require_buckets([*listed, *wanted.values()])
+        lists_all = is_always_allowed("s3:ListAllMyBuckets", self._minio_policy)
+        if self._source.is_minio and not (wanted or lists_all):
+            self._report.add_limit("buckets", "all", _SOME_BUCKETS)
+        return listed
+
+    async def _open(self, name: str, source_name: str, created: str) -> BucketPair:
+        """Examine a bucket of the source, and find its marks in Ostraka. Raises ImportFailure."""
+        options, report = self._options, self._report
+        if not is_bucket_name(name):
+            raise ImportFailure(f"Its name is not valid in S3. Give --bucket {source_name}=NAME.")
+        has_listed_state = options.skipped.isdisjoint(
+            (OBJECT_TAGS, LOCK.name)
+        ) and is_always_allowed("s3:GetObject*", self._minio_policy)
+        source = SourceBucket(
+            self._source,
+            source_name,
+            options.skipped,
+            self._export.get(source_name),
+            has_listed_state,
+        )
+        await source.examine()
+        if reason := source.why_versions_are_hidden:
+            report.add(Entry(CONTENT, f"{name}: {VERSIONS}", Outcome.UNVERIFIED, reason))
+        if name != source_name:
+            reason = f"Policies of users and groups that name {source_name} do not apply to it."
+            report.add(Entry(_BUCKET, name, Outcome.NOTE, reason))
+        undated = frozenset({source_id_of(source, "")})
+        bucket = BucketPair(name, source, self._destination, source_id_of(source, created), undated)
+        # MinIO and Ostraka never change a bucket's creation time.
+        if self._source.kind is StoreKind.OTHER or not created or options.is_same_source:
+            bucket, unknown = await recognize_earlier_imports(
+                bucket, options.state_directory, is_same_source=options.is_same_source
+            )
+            if unknown and not options.no_delete:
+                reason = _OTHER_SOURCE.format(count=unknown)
+                report.add(Entry(CONTENT, f"{name}: earlier imports", Outcome.UNVERIFIED, reason))
+        if report.phase is Phase.COPY:
+            remember_marks(bucket, options.state_directory)
+        return bucket
 
     async def _process_bucket(self, bucket: BucketPair, created: str | None) -> None:
         """Process a bucket. `created` is its creation time in Ostraka, if it exists there."""
@@ -132,18 +249,11 @@ class _Import:
             created = await self._create(bucket.name)
             report.add(Entry(_BUCKET, bucket.name, Outcome.COPIED))
         history = None if created is None else self._history_of(bucket, created)
-        settings = SettingsPass(
-            bucket, self._source_buckets, report, history, self._translate_policy
-        )
-        for setting in setting_rules.BEFORE_OBJECTS:
-            await settings.run(setting)
-        is_versioned = bool(digest_of(VERSIONING, await settings.read_stored(VERSIONING)))
-        objects = ObjectPass(bucket, report, self._throttle, is_versioned=is_versioned)
-        await objects.run(options.transfers)
+        settings = SettingsPass(bucket, self._checks, report, history)
+        objects = await self._process_objects(bucket, await settings.prepare_for_objects(), history)
         for setting in setting_rules.AFTER_OBJECTS:
-            if setting.name not in options.skipped:
-                is_early = objects.is_interrupted and setting in NEED_ALL_OBJECTS
-                await settings.run(setting, postponed=_POSTPONED if is_early else "")
+            is_early = objects.is_interrupted and setting in NEED_ALL_OBJECTS
+            await settings.run(setting, postponed=_POSTPONED if is_early else "")
         if history is not None and history.error:
             reason = (
                 f"It cannot be written ({history.error}), so later runs will report changed bucket "
@@ -153,10 +263,30 @@ class _Import:
         if history is not None:
             report.add(Entry(_BUCKET, bucket.name, Outcome.UNCHANGED))
 
+    async def _process_objects(
+        self, bucket: BucketPair, features: BucketFeatures, history: SettingHistory | None
+    ) -> ObjectPass:
+        options, report = self._options, self._report
+        quota = ImportedQuota(self._destination, bucket.name, history)
+        transfers = Transfers(bucket, features, self._checks, quota, self._throttle, report)
+        guard = DeletionGuard(is_forbidden=options.no_delete, confirm=options.confirm_deletion)
+        guard = self._deletions.setdefault(bucket.name, guard)  # the verification needs the answer
+        objects = ObjectPass(bucket, report, transfers, guard, self._unlisted)
+        try:
+            await objects.run(options.transfers)
+        finally:
+            await quota.restore()
+        added_bytes = report.buckets[bucket.name].copied_bytes if options.dry_run else 0
+        if (
+            added_bytes
+            and 0 < await quota.read_binding_limit() < objects.stored_bytes + added_bytes
+        ):
+            reason = f"Its objects exceed its quota. {QUOTA_ADVICE}"
+            report.add(Entry(_BUCKET, bucket.name, Outcome.LEFT_BEHIND, reason))
+        return objects
+
     async def _create(self, name: str) -> str | None:
         """Create a bucket and return its creation time, or None in a dry run."""
-        if not is_bucket_name(name):
-            raise ImportFailure("Its name is not valid in S3. Copy it to another bucket first.")
         if self._report.phase is Phase.PLAN:
             return None
         if self._report.phase is Phase.VERIFY:
@@ -164,19 +294,10 @@ class _Import:
         region = self._destination.endpoint.credentials.region
         body = document("CreateBucketConfiguration", [element("LocationConstraint", region)])
         await self._destination.request("PUT", name, body=body)
-        created = (await self._list_buckets(name)).get(name)
+        created = (await list_buckets(self._destination, name)).get(name)
         if created is None:
             raise ImportFailure("It was deleted in Ostraka during the import.")
         return created
-
-    async def _list_buckets(self, prefix: str = "") -> dict[str, str]:
-        """Return the creation times of the buckets in Ostraka, by name."""
-        query = [("prefix", prefix)] if prefix else []
-        return {
-            bucket.findtext("Name", ""): bucket.findtext("CreationDate", "")
-            async for page in list_pages(self._destination, "", "", query)
-            for bucket in page.iter("Bucket")
-        }
 
     def _history_of(self, bucket: BucketPair, created: str) -> SettingHistory:
         name = sha256(bucket.source_id + created.encode()).hexdigest()[:16]
@@ -184,9 +305,6 @@ class _Import:
         if file not in self._histories:
             self._histories[file] = SettingHistory(file)
         return self._histories[file]
-
-    def _translate_policy(self, policy: str) -> str:
-        return identities.translate_bucket_policy(policy) if self._source.is_minio else policy
 
     def _count_bytes(self, size_bytes: int) -> None:
         self._report.progress.transferred_bytes += size_bytes
@@ -200,7 +318,7 @@ class _Import:
         total = progress.copied + progress.failed
         total_bytes = sum(counts.copied_bytes for counts in self._report.buckets.values())
         for bucket in buckets:
-            with contextlib.suppress(ImportFailure):  # the copy reports it
+            with contextlib.suppress(ImportFailure, ImportStopped):  # the copy reports it
                 count, size_bytes = await count_missing(bucket)
                 total, total_bytes = total + count, total_bytes + size_bytes
         progress.total, progress.total_bytes = total, total_bytes

@@ -1,6 +1,7 @@
 """The bucket settings that an import knows, and the rules to translate and compare them."""
 
 import json
+import re
 from collections.abc import Callable
 from enum import Enum, auto
 from hashlib import sha256
@@ -8,7 +9,15 @@ from typing import Final, NamedTuple
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element
 
+from gateway.domain.encryption import EncryptionError, parse_default_encryption
+from gateway.domain.tags import BUCKET_TAGS_MAX, TagError, check_tags
+from gateway.s3.documents.access import parse_public_access_block
+from gateway.s3.documents.cors import parse_cors
+from gateway.s3.documents.encryption import parse_encryption
 from gateway.s3.documents.lifecycle import parse_lifecycle
+from gateway.s3.documents.lock import parse_lock_configuration
+from gateway.s3.documents.requests import parse_tagging
+from gateway.s3.documents.website import parse_website
 from gateway.s3.errors import S3Error
 from gateway.s3.headers import parse_iso8601
 from ops.importing.stores import ImportFailure, parse_xml
@@ -18,48 +27,50 @@ from ops.importing.versions import kms_key_name
 class Setting(NamedTuple):
     """One kind of bucket setting.
 
-    `subresource` is its query parameter, `operation` the boto3 method that reads it, and `file` its
+    `subresource` is its query parameter, `permission` the action that reads it, and `file` its
     name in MinIO's export. `obstacle` says why it is never copied.
     """
 
     name: str
     subresource: str
-    operation: str
+    permission: str
     file: str = ""
     obstacle: str = ""
 
 
-VERSIONING: Final = Setting("versioning", "versioning", "get_bucket_versioning", "versioning.xml")
-LOCK: Final = Setting("lock", "object-lock", "get_object_lock_configuration", "object-lock.xml")
-POLICY: Final = Setting("policy", "policy", "get_bucket_policy", "policy.json")
-QUOTA: Final = Setting("quota", "", "", "quota.json")
+VERSIONING: Final = Setting("versioning", "versioning", "s3:GetBucketVersioning", "versioning.xml")
+LOCK: Final = Setting(
+    "lock", "object-lock", "s3:GetBucketObjectLockConfiguration", "object-lock.xml"
+)
+POLICY: Final = Setting("policy", "policy", "s3:GetBucketPolicy", "policy.json")
+QUOTA: Final = Setting("quota", "", "admin:GetBucketQuota", "quota.json")
 ENCRYPTION: Final = Setting(
-    "encryption", "encryption", "get_bucket_encryption", "bucket-encryption.xml"
+    "encryption", "encryption", "s3:GetEncryptionConfiguration", "bucket-encryption.xml"
 )
 LIFECYCLE: Final = Setting(
-    "lifecycle", "lifecycle", "get_bucket_lifecycle_configuration", "lifecycle.xml"
+    "lifecycle", "lifecycle", "s3:GetLifecycleConfiguration", "lifecycle.xml"
 )
 ACL: Final = Setting(
     "acl",
     "acl",
-    "get_bucket_acl",
+    "s3:GetBucketAcl",
     obstacle="Its grants name accounts of the source. Grant the access with a bucket policy.",
 )
 BEFORE_OBJECTS: Final = (VERSIONING, LOCK)
 AFTER_OBJECTS: Final = (
-    Setting("tags", "tagging", "get_bucket_tagging", "tagging.xml"),
-    Setting("cors", "cors", "get_bucket_cors", "cors.xml"),
-    Setting("website", "website", "get_bucket_website"),
+    Setting("tags", "tagging", "s3:GetBucketTagging", "tagging.xml"),
+    Setting("cors", "cors", "s3:GetBucketCORS", "cors.xml"),
+    Setting("website", "website", "s3:GetBucketWebsite"),
     ENCRYPTION,
     LIFECYCLE,
     QUOTA,
     POLICY,
-    Setting("public-access-block", "publicAccessBlock", "get_public_access_block"),
+    Setting("public-access-block", "publicAccessBlock", "s3:GetBucketPublicAccessBlock"),
     ACL,
     Setting(
         "notifications",
         "notification",
-        "get_bucket_notification_configuration",
+        "s3:GetBucketNotification",
         "notification.xml",
         "Its targets belong to the source's configuration. Create them with `ostraka admin "
         "destination create`, and add the rules again.",
@@ -67,7 +78,7 @@ AFTER_OBJECTS: Final = (
     Setting(
         "replication",
         "replication",
-        "get_bucket_replication",
+        "s3:GetReplicationConfiguration",
         "replication.xml",
         "The source does not reveal the keys of its targets. Create them with `ostraka admin remote "
         "create`, and add the rules again.",
@@ -75,7 +86,7 @@ AFTER_OBJECTS: Final = (
     Setting(
         "logging",
         "logging",
-        "get_bucket_logging",
+        "s3:GetBucketLogging",
         obstacle="It needs a permission on its target bucket. Enable it again in Ostraka.",
     ),
 )
@@ -83,6 +94,16 @@ SETTINGS: Final = (*BEFORE_OBJECTS, *AFTER_OBJECTS)
 NEED_ALL_OBJECTS: Final = frozenset({LIFECYCLE, QUOTA, POLICY})
 """These could expire versions of a half-copied bucket, or keep the next run from finishing it."""
 
+_PARSERS: Final[dict[str, Callable[[bytes], object]]] = {
+    "lock": parse_lock_configuration,
+    "tags": lambda text: check_tags(parse_tagging(text), count_max=BUCKET_TAGS_MAX),
+    "cors": parse_cors,
+    "website": parse_website,
+    "encryption": lambda text: parse_default_encryption(*parse_encryption(text)),
+    "lifecycle": parse_lifecycle,
+    "public-access-block": parse_public_access_block,
+}
+"""The functions with which Ostraka validates each setting."""
 _ORDERED: Final = frozenset({"CORSRule", "RoutingRule"})
 _MEANINGLESS: Final = frozenset(
     {
@@ -121,7 +142,7 @@ def digest_of(setting: Setting, document: bytes) -> str:
     if setting in (POLICY, QUOTA):
         meaning = json.dumps(_parse_json(document), sort_keys=True)
     elif setting is ACL:
-        meaning = "shared" if len(list(parse_xml(document).iter("Grant"))) > 1 else ""
+        meaning = "shared" if is_shared(parse_xml(document)) else ""
     else:
         meaning = "".join(_canonical_children(parse_xml(document)))
     return sha256(meaning.encode()).hexdigest() if meaning else ""
@@ -155,7 +176,27 @@ def translate(
             key.text = kms_key_name(key.text or "")
     elif setting is LIFECYCLE:
         remark = _translate_lifecycle(root)
-    return ElementTree.tostring(root, encoding="unicode").encode(), remark
+    document = ElementTree.tostring(root, encoding="unicode").encode()
+    try:
+        if setting.name in _PARSERS and any(_canonical_children(root)):
+            _PARSERS[setting.name](document)
+    except (S3Error, TagError, EncryptionError) as error:
+        message = error.message if isinstance(error, S3Error) else str(error.args[0])
+        raise ImportFailure(f"Ostraka rejects it: {message.rstrip('.')}.") from None
+    return document, remark
+
+
+def is_shared(acl: Element) -> bool:
+    """Return whether an ACL grants anything to others than the owner."""
+    owner, grantees = acl.findtext("Owner/ID"), list(acl.iter("Grantee"))
+    ids = {each.findtext("ID") or owner for each in grantees} | {owner}
+    is_named = any(each.findtext("URI") or each.findtext("EmailAddress") for each in grantees)
+    return is_named or len(ids - {None, ""}) > 1
+
+
+def rename_bucket(policy: str, old: str, new: str) -> str:
+    """Return a bucket policy whose resources name the bucket `new` instead of `old`."""
+    return re.sub(rf'(?<="arn:aws:s3:::){re.escape(old)}(?=["/*\\])', new, policy)
 
 
 def translate_quota(document: bytes) -> bytes:
@@ -169,7 +210,7 @@ def translate_quota(document: bytes) -> bytes:
 
 
 def _translate_lifecycle(root: Element) -> str:
-    """Add what MinIO lets a rule omit, validate the rules, and return a remark on transitions."""
+    """Add what MinIO lets a rule omit, and return a remark on transitions."""
     root[:] = root.findall("Rule")
     for number, rule in enumerate(root, 1):
         if rule.find("Filter") is None and rule.find("Prefix") is None:
@@ -177,11 +218,6 @@ def _translate_lifecycle(root: Element) -> str:
         if not rule.findtext("ID"):
             rule[:] = [each for each in rule if each.tag != "ID"]
             ElementTree.SubElement(rule, "ID").text = f"imported-{number}"
-    try:
-        if len(root):
-            parse_lifecycle(ElementTree.tostring(root))
-    except S3Error as error:
-        raise ImportFailure(f"Ostraka rejects its rules: {error.message.rstrip('.')}.") from None
     classes = ", ".join(sorted({each.text or "" for each in root.iter("StorageClass")}))
     return classes and f"Its transitions need these storage classes in Ostraka: {classes}."
 

@@ -1,25 +1,30 @@
 """Plans, copies or verifies the settings of one bucket."""
 
-from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final
 
 from gateway.http_client.s3_client import content_md5_header
+from ops.importing.destination import BucketFeatures, DestinationChecks
 from ops.importing.entries import Entry, Outcome
+from ops.importing.identities import translate_bucket_policy
 from ops.importing.listings import BucketPair
 from ops.importing.quotas import read_quota, write_quota
 from ops.importing.report import Phase, Report
 from ops.importing.setting_history import SettingHistory, WrittenSetting
 from ops.importing.setting_rules import (
+    LOCK,
+    POLICY,
     QUOTA,
+    VERSIONING,
     Decision,
     Setting,
     decide,
     digest_of,
+    rename_bucket,
     translate,
     translate_quota,
 )
-from ops.importing.source_buckets import SourceBuckets
+from ops.importing.source.bucket import VERSIONS
 from ops.importing.stores import ImportFailure
 
 SETTING: Final = "bucket setting"
@@ -37,25 +42,50 @@ class SettingsPass:
     def __init__(
         self,
         bucket: BucketPair,
-        source: SourceBuckets,
+        checks: DestinationChecks,
         report: Report,
         history: SettingHistory | None,
-        translate_policy: Callable[[str], str],
     ) -> None:
         self._bucket = bucket
-        self._source = source
+        self._checks = checks
         self._report = report
         self._history = history
-        self._translate_policy = translate_policy
+        self._planned: set[Setting] = set()
+
+    async def prepare_for_objects(self) -> BucketFeatures:
+        """Process the settings that the objects depend on. Raises ImportFailure."""
+        for setting in (VERSIONING, LOCK):
+            await self.run(setting)
+        return BucketFeatures(await self._is_set(VERSIONING), await self._is_set(LOCK))
 
     async def run(self, setting: Setting, *, postponed: str = "") -> None:
         """Process one setting and report the outcome. `postponed` is a reason not to write it."""
+        option = VERSIONS if setting is VERSIONING else setting.name
+        if option in self._bucket.source.skipped:
+            return
         try:
-            await self._run(setting, postponed)
+            original = await self._bucket.source.read(setting)
+        except ImportFailure as failure:
+            need = f" The key needs {setting.permission}." if failure.is_denied else ""
+            advice = f"To do without it, give --skip {option}."
+            self._add(setting, Outcome.UNVERIFIED, f"{failure}{need} {advice}")
+            return
+        try:
+            await self._run(setting, original, postponed)
         except ImportFailure as failure:
             self._add(setting, Outcome.LEFT_BEHIND, str(failure))
 
-    async def read_stored(self, setting: Setting) -> bytes:
+    async def _is_set(self, setting: Setting) -> bool:
+        return setting in self._planned or bool(
+            digest_of(setting, await self._read_stored(setting))
+        )
+
+    def _translate_policy(self, policy: str) -> str:
+        source = self._bucket.source
+        policy = translate_bucket_policy(policy) if source.store.is_minio else policy
+        return rename_bucket(policy, source.name, self._bucket.name)
+
+    async def _read_stored(self, setting: Setting) -> bytes:
         """Return a setting's document in Ostraka, or b"" if there is none. Raises ImportFailure."""
         if self._history is None:
             return b""
@@ -69,8 +99,7 @@ class SettingsPass:
                 raise
             return b""
 
-    async def _run(self, setting: Setting, postponed: str) -> None:
-        original = await self._source.read(self._bucket.name, setting)
+    async def _run(self, setting: Setting, original: bytes, postponed: str) -> None:
         document, remark = translate(setting, original, self._translate_policy)
         if remark:
             self._add(setting, Outcome.NOTE, remark)
@@ -78,7 +107,7 @@ class SettingsPass:
         known = WrittenSetting() if history is None else history.get(setting.name)
         if not (source or known.written or known.pending):
             return
-        stored = digest_of(setting, await self.read_stored(setting))
+        stored = digest_of(setting, await self._read_stored(setting))
         if setting.obstacle:
             if not stored:
                 raise ImportFailure(f"{setting.obstacle} Or give --skip {setting.name}.")
@@ -101,6 +130,12 @@ class SettingsPass:
             case Decision.APPLY if phase is Phase.VERIFY or postponed:
                 raise ImportFailure(postponed or "It differs in Ostraka. Repeat the import.")
             case Decision.APPLY:
+                if setting is POLICY and source:
+                    await self._checks.require_valid_policy(self._bucket.name, document)
+                if setting is LOCK and source and not await self._is_set(VERSIONING):
+                    raise ImportFailure("It needs versioning. Copy that too, or give --skip lock.")
+                if phase is Phase.PLAN and source:
+                    self._planned.add(setting)
                 if phase is Phase.COPY and history is not None:
                     history.set(setting.name, WrittenSetting(stored, pending=source))
                     await self._write(setting, document if source else b"")

@@ -1,6 +1,6 @@
 """Requests to the source and the destination: errors, retries and XML responses.
 
-Listings and objects use Ostraka's own S3 client. boto3 costs several times as much CPU per request,
+They use Ostraka's own S3 client. boto3 costs several times as much CPU per request,
 and drops both MinIO's extensions and the order between versions and delete markers.
 """
 
@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
-from dataclasses import replace
+from enum import Enum, auto
 from http import HTTPStatus
 from typing import Any, Final, TypeVar
 from xml.etree import ElementTree
@@ -16,7 +16,8 @@ from xml.etree.ElementTree import Element
 
 from gateway.http.response_head import SERVER_NAME
 from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse, S3Client
-from ops.importing.endpoints import Endpoint
+from ops.config.errors import ConfigError
+from ops.importing.endpoints import REGION, Endpoint
 from placement.runtime.clock import SystemClock
 from placement.runtime.tls import TlsFiles, client_context
 
@@ -32,33 +33,70 @@ ADMIN_HEADERS: Final = {"user-agent": "MinIO (ostraka) madmin-compatible"}
 _TRANSIENT_CODES: Final = frozenset(
     {"InternalError", "OperationAborted", "RequestTimeout", "ServiceUnavailable", "SlowDown"}
 )
+_EXPIRED_CODES: Final = frozenset({"ExpiredToken", "TokenRefreshRequired"})
+_BAD_KEY_CODES: Final = frozenset({"InvalidAccessKeyId", "InvalidToken", "InvalidTokenId"})
+_EXPIRED: Final = (
+    "Its keys have expired or are wrong. Repeat the command with new ones to resume. Keys from "
+    "--source-profile or from _FILE variables are read again automatically."
+)
+
+
+class StoreKind(Enum):
+    """The stores whose extensions an import uses."""
+
+    MINIO = auto()
+    OSTRAKA = auto()
+    OTHER = auto()
+
+
+class ImportStopped(Exception):
+    """No further item can be imported. The message tells the user what to do."""
+
+    def __init__(self, message: str, *, is_full: bool = False) -> None:
+        super().__init__(message)
+        self.is_full = is_full
 
 
 class ImportFailure(Exception):
     """An item cannot be imported. The message is a sentence for the report.
 
-    `code` and `status` are those of an S3 error. A transient failure may not recur.
+    `code`, `status` and `region` are those of an S3 error. A transient failure may not recur.
     """
 
     def __init__(
-        self, reason: str, *, code: str = "", status: int = 0, is_transient: bool = False
+        self,
+        reason: str,
+        *,
+        code: str = "",
+        status: int = 0,
+        region: str = "",
+        is_transient: bool = False,
     ) -> None:
         super().__init__(reason)
         self.code = code
         self.status = status
+        self.region = region
         self.is_transient = is_transient
 
+    @property
+    def is_denied(self) -> bool:
+        """Whether the key is valid but lacks a permission."""
+        return self.status == HTTPStatus.FORBIDDEN and self.code in (
+            "AccessDenied",
+            "Forbidden",
+            "",
+        )
 
-def s3_failure(store_name: str, status: int, code: str, message: str) -> ImportFailure:
-    """Return the failure for an error response."""
-    is_transient = code in _TRANSIENT_CODES or status in (408, 429, 500, 502, 503, 504)
-    detail = f": {message.rstrip('.')}" if message else ""
-    return ImportFailure(
-        f"{store_name} responded with {code or status}{detail}.",
-        code=code,
-        status=status,
-        is_transient=is_transient,
-    )
+    @property
+    def is_unsupported(self) -> bool:
+        """Whether the store itself, and not a proxy, says that it lacks the operation."""
+        statuses = (HTTPStatus.NOT_IMPLEMENTED, HTTPStatus.METHOD_NOT_ALLOWED)
+        return self.code == "NotImplemented" or (bool(self.code) and self.status in statuses)
+
+    def with_advice(self, advice: str) -> "ImportFailure":
+        return ImportFailure(
+            f"{self} {advice}", code=self.code, status=self.status, region=self.region
+        )
 
 
 async def run_together(*jobs: Coroutine[Any, Any, None]) -> None:
@@ -107,46 +145,73 @@ def s3_client_for(endpoint: Endpoint) -> S3Client:
 class Store:
     """A store's S3 port. `name` starts the sentences that report its errors."""
 
-    def __init__(self, name: str, endpoint: Endpoint) -> None:
+    def __init__(self, name: str, endpoint: Endpoint, kind: StoreKind = StoreKind.OTHER) -> None:
         self.name = name
         self.endpoint = endpoint
-        self.server = ""
-        """The Server header, such as "MinIO", which `connect` reads."""
-        self.lists_versions = True
-        """False once the store has rejected ListObjectVersions, as Garage does."""
+        self.kind = kind
         self._failures_in_a_row = 0
-        self._client = s3_client_for(self.endpoint)
+        self._client = s3_client_for(endpoint)
+        self._headers = {"x-amz-request-payer": "requester"} if endpoint.is_requester_paying else {}
+        self._regions: dict[str, Store] = {}
+        self._renewal = asyncio.Lock()
 
     @property
     def is_minio(self) -> bool:
-        return self.server.startswith("MinIO")
+        return self.kind is StoreKind.MINIO
 
     @property
     def is_ostraka(self) -> bool:
-        return self.server == SERVER_NAME
+        return self.kind is StoreKind.OSTRAKA
 
     async def connect(self) -> None:
-        """Check the keys, and adopt the region that the store asks for. Raises ImportFailure."""
-        query = (("max-buckets", "1"),)
+        """Check the keys, and find out the store's region and kind. Raises ImportFailure."""
         try:
-            response = await self._client.request("GET", "", query=query)
-            if response.status >= 300 and (region := error_field(response, "Region")):
-                credentials = self.endpoint.credentials._replace(region=region)
-                self.endpoint = replace(self.endpoint, credentials=credentials)
-                self._client.close()
-                self._client = s3_client_for(self.endpoint)
-                response = await self._client.request("GET", "", query=query)
+            response = await self._client.request("GET", "")
+            if response.status >= 300 and (region := _region_of(response)):
+                self._switch_to(self.endpoint.in_region(region))
+                response = await self._client.request("GET", "")
         except RemoteRequestError as error:
             raise ImportFailure(f"{self.endpoint.url} cannot be reached: {error}.") from None
-        self.server = response.headers.get("server", "")
-        is_s3_error = response.status >= 300 and b"<Error>" in response.body
+        is_s3_error = response.status >= 300 and b"<Error" in response.body
         if is_s3_error or response.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
-            self._checked(response)
-        if b"ListAllMyBucketsResult" not in response.body:
+            failure = await self._failure_of(response, self.endpoint)
+            if not failure.is_denied:  # a key for one bucket cannot list them
+                raise failure
+        elif b"ListAllMyBucketsResult" not in response.body:
             raise ImportFailure(f"{self.endpoint.url} is not the S3 port of a store.")
+        self.kind = await self._identify()
+        if self.kind is StoreKind.OTHER and response.headers.get("server") == SERVER_NAME:
+            self.kind = StoreKind.OSTRAKA  # behind a proxy that blocks the admin API
+
+    async def _identify(self) -> StoreKind:
+        """Recognize the store by its errors, which proxies pass on and no object can imitate."""
+        if "XMinioInvalidResourceName" in await self._error_for("", "", [("prefix", "..")]):
+            return StoreKind.MINIO
+        error = await self._error_for("minio", "admin/v3/ostraka-import-probe", ())
+        if "XMinioAdminVersionMismatch" in error:
+            return StoreKind.MINIO
+        return StoreKind.OSTRAKA if "This is not MinIO" in error else StoreKind.OTHER
+
+    async def _error_for(self, bucket: str, key: str, query: Query) -> str:
+        try:
+            await self.read_headers(bucket, key, query, ADMIN_HEADERS)
+        except ImportFailure as failure:
+            if failure.is_transient:
+                raise
+            # A bucket's owner can choose the body of these two errors, for a website.
+            return "" if failure.status in (403, 404) else str(failure)
+        return ""
+
+    def in_region(self, region: str) -> "Store":
+        """Return the same store in another region. It is closed together with this one."""
+        if region not in self._regions:
+            self._regions[region] = Store(self.name, self.endpoint.in_region(region), self.kind)
+        return self._regions[region]
 
     def close(self) -> None:
         self._client.close()
+        for store in self._regions.values():
+            store.close()
 
     async def send(
         self,
@@ -159,6 +224,7 @@ class Store:
         size_bytes: int = 0,
     ) -> RemoteResponse:
         """Send a request once. Raises ImportFailure unless it succeeds."""
+        endpoint, headers = self.endpoint, {**self._headers, **(headers or {})}
         try:
             response = await self._client.request(
                 method, bucket, key, query, headers, body, size_bytes
@@ -166,7 +232,9 @@ class Store:
         except RemoteRequestError as error:
             raise _no_response(error) from None
         # CompleteMultipartUpload can fail after it has sent the status 200.
-        return self._checked(response, is_error=method == "POST" and b"<Error>" in response.body)
+        if response.status >= 300 or (method == "POST" and b"<Error>" in response.body):
+            raise await self._failure_of(response, endpoint)
+        return response
 
     async def request(
         self,
@@ -185,11 +253,41 @@ class Store:
         self, bucket: str, key: str, query: Query, headers: Mapping[str, str]
     ) -> AsyncIterator[tuple[RemoteResponse, AsyncIterator[bytes]]]:
         """Send a GET once, and provide its response and body. Raises ImportFailure."""
+        endpoint, headers = self.endpoint, {**self._headers, **headers}
         try:
             async with self._client.download(bucket, key, query, headers) as (response, pieces):
-                yield self._checked(response), pieces
+                if response.status >= 300:
+                    raise await self._failure_of(response, endpoint)
+                yield response, pieces
         except RemoteRequestError as error:
             raise _no_response(error) from None
+
+    async def read_start(
+        self, bucket: str, key: str, query: Query, headers: Mapping[str, str], size_bytes: int
+    ) -> RemoteResponse:
+        """Send a GET with retries, and stop reading after `size_bytes`. Raises ImportFailure."""
+
+        async def attempt() -> RemoteResponse:
+            body = b""
+            async with self.download(bucket, key, query, headers) as (response, pieces):
+                async for piece in pieces:
+                    if len(body := body + piece) > size_bytes:
+                        break
+            return response._replace(body=body)
+
+        return await self.retry(attempt)
+
+    async def read_headers(
+        self, bucket: str, key: str, query: Query, headers: Mapping[str, str]
+    ) -> dict[str, str]:
+        """Return the headers of a GET. Unlike those of a HEAD, its errors name their cause."""
+        return (await self.read_start(bucket, key, query, headers, 1)).headers
+
+    async def admin(self, method: str, path: str, query: Query = (), body: bytes = b"") -> bytes:
+        """Call MinIO's admin API, which Ostraka serves too. Raises ImportFailure."""
+        assert self.kind is not StoreKind.OTHER
+        key = f"admin/v3/{path}"
+        return (await self.request(method, "minio", key, query, ADMIN_HEADERS, body)).body
 
     async def retry(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat `attempt` while it fails transiently, for about 15 seconds."""
@@ -209,11 +307,48 @@ class Store:
                 self._failures_in_a_row = 0
                 return result
 
-    def _checked(self, response: RemoteResponse, *, is_error: bool = False) -> RemoteResponse:
-        if response.status < HTTPStatus.MULTIPLE_CHOICES and not is_error:
-            return response
-        code, message = error_field(response, "Code"), error_field(response, "Message")
-        raise s3_failure(self.name, response.status, code, message)
+    async def _failure_of(self, response: RemoteResponse, used: Endpoint) -> ImportFailure:
+        """Return the failure for an error response. Raises ImportStopped if all else would fail."""
+        status, code = response.status, error_field(response, "Code")
+        message = error_field(response, "Message")
+        if self.is_ostraka and message.startswith("The store is full"):
+            raise ImportStopped(f"{message} Then repeat the import to resume.", is_full=True)
+        is_transient = code in _TRANSIENT_CODES or status in (408, 429, 500, 502, 503, 504)
+        is_temporary = bool(used.credentials.session_token)
+        has_expired = code in _EXPIRED_CODES or (is_temporary and code in _BAD_KEY_CODES)
+        # The response to a HEAD has no code.
+        if has_expired or (is_temporary and not code and status in (400, 403)):
+            is_transient = await self._renew_keys(used)
+            if has_expired and not is_transient:
+                raise ImportStopped(f"{self.name} responded with {code}. {_EXPIRED}")
+        detail = f": {message.rstrip('.')}" if message else ""
+        return ImportFailure(
+            f"{self.name} responded with {code or status}{detail}.",
+            code=code,
+            status=status,
+            region=_region_of(response),
+            is_transient=is_transient,
+        )
+
+    async def _renew_keys(self, used: Endpoint) -> bool:
+        """Read the keys again, and return whether they differ from those that a request used."""
+        async with self._renewal:
+            if self.endpoint == used and used.read_keys is not None:
+                try:
+                    self._switch_to(used.with_keys(await asyncio.to_thread(used.read_keys)))
+                except ConfigError as error:
+                    raise ImportStopped(f"The source's keys cannot be renewed: {error}.") from None
+        return self.endpoint != used
+
+    def _switch_to(self, endpoint: Endpoint) -> None:
+        if endpoint != self.endpoint:
+            self._client.close()
+            self.endpoint, self._client = endpoint, s3_client_for(endpoint)
+
+
+def _region_of(response: RemoteResponse) -> str:
+    region = response.headers.get("x-amz-bucket-region") or error_field(response, "Region")
+    return region if REGION.fullmatch(region) else ""
 
 
 def _no_response(error: RemoteRequestError) -> ImportFailure:

@@ -1,11 +1,13 @@
 """Copies, updates and deletes single versions. Every request to the source is a GET or a HEAD."""
 
+import asyncio
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
+from functools import partial
 from http import HTTPStatus
 from typing import Final
 
-from gateway.domain.encryption import AES256, ENCRYPTION
+from gateway.domain.encryption import AES256, ENCRYPTION, KEY_ID
 from gateway.domain.imports import (
     IMPORT_HEADER,
     ImportedVersion,
@@ -13,16 +15,27 @@ from gateway.domain.imports import (
     format_import_header,
 )
 from gateway.domain.replication import REPLICA_HEADER, ReplicaVersionStamp, format_replica_header
-from gateway.domain.tags import Tags
 from gateway.domain.versions import is_minio_version_id, make_version_id
 from gateway.http_client.s3_client import content_md5_header
 from gateway.s3.checksums import encode_base64
+from gateway.s3.headers import METADATA_PREFIX
 from gateway.s3.xml import document, element
 from ops.importing import multipart
+from ops.importing.destination import (
+    BucketFeatures,
+    DestinationChecks,
+    require_valid_attributes,
+    require_valid_version,
+)
 from ops.importing.entries import Entry, Outcome
-from ops.importing.listings import BucketPair, source_versions_of
-from ops.importing.plan import WRITTEN_IN_OSTRAKA
-from ops.importing.stores import ImportFailure, parse_xml
+from ops.importing.listings import BucketPair
+from ops.importing.plan import WRITTEN_IN_OSTRAKA, Step
+from ops.importing.quotas import QUOTA_ADVICE, ImportedQuota
+from ops.importing.report import Report
+from ops.importing.setting_rules import LOCK
+from ops.importing.source.attributes import AttributeReader, VersionState
+from ops.importing.source.listing import source_versions_of
+from ops.importing.stores import RETRY_DELAYS_SECONDS, ImportFailure
 from ops.importing.throttle import Throttle
 from ops.importing.versions import (
     HOLD,
@@ -35,7 +48,6 @@ from ops.importing.versions import (
     headers_for_copy,
     multipart_checksums,
     part_count,
-    state_of,
 )
 
 _BUFFERED_SIZE_BYTES_MAX: Final = 256 << 10
@@ -43,61 +55,112 @@ _BUFFERED_SIZE_BYTES_MAX: Final = 256 << 10
 _CHANGED_IN_SOURCE: Final = "It changed in the source during the import. Repeat the import."
 _BYPASS: Final = "x-amz-bypass-governance-retention"
 _MD5: Final = re.compile("[0-9a-fA-F]{32}")
+_DIGEST_ERRORS: Final = ("BadDigest", "InvalidDigest")
+_ADVICE: Final = {
+    "InvalidObjectState": "It is archived, as in GLACIER. Restore it, and repeat the import.",
+    "QuotaExceeded": QUOTA_ADVICE,
+}
+_READ_DENIED: Final = (
+    "The key needs s3:GetObject, s3:GetObjectVersion and, for SSE-KMS, kms:Decrypt."
+)
+_MINIO_METADATA: Final = "x-minio-meta-"
+_DROPPED_METADATA: Final = "S3 has no x-minio-meta-* headers, so they are not copied."
+_ENCODED_METADATA: Final = (
+    "Ostraka returns metadata values outside ASCII in RFC 2047 encoding, as AWS does. Applications "
+    "must decode them."
+)
+_OVER_QUOTA: Final = "The source holds more than its quota, which is lifted during the copy."
 
 
 class Transfers:
     """Changes the versions of one bucket in Ostraka. All methods raise ImportFailure."""
 
     def __init__(
-        self, bucket: BucketPair, throttle: Throttle, on_note: Callable[[Entry], None]
+        self,
+        bucket: BucketPair,
+        features: BucketFeatures,
+        checks: DestinationChecks,
+        quota: ImportedQuota,
+        throttle: Throttle,
+        report: Report,
     ) -> None:
+        self.features = features
         self.uploads = multipart.Uploads(bucket, throttle)
+        self.attributes = AttributeReader(bucket, partial(report.tally, Outcome.UNVERIFIED))
         self._bucket = bucket
+        self._checks = checks
+        self._quota = quota
         self._throttle = throttle
-        self._on_note = on_note
+        self._report = report
         self._missing_classes: set[str] = set()
 
-    async def copy(self, version: SourceVersion, order: int) -> None:
-        """Copy a version or delete marker to this position among the versions of its key."""
-        bucket, identity = self._bucket, self._identity_headers(version, order)
+    async def rehearse(self, version: SourceVersion, replaced: StoredVersion | None) -> None:
+        """Raise the failure that `copy` would, as far as that is known without the data."""
+        require_valid_version(version, self.features)
+        if version.is_marker:
+            return
         try:
-            if version.is_marker:
-                await bucket.destination.request("DELETE", bucket.name, version.key, (), identity)
-            elif part_count(version.etag) or version.size_bytes > multipart.PART_SIZE_BYTES_MAX:
-                await self._with_storage_class(lambda: self._copy_in_parts(version, identity))
-            elif version.size_bytes <= _BUFFERED_SIZE_BYTES_MAX:
-                await self._with_storage_class(lambda: self._copy_whole(version, identity))
+            if version.headers is not None and version.tags is not None:
+                await self._headers_for_copy(version, version.headers)
             else:
-                async with self._throttle.streams:
-                    await self._with_storage_class(lambda: self._copy_whole(version, identity))
+                headers = await self._read_first_byte(version)
+                lock, tags = await self.attributes.read_state(version, None)
+                await self._headers_for_copy(version._replace(tags=tags), {**headers, **lock})
         except ImportFailure as failure:
             raise self._explained(failure) from None
+        self._checks.count_space(version, replaced.size_bytes if replaced else 0)
 
-    async def read_state(self, version: SourceVersion) -> bytes:
-        """Return the digest of the tags and lock that a version has in the source now."""
-        headers = await self._head(version)
-        return state_of(headers, await self._read_tags(version, headers))
+    async def copy(self, version: SourceVersion, step: Step) -> None:
+        """Copy a version or delete marker, and work around the refusals that have a remedy."""
+        require_valid_version(version, self.features)
+        if step.stored is not None and self.features.is_versioned:
+            await self.rehearse(version, step.stored)
+            await self.delete(step.stored)
+        identity, delays = self._identity_headers(version, step), list(RETRY_DELAYS_SECONDS[:4])
+        while True:
+            try:
+                return await self._copy(version, identity)
+            except multipart.MissingStorageClass as missing:
+                self._missing_classes.add(missing.name)
+                reason = (
+                    "Ostraka has no scheme for this class, so its objects are stored as STANDARD."
+                )
+                self._report.add(Entry("storage class", missing.name, Outcome.NOTE, reason))
+            except ImportFailure as failure:
+                is_altered = (
+                    isinstance(failure, multipart.AlteredData) or failure.code in _DIGEST_ERRORS
+                )
+                if is_altered and not version.accepts_gzip:
+                    # GCS and R2 decompress otherwise. It is not the default, since proxies compress.
+                    version = version._replace(accepts_gzip=True)
+                elif failure.code == "QuotaExceeded" and delays and await self._quota.lift():
+                    self._report.add(Entry("bucket", self._bucket.name, Outcome.NOTE, _OVER_QUOTA))
+                    await asyncio.sleep(delays.pop(0))  # until every worker knows
+                else:
+                    raise self._explained(failure) from None
 
-    async def update(self, version: SourceVersion, stored: StoredVersion) -> None:
-        """Give a stored version the tags and lock that it has in the source now."""
-        headers = await self._head(version)
-        tags = await self._read_tags(version, headers)
+    async def update(
+        self, stored: StoredVersion, state: VersionState, *, is_rehearsal: bool
+    ) -> None:
+        """Give a stored version these tags and this lock."""
+        headers, tags = state
+        require_valid_attributes(headers, tags, self.features)
+        if is_rehearsal:
+            return
         rendered = (
             f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>" for key, value in tags
         )
         await self._put(stored, "tagging", "Tagging", "<TagSet>", *rendered, "</TagSet>")
+        if not self.features.has_lock:
+            return
         lock = headers_for_copy(headers, ())
         if HOLD in lock:
             await self._put(stored, "legal-hold", "LegalHold", element("Status", lock[HOLD]))
         if MODE in lock and UNTIL in lock:
             retention = element("Mode", lock[MODE]), element("RetainUntilDate", lock[UNTIL])
             await self._put(stored, "retention", "Retention", *retention)
-            return
-        try:
+        else:
             await self._put(stored, "retention", "Retention")
-        except ImportFailure as failure:
-            if failure.code != "InvalidRequest":  # the bucket has no Object Lock
-                raise
 
     async def is_gone(self, stored: StoredVersion) -> bool:
         """Return whether the source confirms that it no longer has an imported version.
@@ -105,32 +168,32 @@ class Transfers:
         A listing is not proof: MinIO's omits `a/b` while an object `a` exists, and any listing can
         skip versions of a key that changes between two pages.
         """
-        bucket = self._bucket
-        if stored.token and stored.version_id == stored.full_id and not bucket.source.is_ostraka:
-            # Only a hash of its id in the source is known.
-            versions = await source_versions_of(bucket, stored.key)
-            return all(each.token != stored.token for each in versions)
-        query = [("versionId", stored.version_id)] if bucket.source.lists_versions else []
-
-        async def attempt() -> bool:
-            async with bucket.source.download(
-                bucket.name, stored.key, query, {"range": "bytes=0-0"}
-            ):
-                return False
-
+        source = self._bucket.source
+        is_hashed = (
+            stored.token and stored.version_id == stored.full_id and not source.store.is_ostraka
+        )
+        if is_hashed or (source.has_generations and source.lists_versions):
+            # Its id in the source is not known, so list the key with two sets of page boundaries.
+            for is_shifted in (False, True):
+                versions = await source_versions_of(source, stored.key, is_shifted=is_shifted)
+                if any(each.token == stored.token for each in versions):
+                    return False
+            return True
+        query = [("versionId", stored.version_id)] if source.lists_versions else []
         try:
-            return await bucket.source.retry(attempt)
+            await source.store.read_headers(source.name, stored.key, query, {"range": "bytes=0-0"})
         except ImportFailure as failure:
-            if failure.code in ("MethodNotAllowed", "InvalidRange"):  # a marker, an empty object
-                return False
             if failure.code in ("NoSuchKey", "NoSuchVersion"):
                 return True
-            raise
+            # These are the responses for a delete marker, an empty object and an archived one.
+            if failure.code not in ("MethodNotAllowed", "InvalidRange", "InvalidObjectState"):
+                raise
+        return False
 
     async def delete(self, stored: StoredVersion) -> None:
         """Delete an imported version. Only a retention in compliance mode prevents this."""
         bucket = self._bucket
-        headers = {**bucket.import_headers, _BYPASS: "true"}
+        headers = {**bucket.import_headers(stored.source_id), _BYPASS: "true"}
         request = ("DELETE", bucket.name, stored.key, [("versionId", stored.full_id)], headers)
         try:
             await bucket.destination.request(*request)
@@ -141,24 +204,26 @@ class Transfers:
             await self._put(stored, "legal-hold", "LegalHold", element("Status", "OFF"))
             await bucket.destination.request(*request)
 
-    async def _with_storage_class(self, copy: Callable[[], Awaitable[None]]) -> None:
-        """Run a copy, and repeat it with STANDARD if Ostraka lacks the source's storage class."""
-        try:
-            await copy()
-        except multipart.MissingStorageClass as missing:
-            self._missing_classes.add(missing.name)
-            reason = "Ostraka has no scheme for this class, so its objects are stored as STANDARD."
-            self._on_note(Entry("storage class", missing.name, Outcome.NOTE, reason))
-            await copy()
+    async def _copy(self, version: SourceVersion, identity: Mapping[str, str]) -> None:
+        bucket = self._bucket
+        if version.is_marker:
+            await bucket.destination.request("DELETE", bucket.name, version.key, (), identity)
+        elif part_count(version.etag) or version.size_bytes > multipart.PART_SIZE_BYTES_MAX:
+            await self._copy_in_parts(version, identity)
+        elif version.size_bytes <= _BUFFERED_SIZE_BYTES_MAX:
+            await self._copy_whole(version, identity)
+        else:
+            async with self._throttle.streams:
+                await self._copy_whole(version, identity)
 
     async def _copy_whole(self, version: SourceVersion, identity: Mapping[str, str]) -> None:
         bucket = self._bucket
 
         async def attempt() -> None:
-            async with bucket.source.download(
-                bucket.name, version.key, version.query, multipart.read_headers(version)
+            async with bucket.source.store.download(
+                bucket.source.name, version.key, version.query, multipart.read_headers(version)
             ) as (response, pieces):
-                headers = {**await self._attributes(version, response.headers), **identity}
+                headers = {**await self._headers_for_copy(version, response.headers), **identity}
                 checksum = checksum_of(response.headers)
                 if checksum is not None and not part_count(checksum[1]):
                     headers[checksum[0].header] = checksum[1]
@@ -167,6 +232,8 @@ class Transfers:
                     headers["content-md5"] = encode_base64(bytes.fromhex(version.etag))
                 body, size_bytes = self._throttle.paced(pieces), version.size_bytes
                 multipart.require_size(response, size_bytes)
+                if "content-length" not in response.headers:
+                    body = multipart.counted(body, size_bytes)
                 data = (
                     body
                     if size_bytes > _BUFFERED_SIZE_BYTES_MAX
@@ -181,8 +248,8 @@ class Transfers:
 
     async def _copy_in_parts(self, version: SourceVersion, identity: Mapping[str, str]) -> None:
         headers = await self._head(version)
-        attributes = await self._attributes(version, headers)
-        count, is_minio = part_count(version.etag), self._bucket.source.is_minio
+        attributes = await self._headers_for_copy(version, headers)
+        count, is_minio = part_count(version.etag), self._bucket.source.store.is_minio
         checksums = multipart_checksums(headers, count, is_minio=is_minio)
         try:
             await self.uploads.copy(version, attributes, next(iter(checksums), None), identity)
@@ -191,68 +258,83 @@ class Transfers:
                 raise
             await self.uploads.copy(version, attributes, checksums[1], identity)
 
-    async def _attributes(
-        self, version: SourceVersion, headers: Mapping[str, str]
+    async def _headers_for_copy(
+        self, version: SourceVersion, response: Mapping[str, str]
     ) -> dict[str, str]:
-        attributes = headers_for_copy(headers, await self._read_tags(version, headers, listed=True))
-        if attributes.get(STORAGE_CLASS) in self._missing_classes:
-            del attributes[STORAGE_CLASS]
-        return attributes
+        """Return the headers that give a copy its attributes, if Ostraka would accept them."""
+        listed = (version.headers or {}).items()
+        headers = {name: value for name, value in listed if name.startswith(METADATA_PREFIX)}
+        headers.update(response)
+        for name in (MODE, UNTIL, HOLD) if LOCK.name in self._bucket.source.skipped else ():
+            headers.pop(name, None)
+        tags = await self.attributes.read_counted_tags(version, headers)
+        require_valid_attributes(headers, tags, self.features)
+        copied = headers_for_copy(headers, tags)
+        if KEY_ID in copied:
+            await self._checks.require_kms_key(copied[KEY_ID])
+        if copied.get(STORAGE_CLASS) in self._missing_classes:
+            del copied[STORAGE_CLASS]
+        if _MINIO_METADATA in " ".join(headers):
+            self._report.tally(Outcome.NOTE, "MinIO's metadata", _DROPPED_METADATA, version.key)
+        if any(not copied[name].isascii() and name.startswith(METADATA_PREFIX) for name in copied):
+            self._report.tally(Outcome.NOTE, "metadata", _ENCODED_METADATA, version.key)
+        return copied
+
+    async def _read_first_byte(self, version: SourceVersion) -> dict[str, str]:
+        """Return the headers of a GET, which fails for an archived version, unlike a HEAD."""
+        source, headers = self._bucket.source, {"range": "bytes=0-0"} if version.size_bytes else {}
+        return await source.store.read_headers(source.name, version.key, version.query, headers)
 
     async def _head(self, version: SourceVersion) -> dict[str, str]:
-        bucket = self._bucket
-        response = await bucket.source.request(
-            "HEAD", bucket.name, version.key, version.query, multipart.read_headers(version)
-        )
+        source, headers = self._bucket.source, multipart.read_headers(version)
+        try:
+            response = await source.store.request(
+                "HEAD", source.name, version.key, version.query, headers
+            )
+        except ImportFailure as failure:
+            if not failure.is_transient:
+                await self._read_first_byte(version)  # raises an error that names the cause
+            raise
         return response.headers
-
-    async def _read_tags(
-        self, version: SourceVersion, headers: Mapping[str, str], *, listed: bool = False
-    ) -> Tags:
-        """Return the tags that a response counts. With `listed`, the listing's tags may serve."""
-        count = headers.get("x-amz-tagging-count", "0")
-        if count == "0":
-            return ()
-        if listed and version.tags is not None and count == str(len(version.tags)):
-            return version.tags
-        bucket, query = self._bucket, [("tagging", ""), *version.query]
-        response = await bucket.source.request("GET", bucket.name, version.key, query)
-        return tuple(
-            (tag.findtext("Key", ""), tag.findtext("Value", ""))
-            for tag in parse_xml(response.body).iter("Tag")
-        )
 
     async def _put(
         self, stored: StoredVersion, subresource: str, root: str, *children: str
     ) -> None:
         bucket, body = self._bucket, document(root, children)
-        headers = {**bucket.import_headers, **content_md5_header(body), _BYPASS: "true"}
+        headers = {
+            **bucket.import_headers(stored.source_id),
+            **content_md5_header(body),
+            _BYPASS: "true",
+        }
         query = [(subresource, ""), ("versionId", stored.full_id)]
         await bucket.destination.request("PUT", bucket.name, stored.key, query, headers, body)
 
-    def _identity_headers(self, version: SourceVersion, order: int) -> dict[str, str]:
+    def _identity_headers(self, version: SourceVersion, step: Step) -> dict[str, str]:
+        order, source_id = step.order, step.source_id or self._bucket.source_id
         version_id = make_version_id(order, version.token) if version.token else b""
         stamp = ReplicaVersionStamp(version_id, version.modified_ms)
         has_uuid = is_minio_version_id(version.version_id)
         imported = ImportedVersion(*stamp, order, has_uuid, version.etag)
         return {
             REPLICA_HEADER: format_replica_header(stamp),
-            IMPORT_HEADER: format_import_header(ImportRequest(self._bucket.source_id, imported)),
+            IMPORT_HEADER: format_import_header(ImportRequest(source_id, imported)),
         }
 
     def _explained(self, failure: ImportFailure) -> ImportFailure:
         """Replace the errors whose S3 messages would mislead the user."""
-        is_from_source = str(failure).startswith(self._bucket.source.name)
+        is_from_source = str(failure).startswith(self._bucket.source.store.name)
         if failure.status == HTTPStatus.PRECONDITION_FAILED:
             if is_from_source:
                 return ImportFailure(_CHANGED_IN_SOURCE, is_transient=True)
             return ImportFailure(WRITTEN_IN_OSTRAKA)
-        if failure.status == HTTPStatus.BAD_REQUEST and is_from_source and not failure.is_transient:
-            return ImportFailure(
-                f"{failure} If it uses SSE-C, copy it with a client that has the key."
-            )
-        if failure.code in ("BadDigest", "InvalidDigest"):
+        if failure.code in _ADVICE:
+            return failure.with_advice(_ADVICE[failure.code])
+        if is_from_source and failure.is_denied:
+            return failure.with_advice(_READ_DENIED)
+        if is_from_source and failure.code in ("InvalidRequest", "InvalidArgument"):
+            return failure.with_advice("If it uses SSE-C, copy it with a client that has the key.")
+        if failure.code in _DIGEST_ERRORS:
             return ImportFailure(multipart.DAMAGED_IN_SOURCE)
-        if failure.code.startswith("KMS."):
-            return ImportFailure(f"{failure} Create the key with `ostraka admin kms-key create`.")
+        if failure.code.startswith("KMS.") and not is_from_source:
+            return failure.with_advice("Create the key with `ostraka admin kms-key create`.")
         return failure

@@ -40,6 +40,7 @@ class SourceVersion(NamedTuple):
     `version_id` is "" if the source cannot list versions. `token` holds the 16 bytes that end the
     version's id in Ostraka, or b"" for the null version. `order` is set if the id prescribes it.
     `headers` and `tags` are None unless the listing includes them, as MinIO's does.
+    `accepts_gzip` is set once the source has decompressed the version for a request without that.
     """
 
     key: str
@@ -52,6 +53,9 @@ class SourceVersion(NamedTuple):
     order: int | None = None
     headers: Mapping[str, str] | None = None
     tags: Tags | None = None
+    is_latest: bool = True
+    storage_class: str = ""
+    accepts_gzip: bool = False
 
     @property
     def keeps_id(self) -> bool:
@@ -85,6 +89,7 @@ class StoredVersion(NamedTuple):
     state: bytes = b""
     imported_state: bytes = b""
     has_new_etag: bool = False
+    source_id: bytes = b""
 
     @property
     def is_unchanged_import(self) -> bool:

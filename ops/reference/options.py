@@ -24,6 +24,7 @@ from ops.config.environment import (
     SOURCE_SECRET_KEY,
     SOURCE_SECRET_KEY_FILE,
     SOURCE_SESSION_TOKEN,
+    SOURCE_SESSION_TOKEN_FILE,
 )
 
 
@@ -44,6 +45,7 @@ def describe_environment_variables() -> dict[str, str]:
         SOURCE_ACCESS_KEY_FILE: f"File to read instead of `{SOURCE_ACCESS_KEY}`.",
         SOURCE_SECRET_KEY_FILE: f"File to read instead of `{SOURCE_SECRET_KEY}`.",
         SOURCE_SESSION_TOKEN: "Session token, if the keys of an import's source are temporary.",
+        SOURCE_SESSION_TOKEN_FILE: "File that holds that token. It is read again when it expires.",
         LIFECYCLE_DAY_SECONDS: "For tests: length in seconds of one day in lifecycle rules (0.1 "
         "to 86400; default: 86400).",
         SCRUB_PASS_SECONDS: "Duration in seconds of one scrub pass, which verifies every shard (1 "

@@ -90,7 +90,7 @@ def test_versions_and_settings_are_copied_and_caught_up(
     set_versioning(s3, bucket, "Suspended")
     s3.put_object(**target, Body=b"replaces the oldest version")
     s3.delete_object(Bucket=bucket, Key=KEYS[2])
-    assert changes(run()) == 7
+    assert changes(run()) == 8  # the last delete marker also deletes the null version
     assert_same_objects(s3, new, bucket)
     assert_same_settings(s3, new, bucket)
 

@@ -224,10 +224,10 @@ def test_one_command_copies_everything_from_minio(
     fill_minio(minio, mc, tmp_path, versions)
     add_identities(mc, tmp_path)
     run = ImportCommand(minio, own_store, tmp_path)
-    plan = run("--dry-run")
-    assert KMS_KEY in reasons(plan, "note")
-    assert own_store.client().list_buckets()["Buckets"] == []
+    assert KMS_KEY in reasons(run("--dry-run", status=1), "note")
     own_store.admin("kms-key", "create", KMS_KEY)
+    plan = run("--dry-run")
+    assert own_store.client().list_buckets()["Buckets"] == []
     before = files_of(tmp_path / "minio")
 
     report = run()

@@ -266,6 +266,7 @@ def _render_import_element(record: ListedVersion, source: bytes) -> str:
     )
     if mark is not None:
         attributes += f' imported-state="{mark.state.hex()}" etag="{escape(mark.source_etag)}"'
+        attributes += f' source="{mark.source.hex()}"'
     return f"<Import {attributes}/>"
 
 

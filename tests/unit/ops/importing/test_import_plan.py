@@ -1,5 +1,8 @@
 """The rules that decide what an import does with each version and each bucket setting."""
 
+from hashlib import sha256
+from types import SimpleNamespace
+from typing import Any
 from uuid import UUID
 
 import pytest
@@ -7,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gateway.domain.imports import VersionOrigin
+from ops.importing.destination import BucketFeatures, require_valid_attributes
 from ops.importing.plan import Action, Step, plan_key
 from ops.importing.report import Phase, Progress
 from ops.importing.setting_rules import (
@@ -18,8 +22,10 @@ from ops.importing.setting_rules import (
     digest_of,
     translate,
 )
+from ops.importing.source.identity import source_id_of
 from ops.importing.stores import ImportFailure
 from ops.importing.versions import SourceVersion, StoredVersion, state_of
+from tests.support.minio_admin import endpoint_of
 
 PLAIN, TAGGED = state_of({}, ()), state_of({}, (("a", "b"),))
 
@@ -116,11 +122,41 @@ def test_tags_follow_the_source_unless_a_client_changed_them(source_tags, state,
     [
         ({"x-amz-server-side-encryption-customer-algorithm": "AES256"}, "SSE-C"),
         ({"x-amz-meta-a": "b" * 3000}, "2 KiB"),
+        ({"x-amz-missing-meta": "1"}, "all of its metadata"),
+        ({"x-amz-object-lock-legal-hold": "ON"}, "no Object Lock"),
     ],
 )
-def test_listing_shows_what_cannot_be_copied(headers: dict[str, str], reason: str) -> None:
-    (step,) = plan_key([source(1)._replace(headers=headers)], [])
-    assert (step.action, reason in step.reason) == (Action.REJECT, True)
+def test_headers_show_what_cannot_be_copied(headers: dict[str, str], reason: str) -> None:
+    with pytest.raises(ImportFailure, match=reason):
+        require_valid_attributes(headers, (), BucketFeatures(is_versioned=True, has_lock=False))
+
+
+@pytest.mark.parametrize(
+    ("url", "expected"),
+    [
+        ("https://s3.amazonaws.com", "https://s3.eu-west-1.amazonaws.com"),
+        ("https://s3-us-west-2.amazonaws.com", "https://s3.eu-west-1.amazonaws.com"),
+        (
+            "https://s3.dualstack.us-east-2.amazonaws.com",
+            "https://s3.dualstack.eu-west-1.amazonaws.com",
+        ),
+        ("https://s3.amazonaws.com.example.com", "https://s3.amazonaws.com.example.com"),
+    ],
+)
+def test_only_aws_has_another_host_for_another_region(url: str, expected: str) -> None:
+    endpoint = endpoint_of(url, "key", "secret").in_region("eu-west-1")
+    assert (endpoint.url, endpoint.credentials.region) == (expected, "eu-west-1")
+
+
+def test_mark_of_a_bucket_is_the_one_that_earlier_releases_stored() -> None:
+    bucket: Any = SimpleNamespace(name="photos")
+    expected = sha256(b"photos 1704067200.12").digest()[:8]
+    assert source_id_of(bucket, "2024-01-01T00:00:00.120Z") == expected
+
+
+def test_null_delete_marker_counts_as_a_deletion() -> None:
+    (step,) = plan_key([source(0, 6)._replace(is_marker=True)], [stored(source(0, 5))])
+    assert step.is_destructive
 
 
 @pytest.mark.parametrize(
@@ -146,7 +182,7 @@ def test_settings_of_minio_are_translated() -> None:
     digest = digest_of(LIFECYCLE, translate(LIFECYCLE, exported.encode(), str)[0])
     assert digest == digest_of(LIFECYCLE, returned.format(3).encode())
     assert digest != digest_of(LIFECYCLE, returned.format(4).encode())
-    with pytest.raises(ImportFailure, match="rejects its rules"):
+    with pytest.raises(ImportFailure, match="rejects it"):
         translate(LIFECYCLE, template.format(rule.format(-1), "").encode(), str)
     assert translate(QUOTA, b'{"quota":7,"size":0}', str) == (b"7", "")
     assert translate(QUOTA, b'{"quota":0,"size":0}', str) == (b"", "")

@@ -1,0 +1,41 @@
+"""Tells the dry run of `ostraka import` what the store would accept. Nothing is changed."""
+
+from typing import Any
+
+import msgspec
+
+from gateway.context import Context
+from gateway.domain.encryption import ENCRYPTION, KEY_ID, KMS, requested_encryption
+from gateway.domain.policy.validation import validate_bucket_policy
+from gateway.metadata.policy_principals import bind_principals
+from gateway.minio_admin.import_items import StoreSpace
+from gateway.minio_admin.request import MinioAdminRequest
+from gateway.operations.objects.encryption import generate_encryption_key
+
+
+async def read_space(context: Context, _request: MinioAdminRequest) -> Any:
+    """Return the `StoreSpace`. Drives that share a disk count once."""
+    topology = context.objects.topology
+    reports = {report.drive: report for report in await topology.read_drive_reports()}
+    disks = {
+        (drive.host, report.device or report.drive): report.free_bytes
+        for drive in topology.map.drives
+        if drive.slot in topology.writable and (report := reports.get(drive.drive_id))
+    }
+    classes = [("", topology.map.scheme), *topology.map.schemes.classes]
+    schemes = {name: str(scheme) for name, scheme in classes}
+    return msgspec.to_builtins(StoreSpace(list(disks.values()), schemes))
+
+
+async def check_kms_key(context: Context, request: MinioAdminRequest) -> None:
+    """Raise the error that an upload with this KMS key would get."""
+    headers = {ENCRYPTION: KMS, KEY_ID: request.required_parameter("name")}
+    settings = requested_encryption(headers, None)
+    assert settings is not None
+    await generate_encryption_key(context, settings)
+
+
+async def check_bucket_policy(context: Context, request: MinioAdminRequest) -> None:
+    """Raise the error that a new bucket would respond with to the policy in the body."""
+    policy = validate_bucket_policy(request.body, request.required_parameter("bucket"))
+    await bind_principals(context.metadata.identities, context.metadata.accounts, policy)

@@ -1,0 +1,167 @@
+"""Asks for a version's tags, retention, legal hold and ACL, each with a request of its own.
+
+A store omits their headers from a GET if the key may not read them, so only these requests can tell
+an absent attribute from a hidden one.
+"""
+
+from collections.abc import Callable, Mapping
+from http import HTTPStatus
+from typing import Final, NamedTuple
+from xml.etree.ElementTree import Element
+
+from gateway.domain.tags import Tags
+from ops.importing.listings import BucketPair
+from ops.importing.setting_rules import ACL, LOCK, is_shared
+from ops.importing.source.bucket import OBJECT_TAGS
+from ops.importing.stores import ImportFailure, Query, Store, parse_xml
+from ops.importing.versions import HOLD, MODE, UNTIL, SourceVersion, StoredVersion, state_of
+
+_DOCUMENT_SIZE_BYTES_MAX: Final = 256 << 10
+_TAG_COUNT: Final = "x-amz-tagging-count"
+_PLAIN_STATE: Final = state_of({}, ())
+
+
+class _Attribute(NamedTuple):
+    """`option` is its name for --skip. `root` ends the name of its document's root element."""
+
+    name: str
+    option: str
+    subresource: str
+    root: str
+    permission: str
+    header_of_element: tuple[tuple[str, str], ...] = ()
+
+
+_TAGS: Final = _Attribute(
+    OBJECT_TAGS,
+    OBJECT_TAGS,
+    "tagging",
+    "Tagging",
+    "s3:GetObjectTagging and s3:GetObjectVersionTagging",
+)
+_RETENTION: Final = _Attribute(
+    "retention",
+    LOCK.name,
+    "retention",
+    "Retention",
+    "s3:GetObjectRetention",
+    (("Mode", MODE), ("RetainUntilDate", UNTIL)),
+)
+_HOLD: Final = _Attribute(
+    "legal-holds",
+    LOCK.name,
+    "legal-hold",
+    "LegalHold",
+    "s3:GetObjectLegalHold",
+    (("Status", HOLD),),
+)
+_ACL: Final = _Attribute(
+    "object-acls",
+    ACL.name,
+    "acl",
+    "AccessControlPolicy",
+    "s3:GetObjectAcl and s3:GetObjectVersionAcl",
+)
+
+
+class VersionState(NamedTuple):
+    """The attributes that can change after a version was created. `lock` holds headers."""
+
+    lock: Mapping[str, str]
+    tags: Tags
+
+
+class AttributeReader:
+    """Reads the attributes of one bucket's versions. All methods raise ImportFailure.
+
+    `on_hidden` gets an attribute's name, the advice and the key, if the source does not reveal it.
+    """
+
+    def __init__(self, bucket: BucketPair, on_hidden: Callable[[str, str, str], None]) -> None:
+        self._bucket = bucket
+        self._source = bucket.source
+        self._on_hidden = on_hidden
+        self._unsupported: set[_Attribute] = set()
+
+    async def read_state(
+        self, version: SourceVersion, stored: StoredVersion | None
+    ) -> VersionState:
+        """Return the tags and lock. What is hidden or skipped keeps its value from Ostraka."""
+        tags, lock = await self._read_or_keep(_TAGS, version, stored), dict[str, str]()
+        for attribute in (_RETENTION, _HOLD) if self._source.may_have_locks else ():
+            lock.update(await self._read_or_keep(attribute, version, stored))
+        return VersionState(lock, tags)
+
+    async def read_counted_tags(self, version: SourceVersion, headers: Mapping[str, str]) -> Tags:
+        """Return the tags that the listing or a GET shows. The verification finds any others."""
+        if version.tags is not None:
+            return version.tags
+        if headers.get(_TAG_COUNT, "0") == "0":
+            return ()
+        return await self._read_or_keep(_TAGS, version, None)
+
+    async def has_grants(self, version: SourceVersion) -> bool:
+        """Return whether the version's ACL is known to grant access to others."""
+        return self._source.may_have_acls and bool(await self._read_or_keep(_ACL, version, None))
+
+    async def _read_or_keep(
+        self, attribute: _Attribute, version: SourceVersion, stored: StoredVersion | None
+    ) -> Tags:
+        if attribute.option not in self._source.skipped:
+            try:
+                return await self._read_from_source(attribute, version)
+            except ImportFailure as failure:
+                if failure.is_transient or failure.code.startswith("NoSuch"):
+                    raise
+                cause = f"The key needs {attribute.permission}." if failure.is_denied else failure
+                advice = f"{cause} To do without them, give --skip {attribute.option}."
+                self._on_hidden(attribute.name, advice, version.key)
+        if stored is None or stored.state == _PLAIN_STATE:
+            return ()
+        bucket, query = self._bucket, [("versionId", stored.full_id)]
+        return await _read(attribute, bucket.destination, bucket.name, stored.key, query) or ()
+
+    async def _read_from_source(self, attribute: _Attribute, version: SourceVersion) -> Tags:
+        store, place = self._source.store, (self._source.name, version.key, version.query)
+        if attribute not in self._unsupported:
+            if (value := await _read(attribute, store, *place)) is not None:
+                return value
+            self._unsupported.add(attribute)
+        if attribute is _ACL:
+            return ()
+        headers = (await store.request("HEAD", *place)).headers
+        if attribute is _TAGS and headers.get(_TAG_COUNT, "0") != "0":
+            raise ImportFailure("The source counts tags, but does not send them.")
+        names = (name for _, name in attribute.header_of_element)
+        return tuple((name, headers[name]) for name in names if name in headers)
+
+
+async def _read(
+    attribute: _Attribute, store: Store, bucket: str, key: str, version: Query
+) -> Tags | None:
+    """Return an attribute as names and values, or None if the store lacks the operation."""
+    query = [(attribute.subresource, ""), *version]
+    try:
+        response = await store.read_start(bucket, key, query, {}, _DOCUMENT_SIZE_BYTES_MAX)
+    except ImportFailure as failure:
+        is_gone = failure.code in ("NoSuchBucket", "NoSuchKey", "NoSuchVersion")
+        if failure.status == HTTPStatus.NOT_FOUND and failure.code and not is_gone:
+            return ()
+        # InvalidRequest means that the bucket has no Object Lock.
+        if failure.is_unsupported or failure.code in ("InvalidRequest", "InvalidArgument"):
+            return None
+        raise
+    if attribute.root.encode() not in response.body[:200]:
+        return None  # the store ignored the parameter, and sent the object
+    return _parse(attribute, parse_xml(response.body))
+
+
+def _parse(attribute: _Attribute, root: Element) -> Tags:
+    if attribute is _TAGS:
+        return tuple(
+            (tag.findtext("Key", ""), tag.findtext("Value", "")) for tag in root.iter("Tag")
+        )
+    if attribute is _ACL:
+        return (("grants", "others"),) if is_shared(root) else ()
+    values = ((header, root.findtext(name)) for name, header in attribute.header_of_element)
+    return tuple((header, value) for header, value in values if value)

@@ -1,0 +1,120 @@
+"""Establishes, from its responses, what a bucket in the source supports and the key may see."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from http import HTTPStatus
+from typing import Final
+from xml.etree.ElementTree import Element
+
+from ops.importing.quotas import read_quota
+from ops.importing.setting_rules import ACL, LOCK, QUOTA, VERSIONING, Setting, digest_of
+from ops.importing.stores import ImportFailure, Store, StoreKind, parse_xml
+
+VERSIONS: Final = "versions"
+OBJECT_TAGS: Final = "object-tags"
+LISTING_HEADERS: Final = {"x-goog-interop-list-objects-format": "enabled"}
+"""Makes Google Cloud Storage list its generations as S3 lists versions. Other stores ignore it."""
+_OWNERSHIP: Final = Setting("ownership", "ownershipControls", "s3:GetBucketOwnershipControls")
+_LISTING_DENIED: Final = (
+    "The key needs s3:ListBucket. If the bucket charges its readers, give --requester-pays."
+)
+
+
+@dataclass(slots=True)
+class SourceBucket:
+    """A bucket in the source. `examine` sets the fields that have defaults.
+
+    `exported` holds its settings by file name, if they are read from MinIO's export. With
+    `has_listed_state`, the tags and locks in the listing are known to be complete.
+    """
+
+    store: Store
+    name: str
+    skipped: frozenset[str]
+    exported: Mapping[str, bytes] | None
+    has_listed_state: bool
+    lists_versions: bool = False
+    has_generations: bool = False
+    """Whether versions are numbered as in Google Cloud Storage, which has no delete markers."""
+    why_versions_are_hidden: str = ""
+    may_have_locks: bool = True
+    may_have_acls: bool = False
+
+    async def examine(self) -> None:
+        """Find the bucket's region and its features. Raises ImportFailure if it cannot be listed."""
+        try:
+            await self._examine_listing()
+        except ImportFailure as failure:
+            if failure.region in ("", self.store.endpoint.credentials.region):
+                raise
+            self.store = self.store.in_region(failure.region)
+            try:
+                await self._examine_listing()
+            except ImportFailure as again:
+                advice = f"The bucket is in {failure.region}, and was sought at"
+                raise again.with_advice(f"{advice} {self.store.endpoint.url}.") from None
+        self.may_have_locks = await self._may_be_set(LOCK)
+        if not self.store.is_minio and ACL.name not in self.skipped:
+            are_disabled = b"BucketOwnerEnforced" in (await self._try_reading(_OWNERSHIP) or b"")
+            self.may_have_acls = not are_disabled and await self._try_reading(ACL) != b""
+
+    async def read(self, setting: Setting) -> bytes:
+        """Return a setting's document, or b"" if there is none. Raises ImportFailure if unknown."""
+        if self.exported is not None:
+            return self.exported.get(setting.file, b"")
+        try:
+            if setting is QUOTA:
+                has_quotas = self.store.kind is not StoreKind.OTHER
+                return await read_quota(self.store, self.name) if has_quotas else b""
+            response = await self.store.request("GET", self.name, "", [(setting.subresource, "")])
+        except ImportFailure as failure:
+            is_absent = failure.status == HTTPStatus.NOT_FOUND
+            if failure.is_unsupported or (is_absent and failure.code not in ("", "NoSuchBucket")):
+                return b""
+            raise
+        # Some stores ignore a parameter that they do not know.
+        return b"" if b"<ListBucketResult" in response.body[:200] else response.body
+
+    async def _examine_listing(self) -> None:
+        page, obstacle = None, "The source does not list them as S3 does."
+        is_denied = False
+        try:
+            page = None if VERSIONS in self.skipped else await self._first_page("versions", "")
+        except ImportFailure as failure:
+            if is_denied := failure.is_denied:
+                obstacle = f"{failure} The key needs s3:ListBucketVersions."
+            elif not failure.is_unsupported:
+                raise
+        if page is not None and page.tag == "ListVersionsResult":
+            first_id = page.findtext("Version/VersionId", "")
+            self.has_generations = len(first_id) == 16 and first_id.isdigit()  # microseconds
+            # Such a store numbers the objects of a bucket without versioning too.
+            self.lists_versions = not self.has_generations or await self._may_be_set(VERSIONING)
+            return
+        try:
+            await self._first_page("list-type", "2")
+        except ImportFailure as failure:
+            raise (failure.with_advice(_LISTING_DENIED) if failure.is_denied else failure) from None
+        if VERSIONS not in self.skipped and await self._may_be_set(
+            VERSIONING, if_unknown=is_denied or page is not None
+        ):
+            self.why_versions_are_hidden = (
+                f"Only current objects are copied, and none is deleted. {obstacle} To do without "
+                f"older versions, give --skip {VERSIONS}."
+            )
+
+    async def _first_page(self, name: str, value: str) -> Element:
+        query = [(name, value), ("encoding-type", "url"), ("max-keys", "1")]
+        response = await self.store.request("GET", self.name, "", query, LISTING_HEADERS)
+        return parse_xml(response.body)
+
+    async def _may_be_set(self, setting: Setting, *, if_unknown: bool = True) -> bool:
+        document = await self._try_reading(setting)
+        return if_unknown if document is None else bool(digest_of(setting, document))
+
+    async def _try_reading(self, setting: Setting) -> bytes | None:
+        """Return None if a setting cannot be read. The pass over the settings reports that."""
+        try:
+            return await self.read(setting)
+        except ImportFailure:
+            return None

@@ -1,0 +1,158 @@
+"""Lists the versions in a bucket of the source, and evens out the differences between stores."""
+
+import heapq
+from collections.abc import AsyncIterator, Callable
+from http import HTTPStatus
+from itertools import groupby
+from typing import Final
+from urllib.parse import parse_qsl
+from xml.etree.ElementTree import Element
+
+from gateway.s3.headers import parse_digits, parse_iso8601
+from ops.importing.pages import group_by_key, items_of, key_decoder, list_pages, listing_options
+from ops.importing.source.bucket import LISTING_HEADERS, SourceBucket
+from ops.importing.stores import ImportFailure, Query, StoreKind
+from ops.importing.versions import SourceVersion, token_and_order
+
+_SHORT_PAGE: Final = (("max-keys", "3"),)
+_LIST_V2: Final = (("list-type", "2"),)
+
+
+async def source_keys(
+    bucket: SourceBucket, *, with_metadata: bool = False, is_shifted: bool = False
+) -> AsyncIterator[list[SourceVersion]]:
+    """Yield the versions of each key, newest first. Raises ImportFailure.
+
+    `with_metadata` asks MinIO for tags and locks. That makes its listing three times as slow, but
+    saves requests for each version. With `is_shifted`, the pages end at other versions than usual.
+    """
+    metadata = [("metadata", "true")] if with_metadata and bucket.store.is_minio else []
+    query = [*_kind_of_listing(bucket), *listing_options(), *metadata]
+    at_page_ends: set[str] = set()
+
+    async def pages() -> AsyncIterator[list[SourceVersion]]:
+        last_key = None
+        async for page in _pages(bucket, query, _SHORT_PAGE if is_shifted else ()):
+            if last_key is not None and bucket.lists_versions:
+                at_page_ends.update((last_key, *(each.key for each in page[:1])))
+            last_key = page[-1].key if page else last_key
+            yield page
+
+    async for group in group_by_key(pages()):
+        if (key := group[0].key) in at_page_ends:
+            at_page_ends.remove(key)
+            if any(each.token for each in group):
+                # Stores lose versions where a page ends, so list this key from its start.
+                group = max(group, await _list_key(bucket, key), key=len)
+        yield _newest_first(bucket, group)
+
+
+async def source_versions_of(
+    bucket: SourceBucket, key: str, *, is_shifted: bool = False
+) -> list[SourceVersion]:
+    """Return the versions of one key, newest first. Raises ImportFailure."""
+    return _newest_first(bucket, await _list_key(bucket, key, _SHORT_PAGE if is_shifted else ()))
+
+
+async def current_objects(bucket: SourceBucket) -> AsyncIterator[list[SourceVersion]]:
+    """Yield the current objects, from another operation than `source_keys` uses."""
+    async for group in group_by_key(_pages(bucket, _other_listing(bucket))):
+        yield group
+
+
+async def sum_current_keys(bucket: SourceBucket) -> int | None:
+    """Return the sum of the hashes of the keys in `current_objects`. Raises ImportFailure.
+
+    Return None if the store has only one kind of listing.
+    """
+    total, is_first = 0, True
+    try:
+        async for page in list_pages(bucket.store, bucket.name, "", _other_listing(bucket)):
+            decode, is_first = key_decoder(page), False
+            total += sum(hash(decode(item.findtext("Key", ""))) for item in items_of(page))
+    except ImportFailure as failure:
+        if is_first and (failure.is_unsupported or failure.status == HTTPStatus.NOT_FOUND):
+            return None
+        raise
+    return total
+
+
+def _kind_of_listing(bucket: SourceBucket) -> Query:
+    return [("versions", "")] if bucket.lists_versions else _LIST_V2
+
+
+def _other_listing(bucket: SourceBucket) -> Query:
+    return [*(_LIST_V2 if bucket.lists_versions else ()), *listing_options()]
+
+
+async def _list_key(bucket: SourceBucket, key: str, first_query: Query = ()) -> list[SourceVersion]:
+    query = [*_kind_of_listing(bucket), *listing_options(key)]
+    versions: list[SourceVersion] = await anext(
+        group_by_key(_pages(bucket, query, first_query)), []
+    )
+    return [each for each in versions if each.key == key]
+
+
+async def _pages(
+    bucket: SourceBucket, query: Query, first_query: Query = ()
+) -> AsyncIterator[list[SourceVersion]]:
+    async for page in list_pages(
+        bucket.store, bucket.name, "", query, LISTING_HEADERS, first_query=first_query
+    ):
+        decode = key_decoder(page)
+        versions = [_parse_version(bucket, item, decode) for item in items_of(page)]
+        yield _interleaved(versions) if bucket.store.kind is StoreKind.OTHER else versions
+
+
+def _interleaved(page: list[SourceVersion]) -> list[SourceVersion]:
+    """Order a page on which all delete markers come before or after all versions."""
+    runs = [list(run) for _, run in groupby(page, lambda each: each.is_marker)]
+    if len(runs) != 2:
+        return page
+    return list(heapq.merge(*runs, key=lambda one: (one.key, not one.is_latest, -one.modified_ms)))
+
+
+def _newest_first(bucket: SourceBucket, group: list[SourceVersion]) -> list[SourceVersion]:
+    if not (group and bucket.has_generations and bucket.lists_versions):
+        return sorted(group, key=lambda each: not each.is_latest) if len(group) > 1 else group
+    newest, *older = sorted(group, key=lambda each: each.version_id.zfill(20), reverse=True)
+    if newest.is_latest:
+        return [newest, *older]
+    # The object was deleted, and without a marker it would come back.
+    name = f"{newest.version_id}-deleted"
+    token, _ = token_and_order(name, is_ostraka=False)
+    marker = SourceVersion(newest.key, name, token, newest.modified_ms, is_marker=True)
+    return [marker, newest, *older]
+
+
+def _parse_version(
+    bucket: SourceBucket, item: Element, decode: Callable[[str], str]
+) -> SourceVersion:
+    key = decode(item.findtext("Key", ""))
+    version_id = item.findtext("VersionId", "") if bucket.lists_versions else ""
+    modified_ms = parse_iso8601(item.findtext("LastModified", ""))
+    size_bytes = parse_digits(item.findtext("Size") or "0", 18)
+    if not key or modified_ms is None or size_bytes is None:
+        raise ImportFailure(f"The source lists the key {key!r} with an invalid time or size.")
+    token, order = token_and_order(version_id, is_ostraka=bucket.store.is_ostraka)
+    headers, tags = None, None
+    if (metadata := item.find("UserMetadata")) is not None:
+        # Header values are Latin-1 everywhere else.
+        headers = {one.tag.lower(): (one.text or "").encode().decode("latin-1") for one in metadata}
+        if bucket.has_listed_state:
+            tagging = item.findtext("UserTags")
+            tags = tuple(parse_qsl(tagging, keep_blank_values=True)) if tagging else ()
+    return SourceVersion(
+        key,
+        version_id,
+        token,
+        modified_ms,
+        item.findtext("ETag", "").strip('"'),
+        size_bytes,
+        item.tag == "DeleteMarker",
+        order,
+        headers,
+        tags,
+        item.findtext("IsLatest") != "false",
+        item.findtext("StorageClass", ""),
+    )
