@@ -30,6 +30,7 @@ RANGE_SIZE_BYTES = 64 << 20
 DAMAGED_IN_SOURCE: Final = (
     "The source sent data that does not match its ETag or checksum. Check the object there."
 )
+CHANGED_IN_SOURCE: Final = "It changed in the source during the import. Repeat the import."
 _CONCURRENT_PARTS: Final = 8
 _MD5_ETAG: Final = re.compile("[0-9a-f]{32}(-[0-9]+)?")
 
@@ -59,8 +60,19 @@ def reporting_missing_class(headers: Mapping[str, str]) -> Iterator[None]:
 
 def read_headers(version: SourceVersion) -> dict[str, str]:
     """Return the headers that read a version's checksum, and fail if it has been overwritten."""
-    headers = {"if-match": f'"{version.etag}"', "x-amz-checksum-mode": "ENABLED"}
+    headers = {"x-amz-checksum-mode": "ENABLED"}
+    # Only a null version can change. SeaweedFS compares If-Match with the current version's ETag.
+    if not version.token and version.is_latest:
+        headers["if-match"] = f'"{version.etag}"'
     return {**headers, "accept-encoding": "gzip"} if version.accepts_gzip else headers
+
+
+def require_unchanged(response: RemoteResponse, version: SourceVersion) -> None:
+    """Raise ImportFailure if a null version that is read without If-Match has been replaced."""
+    if not (version.token or version.is_latest) and version.etag not in response.headers.get(
+        "etag", version.etag
+    ):
+        raise ImportFailure(CHANGED_IN_SOURCE)
 
 
 def require_size(response: RemoteResponse, size_bytes: int) -> None:
@@ -307,6 +319,7 @@ class _Upload:
                     pieces,
                 ),
             ):
+                require_unchanged(response, version)
                 if byte_range is not None:
                     require_size(response, len(byte_range))
                 if is_hashed:

@@ -1,12 +1,20 @@
 """Plans, copies or verifies the versions of one bucket."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from ops.importing.deletions import DeletionGuard
 from ops.importing.entries import Entry, Outcome
 from ops.importing.listings import BucketPair, merged_keys, stored_versions_of
-from ops.importing.plan import Action, Step, compare_states, plan_current_object, plan_key
+from ops.importing.plan import (
+    Action,
+    Step,
+    compare_states,
+    is_same_version,
+    plan_current_object,
+    plan_key,
+)
 from ops.importing.report import CONTENT, VERSION, Phase, Report
 from ops.importing.source.listing import (
     current_objects,
@@ -15,7 +23,7 @@ from ops.importing.source.listing import (
     sum_current_keys,
 )
 from ops.importing.source.unlisted_keys import UnlistedKeys
-from ops.importing.stores import ImportFailure, ImportStopped, run_together
+from ops.importing.stores import ImportFailure, ImportStopped, StoreKind, run_together
 from ops.importing.transfers import Transfers
 from ops.importing.versions import SourceVersion, StoredVersion, state_of
 
@@ -36,7 +44,10 @@ _OUTCOMES: Final = {
 }
 _NEW_ETAG: Final = "It has a new ETag, because the source's cannot be computed from its data."
 _NEW_IDS: Final = "Its versions get new ids. Only UUIDs and Ostraka's own ids can be kept."
-_NAME_IT: Final = f"{_REPEAT} Otherwise, name the missing keys with --keys-from."
+_LISTINGS_DISAGREE: Final = (
+    f"Two listings of the source disagree. {_REPEAT} Otherwise, it may have keys that neither shows. "
+    "To rely on its listings of current objects, give --skip versions."
+)
 _SHARED: Final = "It grants access to others. Grant that with a bucket policy, and give --skip acl."
 _ONLY_CURRENT: Final = "A name reveals only the current version. From MinIO, give --source-drive."
 
@@ -78,27 +89,33 @@ class ObjectPass:
         self._queue: asyncio.Queue[list[Step] | None] = asyncio.Queue(_QUEUED_KEYS_MAX)
         self._key_sum = 0
         """The hashes of the current keys in the first listing, less those in the second."""
-        self._named_key_sum = 0
         self._has_second_listing = False
 
     async def run(self, workers: int) -> None:
         """Process all keys. Raises ImportFailure if a listing fails."""
-        jobs, uploads = [self._plan, *[self._work] * workers], self._transfers.uploads
-        if self._report.phase is not Phase.COPY:
-            await run_together(*(job() for job in jobs), self._list_again())
-            # The second listing may have the keys that the user named, or lack them too.
-            if self._has_second_listing and self._key_sum not in (0, -self._named_key_sum):
-                await self._report_omitted_keys()
-            return
-        await uploads.find_interrupted()
+        is_copying, uploads = self._report.phase is Phase.COPY, self._transfers.uploads
+        if is_copying:
+            await uploads.find_interrupted()
         try:
-            await run_together(*(job() for job in jobs))
+            await run_together(self._carry_out(self._plan, workers), self._list_again())
+            if self._has_second_listing and self._key_sum:
+                self._doubt_listing(_LISTINGS_DISAGREE)
+                if self._report.phase is not Phase.PLAN:
+                    await self._carry_out(self._plan_omitted_keys, workers)
         except ImportStopped as stop:
             if stop.is_full:
                 await uploads.abort_unfinished()
             raise
-        if not self.is_interrupted:
+        if is_copying and not self.is_interrupted:
             await uploads.abort_unfinished()
+
+    async def _carry_out(self, plan: Callable[[], Awaitable[None]], workers: int) -> None:
+        async def fill_queue() -> None:
+            await plan()
+            for _ in range(workers):
+                await self._queue.put(None)
+
+        await run_together(fill_queue(), *(self._work() for _ in range(workers)))
 
     async def _plan(self) -> None:
         bucket, is_verifying = self._bucket, self._report.phase is Phase.VERIFY
@@ -117,7 +134,6 @@ class ObjectPass:
             except ImportFailure as failure:
                 version = SourceVersion(key, "", b"", 0)
                 self._record(Step(Action.REJECT, version, reason=str(failure)))
-        await self._queue.put(None)
 
     async def _plan_unlisted_key(self, key: str) -> None:
         source, is_complete = await self._unlisted.read_versions(self._bucket.source, key)
@@ -126,8 +142,6 @@ class ObjectPass:
             self._report.tally(Outcome.UNVERIFIED, "unlisted versions", _ONLY_CURRENT, key)
         elif not (is_complete or source or stored):
             raise ImportFailure("The source has no such object. Correct the file of --keys-from.")
-        if source and not source[0].is_marker:
-            self._named_key_sum += hash(key)
         await self._plan_key(source, stored)
 
     async def _plan_key(self, source: list[SourceVersion], stored: list[StoredVersion]) -> None:
@@ -149,6 +163,9 @@ class ObjectPass:
                 self._record(step)
 
     async def _list_again(self) -> None:
+        is_reliable = self._bucket.source.store.kind is not StoreKind.OTHER
+        if is_reliable and self._report.phase is Phase.COPY:
+            return
         try:
             key_sum = await sum_current_keys(self._bucket.source)
         except ImportFailure as failure:
@@ -158,17 +175,16 @@ class ObjectPass:
         self._has_second_listing = key_sum is not None
         self._key_sum -= key_sum or 0
 
-    async def _report_omitted_keys(self) -> None:
-        """Name the current objects that only the second listing has, and that Ostraka lacks."""
-        self._doubt_listing(f"Two listings of the source disagree. {_NAME_IT}")
-        if self._report.phase is Phase.PLAN:
-            return
+    async def _plan_omitted_keys(self) -> None:
+        """Plan the keys whose current object, according to the second listing, Ostraka lacks."""
         bucket = self._bucket
-        async for source, stored in merged_keys(bucket, current_objects(bucket.source)):
-            is_missing = source and all(each.etag != source[0].etag for each in stored)
-            if is_missing and not self._report.is_left_behind(f"{bucket.name}/{source[0].key}"):
-                reason = f"Only a second listing has it. {_NAME_IT}"
-                self._record(Step(Action.REJECT, source[0], reason=reason))
+        async for current, stored in merged_keys(bucket, current_objects(bucket.source)):
+            if not current or any(is_same_version(current[0], each) for each in stored):
+                continue
+            if not self._report.is_left_behind(f"{bucket.name}/{current[0].key}"):
+                await self._plan_key(
+                    await source_versions_of(bucket.source, current[0].key), stored
+                )
 
     def _doubt_listing(self, reason: str) -> None:
         name = f"{self._bucket.name}: listing"
@@ -185,7 +201,6 @@ class ObjectPass:
                 except ImportFailure as failure:
                     self.is_interrupted |= failure.is_transient
                     self._record(step._replace(action=Action.REJECT, reason=str(failure)))
-        self._queue.put_nowait(None)  # for the next worker
 
     async def _perform(self, step: Step) -> Step:
         """Resolve what the listings left open, apply the step if copying, and return it."""

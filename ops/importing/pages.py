@@ -90,6 +90,8 @@ def _next_position(store: Store, page: Element) -> Query | None:
     ]
     if not position and page.tag == "ListBucketResult":
         marker = last_key or decode(page.findtext("NextMarker", ""))
+        if generation := page.findtext("NextGenerationMarker"):  # from Google Cloud Storage
+            return [("marker", marker), ("generation-marker", generation)]
         return [("marker", marker)] if marker else []
     return position
 

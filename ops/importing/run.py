@@ -126,10 +126,7 @@ class _Import:
         await source.connect()
         await self._destination.connect()
         if not self._destination.is_ostraka:
-            raise ImportFailure(
-                f"{options.destination.url} is not Ostraka, or a proxy blocks its /minio/admin. "
-                "Check --endpoint."
-            )
+            raise ImportFailure(f"{options.destination.url} is not Ostraka. Check --endpoint.")
         await self._unlisted.check_coverage(source)
         if source.is_minio:
             self._minio_policy = await read_own_policy(source)

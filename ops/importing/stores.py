@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 from xml.etree import ElementTree
 from xml.etree.ElementTree import Element
 
-from gateway.http.response_head import SERVER_NAME
+from gateway.domain.imports import IMPORT_HEADER
 from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse, S3Client
 from ops.config.errors import ConfigError
 from ops.importing.endpoints import REGION, Endpoint
@@ -180,13 +180,14 @@ class Store:
         elif b"ListAllMyBucketsResult" not in response.body:
             raise ImportFailure(f"{self.endpoint.url} is not the S3 port of a store.")
         self.kind = await self._identify()
-        if self.kind is StoreKind.OTHER and response.headers.get("server") == SERVER_NAME:
-            self.kind = StoreKind.OSTRAKA  # behind a proxy that blocks the admin API
 
     async def _identify(self) -> StoreKind:
         """Recognize the store by its errors, which proxies pass on and no object can imitate."""
         if "XMinioInvalidResourceName" in await self._error_for("", "", [("prefix", "..")]):
             return StoreKind.MINIO
+        if "The import header" in await self._error_for("minio", "", [("versions", "")]):
+            return StoreKind.OSTRAKA
+        # Earlier releases of both are known by their admin API, unless a proxy blocks it.
         error = await self._error_for("minio", "admin/v3/ostraka-import-probe", ())
         if "XMinioAdminVersionMismatch" in error:
             return StoreKind.MINIO
@@ -194,7 +195,7 @@ class Store:
 
     async def _error_for(self, bucket: str, key: str, query: Query) -> str:
         try:
-            await self.read_headers(bucket, key, query, ADMIN_HEADERS)
+            await self.read_headers(bucket, key, query, {**ADMIN_HEADERS, IMPORT_HEADER: "probe"})
         except ImportFailure as failure:
             if failure.is_transient:
                 raise

@@ -52,7 +52,6 @@ from ops.importing.versions import (
 
 _BUFFERED_SIZE_BYTES_MAX: Final = 256 << 10
 """Smaller bodies are sent together with their headers, which saves a round trip."""
-_CHANGED_IN_SOURCE: Final = "It changed in the source during the import. Repeat the import."
 _BYPASS: Final = "x-amz-bypass-governance-retention"
 _MD5: Final = re.compile("[0-9a-fA-F]{32}")
 _DIGEST_ERRORS: Final = ("BadDigest", "InvalidDigest")
@@ -172,7 +171,7 @@ class Transfers:
         is_hashed = (
             stored.token and stored.version_id == stored.full_id and not source.store.is_ostraka
         )
-        if is_hashed or (source.has_generations and source.lists_versions):
+        if is_hashed or source.has_generations:
             # Its id in the source is not known, so list the key with two sets of page boundaries.
             for is_shifted in (False, True):
                 versions = await source_versions_of(source, stored.key, is_shifted=is_shifted)
@@ -231,6 +230,7 @@ class Transfers:
                 if _MD5.fullmatch(version.etag) and headers.get(ENCRYPTION, AES256) == AES256:
                     headers["content-md5"] = encode_base64(bytes.fromhex(version.etag))
                 body, size_bytes = self._throttle.paced(pieces), version.size_bytes
+                multipart.require_unchanged(response, version)
                 multipart.require_size(response, size_bytes)
                 if "content-length" not in response.headers:
                     body = multipart.counted(body, size_bytes)
@@ -325,7 +325,7 @@ class Transfers:
         is_from_source = str(failure).startswith(self._bucket.source.store.name)
         if failure.status == HTTPStatus.PRECONDITION_FAILED:
             if is_from_source:
-                return ImportFailure(_CHANGED_IN_SOURCE, is_transient=True)
+                return ImportFailure(multipart.CHANGED_IN_SOURCE, is_transient=True)
             return ImportFailure(WRITTEN_IN_OSTRAKA)
         if failure.code in _ADVICE:
             return failure.with_advice(_ADVICE[failure.code])

@@ -55,6 +55,7 @@ class SourceVersion(NamedTuple):
     tags: Tags | None = None
     is_latest: bool = True
     storage_class: str = ""
+    is_generation: bool = False
     accepts_gzip: bool = False
 
     @property
@@ -65,7 +66,8 @@ class SourceVersion(NamedTuple):
     @property
     def query(self) -> list[tuple[str, str]]:
         """The query parameters that select this version in the source."""
-        return [("versionId", self.version_id)] if self.version_id else []
+        name = "generation" if self.is_generation else "versionId"
+        return [(name, self.version_id)] if self.version_id else []
 
 
 class StoredVersion(NamedTuple):

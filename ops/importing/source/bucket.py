@@ -12,8 +12,6 @@ from ops.importing.stores import ImportFailure, Store, StoreKind, parse_xml
 
 VERSIONS: Final = "versions"
 OBJECT_TAGS: Final = "object-tags"
-LISTING_HEADERS: Final = {"x-goog-interop-list-objects-format": "enabled"}
-"""Makes Google Cloud Storage list its generations as S3 lists versions. Other stores ignore it."""
 _OWNERSHIP: Final = Setting("ownership", "ownershipControls", "s3:GetBucketOwnershipControls")
 _LISTING_DENIED: Final = (
     "The key needs s3:ListBucket. If the bucket charges its readers, give --requester-pays."
@@ -86,10 +84,11 @@ class SourceBucket:
             elif not failure.is_unsupported:
                 raise
         if page is not None and page.tag == "ListVersionsResult":
-            first_id = page.findtext("Version/VersionId", "")
-            self.has_generations = len(first_id) == 16 and first_id.isdigit()  # microseconds
+            self.lists_versions = True
+            return
+        if page is not None and any(map(page.findall, ("Version/Generation", "GenerationMarker"))):
             # Such a store numbers the objects of a bucket without versioning too.
-            self.lists_versions = not self.has_generations or await self._may_be_set(VERSIONING)
+            self.lists_versions = self.has_generations = await self._may_be_set(VERSIONING)
             return
         try:
             await self._first_page("list-type", "2")
@@ -105,7 +104,7 @@ class SourceBucket:
 
     async def _first_page(self, name: str, value: str) -> Element:
         query = [(name, value), ("encoding-type", "url"), ("max-keys", "1")]
-        response = await self.store.request("GET", self.name, "", query, LISTING_HEADERS)
+        response = await self.store.request("GET", self.name, "", query)
         return parse_xml(response.body)
 
     async def _may_be_set(self, setting: Setting, *, if_unknown: bool = True) -> bool:

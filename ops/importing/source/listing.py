@@ -10,7 +10,7 @@ from xml.etree.ElementTree import Element
 
 from gateway.s3.headers import parse_digits, parse_iso8601
 from ops.importing.pages import group_by_key, items_of, key_decoder, list_pages, listing_options
-from ops.importing.source.bucket import LISTING_HEADERS, SourceBucket
+from ops.importing.source.bucket import SourceBucket
 from ops.importing.stores import ImportFailure, Query, StoreKind
 from ops.importing.versions import SourceVersion, token_and_order
 
@@ -96,9 +96,7 @@ async def _list_key(bucket: SourceBucket, key: str, first_query: Query = ()) -> 
 async def _pages(
     bucket: SourceBucket, query: Query, first_query: Query = ()
 ) -> AsyncIterator[list[SourceVersion]]:
-    async for page in list_pages(
-        bucket.store, bucket.name, "", query, LISTING_HEADERS, first_query=first_query
-    ):
+    async for page in list_pages(bucket.store, bucket.name, "", query, first_query=first_query):
         decode = key_decoder(page)
         versions = [_parse_version(bucket, item, decode) for item in items_of(page)]
         yield _interleaved(versions) if bucket.store.kind is StoreKind.OTHER else versions
@@ -113,7 +111,7 @@ def _interleaved(page: list[SourceVersion]) -> list[SourceVersion]:
 
 
 def _newest_first(bucket: SourceBucket, group: list[SourceVersion]) -> list[SourceVersion]:
-    if not (group and bucket.has_generations and bucket.lists_versions):
+    if not (group and bucket.has_generations):
         return sorted(group, key=lambda each: not each.is_latest) if len(group) > 1 else group
     newest, *older = sorted(group, key=lambda each: each.version_id.zfill(20), reverse=True)
     if newest.is_latest:
@@ -129,7 +127,8 @@ def _parse_version(
     bucket: SourceBucket, item: Element, decode: Callable[[str], str]
 ) -> SourceVersion:
     key = decode(item.findtext("Key", ""))
-    version_id = item.findtext("VersionId", "") if bucket.lists_versions else ""
+    id_element = "Generation" if bucket.has_generations else "VersionId"
+    version_id = item.findtext(id_element, "") if bucket.lists_versions else ""
     modified_ms = parse_iso8601(item.findtext("LastModified", ""))
     size_bytes = parse_digits(item.findtext("Size") or "0", 18)
     if not key or modified_ms is None or size_bytes is None:
@@ -155,4 +154,5 @@ def _parse_version(
         tags,
         item.findtext("IsLatest") != "false",
         item.findtext("StorageClass", ""),
+        bucket.has_generations,
     )
