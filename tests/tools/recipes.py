@@ -107,6 +107,7 @@ SOAK_TOOLS: tuple[Tool, ...] = (
     Tool("pgbouncer", "Debian 13's", _build_pgbouncer, ("pgbouncer",), PUBLIC_CACHE),
     _from_pypi("patroni", HERE / "patroni.txt", ("patroni",), PUBLIC_CACHE),
     _from_conda("garage", ("garage=2.2.0",), ("garage",)),
+    _from_conda("seaweedfs", ("seaweedfs=4.18",), ("weed",)),
     _from_conda("uv", ("uv=0.12.21",), ("uv",)),
     KAFKA,
     TERRAFORM,
