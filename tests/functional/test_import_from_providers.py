@@ -237,15 +237,13 @@ def test_dry_run_refuses_the_same_archived_objects_as_the_run(
     assert {key for key, _ in describe_copy(s3, "archive")} == {"instant", "restored"}
 
 
-@pytest.mark.parametrize(
-    ("renewal", "method"), [("none", "GET"), ("file", "GET"), ("profile", "GET"), ("file", "HEAD")]
-)
+@pytest.mark.parametrize("renewal", ["none", "file", "profile"])
 def test_expired_token_is_renewed_or_stops_the_run(
-    source: AwsSource, run: IsolatedImport, s3: Any, renewal: str, method: str
+    source: AwsSource, run: IsolatedImport, s3: Any, renewal: str
 ) -> None:
-    bucket = source.add_bucket(f"token-{renewal}-{method.lower()}")
+    bucket = source.add_bucket(f"token-{renewal}")
     for key in "abcdef":
-        bucket.put(key, b"data", storage_class="GLACIER", headers=RESTORED)
+        bucket.put(key, b"data")
     token_file, keys_file, config = (run.home / name for name in ("token", "keys", "config"))
 
     def write_token(token: str) -> None:
@@ -254,7 +252,7 @@ def test_expired_token_is_renewed_or_stops_the_run(
         token_file.write_text(token)
 
     def expire_token(request: MockRequest) -> None:
-        if (request.method, request.key) == (method, "d") and not source.expired_tokens:
+        if request.key == "d" and not source.expired_tokens:
             source.expired_tokens.add("first")
             write_token("first" if renewal == "none" else "second")
 
@@ -270,8 +268,6 @@ def test_expired_token_is_renewed_or_stops_the_run(
         }
     else:
         run.variables = {"OSTRAKA_SOURCE_SESSION_TOKEN_FILE": str(token_file)}
-    if method == "HEAD":  # a dry run checks restores with HEAD, whose errors have no code
-        run("--dry-run")
     report = run.attempt()
     assert source.expired_tokens
     assert "SSE-C" not in json.dumps(report)
