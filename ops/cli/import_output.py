@@ -60,7 +60,7 @@ class ImportOutput:
         self._verbose = verbose
         self._has_entries = False
         self._shows_progress = False
-        self._is_asking = False
+        self._is_prompting = False
 
     async def confirm_deletion(self, question: DeletionQuestion) -> bool:
         """Ask on the terminal, while the transfers in progress continue."""
@@ -71,10 +71,10 @@ class ImportOutput:
             err=True,
             nl=False,
         )
-        self._is_asking = True
+        self._is_prompting = True
         while not select.select([0], [], [], 0)[0]:  # noqa: ASYNC110 - a thread would delay Ctrl-C
             await asyncio.sleep(0.1)
-        self._is_asking = False
+        self._is_prompting = False
         return os.read(0, 1024).strip().lower() in (b"y", b"yes")
 
     async def show_progress(self) -> None:
@@ -88,7 +88,7 @@ class ImportOutput:
                 if progress is not self.report.progress:
                     progress, began = self.report.progress, before
                 text = progress_text(progress, clock() - began)
-                if self._is_asking:
+                if self._is_prompting:
                     continue
                 if is_terminal:
                     width = shutil.get_terminal_size().columns - 1

@@ -219,7 +219,7 @@ def _expand_drives(patterns: list[str]) -> tuple[Path, ...]:
     try:
         return tuple(map(Path, expand_drive_paths(patterns)))
     except ValueError as error:
-        raise ConfigError(f"--source-drive: {error}") from None
+        raise ConfigError(str(error).replace("--drive", "--source-drive")) from None
 
 
 def _find_destination(directory: Path | None, endpoint: str, ca_file: Path | None) -> Endpoint:

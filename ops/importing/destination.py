@@ -90,7 +90,7 @@ class DestinationChecks:
         self._is_limit_reported = False
 
     async def measure_space(self) -> None:
-        if response := await self._ask("GET", SPACE_PATH):
+        if response := await self._request("GET", SPACE_PATH):
             space = msgspec.json.decode(response, type=StoreSpace)
             self._schemes = {name: Scheme.parse(text) for name, text in space.schemes.items()}
             free_bytes = sum(max(0, each - RESERVED_BYTES) for each in space.free_bytes_of_disks)
@@ -113,7 +113,7 @@ class DestinationChecks:
         """Raise ImportFailure if Ostraka cannot encrypt with this key."""
         if name not in self._kms_problems:
             try:
-                await self._ask("PUT", KMS_CHECK_PATH, [("name", name)])
+                await self._request("PUT", KMS_CHECK_PATH, [("name", name)])
             except ImportFailure as failure:
                 if failure.is_transient:
                     raise
@@ -125,9 +125,9 @@ class DestinationChecks:
 
     async def require_valid_policy(self, bucket: str, document: bytes) -> None:
         """Raise ImportFailure if Ostraka would refuse a bucket policy."""
-        await self._ask("PUT", POLICY_CHECK_PATH, [("bucket", bucket)], document)
+        await self._request("PUT", POLICY_CHECK_PATH, [("bucket", bucket)], document)
 
-    async def _ask(self, method: str, path: str, query: Query = (), body: bytes = b"") -> bytes:
+    async def _request(self, method: str, path: str, query: Query = (), body: bytes = b"") -> bytes:
         """Return Ostraka's response, or b"" if it does not offer these checks."""
         try:
             return await self._store.admin(method, path, query, body)

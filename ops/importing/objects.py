@@ -49,6 +49,7 @@ _LISTINGS_DISAGREE: Final = (
     "To rely on its listings of current objects, give --skip versions."
 )
 _SHARED: Final = "It grants access to others. Grant that with a bucket policy, and give --skip acl."
+_STALE_DRIVES: Final = "The directories of --source-drive lack listed keys. Copy them again."
 _ONLY_CURRENT: Final = "A name reveals only the current version. From MinIO, give --source-drive."
 
 
@@ -98,10 +99,11 @@ class ObjectPass:
             await uploads.find_interrupted()
         try:
             await run_together(self._carry_out(self._plan, workers), self._list_again())
-            if self._has_second_listing and self._key_sum:
-                self._doubt_listing(_LISTINGS_DISAGREE)
-                if self._report.phase is not Phase.PLAN:
-                    await self._carry_out(self._plan_omitted_keys, workers)
+            omits_keys = self._has_second_listing and self._key_sum
+            if omits_keys or self._bucket.source.is_listing_inconsistent:
+                self._report_unverified_listing(_LISTINGS_DISAGREE)
+            if omits_keys and self._report.phase is not Phase.PLAN:
+                await self._carry_out(self._plan_omitted_keys, workers)
         except ImportStopped as stop:
             if stop.is_full:
                 await uploads.abort_unfinished()
@@ -123,8 +125,10 @@ class ObjectPass:
         listing = source_keys(bucket.source, with_metadata=True, is_shifted=is_verifying)
         async for source, stored in merged_keys(bucket, listing):
             if source:
-                unlisted.discard(source[0].key)
-                self._key_sum += 0 if source[0].is_marker else hash(source[0].key)
+                unlisted.discard(key := source[0].key)
+                if is_verifying and self._unlisted.is_missing_on_drives(bucket.source.name, key):
+                    self._report.tally(Outcome.UNVERIFIED, UNLISTED_KEYS, _STALE_DRIVES, key)
+                self._key_sum += 0 if source[0].is_marker else hash(key)
             elif stored[0].key in unlisted:
                 continue
             await self._plan_key(source, stored)
@@ -170,7 +174,9 @@ class ObjectPass:
             key_sum = await sum_current_keys(self._bucket.source)
         except ImportFailure as failure:
             advice = " The key needs s3:ListBucket." if failure.is_denied else ""
-            self._doubt_listing(f"A second listing could not confirm it. {failure}{advice}")
+            self._report_unverified_listing(
+                f"A second listing could not confirm it. {failure}{advice}"
+            )
             return
         self._has_second_listing = key_sum is not None
         self._key_sum -= key_sum or 0
@@ -186,7 +192,7 @@ class ObjectPass:
                     await source_versions_of(bucket.source, current[0].key), stored
                 )
 
-    def _doubt_listing(self, reason: str) -> None:
+    def _report_unverified_listing(self, reason: str) -> None:
         name = f"{self._bucket.name}: listing"
         if self._report.phase is Phase.PLAN:  # the source is normally in use during a dry run
             self._report.add_limit(CONTENT, name, reason)
@@ -210,7 +216,7 @@ class ObjectPass:
                 if not await transfers.is_gone(stored):
                     return await self._compare_unlisted(stored)
                 if not await self._allows(step):
-                    return Step(Action.IGNORE, stored=stored)
+                    return step._replace(action=Action.REJECT if step.reason else Action.IGNORE)
                 if phase is Phase.COPY:
                     await transfers.delete(stored)
             case Step(Action.COPY, SourceVersion() as source):
@@ -239,6 +245,7 @@ class ObjectPass:
         listed = [] if source.store.is_minio else await source_versions_of(source, stored.key)
         for step in plan_key([each for each in listed if each.token == stored.token], [stored]):
             if step.source is not None:
+                source.is_listing_inconsistent |= source.lists_versions
                 return await self._perform(step)
         return Step(Action.KEEP, stored=stored)
 

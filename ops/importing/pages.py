@@ -41,20 +41,25 @@ async def list_pages(
     query: Query,
     headers: Mapping[str, str] | None = None,
     *,
-    first_query: Query = (),
+    is_shifted: bool = False,
 ) -> AsyncIterator[Element]:
     """Yield the pages of a listing, fetching one page ahead. Raises ImportFailure.
 
-    `first_query` overrides parameters for the first page only.
+    With `is_shifted`, each page of objects or versions ends one entry earlier than usual.
     """
 
     async def fetch(overrides: Query) -> Element:
         parameters = list(dict([*query, *overrides]).items())
         return parse_xml((await store.request("GET", bucket, key, parameters, headers)).body)
 
-    page, count = await fetch(first_query), 0
+    page, count, has_raw_markers = await fetch(()), 0, False
+    if is_shifted and page.findtext("IsTruncated") == "true" and (size := len(items_of(page))) > 1:
+        page = await fetch([("max-keys", str(size - 1))])
     checkpoint: Query = ()
-    while (position := _next_position(store, page)) is not None:
+    while True:
+        has_raw_markers |= _has_raw_marker(page)
+        if (position := _next_position(store, page, has_raw_markers=has_raw_markers)) is None:
+            break
         if not position or position == checkpoint:
             raise ImportFailure(f"{store.name} truncated a listing and did not continue it.")
         count += 1
@@ -70,7 +75,13 @@ async def list_pages(
     yield page
 
 
-def _next_position(store: Store, page: Element) -> Query | None:
+def _has_raw_marker(page: Element) -> bool:
+    """Return whether a page encodes its keys but not its marker, as Ceph RGW did before 2024."""
+    marker = page.findtext("NextKeyMarker", "")
+    return key_decoder(page)(marker) != marker and marker == last_key_of(page)
+
+
+def _next_position(store: Store, page: Element, *, has_raw_markers: bool) -> Query | None:
     """Return the parameters that continue a listing, or None after its last page."""
     if page.tag not in _NEXT_PAGE:
         raise ImportFailure(f"{store.name} sent {page.tag} instead of a listing.")
@@ -80,16 +91,14 @@ def _next_position(store: Store, page: Element) -> Query | None:
         return [("continuation-token", token)] if token else None
     if truncation != "true":
         return None
-    decode, items = key_decoder(page), items_of(page)
-    last_key = decode(items[-1].findtext("Key", "")) if items else ""
-    # Ceph RGW before 2024 encodes the keys, but not the marker.
+    decode = str if has_raw_markers else key_decoder(page)
     position = [
-        (parameter, decode(text) if parameter == "key-marker" and text != last_key else text)
+        (parameter, decode(text) if parameter == "key-marker" else text)
         for parameter, name in _NEXT_PAGE[page.tag].items()
         if (text := page.findtext(name))
     ]
     if not position and page.tag == "ListBucketResult":
-        marker = last_key or decode(page.findtext("NextMarker", ""))
+        marker = last_key_of(page) or decode(page.findtext("NextMarker", ""))
         if generation := page.findtext("NextGenerationMarker"):  # from Google Cloud Storage
             return [("marker", marker), ("generation-marker", generation)]
         return [("marker", marker)] if marker else []
@@ -99,6 +108,11 @@ def _next_position(store: Store, page: Element) -> Query | None:
 def items_of(page: Element) -> list[Element]:
     """Return the objects, versions and delete markers on a page."""
     return [item for item in page if item.tag in _ITEMS]
+
+
+def last_key_of(page: Element) -> str:
+    items = items_of(page)
+    return key_decoder(page)(items[-1].findtext("Key", "")) if items else ""
 
 
 def key_decoder(page: Element) -> Callable[[str], str]:

@@ -22,6 +22,10 @@ _OUT_OF_ORDER: Final = (
     "The versions of this key are in a different order in Ostraka. Delete them there and repeat "
     "the import."
 )
+_HIDES_SOURCE: Final = (
+    "It was deleted in the source but is kept here, where it hides the source's current version. "
+    "Delete it in Ostraka."
+)
 _REPLACES_HIDDEN: Final = (
     "It would replace a version that the source may still have. Use a key that can list versions, "
     "or give --skip versions."
@@ -49,8 +53,9 @@ class Step(NamedTuple):
     """One action on a version.
 
     A COPY creates the version at `order`, and its `stored` is an outdated version with the same id.
-    `reason` explains a REJECT, or remarks on a KEEP or IGNORE. A destructive step removes what may
-    be the only copy, with no newer data in its place. `source_id` is the mark that a COPY must use.
+    `reason` explains a REJECT, remarks on a KEEP or IGNORE, or says why a DELETE is essential.
+    A destructive step removes what may be the only copy, with no newer data in its place.
+    `source_id` is the mark that a COPY must use.
     """
 
     action: Action
@@ -90,8 +95,8 @@ def plan_key(source: Sequence[SourceVersion], stored: Sequence[StoredVersion]) -
     if current is not None and (current.token in matches or current.origin is VersionOrigin.IMPORT):
         current = None  # an import may supersede it
     mark = next((each.source_id for each in stored if each.origin is VersionOrigin.IMPORT), b"")
-    steps = []
-    for version, order in zip(versions, _assign_orders(versions, matches, others), strict=True):
+    steps, orders = [], _assign_orders(versions, matches, others)
+    for version, order in zip(versions, orders, strict=True):
         same_id = by_token.pop(version.token, None)
         if order is None:
             steps.append(Step(Action.REJECT, version, reason=_OUT_OF_ORDER))
@@ -106,8 +111,11 @@ def plan_key(source: Sequence[SourceVersion], stored: Sequence[StoredVersion]) -
             steps.append(Step(Action.COPY, version, same_id, order, "", erases, mark))
     for each in reversed(by_token.values()):
         if each.token in removable:
-            is_undeletion = each.is_marker and bool(versions)
-            steps.append(Step(Action.DELETE, stored=each, is_destructive=not is_undeletion))
+            hides_source = bool(versions) and each.order > (orders[-1] or 0)
+            erases = each.origin is VersionOrigin.IMPORT or not versions
+            steps.append(
+                Step(Action.DELETE, None, each, 0, _HIDES_SOURCE if hides_source else "", erases)
+            )
         else:
             reason = CHANGED_IN_OSTRAKA if each.origin is VersionOrigin.IMPORT else ""
             steps.append(Step(Action.IGNORE, stored=each, reason=reason))

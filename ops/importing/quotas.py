@@ -25,7 +25,8 @@ async def write_quota(store: Store, bucket: str, size_bytes: int) -> None:
 class ImportedQuota:
     """Lifts the quota that an earlier run set, because MinIO lets a bucket exceed its quota.
 
-    If the import is killed meanwhile, the next run sets it again. All methods raise ImportFailure.
+    If the import is killed before it restores the quota, the next run does that. All methods raise
+    ImportFailure.
     """
 
     def __init__(self, store: Store, bucket: str, history: SettingHistory | None) -> None:

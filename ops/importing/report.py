@@ -91,7 +91,7 @@ class Report:
         self.limits = 0
         """The number of unverified items that do not make the command fail."""
         self.excluded: list[str] = []
-        """What the comparison does not cover, mostly because the user left it out."""
+        """The parts of the source that are not compared, mostly because the user left them out."""
         self.space: Space | None = None
         self._tallies: dict[tuple[Outcome, str], tuple[int, str, str]] = {}
         self._keys_left_behind: set[str] = set()

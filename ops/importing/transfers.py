@@ -153,6 +153,8 @@ class Transfers:
         if not self.features.has_lock:
             return
         lock = headers_for_copy(headers, ())
+        if HOLD not in lock and await self.attributes.is_held_in_ostraka(stored):
+            lock[HOLD] = "OFF"
         if HOLD in lock:
             await self._put(stored, "legal-hold", "LegalHold", element("Status", lock[HOLD]))
         if MODE in lock and UNTIL in lock:
@@ -172,12 +174,9 @@ class Transfers:
             stored.token and stored.version_id == stored.full_id and not source.store.is_ostraka
         )
         if is_hashed or source.has_generations:
-            # Its id in the source is not known, so list the key with two sets of page boundaries.
-            for is_shifted in (False, True):
-                versions = await source_versions_of(source, stored.key, is_shifted=is_shifted)
-                if any(each.token == stored.token for each in versions):
-                    return False
-            return True
+            # Its id in the source is not known, so only a dependable listing can tell.
+            tokens = {each.token for each in await source_versions_of(source, stored.key)}
+            return stored.token not in tokens and not source.is_listing_inconsistent
         query = [("versionId", stored.version_id)] if source.lists_versions else []
         try:
             await source.store.read_headers(source.name, stored.key, query, {"range": "bytes=0-0"})

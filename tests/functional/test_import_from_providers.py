@@ -136,23 +136,19 @@ def test_public_object_acl_is_reported(source: AwsSource, run: IsolatedImport, s
 
 
 @use_providers(GcsSource)
-@pytest.mark.parametrize("listing", ["interoperable", "native"])
-def test_generations_are_copied_in_order(
-    source: GcsSource, run: IsolatedImport, s3: Any, listing: str
-) -> None:
+def test_generations_are_copied_in_order(source: GcsSource, run: IsolatedImport, s3: Any) -> None:
     source.paging = MockPaging(size_max=2)
-    source.rejects_mixed_headers = listing == "native"
-    bucket = source.add_bucket(listing, is_versioned=True)
+    bucket = source.add_bucket("gcs", is_versioned=True)
     for number, key in enumerate(("a", "deleted", "a", "z", "a")):
         bucket.put(key, b"%d" % number)
     bucket.delete("deleted")
     run(*GCS_OPTIONS)
     copies = [
-        s3.get_object(Bucket=listing, Key=each["Key"], VersionId=each["VersionId"])["Body"].read()
-        for each in s3.list_object_versions(Bucket=listing)["Versions"]
+        s3.get_object(Bucket="gcs", Key=each["Key"], VersionId=each["VersionId"])["Body"].read()
+        for each in s3.list_object_versions(Bucket="gcs")["Versions"]
     ]
     assert copies == [b"4", b"2", b"0", b"1", b"3"]
-    assert error_of(s3.get_object, Bucket=listing, Key="deleted") == ("NoSuchKey", 404)
+    assert error_of(s3.get_object, Bucket="gcs", Key="deleted") == ("NoSuchKey", 404)
     assert changes(run(*GCS_OPTIONS)) == 0
 
 

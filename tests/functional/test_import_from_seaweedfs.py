@@ -89,7 +89,7 @@ def test_objects_are_copied_from_seaweedfs(
         assert len({s3.head_object(Bucket=kind, Key="parts")["ETag"] for s3 in (old, new)}) == 1
 
 
-def test_key_missing_from_the_version_listing_is_copied_or_reported(
+def test_key_missing_from_the_version_listing_is_copied_and_reported(
     own_store: StoreProcess, tmp_path: Path
 ) -> None:
     """SeaweedFS omits `many.txt` from a version listing in which a page ends inside `many/`."""
@@ -98,7 +98,5 @@ def test_key_missing_from_the_version_listing_is_copied_or_reported(
         for key in ("many.txt", "many.txt", *(f"many/{number}" for number in range(1010))):
             bucket.put(key, 0)
         report = IsolatedImport(seaweedfs, own_store, tmp_path).attempt()
-    if report["complete"]:
-        bucket.assert_copied_to(own_store.client())
-    else:
-        assert "one/many.txt" in reasons(report) or "one: listing" in reasons(report, "unverified")
+    assert "one: listing" in reasons(report, "unverified")
+    bucket.assert_copied_to(own_store.client())

@@ -3,6 +3,7 @@
 import json
 import os
 import pty
+import shutil
 import subprocess
 import sys
 from dataclasses import replace
@@ -88,17 +89,39 @@ def test_unlisted_keys_are_copied_or_the_import_is_not_complete(old, new, name, 
     assert changes(run(*drive)) == changes(run()) == 0
 
 
+def test_outdated_copy_of_a_drive_proves_nothing(old, name, run, folder, tmp_path):
+    for part in (".minio.sys", name):
+        (tmp_path / part).mkdir()
+    shutil.copy(folder / "minio/drive/.minio.sys/format.json", tmp_path / ".minio.sys")
+    old.put_object(Bucket=name, Key="later")
+    assert "Copy them again" in run.text("--source-drive", str(tmp_path), status=1)
+
+
+def test_hold_follows_and_a_kept_version_does_not_silently_stay_current(old, new, run):
+    old.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
+    run = replace(run, options=("--bucket", "locked", "--skip", "identities"))
+    target = {"Bucket": "locked", "Key": "k"}
+    first, second = (old.put_object(**target, Body=body)["VersionId"] for body in (b"1", b"2"))
+    run()
+    old.put_object_legal_hold(**target, VersionId=first, LegalHold={"Status": "ON"})
+    old.delete_object(**target, VersionId=second)
+    report = run("--no-delete", status=1)
+    assert (report["left_behind"], report["deleted"]) == (1, 0)
+    assert "hides the source's current version" in reasons(report)["locked/k"]
+    assert new.head_object(**target, VersionId=first)["ObjectLockLegalHoldStatus"] == "ON"
+
+
 def test_drive_of_another_minio_is_rejected(run, tmp_path):
     (tmp_path / ".minio.sys").mkdir()
     (tmp_path / ".minio.sys" / "format.json").write_text('{"xl": {"this": "other"}}')
     assert "not an online drive" in run("--source-drive", str(tmp_path), status=1)["error"]
 
 
-def run_on_terminal(run, answer):
-    """Return the last line of an import whose user types `answer` if asked."""
+def run_on_terminal(run, reply):
+    """Return the last line of an import whose user types `reply` if asked."""
     controller, terminal = pty.openpty()
     try:
-        os.write(controller, answer + b"\n")
+        os.write(controller, reply + b"\n")
         command = [sys.executable, "-c", PROGRAM, *run.words]
         output = subprocess.check_output(
             command, stdin=terminal, stderr=terminal, env=run.environment, text=True, timeout=100

@@ -100,6 +100,9 @@ class AttributeReader:
             return ()
         return await self._read_or_keep(_TAGS, version, None)
 
+    async def is_held_in_ostraka(self, stored: StoredVersion) -> bool:
+        return (HOLD, "ON") in await self._read_stored(_HOLD, stored)
+
     async def has_grants(self, version: SourceVersion) -> bool:
         """Return whether the version's ACL is known to grant access to others."""
         return self._source.may_have_acls and bool(await self._read_or_keep(_ACL, version, None))
@@ -116,6 +119,9 @@ class AttributeReader:
                 cause = f"The key needs {attribute.permission}." if failure.is_denied else failure
                 advice = f"{cause} To do without them, give --skip {attribute.option}."
                 self._on_hidden(attribute.name, advice, version.key)
+        return await self._read_stored(attribute, stored)
+
+    async def _read_stored(self, attribute: _Attribute, stored: StoredVersion | None) -> Tags:
         if stored is None or stored.state == _PLAIN_STATE:
             return ()
         bucket, query = self._bucket, [("versionId", stored.full_id)]
@@ -145,7 +151,9 @@ async def _read(
         response = await store.read_start(bucket, key, query, {}, _DOCUMENT_SIZE_BYTES_MAX)
     except ImportFailure as failure:
         is_gone = failure.code in ("NoSuchBucket", "NoSuchKey", "NoSuchVersion")
-        if failure.status == HTTPStatus.NOT_FOUND and failure.code and not is_gone:
+        # MinIO sends NoSuchObjectLockConfiguration with the status 400.
+        is_absent = failure.status == HTTPStatus.NOT_FOUND or failure.code.startswith("NoSuch")
+        if is_absent and failure.code and not is_gone:
             return ()
         # InvalidRequest means that the bucket has no Object Lock.
         if failure.is_unsupported or failure.code in ("InvalidRequest", "InvalidArgument"):

@@ -20,7 +20,7 @@ _LISTING_DENIED: Final = (
 
 @dataclass(slots=True)
 class SourceBucket:
-    """A bucket in the source. `examine` sets the fields that have defaults.
+    """A bucket in the source. `examine` finds out its features.
 
     `exported` holds its settings by file name, if they are read from MinIO's export. With
     `has_listed_state`, the tags and locks in the listing are known to be complete.
@@ -37,6 +37,8 @@ class SourceBucket:
     why_versions_are_hidden: str = ""
     may_have_locks: bool = True
     may_have_acls: bool = False
+    is_listing_inconsistent: bool = False
+    """Set as soon as two listings have disagreed."""
 
     async def examine(self) -> None:
         """Find the bucket's region and its features. Raises ImportFailure if it cannot be listed."""
@@ -112,7 +114,7 @@ class SourceBucket:
         return if_unknown if document is None else bool(digest_of(setting, document))
 
     async def _try_reading(self, setting: Setting) -> bytes | None:
-        """Return None if a setting cannot be read. The pass over the settings reports that."""
+        """Return None if a setting cannot be read. `SettingsPass` reports that."""
         try:
             return await self.read(setting)
         except ImportFailure:

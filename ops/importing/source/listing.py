@@ -9,12 +9,18 @@ from urllib.parse import parse_qsl
 from xml.etree.ElementTree import Element
 
 from gateway.s3.headers import parse_digits, parse_iso8601
-from ops.importing.pages import group_by_key, items_of, key_decoder, list_pages, listing_options
+from ops.importing.pages import (
+    group_by_key,
+    items_of,
+    key_decoder,
+    last_key_of,
+    list_pages,
+    listing_options,
+)
 from ops.importing.source.bucket import SourceBucket
 from ops.importing.stores import ImportFailure, Query, StoreKind
 from ops.importing.versions import SourceVersion, token_and_order
 
-_SHORT_PAGE: Final = (("max-keys", "3"),)
 _LIST_V2: Final = (("list-type", "2"),)
 
 
@@ -28,36 +34,39 @@ async def source_keys(
     """
     metadata = [("metadata", "true")] if with_metadata and bucket.store.is_minio else []
     query = [*_kind_of_listing(bucket), *listing_options(), *metadata]
+    checks_page_ends = bucket.lists_versions and bucket.store.kind is StoreKind.OTHER
     at_page_ends: set[str] = set()
 
     async def pages() -> AsyncIterator[list[SourceVersion]]:
         last_key = None
-        async for page in _pages(bucket, query, _SHORT_PAGE if is_shifted else ()):
-            if last_key is not None and bucket.lists_versions:
+        async for page in _pages(bucket, query, is_shifted=is_shifted):
+            if last_key is not None and checks_page_ends:
                 at_page_ends.update((last_key, *(each.key for each in page[:1])))
             last_key = page[-1].key if page else last_key
             yield page
 
     async for group in group_by_key(pages()):
+        versions = _newest_first(bucket, group)
         if (key := group[0].key) in at_page_ends:
             at_page_ends.remove(key)
-            if any(each.token for each in group):
-                # Stores lose versions where a page ends, so list this key from its start.
-                group = max(group, await _list_key(bucket, key), key=len)
-        yield _newest_first(bucket, group)
+            # Some stores lose versions where a page ends, so list this key from its start.
+            versions = _fuller(bucket, versions, await source_versions_of(bucket, key))
+        yield versions
 
 
-async def source_versions_of(
-    bucket: SourceBucket, key: str, *, is_shifted: bool = False
-) -> list[SourceVersion]:
+async def source_versions_of(bucket: SourceBucket, key: str) -> list[SourceVersion]:
     """Return the versions of one key, newest first. Raises ImportFailure."""
-    return _newest_first(bucket, await _list_key(bucket, key, _SHORT_PAGE if is_shifted else ()))
+    versions, fills_page = await _list_key(bucket, key, is_shifted=False)
+    if not fills_page:
+        return versions
+    return _fuller(bucket, versions, (await _list_key(bucket, key, is_shifted=True))[0])
 
 
 async def current_objects(bucket: SourceBucket) -> AsyncIterator[list[SourceVersion]]:
     """Yield the current objects, from another operation than `source_keys` uses."""
-    async for group in group_by_key(_pages(bucket, _other_listing(bucket))):
-        yield group
+    async for page in _second_listing(bucket):
+        for version in _parse_page(bucket, page):
+            yield [version]
 
 
 async def sum_current_keys(bucket: SourceBucket) -> int | None:
@@ -67,7 +76,7 @@ async def sum_current_keys(bucket: SourceBucket) -> int | None:
     """
     total, is_first = 0, True
     try:
-        async for page in list_pages(bucket.store, bucket.name, "", _other_listing(bucket)):
+        async for page in _second_listing(bucket):
             decode, is_first = key_decoder(page), False
             total += sum(hash(decode(item.findtext("Key", ""))) for item in items_of(page))
     except ImportFailure as failure:
@@ -77,29 +86,62 @@ async def sum_current_keys(bucket: SourceBucket) -> int | None:
     return total
 
 
+async def _second_listing(bucket: SourceBucket) -> AsyncIterator[Element]:
+    """Yield the pages of ListObjects, trusting neither the store's markers nor its last page."""
+    store = bucket.store
+    if (
+        store.is_minio and bucket.lists_versions
+    ):  # only its own markers continue a walk of its drives
+        async for page in list_pages(store, bucket.name, "", [*_LIST_V2, *listing_options()]):
+            yield page
+        return
+    marker, starts = "", set[str]()
+    while marker not in starts:
+        starts.add(marker)
+        query = [*listing_options(), ("marker", marker)] if marker else listing_options()
+        async for page in list_pages(store, bucket.name, "", query):
+            if last_key_of(page) not in ("", marker):
+                marker = last_key_of(page)
+                yield page
+
+
+def _fuller(
+    bucket: SourceBucket, first: list[SourceVersion], second: list[SourceVersion]
+) -> list[SourceVersion]:
+    """Return the longer of two listings of one key, and record it if they disagree."""
+    if {each.token for each in first} != {each.token for each in second}:
+        bucket.is_listing_inconsistent = True
+    return max(first, second, key=len)
+
+
 def _kind_of_listing(bucket: SourceBucket) -> Query:
     return [("versions", "")] if bucket.lists_versions else _LIST_V2
 
 
-def _other_listing(bucket: SourceBucket) -> Query:
-    return [*(_LIST_V2 if bucket.lists_versions else ()), *listing_options()]
-
-
-async def _list_key(bucket: SourceBucket, key: str, first_query: Query = ()) -> list[SourceVersion]:
-    query = [*_kind_of_listing(bucket), *listing_options(key)]
-    versions: list[SourceVersion] = await anext(
-        group_by_key(_pages(bucket, query, first_query)), []
-    )
-    return [each for each in versions if each.key == key]
+async def _list_key(
+    bucket: SourceBucket, key: str, *, is_shifted: bool
+) -> tuple[list[SourceVersion], bool]:
+    """Return a key's versions, and whether that took more than one page."""
+    query, versions, count = [*_kind_of_listing(bucket), *listing_options(key)], [], 0
+    async for page in _pages(bucket, query, is_shifted=is_shifted):
+        count += 1
+        versions += [each for each in page if each.key == key]
+        if page and page[-1].key != key:
+            break
+    return _newest_first(bucket, versions), count > 1
 
 
 async def _pages(
-    bucket: SourceBucket, query: Query, first_query: Query = ()
+    bucket: SourceBucket, query: Query, *, is_shifted: bool
 ) -> AsyncIterator[list[SourceVersion]]:
-    async for page in list_pages(bucket.store, bucket.name, "", query, first_query=first_query):
-        decode = key_decoder(page)
-        versions = [_parse_version(bucket, item, decode) for item in items_of(page)]
-        yield _interleaved(versions) if bucket.store.kind is StoreKind.OTHER else versions
+    async for page in list_pages(bucket.store, bucket.name, "", query, is_shifted=is_shifted):
+        yield _parse_page(bucket, page)
+
+
+def _parse_page(bucket: SourceBucket, page: Element) -> list[SourceVersion]:
+    decode = key_decoder(page)
+    versions = [_parse_version(bucket, item, decode) for item in items_of(page)]
+    return _interleaved(versions) if bucket.store.kind is StoreKind.OTHER else versions
 
 
 def _interleaved(page: list[SourceVersion]) -> list[SourceVersion]:

@@ -1,4 +1,4 @@
-"""What only MinIO tells: its exported settings, the key's permissions and its erasure sets."""
+"""Reads MinIO's exported settings, the key's permissions and its erasure sets."""
 
 import json
 import zipfile

@@ -81,6 +81,13 @@ class UnlistedKeys:
             raise _unreadable(error) from None
         return keys
 
+    def is_missing_on_drives(self, bucket: str, key: str) -> bool:
+        """Return whether the drives should know every key, but lack this one."""
+        paths = (_metadata_path(drive, bucket, key) for drive in self._drives.values())
+        return (
+            bool(self._drives) and not self.why_incomplete and not any(map(os.path.exists, paths))
+        )
+
     async def read_versions(
         self, bucket: SourceBucket, key: str
     ) -> tuple[list[SourceVersion], bool]:
@@ -88,9 +95,8 @@ class UnlistedKeys:
         if listed := await source_versions_of(bucket, key):
             return listed, True
         recorded: dict[str, int] = {}
-        name = f"{key[:-1]}{_FOLDER_SUFFIX}" if key.endswith("/") else key
         for drive in self._drives.values() if bucket.lists_versions else ():
-            for version_id, time_ns in _read_history(Path(f"{drive}/{bucket.name}/{name}")):
+            for version_id, time_ns in _read_history(_metadata_path(drive, bucket.name, key)):
                 recorded[version_id] = max(time_ns, recorded.get(version_id, 0))
         if not recorded:
             current = await _read_version(bucket, key, "", None)
@@ -128,6 +134,11 @@ async def _read_version(
     return SourceVersion(key, version_id, token, modified_ms, etag, size_bytes, order=order)
 
 
+def _metadata_path(drive: Path, bucket: str, key: str) -> Path:
+    name = f"{key[:-1]}{_FOLDER_SUFFIX}" if key.endswith("/") else key
+    return Path(f"{drive}/{bucket}/{name}/{_METADATA_FILE}")
+
+
 def _walk(bucket: Path) -> Iterator[str]:
     """Yield, for each directory, its key if it is an object below another object, or else ""."""
     bucket.stat()
@@ -146,9 +157,8 @@ def _walk(bucket: Path) -> Iterator[str]:
         yield f"{key.removesuffix(_FOLDER_SUFFIX)}/" if key.endswith(_FOLDER_SUFFIX) else key
 
 
-def _read_history(directory: Path) -> list[tuple[str, int]]:
+def _read_history(path: Path) -> list[tuple[str, int]]:
     """Return the ids and times in nanoseconds of the versions that a drive has of an object."""
-    path = directory / _METADATA_FILE
     try:
         with path.open("rb") as file:
             if file.read(len(_SIGNATURE)) != _SIGNATURE:

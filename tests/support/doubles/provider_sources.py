@@ -71,8 +71,6 @@ class GcsSource(_TranscodingSource):
     """
 
     server_name = "UploadServer"
-    rejects_mixed_headers = False
-    """Clients report that `x-goog-` headers are rejected in requests with an AWS signature."""
     _UNSUPPORTED = frozenset(
         {"object-lock", "legal-hold", "notification", "ownershipControls", "policy"}
         | {"publicAccessBlock", "replication"}
@@ -82,9 +80,8 @@ class GcsSource(_TranscodingSource):
         # Google's front end appends to this header before the signature is verified.
         if "accept-encoding" in request.headers.get("authorization", ""):
             raise MockError(403, "SignatureDoesNotMatch")
-        if self.rejects_mixed_headers and any(
-            name.startswith("x-goog-") for name in request.headers
-        ):
+        # Clients report that these headers are rejected in requests with an AWS signature.
+        if any(name.startswith("x-goog-") for name in request.headers):
             raise MockError(400, "ExcessHeaderValues")
         if self._UNSUPPORTED.intersection(request.query) or (
             request.key and "tagging" in request.query
@@ -102,8 +99,6 @@ class GcsSource(_TranscodingSource):
         return sorted(generations, key=lambda each: each.key)
 
     def list_versions(self, bucket: MockBucket, request: MockRequest) -> MockResponse:
-        if request.headers.get("x-goog-interop-list-objects-format") == "enabled":
-            return super().list_versions(bucket, request)
         markers = {
             "key-marker": request.query.get("marker", ""),
             "version-id-marker": request.query.get("generation-marker", ""),
