@@ -42,6 +42,9 @@ def import_store(
             help="Bucket to import, or OLD=NEW to rename it. Repeat for several (default: all).",
         ),
     ] = None,
+    prefix: Annotated[
+        str, typer.Option(metavar="TEXT", help="Import only the keys that start with this.")
+    ] = "",
     skip: Annotated[
         list[str] | None,
         typer.Option(
@@ -145,6 +148,7 @@ def import_store(
             destination=destination,
             state_directory=_state_directory(),
             buckets=_parse_buckets(bucket or []),
+            prefix=prefix,
             skipped=frozenset(skip or ()),
             bucket_export=bucket_export,
             iam_export=iam_export,

@@ -70,7 +70,7 @@ async def stored_versions_of(bucket: BucketPair, key: str) -> list[StoredVersion
 
 
 async def stored_pages(bucket: BucketPair, prefix: str = "") -> AsyncIterator[list[StoredVersion]]:
-    query = [("versions", ""), *listing_options(prefix)]
+    query = [("versions", ""), *listing_options(prefix or bucket.source.prefix)]
     try:
         async for page in list_pages(
             bucket.destination, bucket.name, "", query, bucket.import_headers()

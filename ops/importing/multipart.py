@@ -178,6 +178,7 @@ class Uploads:
     async def _list(self) -> AsyncIterator[tuple[str, str, str]]:
         """Yield the key, id and digest of each upload that an import from this source started."""
         bucket, query = self._bucket, [("uploads", ""), ("encoding-type", "url")]
+        query.append(("prefix", bucket.source.prefix))
         async for page in list_pages(
             bucket.destination, bucket.name, "", query, bucket.import_headers()
         ):

@@ -49,8 +49,12 @@ _LISTINGS_DISAGREE: Final = (
     "To rely on its listings of current objects, give --skip versions."
 )
 _SHARED: Final = "It grants access to others. Grant that with a bucket policy, and give --skip acl."
-_STALE_DRIVES: Final = "The directories of --source-drive lack listed keys. Copy them again."
-_ONLY_CURRENT: Final = "A name reveals only the current version. From MinIO, give --source-drive."
+_STALE_DRIVES: Final = (
+    "--source-drive or --keys-from lacks keys that MinIO has. Bring it up to date."
+)
+_ONLY_CURRENT: Final = (
+    "Only MinIO's current drives show all versions. Give them with --source-drive."
+)
 
 
 async def count_missing(bucket: BucketPair) -> tuple[int, int]:
@@ -121,7 +125,7 @@ class ObjectPass:
 
     async def _plan(self) -> None:
         bucket, is_verifying = self._bucket, self._report.phase is Phase.VERIFY
-        unlisted = await self._unlisted.find(bucket.source.name)
+        unlisted = await self._unlisted.find(bucket.source.name, bucket.source.prefix)
         listing = source_keys(bucket.source, with_metadata=True, is_shifted=is_verifying)
         async for source, stored in merged_keys(bucket, listing):
             if source:
@@ -242,7 +246,11 @@ class ObjectPass:
     async def _compare_unlisted(self, stored: StoredVersion) -> Step:
         """Compare a version that the source still has, although the listing skipped it."""
         source = self._bucket.source
-        listed = [] if source.store.is_minio else await source_versions_of(source, stored.key)
+        if source.store.is_minio:
+            if not self._unlisted.why_incomplete:
+                self._report.tally(Outcome.UNVERIFIED, UNLISTED_KEYS, _STALE_DRIVES, stored.key)
+            return Step(Action.KEEP, stored=stored)
+        listed = await source_versions_of(source, stored.key)
         for step in plan_key([each for each in listed if each.token == stored.token], [stored]):
             if step.source is not None:
                 source.is_listing_inconsistent |= source.lists_versions

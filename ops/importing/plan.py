@@ -135,8 +135,8 @@ def plan_current_object(
     steps = []
     for step in plan_key(source, stored):
         if step.action is Action.DELETE and step.stored and (step.stored.token or not may_delete):
-            steps.append(Step(Action.IGNORE, stored=step.stored))
-        elif step.action is Action.COPY and step.stored and not may_replace:
+            continue
+        if step.action is Action.COPY and step.stored and not may_replace:
             steps.append(Step(Action.REJECT, step.source, reason=_REPLACES_HIDDEN))
         else:
             steps.append(step)

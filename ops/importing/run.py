@@ -71,6 +71,7 @@ class ImportOptions:
     destination: Endpoint
     state_directory: Path
     buckets: Mapping[str, str] = field(default_factory=dict)
+    prefix: str = ""
     skipped: frozenset[str] = frozenset()
     bucket_export: Path | None = None
     iam_export: Path | None = None
@@ -134,6 +135,8 @@ class _Import:
             await self._checks.measure_space()
         has_identities = source.is_minio or options.iam_export
         excluded += sorted(options.skipped if has_identities else options.skipped | {IDENTITIES})
+        if options.prefix:
+            excluded.append(f"keys outside {options.prefix!r}")
         if options.buckets:
             excluded.append("other buckets")
         elif not source.is_minio:
@@ -158,7 +161,7 @@ class _Import:
         report, wanted = self._report, self._options.buckets
         listed, existing = await self._list_source(), await list_buckets(self._destination)
         for name in () if wanted else sorted(existing.keys() - listed.keys()):
-            reason = "It exists only in Ostraka. An import never deletes a bucket."
+            reason = "The source does not list it. An import never deletes a bucket."
             report.add(Entry(_BUCKET, name, Outcome.NOTE, reason))
         buckets = []
         for name in sorted(wanted or listed):
@@ -215,6 +218,7 @@ class _Import:
         source = SourceBucket(
             self._source,
             source_name,
+            options.prefix,
             options.skipped,
             self._export.get(source_name),
             has_listed_state,

@@ -12,6 +12,8 @@ from ops.importing.quotas import read_quota, write_quota
 from ops.importing.report import Phase, Report
 from ops.importing.setting_history import SettingHistory, WrittenSetting
 from ops.importing.setting_rules import (
+    ACL,
+    LIFECYCLE,
     LOCK,
     POLICY,
     QUOTA,
@@ -28,6 +30,7 @@ from ops.importing.source.bucket import VERSIONS
 from ops.importing.stores import ImportFailure
 
 SETTING: Final = "bucket setting"
+_NOTED_IF_EXTRA: Final = (VERSIONING, POLICY, ACL, LIFECYCLE)
 _CONFLICT: Final = (
     "It differs, and no import from this machine wrote it in Ostraka. Make them equal."
 )
@@ -106,6 +109,10 @@ class SettingsPass:
         source, phase, history = digest_of(setting, document), self._report.phase, self._history
         known = WrittenSetting() if history is None else history.get(setting.name)
         if not (source or known.written or known.pending):
+            if setting in _NOTED_IF_EXTRA and await self._is_set(setting):
+                self._add(
+                    setting, Outcome.NOTE, "Only Ostraka has it. It applies to the copies too."
+                )
             return
         stored = digest_of(setting, await self._read_stored(setting))
         if setting.obstacle:

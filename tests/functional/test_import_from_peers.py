@@ -242,7 +242,8 @@ def test_one_command_copies_everything_from_minio(
             httpx.get(f"{each.endpoint}/{path}", trust_env=False) for each in (minio, own_store)
         )
         assert new.status_code == old.status_code, path
-    assert changes(run()) == 0
+    report = run("--source-drive", str(tmp_path / "minio" / "drive"))
+    assert (changes(report), report["complete"]) == (0, True)
 
     # The clients keep using MinIO, a last run copies their two writes, and then they switch.
     assert {key: access_of(minio.endpoint, key) for key in ACCESS} == ACCESS

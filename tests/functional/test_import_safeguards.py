@@ -87,6 +87,21 @@ def test_unlisted_keys_are_copied_or_the_import_is_not_complete(old, new, name, 
     assert [each["VersionId"] for each in listed["Versions"]] == [*reversed(ids), "null"]
     assert [each["VersionId"] for each in listed["DeleteMarkers"]] == [marker]
     assert changes(run(*drive)) == changes(run()) == 0
+    assert "Bring it up to date" in run.text("--keys-from", os.devnull, status=1)
+
+
+def test_bucket_moves_folder_by_folder(old, new, name, run, mc, folder):
+    set_versioning(old, name, "Enabled")
+    for key in ("a/1", "a/1", "b/1", "b/1/hidden", "c"):
+        old.put_object(Bucket=name, Key=key)
+    options = ("--no-delete", "--source-drive", str(folder / "minio" / "drive"))
+    for prefix in ("a/", "b/"):
+        report = run(*options, "--prefix", prefix)
+        assert (report["complete"], report["buckets"][name]["copied"]) == (True, 2)
+        mc("rm", "--recursive", "--versions", "--force", f"old/{name}/{prefix}")
+    mc("anonymous", "set", "download", f"new/{name}")
+    assert "Only Ostraka" in reasons(run(*options), "note")[f"{name}: policy"]
+    assert len(new.list_object_versions(Bucket=name)["Versions"]) == 5
 
 
 def test_outdated_copy_of_a_drive_proves_nothing(old, name, run, folder, tmp_path):
@@ -94,7 +109,7 @@ def test_outdated_copy_of_a_drive_proves_nothing(old, name, run, folder, tmp_pat
         (tmp_path / part).mkdir()
     shutil.copy(folder / "minio/drive/.minio.sys/format.json", tmp_path / ".minio.sys")
     old.put_object(Bucket=name, Key="later")
-    assert "Copy them again" in run.text("--source-drive", str(tmp_path), status=1)
+    assert "Bring it up to date" in run.text("--source-drive", str(tmp_path), status=1)
 
 
 def test_hold_follows_and_a_kept_version_does_not_silently_stay_current(old, new, run):

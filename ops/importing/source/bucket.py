@@ -20,7 +20,7 @@ _LISTING_DENIED: Final = (
 
 @dataclass(slots=True)
 class SourceBucket:
-    """A bucket in the source. `examine` finds out its features.
+    """A bucket in the source, or its keys under `prefix`. `examine` finds out its features.
 
     `exported` holds its settings by file name, if they are read from MinIO's export. With
     `has_listed_state`, the tags and locks in the listing are known to be complete.
@@ -28,6 +28,7 @@ class SourceBucket:
 
     store: Store
     name: str
+    prefix: str
     skipped: frozenset[str]
     exported: Mapping[str, bytes] | None
     has_listed_state: bool
@@ -106,6 +107,7 @@ class SourceBucket:
 
     async def _first_page(self, name: str, value: str) -> Element:
         query = [(name, value), ("encoding-type", "url"), ("max-keys", "1")]
+        query += [("prefix", self.prefix)] if self.prefix else []
         response = await self.store.request("GET", self.name, "", query)
         return parse_xml(response.body)
 

@@ -33,7 +33,7 @@ async def source_keys(
     saves requests for each version. With `is_shifted`, the pages end at other versions than usual.
     """
     metadata = [("metadata", "true")] if with_metadata and bucket.store.is_minio else []
-    query = [*_kind_of_listing(bucket), *listing_options(), *metadata]
+    query = [*_kind_of_listing(bucket), *listing_options(bucket.prefix), *metadata]
     checks_page_ends = bucket.lists_versions and bucket.store.kind is StoreKind.OTHER
     at_page_ends: set[str] = set()
 
@@ -92,13 +92,19 @@ async def _second_listing(bucket: SourceBucket) -> AsyncIterator[Element]:
     if (
         store.is_minio and bucket.lists_versions
     ):  # only its own markers continue a walk of its drives
-        async for page in list_pages(store, bucket.name, "", [*_LIST_V2, *listing_options()]):
+        async for page in list_pages(
+            store, bucket.name, "", [*_LIST_V2, *listing_options(bucket.prefix)]
+        ):
             yield page
         return
     marker, starts = "", set[str]()
     while marker not in starts:
         starts.add(marker)
-        query = [*listing_options(), ("marker", marker)] if marker else listing_options()
+        query = (
+            [*listing_options(bucket.prefix), ("marker", marker)]
+            if marker
+            else listing_options(bucket.prefix)
+        )
         async for page in list_pages(store, bucket.name, "", query):
             if last_key_of(page) not in ("", marker):
                 marker = last_key_of(page)

@@ -68,7 +68,7 @@ class UnlistedKeys:
             advice = "Give --source-drive for at least half of the drives of each erasure set."
             self.why_incomplete = f"{_PROBLEM} {advice}"
 
-    async def find(self, bucket: str) -> set[str]:
+    async def find(self, bucket: str, prefix: str) -> set[str]:
         """Return the keys of a bucket that its listing may omit."""
         keys = set((self._named or {}).get(bucket, ()))
         try:
@@ -79,7 +79,7 @@ class UnlistedKeys:
                     await asyncio.sleep(0)  # for the progress line and Ctrl-C
         except OSError as error:
             raise _unreadable(error) from None
-        return keys
+        return {key for key in keys if key.startswith(prefix)}
 
     def is_missing_on_drives(self, bucket: str, key: str) -> bool:
         """Return whether the drives should know every key, but lack this one."""
@@ -98,14 +98,16 @@ class UnlistedKeys:
         for drive in self._drives.values() if bucket.lists_versions else ():
             for version_id, time_ns in _read_history(_metadata_path(drive, bucket.name, key)):
                 recorded[version_id] = max(time_ns, recorded.get(version_id, 0))
+        current = await _read_version(bucket, key, "", None)
         if not recorded:
-            current = await _read_version(bucket, key, "", None)
             return ([current] if current else []), False
         versions = [
             await _read_version(bucket, key, version_id, recorded[version_id] // 10**6)
             for version_id in sorted(recorded, key=recorded.__getitem__, reverse=True)
         ]
-        return [each for each in versions if each], True
+        existing = [each for each in versions if each]
+        newest = next((each.token for each in existing[:1] if not each.is_marker), None)
+        return existing, newest == (current.token if current else None)  # else they are outdated
 
 
 async def _read_version(
