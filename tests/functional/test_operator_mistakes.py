@@ -91,8 +91,8 @@ def test_two_drives_from_a_snapshot_are_repaired_after_the_next_start(states):
 )
 def test_three_against_three_drives_block_startup_until_one_side_is_kept(states, more, choice):
     case = Case("stopped", (Mistake("restore", DRIVES[:3], "hot clone"), *more), choice)
-    (step,) = run_case(states, case)
-    assert step.startswith("kept")
+    # A second choice is needed if all three copies of the metadata happen to be on the other side.
+    assert [step.split()[0] for step in run_case(states, case)] in (["kept"], ["kept", "kept"])
 
 
 @pytest.mark.parametrize(

@@ -259,7 +259,7 @@ async def _restore_from_drives(
                 # left over from a first start that failed early
                 move_database(path, path + REPLACED_SUFFIX)
                 return
-            advice = _other_choice_advice(settings) if survey.discards_metadata else ""
+            advice = _other_choice_advice(settings, survey)
             raise OperationFailed(f"the metadata {problem}, and {error}{advice}") from error
         end = newest.plan.end
         since = LogPosition(end.last_revision, TermId(end.incarnation, 0))
@@ -287,12 +287,18 @@ async def _restore_from_drives(
             raise
 
 
-def _other_choice_advice(settings: ProcessSettings) -> str:
-    """Return what to do if an operator chose so few drives that they lack the metadata."""
-    command = format_keep_history_command(Path(settings.directory))
+def _other_choice_advice(settings: ProcessSettings, survey: StoreSurvey) -> str:
+    """Return what to do if an operator chose so few drives that they lack the metadata, or ""."""
+    if survey.discards_metadata:
+        drive = None
+    elif survey.is_chosen and survey.rejected:
+        drive = survey.rejected[0].path
+    else:
+        return ""
+    command = format_keep_history_command(Path(settings.directory), drive)
     return (
-        ". Put back more drives with the chosen state, or continue from the state of DIR with "
-        f"`{command}`. Then start again"
+        ". Put back more drives with the chosen state, or continue from the state of "
+        f"{drive or 'DIR'} with `{command}`. Then start again"
     )
 
 
