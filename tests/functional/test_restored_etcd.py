@@ -96,6 +96,8 @@ def restore_old_snapshot(cluster: LocalCluster) -> tuple[dict[str, str], dict[st
 def confirm(cluster: LocalCluster) -> None:
     await_metric(cluster, "ostraka_rebuild_unconfirmed", 1)
     admin(cluster, "rebuild", "confirm")
+    health = HealthOracle.of_cluster(cluster).read_health()
+    assert isinstance(health, str) or not health.has(Code.DELETION_HELD), "the advice is outdated"
     for name in ("ostraka_rebuild_unconfirmed", "ostraka_metadata_behind"):
         await_metric(cluster, name, 0)
 

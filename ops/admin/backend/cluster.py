@@ -97,7 +97,7 @@ class ClusterDeployment:
         keeper, etcd_responds = keeper_findings_of(jobs), records is not None
         if etcd_responds and database.responds:
             try:
-                keeper = await self._add_current_hold(keeper)
+                keeper = await self._with_current_hold(keeper)
             except MetastoreUnavailable:
                 if database.holds_records:
                     database = replace(database, responds=False)
@@ -174,16 +174,19 @@ class ClusterDeployment:
         counts.commits = (self._commits.total("metadata"),)
         counts.metadata_reads = self._commits.total("reads")
 
-    async def _add_current_hold(self, keeper: KeeperFindings) -> KeeperFindings:
-        """Add a hold on deletion that no keeper has reported yet. Raises MetastoreUnavailable.
+    async def _with_current_hold(self, keeper: KeeperFindings) -> KeeperFindings:
+        """Correct the keeper's report of a hold on deletion. Raises MetastoreUnavailable.
 
-        A node or a writer places the hold before it serves older metadata, seconds before that report.
+        The report lags by seconds, both when the hold is placed and when it is confirmed.
         """
         state = await read_metadata_state(self._clients.metastore)
-        if state is None or state.rebuilt is None or state.rebuilt.running:
+        assert self._clients.member is not None
+        if state is None or state.record.cluster_id != self._clients.member.record.cluster_id:
+            return keeper  # the keeper then holds deletion without a record
+        if state.rebuilt and state.rebuilt.running:
             return keeper
-        is_behind = keeper.is_metadata_behind or state.rebuilt.behind
-        return replace(keeper, is_deletion_held=True, is_metadata_behind=is_behind)
+        is_held, is_behind = bool(state.rebuilt), bool(state.rebuilt and state.rebuilt.behind)
+        return replace(keeper, is_deletion_held=is_held, is_metadata_behind=is_behind)
 
     async def _read_published(self) -> _Published | None:
         """Read the published records. Return None if etcd does not respond."""
