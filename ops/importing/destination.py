@@ -16,11 +16,11 @@ from gateway.minio_admin.import_items import (
 )
 from gateway.operations.objects.headers import parse_object_headers
 from gateway.s3.errors import ErrorCode, S3Error
-from ops.admin.drives.free_space import RESERVED_BYTES
 from ops.importing.entries import Entry, Outcome
 from ops.importing.report import Phase, Report, Space
 from ops.importing.stores import ImportFailure, Query, Store
 from ops.importing.versions import HOLD, MODE, SourceVersion
+from ops.store.drive_reports import RESERVED_BYTES
 from ops.text.units import size_text
 from placement.schemes import Scheme
 

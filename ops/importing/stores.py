@@ -312,6 +312,8 @@ class Store:
         """Return the failure for an error response. Raises ImportStopped if all else would fail."""
         status, code = response.status, error_field(response, "Code")
         message = error_field(response, "Message")
+        if status == HTTPStatus.NOT_FOUND and not response.body:
+            code = "NotFound"  # Garage sends no document, and a proxy's own error is a web page
         if self.is_ostraka and message.startswith("The store is full"):
             raise ImportStopped(f"{message} Then repeat the import to resume.", is_full=True)
         is_transient = code in _TRANSIENT_CODES or status in (408, 429, 500, 502, 503, 504)

@@ -10,6 +10,8 @@ from storage_node.interface import LOST, DriveCondition, DriveReport, NodeInterf
 REPORT_TIMEOUT_SECONDS: Final = 3.0
 USABLE_CONDITIONS: Final = frozenset(each.value for each in DriveCondition if each not in LOST)
 """The names of the drive conditions in which a drive is usable."""
+RESERVED_BYTES = 80 << 20
+"""The free space that a full drive needs before it accepts shards again."""
 
 
 async def collect_drive_reports(

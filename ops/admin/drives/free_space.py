@@ -8,10 +8,8 @@ from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 
 from ops.admin.errors import Notice, notice
+from ops.store.drive_reports import RESERVED_BYTES
 from ops.text.units import size_text
-
-RESERVED_BYTES = 80 << 20
-"""The free space that a full drive needs before it accepts shards again."""
 
 
 @dataclass(frozen=True, slots=True)
