@@ -16,9 +16,9 @@ from ops.config.credentials import credentials_from_environment, source_credenti
 from ops.config.environment import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_base_url
+from ops.config.mistyped_paths import expand_ranges
 from ops.config.quantities import parse_size
 from ops.importing.endpoints import REGION, Endpoint, Keys, read_profile_keys
-from ops.processes.node.process import expand_drive_paths
 from ops.store.running_store import find_running_stores
 from placement.runtime.malloc import tune_allocator
 from placement.runtime.tls import TlsFiles, client_context
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 _DEFAULT_REGION: Final = "us-east-1"
 _GC_THRESHOLD: Final = 50_000
+_DRIVES_MAX: Final = 10_000
 _TRANSFERS_MAX: Final = 64
 _BANDWIDTH_BYTES_MIN: Final = 10_000
 
@@ -221,9 +222,9 @@ def _parse_buckets(values: list[str]) -> dict[str, str]:
 
 def _expand_drives(patterns: list[str]) -> tuple[Path, ...]:
     try:
-        return tuple(map(Path, expand_drive_paths(patterns)))
+        return tuple(Path(one) for each in patterns for one in expand_ranges(each, _DRIVES_MAX))
     except ValueError as error:
-        raise ConfigError(str(error).replace("--drive", "--source-drive")) from None
+        raise ConfigError(f"--source-drive: {error}") from None
 
 
 def _find_destination(directory: Path | None, endpoint: str, ca_file: Path | None) -> Endpoint:

@@ -7,6 +7,7 @@ and drops both MinIO's extensions and the order between versions and delete mark
 import asyncio
 import contextlib
 import json
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from enum import Enum, auto
 from http import HTTPStatus
@@ -30,6 +31,7 @@ _OUTAGE_FAILURES: Final = 32
 _RESPONSE_SIZE_BYTES_MAX: Final = 64 << 20
 ADMIN_HEADERS: Final = {"user-agent": "MinIO (ostraka) madmin-compatible"}
 """Ostraka recognizes requests to MinIO's admin API by a user agent of this form."""
+_ROOT_NAMESPACE: Final = re.compile(rb'(<\w+) xmlns="[^"]*"')
 _TRANSIENT_CODES: Final = frozenset(
     {"InternalError", "OperationAborted", "RequestTimeout", "ServiceUnavailable", "SlowDown"}
 )
@@ -111,11 +113,12 @@ async def run_together(*jobs: Coroutine[Any, Any, None]) -> None:
 
 def parse_xml(body: bytes) -> Element:
     """Parse a document and remove its namespaces. Raises ImportFailure."""
+    body = _ROOT_NAMESPACE.sub(rb"\1", body[:200], 1) + body[200:]  # saves the loop below
     try:
         root = ElementTree.fromstring(body)  # noqa: S314 - expat limits the expansion of entities
     except (ElementTree.ParseError, ValueError, LookupError) as error:
         raise ImportFailure(f"A document is not valid XML: {error}.") from None
-    for element in root.iter():
+    for element in root.iter() if b"xmlns" in body else ():
         element.tag = element.tag.rpartition("}")[2]
     return root
 
