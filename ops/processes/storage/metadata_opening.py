@@ -225,7 +225,7 @@ async def _restore_from_drives(
     """Replace the metadata with the copy on the drives, if that copy is newer."""
     # Imported here because few starts need these modules.
     from ops.rebuild.drive_contents import UnreadableBlob
-    from ops.rebuild.from_drives import apply_snapshot_to_draft
+    from ops.rebuild.from_drives import apply_snapshot_to_draft, read_draft_map
     from ops.rebuild.restore import find_newest_snapshot_on_node
     from ops.rebuild.served_node import wait_for_recovery
 
@@ -268,8 +268,12 @@ async def _restore_from_drives(
             copied = await apply_snapshot_to_draft(
                 draft, newest, nodes, settings.cluster_key, report_progress
             )
-            _require_usable_snapshot(settings, copied.map, reports)
-            if await _replay_log(settings, draft, since, drives_mark):
+            _reject_map_of_cluster(copied.map)
+            is_complete = await _replay_log(settings, draft, since, drives_mark)
+            # Only the log knows the drives that were marked out after the snapshot.
+            current_map = read_draft_map(draft) if is_complete else copied.map
+            _require_enough_drives(settings, current_map, reports)
+            if is_complete:
                 draft.finish(path + REPLACED_SUFFIX)
                 return
             if end.incarnation <= older.incarnation and end.last_revision <= older.revision:
@@ -302,15 +306,18 @@ def _other_choice_advice(settings: ProcessSettings, survey: StoreSurvey) -> str:
     )
 
 
-def _require_usable_snapshot(
-    settings: ProcessSettings, cluster_map: ClusterMap, reports: Mapping[str, DriveReport]
-) -> None:
-    """Raise OperationFailed if the snapshot with this map is a cluster's or may not be the newest."""
+def _reject_map_of_cluster(cluster_map: ClusterMap) -> None:
     if any(drive.node != NODE for drive in cluster_map.drives):
         raise OperationFailed(
             "the drives belong to newer metadata, because this store was "
             "moved to a cluster. Start the cluster instead of `ostraka serve`"
         )
+
+
+def _require_enough_drives(
+    settings: ProcessSettings, cluster_map: ClusterMap, reports: Mapping[str, DriveReport]
+) -> None:
+    """Raise OperationFailed if the metadata with this map may not be the newest."""
     unneeded = out_or_drained_slots(cluster_map)
     offline = [
         drive.path
