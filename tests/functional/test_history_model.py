@@ -79,7 +79,10 @@ def test_snapshots_outlive_the_window_and_all_space_is_reclaimed(
         model.check_marks(snapshots)
         model.rewind(model.random.choice(snapshots))
         for each in store.admin("bucket", "snapshot", "list", model.bucket):
-            store.admin("bucket", "snapshot", "delete", model.bucket, each["name"])
+            done = store.run_admin("bucket", "snapshot", "delete", model.bucket, each["name"])
+            # The snapshot of the last rewind is kept only for the window of one second.
+            has_expired = "has no snapshot 'before-rewind-" in done.output
+            assert done.exit_code == 0 or has_expired, done.output
         model.delete_all_versions(model.bucket)
     try:
         eventually(lambda: not leftovers(store), 120)
