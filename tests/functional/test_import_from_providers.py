@@ -18,7 +18,7 @@ from tests.functional.mock_imports import (
     describe_source,
     list_bucket_names,
 )
-from tests.support.doubles.aws_source import AwsSource, MockPaging, MockRequest
+from tests.support.doubles.aws_source import AwsSource, MockError, MockPaging, MockRequest
 from tests.support.doubles.provider_sources import CephSource, GcsSource, R2Source
 from tests.support.store_process import StoreProcess, served
 
@@ -123,6 +123,23 @@ def test_hidden_tags_and_locks_are_unverified_and_never_removed(
     source.denied = denied
     assert "Complete:" not in run.text(status=1)
     run("--skip", "lock", "--skip", "object-tags")
+    assert_copied(s3, bucket)
+
+
+def test_one_rejected_request_does_not_mean_that_the_source_has_no_tags(
+    source: AwsSource, run: IsolatedImport, s3: Any
+) -> None:
+    bucket = source.add_bucket("rejected")
+    for key in "abc":
+        bucket.put(key, b"data", tags={"a": "b"})
+    run()
+
+    def reject(request: MockRequest) -> None:
+        if request.key == "b" and "tagging" in request.query:
+            raise MockError(400, "InvalidArgument")
+
+    source.before_request, source.rewritten_headers = reject, {"x-amz-tagging-count": None}
+    assert "rejected: object-tags" in reasons(run("--transfers", "1", status=1), "unverified")
     assert_copied(s3, bucket)
 
 

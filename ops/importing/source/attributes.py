@@ -81,7 +81,7 @@ class AttributeReader:
         self._bucket = bucket
         self._source = bucket.source
         self._on_hidden = on_hidden
-        self._unsupported: set[_Attribute] = set()
+        self._is_supported: dict[_Attribute, bool] = {}
 
     async def read_state(
         self, version: SourceVersion, stored: StoredVersion | None
@@ -129,10 +129,12 @@ class AttributeReader:
 
     async def _read_from_source(self, attribute: _Attribute, version: SourceVersion) -> Tags:
         store, place = self._source.store, (self._source.name, version.key, version.query)
-        if attribute not in self._unsupported:
+        if self._is_supported.get(attribute, True):
             if (value := await _read(attribute, store, *place)) is not None:
+                self._is_supported[attribute] = True
                 return value
-            self._unsupported.add(attribute)
+            if self._is_supported.setdefault(attribute, False):
+                raise ImportFailure("The source rejects the request for some versions.")
         if attribute is _ACL:
             return ()
         headers = (await store.request("HEAD", *place)).headers
