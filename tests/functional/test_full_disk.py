@@ -9,7 +9,7 @@ from botocore.exceptions import ClientError
 
 from tests.support.health_oracle import check_health
 from tests.support.small_disks import DISK_SIZE_BYTES, fill, run
-from tests.support.store_process import StoreProcess
+from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -102,6 +102,19 @@ def test_a_store_on_a_disk_without_a_free_byte_starts_reads_and_deletes(disk: Pa
         s3.close()
     finally:
         store.kill()
+
+
+@pytest.mark.faults
+@pytest.mark.parametrize("disk", ["tmpfs"], indirect=True)
+def test_the_delete_that_first_finds_the_disk_full_succeeds(disk: Path) -> None:
+    with served(disk / "data", ("--workers", "1", "--drives", "3")) as store:
+        s3, target = store.client(), {"Bucket": BUCKET, "Key": "k"}
+        s3.create_bucket(Bucket=BUCKET)
+        uploads = [s3.create_multipart_upload(**target)["UploadId"] for _ in range(20)]
+        fill(disk)
+        for upload in uploads:
+            s3.abort_multipart_upload(**target, UploadId=upload)
+        assert "Uploads" not in s3.list_multipart_uploads(Bucket=BUCKET)
 
 
 @pytest.mark.soak

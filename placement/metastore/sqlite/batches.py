@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from placement.metastore.commit_log import AttachedShards
 from placement.metastore.history import KeyChangeStates
 from placement.metastore.interface import Txn
+from placement.metastore.sqlite.reserve import may_free_space
 
 BATCH_MAX = 512
 BACKGROUND_TXNS_MIN = 16
@@ -26,6 +27,10 @@ class QueuedTxn(NamedTuple):
     promise: Any
     cargo: AttachedShards | None = None
     is_background: bool = False
+
+    @property
+    def is_delete(self) -> bool:
+        return self.cargo is None and isinstance(self.work, Txn) and may_free_space(self.work)
 
 
 class AppliedTxn(NamedTuple):

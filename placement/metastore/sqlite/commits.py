@@ -320,18 +320,27 @@ class GroupCommit:
         self._roll_back_batch(batch)
 
     def _reject(self, batch: CommitBatch, error: BaseException) -> None:
-        """Undo a batch that SQLite did not accept, and fail all its transactions."""
+        """Undo a batch that SQLite did not accept, and fail its transactions.
+
+        The batch that finds the disk full releases the reserve, so its deletes are tried again.
+        """
         self._stage = _IDLE
-        path = self._database.path
+        path, space = self._database.path, self._database.disk_space
         kind = MetastoreFull if is_out_of_space(error, path) else MetastoreUnavailable
+        releases_reserve = kind is MetastoreFull and not space.is_scarce
         if kind is MetastoreFull:
-            self._database.disk_space.mark_full(error)
+            space.mark_full(error)
         else:
             _logger.error("a metadata batch was not applied", exc_info=error)
             mark_damaged_if_corrupt(path, error)
         self._queue.release_attached_shards(batch.txns)
+        retries: list[QueuedTxn] = []
         for txn in batch.txns:
-            fail_promise(txn.promise, kind(f"not applied: {error}"))
+            if releases_reserve and txn.is_delete:
+                retries.append(txn)
+            else:
+                fail_promise(txn.promise, kind(f"not applied: {error}"))
+        self._queue.put_back(retries)
         self._roll_back_batch(batch)
 
     def _roll_back_batch(self, batch: CommitBatch) -> None:
