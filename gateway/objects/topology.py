@@ -385,7 +385,9 @@ class Topology:
     async def read_drive_reports(self) -> list[DriveReport]:
         """Ask every node for the state of its drives. Nodes that do not respond are left out."""
         polls = [self._poll_node(name, node) for name, node in self._nodes.items()]
-        return [report for reports in await asyncio.gather(*polls) for report in reports]
+        responses = await asyncio.gather(*polls)
+        self._recompute_health()
+        return [report for reports in responses for report in reports]
 
     async def _poll_nodes(self, names: Sequence[str]) -> None:
         nodes = [(name, self._nodes[name]) for name in names]
