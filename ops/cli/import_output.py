@@ -111,7 +111,7 @@ class ImportOutput:
                 "left_behind": report.left_behind,
                 "unverified": report.unverified,
                 "deleted": report.deleted,
-                "complete": not (self._dry_run or error or report.left_behind or report.unverified),
+                "complete": not (self._dry_run or error or report.missing or report.unverified),
                 "excluded": report.excluded,
                 "space": report.space and asdict(report.space),
                 "error": error or None,
@@ -147,12 +147,11 @@ class ImportOutput:
 
     def _conclusion(self) -> str:
         report = self.report
-        missing = report.left_behind - (report.unverified - report.limits)
-        items, unverified = _count(missing, "item"), _count(report.unverified, "item")
+        items, unverified = _count(report.missing, "item"), _count(report.unverified, "item")
         if self._dry_run:
             text = f"Dry run: nothing was changed. {items} cannot be copied."
             text += f" {unverified} cannot be verified." if report.unverified else ""
-        elif missing:
+        elif report.missing:
             also = f" and {unverified} unverified" if report.unverified else ""
             text = f"Incomplete: {items} left behind{also}, for the reasons above."
         elif report.unverified:

@@ -5,7 +5,6 @@ from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 from ops.importing.listings import BucketPair, merged_keys
-from ops.importing.plan import plan_key
 from ops.importing.source.listing import source_keys
 
 UNASKED_SHARE_MAX: Final = 0.05
@@ -49,6 +48,6 @@ class DeletionGuard:
 async def _count_deletions(bucket: BucketPair) -> tuple[int, int]:
     count = total = 0
     async for source, stored in merged_keys(bucket, source_keys(bucket.source)):
-        count += sum(step.is_destructive for step in plan_key(source, stored))
+        count += sum(step.is_destructive for step in bucket.plan(source, stored))
         total += len(stored)
     return count, total

@@ -16,6 +16,7 @@ from gateway.domain.imports import (
 )
 from gateway.domain.versions import RANDOM_SIZE_BYTES, version_bytes
 from ops.importing.pages import group_by_key, items_of, list_pages, listing_options
+from ops.importing.plan import Step, plan_current_object, plan_key
 from ops.importing.source.bucket import SourceBucket
 from ops.importing.stores import ImportFailure, Store
 from ops.importing.versions import SourceVersion, StoredVersion
@@ -36,6 +37,21 @@ class BucketPair(NamedTuple):
     def import_headers(self, source_id: bytes = b"") -> dict[str, str]:
         """Return the headers that confine a request in Ostraka to the versions with one mark."""
         return {IMPORT_HEADER: format_import_header(ImportRequest(source_id or self.source_id))}
+
+    def plan(
+        self,
+        source: list[SourceVersion],
+        stored: list[StoredVersion],
+        *,
+        is_versioned: bool = False,
+    ) -> list[Step]:
+        """Plan a key with the rules for the source's listing. `is_versioned` describes Ostraka."""
+        if self.source.lists_versions:
+            return plan_key(source, stored)
+        is_hidden = bool(self.source.why_versions_are_hidden)
+        return plan_current_object(
+            source, stored, may_delete=not is_hidden, may_replace=not (is_hidden and is_versioned)
+        )
 
 
 async def merged_keys(

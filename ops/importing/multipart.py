@@ -69,9 +69,8 @@ def read_headers(version: SourceVersion) -> dict[str, str]:
 
 def require_unchanged(response: RemoteResponse, version: SourceVersion) -> None:
     """Raise ImportFailure if a null version that is read without If-Match has been replaced."""
-    if not (version.token or version.is_latest) and version.etag not in response.headers.get(
-        "etag", version.etag
-    ):
+    etag = response.headers.get("etag", version.etag)
+    if not (version.token or version.is_latest) and version.etag not in etag:
         raise ImportFailure(CHANGED_IN_SOURCE)
 
 
@@ -311,15 +310,9 @@ class _Upload:
             query = [("partNumber", str(number)), ("uploadId", self._id)]
             if byte_range == range(0):  # no Range header selects nothing
                 return await bucket.destination.send("PUT", bucket.name, version.key, query)
-            async with (
-                self._throttle.streams,
-                bucket.source.store.download(
-                    bucket.source.name, version.key, selection, headers
-                ) as (
-                    response,
-                    pieces,
-                ),
-            ):
+            source = bucket.source
+            download = source.store.download(source.name, version.key, selection, headers)
+            async with self._throttle.streams, download as (response, pieces):
                 require_unchanged(response, version)
                 if byte_range is not None:
                     require_size(response, len(byte_range))

@@ -12,7 +12,6 @@ from ops.importing.plan import (
     Step,
     compare_states,
     is_same_version,
-    plan_current_object,
     plan_key,
 )
 from ops.importing.report import CONTENT, VERSION, Phase, Report
@@ -30,7 +29,9 @@ from ops.importing.versions import SourceVersion, StoredVersion, state_of
 UNLISTED_KEYS: Final = "unlisted keys"
 _QUEUED_KEYS_MAX: Final = 1000
 """Enough keys to keep the workers busy while the next pages are listed."""
-_NEEDS_REQUESTS: Final = frozenset({Action.COPY, Action.UPDATE, Action.COMPARE, Action.DELETE})
+_NEEDS_REQUESTS: Final = frozenset(
+    {Action.COPY, Action.UPDATE, Action.COMPARE, Action.DELETE, Action.REPORT}
+)
 _REPEAT: Final = "If the source is in use, repeat the import."
 _DIFFERENCES: Final = {
     Action.COPY: f"It is missing or outdated in Ostraka. {_REPEAT}",
@@ -61,7 +62,7 @@ async def count_missing(bucket: BucketPair) -> tuple[int, int]:
     """Return the number of versions that remain to be copied, and their size in bytes."""
     count = size_bytes = 0
     async for source, stored in merged_keys(bucket, source_keys(bucket.source)):
-        for step in plan_key(source, stored):
+        for step in bucket.plan(source, stored):
             if step.action is Action.COPY and step.source is not None:
                 count, size_bytes = count + 1, size_bytes + step.source.size_bytes
     return count, size_bytes
@@ -153,17 +154,9 @@ class ObjectPass:
         await self._plan_key(source, stored)
 
     async def _plan_key(self, source: list[SourceVersion], stored: list[StoredVersion]) -> None:
-        if self._bucket.source.lists_versions:
-            steps = plan_key(source, stored)
-        else:
-            is_hidden = bool(self._bucket.source.why_versions_are_hidden)
-            is_versioned = self._transfers.features.is_versioned
-            steps = plan_current_object(
-                source,
-                stored,
-                may_delete=not is_hidden,
-                may_replace=not (is_hidden and is_versioned),
-            )
+        steps = self._bucket.plan(
+            source, stored, is_versioned=self._transfers.features.is_versioned
+        )
         if any(step.action in _NEEDS_REQUESTS for step in steps):
             await self._queue.put(steps)
         else:
@@ -223,6 +216,12 @@ class ObjectPass:
                     return step._replace(action=Action.REJECT if step.reason else Action.IGNORE)
                 if phase is Phase.COPY:
                     await transfers.delete(stored)
+            case Step(Action.REPORT, None, StoredVersion() as stored):
+                if not await transfers.is_gone(stored):
+                    return await self._compare_unlisted(stored)
+                if self._deletions.is_forbidden:
+                    return Step(Action.IGNORE, stored=stored)
+                return step._replace(action=Action.REJECT)
             case Step(Action.COPY, SourceVersion() as source):
                 if not await self._allows(step):
                     return Step(Action.IGNORE, stored=step.stored)

@@ -26,6 +26,10 @@ _HIDES_SOURCE: Final = (
     "It was deleted in the source but is kept here, where it hides the source's current version. "
     "Delete it in Ostraka."
 )
+_STILL_CURRENT: Final = (
+    "It is the current version in Ostraka, but not in the source. Repeat the import without "
+    "--skip versions, or delete it in Ostraka."
+)
 _REPLACES_HIDDEN: Final = (
     "It would replace a version that the source may still have. Use a key that can list versions, "
     "or give --skip versions."
@@ -43,6 +47,8 @@ class Action(Enum):
     """Read the source's tags and lock, which its listing lacks, and call `compare_states`."""
     DELETE = auto()
     """Delete the stored version, once the source confirms that it is gone."""
+    REPORT = auto()
+    """Report that the stored version is still current, once the source confirms the key is gone."""
     IGNORE = auto()
     """Leave alone a version that exists only in Ostraka."""
     REJECT = auto()
@@ -53,9 +59,9 @@ class Step(NamedTuple):
     """One action on a version.
 
     A COPY creates the version at `order`, and its `stored` is an outdated version with the same id.
-    `reason` explains a REJECT, remarks on a KEEP or IGNORE, or says why a DELETE is essential.
-    A destructive step removes what may be the only copy, with no newer data in its place.
-    `source_id` is the mark that a COPY must use.
+    `reason` explains a REJECT or REPORT, remarks on a KEEP or IGNORE, or says why a DELETE is
+    essential. A destructive step removes what may be the only copy, with no newer data in its
+    place. `source_id` is the mark that a COPY must use.
     """
 
     action: Action
@@ -135,8 +141,12 @@ def plan_current_object(
     steps = []
     for step in plan_key(source, stored):
         if step.action is Action.DELETE and step.stored and (step.stored.token or not may_delete):
-            continue
-        if step.action is Action.COPY and step.stored and not may_replace:
+            is_current = may_delete and step.stored is stored[0]
+            if is_current and step.reason:
+                steps.append(Step(Action.REJECT, stored=step.stored, reason=_STILL_CURRENT))
+            elif is_current and not (source or step.stored.is_marker):
+                steps.append(Step(Action.REPORT, stored=step.stored, reason=_STILL_CURRENT))
+        elif step.action is Action.COPY and step.stored and not may_replace:
             steps.append(Step(Action.REJECT, step.source, reason=_REPLACES_HIDDEN))
         else:
             steps.append(step)

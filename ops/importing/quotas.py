@@ -66,6 +66,5 @@ class ImportedQuota:
             if failure.is_denied:  # only root manages quotas
                 return b"", False
             raise
-        return quota, bool(quota) and digest_of(QUOTA, quota) == self._history.get(
-            QUOTA.name
-        ).written
+        written = self._history.get(QUOTA.name).written
+        return quota, bool(quota) and digest_of(QUOTA, quota) == written

@@ -85,8 +85,7 @@ class Report:
         self.buckets: defaultdict[str, BucketCounts] = defaultdict(BucketCounts)
         self.items: defaultdict[str, Counter[Outcome]] = defaultdict(Counter)
         """The outcomes of all items other than versions, by kind."""
-        self.left_behind = 0
-        """The number of items that make the command fail, because they are or may be missing."""
+        self.missing = 0
         self.unverified = 0
         self.limits = 0
         """The number of unverified items that do not make the command fail."""
@@ -104,6 +103,11 @@ class Report:
     @property
     def phase(self) -> Phase:
         return self.progress.phase
+
+    @property
+    def left_behind(self) -> int:
+        """The number of items that make the command fail, because they are or may be missing."""
+        return self.missing + self.unverified - self.limits
 
     @property
     def deleted(self) -> int:
@@ -130,10 +134,9 @@ class Report:
             if entry.outcome in (Outcome.LEFT_BEHIND, Outcome.UNCHANGED, Outcome.UNVERIFIED):
                 return
         if entry.outcome is Outcome.UNVERIFIED:
-            self.left_behind += 1
             self.unverified += 1
         if entry.outcome is Outcome.LEFT_BEHIND:
-            self.left_behind += 1
+            self.missing += 1
             entry = entry._replace(reason=self._failures.get(entry[:2], entry.reason))
             if len(self._keys_left_behind) < _REMEMBERED_MAX:
                 self._keys_left_behind.add(entry.name.partition("?versionId=")[0])
@@ -146,7 +149,6 @@ class Report:
         """Record an unverified item that no ordinary run can check, so that scripts do not fail."""
         if self.phase is not Phase.COPY:
             self.add(Entry(kind, name, Outcome.UNVERIFIED, reason))
-            self.left_behind -= 1
             self.limits += 1
 
     def tally(self, outcome: Outcome, subject: str, reason: str, key: str) -> None:

@@ -135,6 +135,8 @@ class _Import:
             await self._checks.measure_space()
         has_identities = source.is_minio or options.iam_export
         excluded += sorted(options.skipped if has_identities else options.skipped | {IDENTITIES})
+        if options.bucket_export or options.iam_export:
+            excluded.append("changes since the export")
         if options.prefix:
             excluded.append(f"keys outside {options.prefix!r}")
         if options.buckets:

@@ -13,6 +13,7 @@ from ops.importing.report import Phase, Report
 from ops.importing.setting_history import SettingHistory, WrittenSetting
 from ops.importing.setting_rules import (
     ACL,
+    BEFORE_OBJECTS,
     LIFECYCLE,
     LOCK,
     POLICY,
@@ -57,7 +58,7 @@ class SettingsPass:
 
     async def prepare_for_objects(self) -> BucketFeatures:
         """Process the settings that the objects depend on. Raises ImportFailure."""
-        for setting in (VERSIONING, LOCK):
+        for setting in BEFORE_OBJECTS:
             await self.run(setting)
         return BucketFeatures(await self._is_set(VERSIONING), await self._is_set(LOCK))
 

@@ -35,6 +35,7 @@ _ROOT_NAMESPACE: Final = re.compile(rb'(<\w+) xmlns="[^"]*"')
 _TRANSIENT_CODES: Final = frozenset(
     {"InternalError", "OperationAborted", "RequestTimeout", "ServiceUnavailable", "SlowDown"}
 )
+_DENIED_CODES: Final = frozenset({"AccessDenied", "Forbidden", ""})
 _EXPIRED_CODES: Final = frozenset({"ExpiredToken", "TokenRefreshRequired"})
 _BAD_KEY_CODES: Final = frozenset({"InvalidAccessKeyId", "InvalidToken", "InvalidTokenId"})
 _EXPIRED: Final = (
@@ -83,11 +84,7 @@ class ImportFailure(Exception):
     @property
     def is_denied(self) -> bool:
         """Whether the key is valid but lacks a permission."""
-        return self.status == HTTPStatus.FORBIDDEN and self.code in (
-            "AccessDenied",
-            "Forbidden",
-            "",
-        )
+        return self.status == HTTPStatus.FORBIDDEN and self.code in _DENIED_CODES
 
     @property
     def is_unsupported(self) -> bool:
@@ -237,7 +234,7 @@ class Store:
             raise _no_response(error) from None
         # CompleteMultipartUpload can fail after it has sent the status 200.
         if response.status >= 300 or (method == "POST" and b"<Error>" in response.body):
-            raise await self._failure_of(response, endpoint)
+            raise await self._failure_of(response, endpoint, method)
         return response
 
     async def request(
@@ -311,13 +308,14 @@ class Store:
                 self._failures_in_a_row = 0
                 return result
 
-    async def _failure_of(self, response: RemoteResponse, used: Endpoint) -> ImportFailure:
+    async def _failure_of(
+        self, response: RemoteResponse, used: Endpoint, method: str = "GET"
+    ) -> ImportFailure:
         """Return the failure for an error response. Raises ImportStopped if all else would fail."""
         status, code = response.status, error_field(response, "Code")
         message = error_field(response, "Message")
-        if status == HTTPStatus.NOT_FOUND and not response.body:
-            code = "NotFound"  # Garage sends no document, and a proxy's own error is a web page
-        if self.is_ostraka and message.startswith("The store is full"):
+        # A full store accepts deletes, at the latest when the writes in progress have failed.
+        if self.is_ostraka and method != "DELETE" and message.startswith("The store is full"):
             raise ImportStopped(f"{message} Then repeat the import to resume.", is_full=True)
         is_transient = code in _TRANSIENT_CODES or status in (408, 429, 500, 502, 503, 504)
         is_temporary = bool(used.credentials.session_token)

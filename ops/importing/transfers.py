@@ -104,7 +104,8 @@ class Transfers:
             else:
                 headers = await self._read_first_byte(version)
                 lock, tags = await self.attributes.read_state(version, None)
-                await self._headers_for_copy(version._replace(tags=tags), {**headers, **lock})
+                version = version._replace(tags=tags) if tags else version
+                await self._headers_for_copy(version, {**headers, **lock})
         except ImportFailure as failure:
             raise self._explained(failure) from None
         self._checks.count_space(version, replaced.size_bytes if replaced else 0)
@@ -173,7 +174,7 @@ class Transfers:
         is_hashed = (
             stored.token and stored.version_id == stored.full_id and not source.store.is_ostraka
         )
-        if is_hashed or source.has_generations:
+        if (is_hashed and source.lists_versions) or source.has_generations:
             # Its id in the source is not known, so only a dependable listing can tell.
             tokens = {each.token for each in await source_versions_of(source, stored.key)}
             return stored.token not in tokens and not source.is_listing_inconsistent

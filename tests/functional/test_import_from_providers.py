@@ -28,8 +28,8 @@ RESTORED = {"x-amz-restore": 'ongoing-request="false", expiry-date="Sun, 01 Jan 
 GCS_OPTIONS = [
     f"--skip={name}"
     for name in ("lock", "policy", "public-access-block", "notifications", "replication")
-]
-"""These options skip the settings for which the mock of Google Cloud Storage responds with 400."""
+] + ["--skip=object-tags"]
+"""These options skip everything for which the mock of Google Cloud Storage responds with 400."""
 
 
 @pytest.fixture(scope="module")
@@ -126,20 +126,48 @@ def test_hidden_tags_and_locks_are_unverified_and_never_removed(
     assert_copied(s3, bucket)
 
 
-def test_one_rejected_request_does_not_mean_that_the_source_has_no_tags(
-    source: AwsSource, run: IsolatedImport, s3: Any
-) -> None:
-    bucket = source.add_bucket("rejected")
-    for key in "abc":
-        bucket.put(key, b"data", tags={"a": "b"})
+@pytest.mark.parametrize(
+    ("subresource", "status", "code", "subject"),
+    [
+        ("tagging", 400, "InvalidArgument", "object-tags"),
+        ("tagging", 404, "", "object-tags"),
+        ("tagging", 501, "NotImplemented", "object-tags"),
+        ("legal-hold", 400, "InvalidRequest", "legal-holds"),
+    ],
+)
+def test_rejected_request_removes_no_attribute(source, run, s3, subresource, status, code, subject):
+    bucket = source.add_bucket(f"{subresource}-{status}", is_versioned=True, is_locked=True)
+    for key in "ab":
+        bucket.put(key, b"data", tags={"a": "b"}, legal_hold="ON")
     run()
 
     def reject(request: MockRequest) -> None:
-        if request.key == "b" and "tagging" in request.query:
-            raise MockError(400, "InvalidArgument")
+        if request.key == "a" and subresource in request.query:
+            raise MockError(status, code)
 
-    source.before_request, source.rewritten_headers = reject, {"x-amz-tagging-count": None}
-    assert "rejected: object-tags" in reasons(run("--transfers", "1", status=1), "unverified")
+    source.before_request = reject
+    source.rewritten_headers = {"x-amz-tagging-count": None, "x-amz-object-lock-legal-hold": None}
+    assert f"{bucket.name}: {subject}" in reasons(run("--transfers", "1", status=1), "unverified")
+    assert_copied(s3, bucket)
+
+
+def test_tags_that_the_source_counts_but_withholds_are_reported(source, run):
+    source.add_bucket("counted").put("a", b"data", headers={"x-amz-tagging-count": "1"})
+    for options in (("--dry-run",), ()):
+        assert "tags" in reasons(run(*options, status=1))["counted/a"]
+
+
+def test_skipping_versions_does_not_hide_an_outdated_current_version(source, run, s3):
+    bucket = source.add_bucket("outdated", is_versioned=True)
+    *_, newest = (bucket.put(key, b"data") for key in 2 * ["deleted", "unchanged", "reverted"])
+    run()
+    bucket.delete("deleted")
+    assert run("--skip", "versions", "--no-delete")["buckets"]["outdated"]["only_in_ostraka"] == 1
+    bucket.versions.remove(newest)
+    report = run("--skip", "versions", status=1)
+    assert reasons(report).keys() == {"outdated/deleted", "outdated/reverted"}
+    assert report["deleted"] == 0
+    run()
     assert_copied(s3, bucket)
 
 

@@ -6,6 +6,7 @@ import pty
 import shutil
 import subprocess
 import sys
+import zipfile
 from dataclasses import replace
 
 import pytest
@@ -124,6 +125,19 @@ def test_hold_follows_and_a_kept_version_does_not_silently_stay_current(old, new
     assert (report["left_behind"], report["deleted"]) == (1, 0)
     assert "hides the source's current version" in reasons(report)["locked/k"]
     assert new.head_object(**target, VersionId=first)["ObjectLockLegalHoldStatus"] == "ON"
+
+
+def test_outdated_export_does_not_hide_a_hold(old, new, run, tmp_path):
+    old.create_bucket(Bucket="held", ObjectLockEnabledForBucket=True)
+    old.put_object(Bucket="held", Key="k")
+    with zipfile.ZipFile(export := tmp_path / "export.zip", "w") as archive:
+        enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+        archive.writestr("held/versioning.xml", enabled)
+    run = replace(run, options=("--bucket=held", "--skip=identities", f"--bucket-export={export}"))
+    first = run()
+    old.put_object_legal_hold(Bucket="held", Key="k", LegalHold={"Status": "ON"})
+    assert "Object Lock" in reasons(run(status=1))["held/k"]
+    assert "changes since the export" in first["excluded"]
 
 
 def test_drive_of_another_minio_is_rejected(run, tmp_path):

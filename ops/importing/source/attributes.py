@@ -82,13 +82,15 @@ class AttributeReader:
         self._source = bucket.source
         self._on_hidden = on_hidden
         self._is_supported: dict[_Attribute, bool] = {}
+        if self._source.has_lock:
+            self._is_supported = {_RETENTION: True, _HOLD: True}
 
     async def read_state(
         self, version: SourceVersion, stored: StoredVersion | None
     ) -> VersionState:
         """Return the tags and lock. What is hidden or skipped keeps its value from Ostraka."""
         tags, lock = await self._read_or_keep(_TAGS, version, stored), dict[str, str]()
-        for attribute in (_RETENTION, _HOLD) if self._source.may_have_locks else ():
+        for attribute in () if self._source.has_lock is False else (_RETENTION, _HOLD):
             lock.update(await self._read_or_keep(attribute, version, stored))
         return VersionState(lock, tags)
 
@@ -96,30 +98,42 @@ class AttributeReader:
         """Return the tags that the listing or a GET shows. The verification finds any others."""
         if version.tags is not None:
             return version.tags
-        if headers.get(_TAG_COUNT, "0") == "0":
-            return ()
-        return await self._read_or_keep(_TAGS, version, None)
+        count = headers.get(_TAG_COUNT, "0")
+        tags = () if count == "0" else await self._try_reading(_TAGS, version)
+        if tags is not None and str(len(tags)) != count:
+            raise ImportFailure(
+                f"The source sent {len(tags)} of its {count} tags. Repeat the import, or give "
+                f"--skip {OBJECT_TAGS}."
+            )
+        return tags or ()
 
     async def is_held_in_ostraka(self, stored: StoredVersion) -> bool:
         return (HOLD, "ON") in await self._read_stored(_HOLD, stored)
 
     async def has_grants(self, version: SourceVersion) -> bool:
         """Return whether the version's ACL is known to grant access to others."""
-        return self._source.may_have_acls and bool(await self._read_or_keep(_ACL, version, None))
+        return self._source.may_have_acls and bool(await self._try_reading(_ACL, version))
 
     async def _read_or_keep(
         self, attribute: _Attribute, version: SourceVersion, stored: StoredVersion | None
     ) -> Tags:
+        value = await self._try_reading(attribute, version, stored)
+        return await self._read_stored(attribute, stored) if value is None else value
+
+    async def _try_reading(
+        self, attribute: _Attribute, version: SourceVersion, stored: StoredVersion | None = None
+    ) -> Tags | None:
+        """Return None if the attribute is skipped or hidden."""
         if attribute.option not in self._source.skipped:
             try:
-                return await self._read_from_source(attribute, version)
+                return await self._read_from_source(attribute, version, stored)
             except ImportFailure as failure:
                 if failure.is_transient or failure.code.startswith("NoSuch"):
                     raise
                 cause = f"The key needs {attribute.permission}." if failure.is_denied else failure
                 advice = f"{cause} To do without them, give --skip {attribute.option}."
                 self._on_hidden(attribute.name, advice, version.key)
-        return await self._read_stored(attribute, stored)
+        return None
 
     async def _read_stored(self, attribute: _Attribute, stored: StoredVersion | None) -> Tags:
         if stored is None or stored.state == _PLAIN_STATE:
@@ -127,7 +141,9 @@ class AttributeReader:
         bucket, query = self._bucket, [("versionId", stored.full_id)]
         return await _read(attribute, bucket.destination, bucket.name, stored.key, query) or ()
 
-    async def _read_from_source(self, attribute: _Attribute, version: SourceVersion) -> Tags:
+    async def _read_from_source(
+        self, attribute: _Attribute, version: SourceVersion, stored: StoredVersion | None
+    ) -> Tags:
         store, place = self._source.store, (self._source.name, version.key, version.query)
         if self._is_supported.get(attribute, True):
             if (value := await _read(attribute, store, *place)) is not None:
@@ -141,7 +157,11 @@ class AttributeReader:
         if attribute is _TAGS and headers.get(_TAG_COUNT, "0") != "0":
             raise ImportFailure("The source counts tags, but does not send them.")
         names = (name for _, name in attribute.header_of_element)
-        return tuple((name, headers[name]) for name in names if name in headers)
+        value = tuple((name, headers[name]) for name in names if name in headers)
+        is_imported = stored is not None and stored.is_unchanged_import
+        if not value and is_imported and await self._read_stored(attribute, stored):
+            raise ImportFailure("The source sent them earlier, but now rejects the request.")
+        return value
 
 
 async def _read(
@@ -157,8 +177,8 @@ async def _read(
         is_absent = failure.status == HTTPStatus.NOT_FOUND or failure.code.startswith("NoSuch")
         if is_absent and failure.code and not is_gone:
             return ()
-        # InvalidRequest means that the bucket has no Object Lock.
-        if failure.is_unsupported or failure.code in ("InvalidRequest", "InvalidArgument"):
+        has_no_lock = attribute.option == LOCK.name and failure.code == "InvalidRequest"
+        if failure.is_unsupported or has_no_lock:
             return None
         raise
     if attribute.root.encode() not in response.body[:200]:

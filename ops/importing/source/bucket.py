@@ -7,7 +7,7 @@ from typing import Final
 from xml.etree.ElementTree import Element
 
 from ops.importing.quotas import read_quota
-from ops.importing.setting_rules import ACL, LOCK, QUOTA, VERSIONING, Setting, digest_of
+from ops.importing.setting_rules import ACL, LIFECYCLE, LOCK, QUOTA, VERSIONING, Setting, digest_of
 from ops.importing.stores import ImportFailure, Store, StoreKind, parse_xml
 
 VERSIONS: Final = "versions"
@@ -36,7 +36,8 @@ class SourceBucket:
     has_generations: bool = False
     """Whether versions are numbered as in Google Cloud Storage, which has no delete markers."""
     why_versions_are_hidden: str = ""
-    may_have_locks: bool = True
+    has_lock: bool | None = None
+    """Whether Object Lock is enabled, or None if that is unknown."""
     may_have_acls: bool = False
     is_listing_inconsistent: bool = False
     """Set as soon as two listings have disagreed."""
@@ -54,7 +55,7 @@ class SourceBucket:
             except ImportFailure as again:
                 advice = f"The bucket is in {failure.region}, and was sought at"
                 raise again.with_advice(f"{advice} {self.store.endpoint.url}.") from None
-        self.may_have_locks = await self._may_be_set(LOCK)
+        self.has_lock = await self._is_set(LOCK)
         if not self.store.is_minio and ACL.name not in self.skipped:
             are_disabled = b"BucketOwnerEnforced" in (await self._try_reading(_OWNERSHIP) or b"")
             self.may_have_acls = not are_disabled and await self._try_reading(ACL) != b""
@@ -63,14 +64,19 @@ class SourceBucket:
         """Return a setting's document, or b"" if there is none. Raises ImportFailure if unknown."""
         if self.exported is not None:
             return self.exported.get(setting.file, b"")
+        return await self._request(setting)
+
+    async def _request(self, setting: Setting) -> bytes:
         try:
             if setting is QUOTA:
                 has_quotas = self.store.kind is not StoreKind.OTHER
                 return await read_quota(self.store, self.name) if has_quotas else b""
             response = await self.store.request("GET", self.name, "", [(setting.subresource, "")])
         except ImportFailure as failure:
-            is_absent = failure.status == HTTPStatus.NOT_FOUND
-            if failure.is_unsupported or (is_absent and failure.code not in ("", "NoSuchBucket")):
+            is_absent = failure.status == HTTPStatus.NOT_FOUND and failure.code != "NoSuchBucket"
+            # An error without a code comes from a proxy, except for Garage's lifecycle rules.
+            may_be_garage = setting is LIFECYCLE and self.store.kind is StoreKind.OTHER
+            if failure.is_unsupported or (is_absent and (failure.code or may_be_garage)):
                 return b""
             raise
         # Some stores ignore a parameter that they do not know.
@@ -91,15 +97,14 @@ class SourceBucket:
             return
         if page is not None and any(map(page.findall, ("Version/Generation", "GenerationMarker"))):
             # Such a store numbers the objects of a bucket without versioning too.
-            self.lists_versions = self.has_generations = await self._may_be_set(VERSIONING)
+            self.lists_versions = self.has_generations = await self._is_set(VERSIONING) is not False
             return
         try:
             await self._first_page("list-type", "2")
         except ImportFailure as failure:
             raise (failure.with_advice(_LISTING_DENIED) if failure.is_denied else failure) from None
-        if VERSIONS not in self.skipped and await self._may_be_set(
-            VERSIONING, if_unknown=is_denied or page is not None
-        ):
+        is_versioned = VERSIONS not in self.skipped and await self._is_set(VERSIONING)
+        if is_versioned or (is_versioned is None and (is_denied or page is not None)):
             self.why_versions_are_hidden = (
                 f"Only current objects are copied, and none is deleted. {obstacle} To do without "
                 f"older versions, give --skip {VERSIONS}."
@@ -111,13 +116,13 @@ class SourceBucket:
         response = await self.store.request("GET", self.name, "", query)
         return parse_xml(response.body)
 
-    async def _may_be_set(self, setting: Setting, *, if_unknown: bool = True) -> bool:
+    async def _is_set(self, setting: Setting) -> bool | None:
         document = await self._try_reading(setting)
-        return if_unknown if document is None else bool(digest_of(setting, document))
+        return None if document is None else bool(digest_of(setting, document))
 
     async def _try_reading(self, setting: Setting) -> bytes | None:
-        """Return None if a setting cannot be read. `SettingsPass` reports that."""
+        """Ask the store, because an export may be outdated. Return None if the request fails."""
         try:
-            return await self.read(setting)
+            return await self._request(setting)
         except ImportFailure:
             return None

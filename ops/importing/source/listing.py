@@ -88,23 +88,16 @@ async def sum_current_keys(bucket: SourceBucket) -> int | None:
 
 async def _second_listing(bucket: SourceBucket) -> AsyncIterator[Element]:
     """Yield the pages of ListObjects, trusting neither the store's markers nor its last page."""
-    store = bucket.store
-    if (
-        store.is_minio and bucket.lists_versions
-    ):  # only its own markers continue a walk of its drives
-        async for page in list_pages(
-            store, bucket.name, "", [*_LIST_V2, *listing_options(bucket.prefix)]
-        ):
+    store, options = bucket.store, listing_options(bucket.prefix)
+    if store.is_minio and bucket.lists_versions:
+        # Only MinIO's own markers continue a walk of its drives.
+        async for page in list_pages(store, bucket.name, "", [*_LIST_V2, *options]):
             yield page
         return
     marker, starts = "", set[str]()
     while marker not in starts:
         starts.add(marker)
-        query = (
-            [*listing_options(bucket.prefix), ("marker", marker)]
-            if marker
-            else listing_options(bucket.prefix)
-        )
+        query = [*options, ("marker", marker)] if marker else options
         async for page in list_pages(store, bucket.name, "", query):
             if last_key_of(page) not in ("", marker):
                 marker = last_key_of(page)

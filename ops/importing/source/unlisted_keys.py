@@ -73,7 +73,7 @@ class UnlistedKeys:
         keys = set((self._named or {}).get(bucket, ()))
         try:
             for drive in self._drives.values():
-                for key in _walk(drive / bucket):
+                for key in _walk(drive / bucket, prefix):
                     if key:
                         keys.add(key)
                     await asyncio.sleep(0)  # for the progress line and Ctrl-C
@@ -141,12 +141,15 @@ def _metadata_path(drive: Path, bucket: str, key: str) -> Path:
     return Path(f"{drive}/{bucket}/{name}/{_METADATA_FILE}")
 
 
-def _walk(bucket: Path) -> Iterator[str]:
+def _walk(bucket: Path, key_prefix: str) -> Iterator[str]:
     """Yield, for each directory, its key if it is an object below another object, or else ""."""
     bucket.stat()
     pending = [("", False)]
     while pending:
         prefix, is_below_object = pending.pop()
+        path = prefix.replace(f"{_FOLDER_SUFFIX}/", "/")
+        if not (path.startswith(key_prefix) or key_prefix.startswith(path)):
+            continue
         try:
             with os.scandir(bucket / prefix) as entries:
                 is_directory = {entry.name: entry.is_dir() for entry in entries}

@@ -58,11 +58,11 @@ class MockResponse:
 
 
 class MockError(Exception):
-    """Ends a request with an S3 error response."""
+    """Ends a request with an S3 error response, which has no body if `code` is empty."""
 
     def __init__(self, status: int, code: str, headers: dict[str, str] | None = None) -> None:
         message = re.sub(r"\B(?=[A-Z])", " ", code)
-        body = f"<Error>{render(Code=code, Message=message)}</Error>"
+        body = f"<Error>{render(Code=code, Message=message)}</Error>" if code else ""
         self.response = MockResponse(body.encode(), headers or {}, status)
 
 
