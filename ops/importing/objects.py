@@ -22,7 +22,7 @@ from ops.importing.source.listing import (
     sum_current_keys,
 )
 from ops.importing.source.unlisted_keys import UnlistedKeys
-from ops.importing.stores import ImportFailure, ImportStopped, StoreKind, run_together
+from ops.importing.stores import ImportFailure, ImportStopped, run_together
 from ops.importing.transfers import Transfers
 from ops.importing.versions import SourceVersion, StoredVersion, state_of
 
@@ -49,12 +49,17 @@ _LISTINGS_DISAGREE: Final = (
     f"Two listings of the source disagree. {_REPEAT} Otherwise, it may have keys that neither shows. "
     "To rely on its listings of current objects, give --skip versions."
 )
+_SKIPS_KEYS: Final = (
+    "SeaweedFS can omit the versions of deleted keys if it lists more than 1,000 versions. Import "
+    "smaller parts with --prefix, or give --skip versions."
+)
 _SHARED: Final = "It grants access to others. Grant that with a bucket policy, and give --skip acl."
 _STALE_DRIVES: Final = (
-    "--source-drive or --keys-from lacks keys that MinIO has. Bring it up to date."
+    "--source-drive or --keys-from lacks keys that the source has. Bring it up to date."
 )
 _ONLY_CURRENT: Final = (
-    "Only MinIO's current drives show all versions. Give them with --source-drive."
+    "A name alone does not reveal older versions. Give MinIO's current drives with --source-drive, "
+    "or give --skip versions."
 )
 
 
@@ -107,6 +112,8 @@ class ObjectPass:
             omits_keys = self._has_second_listing and self._key_sum
             if omits_keys or self._bucket.source.is_listing_inconsistent:
                 self._report_unverified_listing(_LISTINGS_DISAGREE)
+            elif self._may_omit_deleted_keys:
+                self._report.add_limit(CONTENT, f"{self._bucket.name}: listing", _SKIPS_KEYS)
             if omits_keys and self._report.phase is not Phase.PLAN:
                 await self._carry_out(self._plan_omitted_keys, workers)
         except ImportStopped as stop:
@@ -115,6 +122,12 @@ class ObjectPass:
             raise
         if is_copying and not self.is_interrupted:
             await uploads.abort_unfinished()
+
+    @property
+    def _may_omit_deleted_keys(self) -> bool:
+        source = self._bucket.source
+        has_versions = source.lists_versions and self._transfers.features.is_versioned
+        return source.store.is_seaweedfs and has_versions and source.has_several_pages
 
     async def _carry_out(self, plan: Callable[[], Awaitable[None]], workers: int) -> None:
         async def fill_queue() -> None:
@@ -145,11 +158,13 @@ class ObjectPass:
                 self._record(Step(Action.REJECT, version, reason=str(failure)))
 
     async def _plan_unlisted_key(self, key: str) -> None:
-        source, is_complete = await self._unlisted.read_versions(self._bucket.source, key)
+        bucket = self._bucket.source
+        source, is_complete = await self._unlisted.read_versions(bucket, key)
         stored = await stored_versions_of(self._bucket, key)
-        if not is_complete and self._transfers.features.is_versioned:
+        has_versions = bucket.lists_versions and self._transfers.features.is_versioned
+        if not is_complete and has_versions:
             self._report.tally(Outcome.UNVERIFIED, "unlisted versions", _ONLY_CURRENT, key)
-        elif not (is_complete or source or stored):
+        elif not (is_complete or source or stored) and self._unlisted.is_named(bucket.name, key):
             raise ImportFailure("The source has no such object. Correct the file of --keys-from.")
         await self._plan_key(source, stored)
 
@@ -164,8 +179,7 @@ class ObjectPass:
                 self._record(step)
 
     async def _list_again(self) -> None:
-        is_reliable = self._bucket.source.store.kind is not StoreKind.OTHER
-        if is_reliable and self._report.phase is Phase.COPY:
+        if self._bucket.source.store.is_minio_or_ostraka and self._report.phase is Phase.COPY:
             return
         try:
             key_sum = await sum_current_keys(self._bucket.source)
@@ -245,15 +259,14 @@ class ObjectPass:
     async def _compare_unlisted(self, stored: StoredVersion) -> Step:
         """Compare a version that the source still has, although the listing skipped it."""
         source = self._bucket.source
-        if source.store.is_minio:
-            if not self._unlisted.why_incomplete:
-                self._report.tally(Outcome.UNVERIFIED, UNLISTED_KEYS, _STALE_DRIVES, stored.key)
-            return Step(Action.KEEP, stored=stored)
-        listed = await source_versions_of(source, stored.key)
+        listed = [] if source.store.is_minio else await source_versions_of(source, stored.key)
         for step in plan_key([each for each in listed if each.token == stored.token], [stored]):
             if step.source is not None:
                 source.is_listing_inconsistent |= source.lists_versions
                 return await self._perform(step)
+        hides_keys = source.store.is_minio or source.store.is_seaweedfs
+        if hides_keys and not (listed or self._unlisted.why_incomplete):
+            self._report.tally(Outcome.UNVERIFIED, UNLISTED_KEYS, _STALE_DRIVES, stored.key)
         return Step(Action.KEEP, stored=stored)
 
     async def _follow_state(self, source: SourceVersion, stored: StoredVersion) -> Step:

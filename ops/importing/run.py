@@ -35,7 +35,7 @@ from ops.importing.source.minio import (
     read_own_policy,
 )
 from ops.importing.source.unlisted_keys import UnlistedKeys
-from ops.importing.stores import ImportFailure, ImportStopped, Store, StoreKind
+from ops.importing.stores import ImportFailure, ImportStopped, Store
 from ops.importing.throttle import Throttle
 from ops.importing.transfers import Transfers
 
@@ -55,6 +55,7 @@ _OTHER_SOURCE: Final = (
     "{count:,} versions were imported from a bucket that may or may not be this one. If it is, give "
     "--same-source, so that changes and deletions follow. Otherwise, give --no-delete."
 )
+_UNUSED_PREFIX: Final = "No key starts with it. Give it without the bucket or a leading slash."
 _SOME_BUCKETS: Final = (
     "MinIO may list only some of its buckets for this key. Use root's key, or give --bucket."
 )
@@ -180,6 +181,8 @@ class _Import:
         if buckets and self._unlisted.why_incomplete:
             scope = buckets[0].name if len(buckets) == 1 else "all"
             report.add_limit(CONTENT, f"{scope}: {UNLISTED_KEYS}", self._unlisted.why_incomplete)
+        if self._options.prefix and not report.progress.compared:
+            report.add_limit("prefix", self._options.prefix, _UNUSED_PREFIX)
         self._checks.report_missing_space()
 
     @contextlib.contextmanager
@@ -233,8 +236,7 @@ class _Import:
             report.add(Entry(_BUCKET, name, Outcome.NOTE, reason))
         undated = frozenset({source_id_of(source, "")})
         bucket = BucketPair(name, source, self._destination, source_id_of(source, created), undated)
-        # MinIO and Ostraka never change a bucket's creation time.
-        if self._source.kind is StoreKind.OTHER or not created or options.is_same_source:
+        if not (self._source.is_minio_or_ostraka and created) or options.is_same_source:
             bucket, unknown = await recognize_earlier_imports(
                 bucket, options.state_directory, is_same_source=options.is_same_source
             )

@@ -45,10 +45,11 @@ _EXPIRED: Final = (
 
 
 class StoreKind(Enum):
-    """The stores whose extensions an import uses."""
+    """The stores whose extensions an import uses, or whose faults it allows for."""
 
     MINIO = auto()
     OSTRAKA = auto()
+    SEAWEEDFS = auto()
     OTHER = auto()
 
 
@@ -163,6 +164,15 @@ class Store:
     def is_ostraka(self) -> bool:
         return self.kind is StoreKind.OSTRAKA
 
+    @property
+    def is_seaweedfs(self) -> bool:
+        return self.kind is StoreKind.SEAWEEDFS
+
+    @property
+    def is_minio_or_ostraka(self) -> bool:
+        """These have MinIO's admin API, dependable paging and fixed creation times."""
+        return self.is_minio or self.is_ostraka
+
     async def connect(self) -> None:
         """Check the keys, and find out the store's region and kind. Raises ImportFailure."""
         try:
@@ -182,7 +192,7 @@ class Store:
         self.kind = await self._identify()
 
     async def _identify(self) -> StoreKind:
-        """Recognize the store by its errors, which proxies pass on and no object can imitate."""
+        """Recognize the store by responses that proxies pass on and no object can imitate."""
         if "XMinioInvalidResourceName" in await self._error_for("", "", [("prefix", "..")]):
             return StoreKind.MINIO
         if "The import header" in await self._error_for("minio", "", [("versions", "")]):
@@ -191,7 +201,19 @@ class Store:
         error = await self._error_for("minio", "admin/v3/ostraka-import-probe", ())
         if "XMinioAdminVersionMismatch" in error:
             return StoreKind.MINIO
-        return StoreKind.OSTRAKA if "This is not MinIO" in error else StoreKind.OTHER
+        if "This is not MinIO" in error:
+            return StoreKind.OSTRAKA
+        return StoreKind.SEAWEEDFS if await self._has_status_path() else StoreKind.OTHER
+
+    async def _has_status_path(self) -> bool:
+        """Return whether `/status` is a health check, as in SeaweedFS, and not a bucket."""
+        try:
+            response = await self.request("GET", "status", "", [("max-keys", "0")])
+        except ImportFailure as failure:
+            if failure.is_transient:
+                raise
+            return False
+        return not response.body and "x-amz-request-id" in response.headers
 
     async def _error_for(self, bucket: str, key: str, query: Query) -> str:
         try:
@@ -286,7 +308,7 @@ class Store:
 
     async def admin(self, method: str, path: str, query: Query = (), body: bytes = b"") -> bytes:
         """Call MinIO's admin API, which Ostraka serves too. Raises ImportFailure."""
-        assert self.kind is not StoreKind.OTHER
+        assert self.is_minio_or_ostraka
         key = f"admin/v3/{path}"
         return (await self.request(method, "minio", key, query, ADMIN_HEADERS, body)).body
 

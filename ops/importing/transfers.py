@@ -34,7 +34,7 @@ from ops.importing.quotas import QUOTA_ADVICE, ImportedQuota
 from ops.importing.report import Report
 from ops.importing.setting_rules import LOCK
 from ops.importing.source.attributes import AttributeReader, VersionState
-from ops.importing.source.listing import source_versions_of
+from ops.importing.source.listing import is_proved_absent
 from ops.importing.stores import RETRY_DELAYS_SECONDS, ImportFailure
 from ops.importing.throttle import Throttle
 from ops.importing.versions import (
@@ -176,18 +176,20 @@ class Transfers:
         )
         if (is_hashed and source.lists_versions) or source.has_generations:
             # Its id in the source is not known, so only a dependable listing can tell.
-            tokens = {each.token for each in await source_versions_of(source, stored.key)}
-            return stored.token not in tokens and not source.is_listing_inconsistent
+            return await is_proved_absent(source, stored.key, stored.token)
         query = [("versionId", stored.version_id)] if source.lists_versions else []
         try:
-            await source.store.read_headers(source.name, stored.key, query, {"range": "bytes=0-0"})
+            # With a range, SeaweedFS would deny that it has `a` while `a/b` exists.
+            headers = await source.store.read_headers(source.name, stored.key, query, {})
         except ImportFailure as failure:
             if failure.code in ("NoSuchKey", "NoSuchVersion"):
                 return True
-            # These are the responses for a delete marker, an empty object and an archived one.
-            if failure.code not in ("MethodNotAllowed", "InvalidRange", "InvalidObjectState"):
+            # These are the responses for a delete marker and an archived object.
+            if failure.code not in ("MethodNotAllowed", "InvalidObjectState"):
                 raise
-        return False
+            return False
+        is_directory = (headers.get("etag"), headers.get("content-length")) == ('""', "0")
+        return source.store.is_seaweedfs and is_directory and not stored.key.endswith("/")
 
     async def delete(self, stored: StoredVersion) -> None:
         """Delete an imported version. Only a retention in compliance mode prevents this."""

@@ -18,6 +18,7 @@ pytestmark = [pytest.mark.soak, pytest.mark.timeout(600), needs_seaweedfs]
 
 KEYS = ("a b+c%2Fd&e", "folder-", "folder.txt", "folder/x", "folder0", "ü/€")
 """A walk through directories visits the keys around `folder/` in another order than S3's."""
+NO_UNLISTED_KEYS = ("--keys-from", os.devnull)
 PARTS = TransferConfig(multipart_threshold=5 << 20, multipart_chunksize=5 << 20)
 
 
@@ -77,14 +78,15 @@ def test_objects_are_copied_from_seaweedfs(
         bucket.put("parts", 11 << 20)
         for number in range(1010):  # the first page ends among the versions of one key
             bucket.put(f"many/{number // 7 if kind == 'versioned' else number:04}")
-        run = ImportCommand(seaweedfs, own_store, tmp_path)
-        assert run()["complete"]
+        run = ImportCommand(seaweedfs, own_store, tmp_path, NO_UNLISTED_KEYS)
+        doubts = {"versioned: listing"} if kind == "versioned" else set()
+        assert reasons(run(), "unverified").keys() == doubts
 
         bucket.put(KEYS[0])
         bucket.put(KEYS[1], tag="changed=yes")
         bucket.delete(KEYS[2])
         report = run()
-        assert (report["complete"], changes(report)) == (True, 3)
+        assert (report["complete"], changes(report)) == (not doubts, 3)
         bucket.assert_copied_to(new)
         assert len({s3.head_object(Bucket=kind, Key="parts")["ETag"] for s3 in (old, new)}) == 1
 
@@ -100,3 +102,50 @@ def test_key_missing_from_the_version_listing_is_copied_and_reported(
         report = IsolatedImport(seaweedfs, own_store, tmp_path).attempt()
     assert "one: listing" in reasons(report, "unverified")
     bucket.assert_copied_to(own_store.client())
+
+
+def test_versions_that_a_long_listing_skips_are_not_deleted(own_store, tmp_path):
+    with seaweedfs_server(tmp_path / "seaweedfs") as seaweedfs:
+        bucket = RecordedBucket(seaweedfs.client(), "one", is_versioned=True)
+        bucket.put("logs")
+        bucket.delete("logs")
+        run = ImportCommand(seaweedfs, own_store, tmp_path)
+        assert run(*NO_UNLISTED_KEYS)["complete"]
+        for number in range(1010):
+            bucket.put(f"logs/{number}", 0)
+        assert "deleted keys" in reasons(run(), "unverified")["one: listing"]
+    bucket.assert_copied_to(own_store.client())
+
+
+def test_unlisted_keys_are_kept_and_can_be_named(own_store, tmp_path):
+    with seaweedfs_server(tmp_path / "seaweedfs") as seaweedfs:
+        bucket = RecordedBucket(seaweedfs.client(), "one", is_versioned=False)
+        for key in ("a", "gone", "x.versions/y"):
+            bucket.put(key)
+        run = ImportCommand(seaweedfs, own_store, tmp_path)
+        assert "--keys-from" in reasons(run(), "unverified")["one: unlisted keys"]
+        bucket.delete("gone")
+        bucket.put("gone/b")
+        bucket.put("a/b")
+        (tmp_path / "keys").write_text("one/x.versions/y")
+        report = run("--keys-from", str(tmp_path / "keys"), status=1)
+        assert "'a'" in reasons(report, "unverified")["one: unlisted keys"]
+    bucket.assert_copied_to(own_store.client())
+
+
+def test_object_from_before_versioning_stays_the_oldest_version(own_store, tmp_path):
+    with seaweedfs_server(tmp_path / "seaweedfs") as seaweedfs:
+        old, new = seaweedfs.client(), own_store.client()
+        old.create_bucket(Bucket="one")
+        old.put_object(Bucket="one", Key="k", Body=b"1")
+        old.put_bucket_versioning(Bucket="one", VersioningConfiguration={"Status": "Enabled"})
+        for body in (b"22", b"333"):
+            old.put_object(Bucket="one", Key="k", Body=body)
+        assert not reasons(
+            IsolatedImport(seaweedfs, own_store, tmp_path, NO_UNLISTED_KEYS).attempt()
+        )
+    assert [each["Size"] for each in new.list_object_versions(Bucket="one")["Versions"]] == [
+        3,
+        2,
+        1,
+    ]

@@ -89,6 +89,10 @@ def test_unlisted_keys_are_copied_or_the_import_is_not_complete(old, new, name, 
     assert [each["VersionId"] for each in listed["DeleteMarkers"]] == [marker]
     assert changes(run(*drive)) == changes(run()) == 0
     assert "Bring it up to date" in run.text("--keys-from", os.devnull, status=1)
+    assert run(*drive, "--skip", "versions")["complete"]
+    fresh = replace(run, options=("--bucket", f"{name}=current", "--skip", "identities"))
+    old.put_object(Bucket=name, Key="x__XLDIR__/y")
+    assert fresh(*drive, "--skip", "versions")["buckets"]["current"]["copied"] == 5
 
 
 def test_bucket_moves_folder_by_folder(old, new, name, run, mc, folder):
@@ -96,6 +100,7 @@ def test_bucket_moves_folder_by_folder(old, new, name, run, mc, folder):
     for key in ("a/1", "a/1", "b/1", "b/1/hidden", "c"):
         old.put_object(Bucket=name, Key=key)
     options = ("--no-delete", "--source-drive", str(folder / "minio" / "drive"))
+    assert not run(*options, "--prefix", f"{name}/a/")["complete"]
     for prefix in ("a/", "b/"):
         report = run(*options, "--prefix", prefix)
         assert (report["complete"], report["buckets"][name]["copied"]) == (True, 2)

@@ -41,6 +41,7 @@ class SourceBucket:
     may_have_acls: bool = False
     is_listing_inconsistent: bool = False
     """Set as soon as two listings have disagreed."""
+    has_several_pages: bool = False
 
     async def examine(self) -> None:
         """Find the bucket's region and its features. Raises ImportFailure if it cannot be listed."""
@@ -69,7 +70,7 @@ class SourceBucket:
     async def _request(self, setting: Setting) -> bytes:
         try:
             if setting is QUOTA:
-                has_quotas = self.store.kind is not StoreKind.OTHER
+                has_quotas = self.store.is_minio_or_ostraka
                 return await read_quota(self.store, self.name) if has_quotas else b""
             response = await self.store.request("GET", self.name, "", [(setting.subresource, "")])
         except ImportFailure as failure:

@@ -18,7 +18,7 @@ from ops.importing.pages import (
     listing_options,
 )
 from ops.importing.source.bucket import SourceBucket
-from ops.importing.stores import ImportFailure, Query, StoreKind
+from ops.importing.stores import ImportFailure, Query, StoreKind, parse_xml
 from ops.importing.versions import SourceVersion, token_and_order
 
 _LIST_V2: Final = (("list-type", "2"),)
@@ -34,12 +34,13 @@ async def source_keys(
     """
     metadata = [("metadata", "true")] if with_metadata and bucket.store.is_minio else []
     query = [*_kind_of_listing(bucket), *listing_options(bucket.prefix), *metadata]
-    checks_page_ends = bucket.lists_versions and bucket.store.kind is StoreKind.OTHER
+    checks_page_ends = bucket.lists_versions and not bucket.store.is_minio_or_ostraka
     at_page_ends: set[str] = set()
 
     async def pages() -> AsyncIterator[list[SourceVersion]]:
         last_key = None
         async for page in _pages(bucket, query, is_shifted=is_shifted):
+            bucket.has_several_pages |= last_key is not None
             if last_key is not None and checks_page_ends:
                 at_page_ends.update((last_key, *(each.key for each in page[:1])))
             last_key = page[-1].key if page else last_key
@@ -60,6 +61,17 @@ async def source_versions_of(bucket: SourceBucket, key: str) -> list[SourceVersi
     if not fills_page:
         return versions
     return _fuller(bucket, versions, (await _list_key(bucket, key, is_shifted=True))[0])
+
+
+async def is_proved_absent(bucket: SourceBucket, key: str, token: bytes) -> bool:
+    """Return whether a dependable listing lacks a version. Raises ImportFailure."""
+    if bucket.store.is_seaweedfs:  # it may skip the key if those that start with it fill a page
+        query = [*_kind_of_listing(bucket), *listing_options(key)]
+        response = await bucket.store.request("GET", bucket.name, "", query)
+        if parse_xml(response.body).findtext("IsTruncated") == "true":
+            return False
+    tokens = {each.token for each in await source_versions_of(bucket, key)}
+    return token not in tokens and not bucket.is_listing_inconsistent
 
 
 async def current_objects(bucket: SourceBucket) -> AsyncIterator[list[SourceVersion]]:
@@ -152,6 +164,9 @@ def _interleaved(page: list[SourceVersion]) -> list[SourceVersion]:
 
 
 def _newest_first(bucket: SourceBucket, group: list[SourceVersion]) -> list[SourceVersion]:
+    if bucket.store.is_seaweedfs and any(each.token and each.is_latest for each in group):
+        # It keeps calling a null version the latest after versioning has been enabled.
+        group = [each if each.token else each._replace(is_latest=False) for each in group]
     if not (group and bucket.has_generations):
         return sorted(group, key=lambda each: not each.is_latest) if len(group) > 1 else group
     newest, *older = sorted(group, key=lambda each: each.version_id.zfill(20), reverse=True)

@@ -1,4 +1,4 @@
-"""Finds the keys that MinIO serves but does not list: `a/b`, while `a` has any version.
+"""Finds the keys that a store serves but does not list, such as `a/b` beside `a` in MinIO.
 
 Only names, version ids and times come from MinIO's drives. All data is read through its S3 port.
 """
@@ -30,6 +30,10 @@ _FOLDER_SUFFIX: Final = "__XLDIR__"
 _FREE_VERSION: Final = 1
 _FILE_SIZE_BYTES_MAX: Final = 1 << 30
 _PROBLEM: Final = "MinIO does not list `a/b` while `a` exists."
+_PROBLEM_OF_SEAWEEDFS: Final = (
+    "SeaweedFS does not list keys in folders named `.uploads` or `*.versions`, and may not list `a` "
+    "while `a/b` exists. Name such keys with --keys-from. An empty file says that there are none."
+)
 
 
 class UnlistedKeys:
@@ -49,6 +53,8 @@ class UnlistedKeys:
         if not source.is_minio:
             if self._drives:
                 raise ImportFailure("--source-drive needs MinIO as the source.")
+            if source.is_seaweedfs and self._named is None:
+                self.why_incomplete = _PROBLEM_OF_SEAWEEDFS
             return
         if not self._drives:
             if self._named is None:
@@ -80,6 +86,9 @@ class UnlistedKeys:
         except OSError as error:
             raise _unreadable(error) from None
         return {key for key in keys if key.startswith(prefix)}
+
+    def is_named(self, bucket: str, key: str) -> bool:
+        return key in (self._named or {}).get(bucket, ())
 
     def is_missing_on_drives(self, bucket: str, key: str) -> bool:
         """Return whether the drives should know every key, but lack this one."""
@@ -156,7 +165,7 @@ def _walk(bucket: Path, key_prefix: str) -> Iterator[str]:
         except FileNotFoundError:
             continue  # the object has just been deleted
         is_object = is_directory.get(_METADATA_FILE) is False
-        hides = is_below_object or is_object
+        hides = is_below_object or is_object or prefix.endswith(f"{_FOLDER_SUFFIX}/")
         pending += [(f"{prefix}{name}/", hides) for name in is_directory if is_directory[name]]
         key = prefix[:-1] if is_object and is_below_object else ""
         yield f"{key.removesuffix(_FOLDER_SUFFIX)}/" if key.endswith(_FOLDER_SUFFIX) else key
