@@ -172,6 +172,12 @@ class ObjectPass:
         steps = self._bucket.plan(
             source, stored, is_versioned=self._transfers.features.is_versioned
         )
+        if self._report.phase is Phase.COPY and not self._bucket.source.may_act_on_attributes:
+            # The verification reads and corrects all tags and locks, and no setting needs them sooner.
+            steps = [
+                step._replace(action=Action.KEEP) if step.action is Action.COMPARE else step
+                for step in steps
+            ]
         if any(step.action in _NEEDS_REQUESTS for step in steps):
             await self._queue.put(steps)
         else:
@@ -281,6 +287,7 @@ class ObjectPass:
         await self._transfers.update(stored, state, is_rehearsal=phase is Phase.PLAN)
         if phase is Phase.VERIFY:
             self._counts.updated += 1
+            self._add(step, Outcome.UPDATED)
             for now in await stored_versions_of(self._bucket, stored.key):
                 if now.full_id == stored.full_id:
                     return compare_states(source, now, state_of(*state))

@@ -151,6 +151,16 @@ def test_rejected_request_removes_no_attribute(source, run, s3, subresource, sta
     assert_copied(s3, bucket)
 
 
+def test_catch_up_reads_tags_once_and_updates_them(source, run, s3):
+    bucket, requests = source.add_bucket("retagged"), []
+    version = bucket.put("a", b"data", tags={"a": "old"})
+    run()
+    version.tags, source.before_request = {"a": "new"}, requests.append
+    assert run()["buckets"]["retagged"]["updated"] == 1
+    assert sum(each.key == "a" and "tagging" in each.query for each in requests) == 1
+    assert_copied(s3, bucket)
+
+
 def test_tags_that_the_source_counts_but_withholds_are_reported(source, run):
     source.add_bucket("counted").put("a", b"data", headers={"x-amz-tagging-count": "1"})
     for options in (("--dry-run",), ()):

@@ -79,14 +79,14 @@ def test_objects_are_copied_from_seaweedfs(
         for number in range(1010):  # the first page ends among the versions of one key
             bucket.put(f"many/{number // 7 if kind == 'versioned' else number:04}")
         run = ImportCommand(seaweedfs, own_store, tmp_path, NO_UNLISTED_KEYS)
-        doubts = {"versioned: listing"} if kind == "versioned" else set()
-        assert reasons(run(), "unverified").keys() == doubts
+        unverified = {"versioned: listing"} if kind == "versioned" else set()
+        assert reasons(run(), "unverified").keys() == unverified
 
         bucket.put(KEYS[0])
         bucket.put(KEYS[1], tag="changed=yes")
         bucket.delete(KEYS[2])
         report = run()
-        assert (report["complete"], changes(report)) == (not doubts, 3)
+        assert (report["complete"], changes(report)) == (not unverified, 3)
         bucket.assert_copied_to(new)
         assert len({s3.head_object(Bucket=kind, Key="parts")["ETag"] for s3 in (old, new)}) == 1
 

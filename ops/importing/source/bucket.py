@@ -7,7 +7,16 @@ from typing import Final
 from xml.etree.ElementTree import Element
 
 from ops.importing.quotas import read_quota
-from ops.importing.setting_rules import ACL, LIFECYCLE, LOCK, QUOTA, VERSIONING, Setting, digest_of
+from ops.importing.setting_rules import (
+    ACL,
+    LIFECYCLE,
+    LOCK,
+    POLICY,
+    QUOTA,
+    VERSIONING,
+    Setting,
+    digest_of,
+)
 from ops.importing.stores import ImportFailure, Store, StoreKind, parse_xml
 
 VERSIONS: Final = "versions"
@@ -39,6 +48,8 @@ class SourceBucket:
     has_lock: bool | None = None
     """Whether Object Lock is enabled, or None if that is unknown."""
     may_have_acls: bool = False
+    may_act_on_attributes: bool = True
+    """Whether the bucket may have lifecycle rules, or a policy that depends on tags."""
     is_listing_inconsistent: bool = False
     """Set as soon as two listings have disagreed."""
     has_several_pages: bool = False
@@ -57,6 +68,9 @@ class SourceBucket:
                 advice = f"The bucket is in {failure.region}, and was sought at"
                 raise again.with_advice(f"{advice} {self.store.endpoint.url}.") from None
         self.has_lock = await self._is_set(LOCK)
+        if self.exported is None and await self._try_reading(LIFECYCLE) == b"":
+            policy = await self._try_reading(POLICY)
+            self.may_act_on_attributes = policy is None or b"objecttag" in policy.lower()
         if not self.store.is_minio and ACL.name not in self.skipped:
             are_disabled = b"BucketOwnerEnforced" in (await self._try_reading(_OWNERSHIP) or b"")
             self.may_have_acls = not are_disabled and await self._try_reading(ACL) != b""
