@@ -152,7 +152,7 @@ def test_rejected_request_removes_no_attribute(source, run, s3, subresource, sta
 
 
 def test_catch_up_reads_tags_once_and_updates_them(source, run, s3):
-    bucket, requests = source.add_bucket("retagged"), []
+    bucket, requests = source.add_bucket("retagged"), list[MockRequest]()
     version = bucket.put("a", b"data", tags={"a": "old"})
     run()
     version.tags, source.before_request = {"a": "new"}, requests.append
