@@ -72,8 +72,13 @@ def first_map(
     return balance_map(ClusterMap(Epoch(1), tuple(drives), scheme, partition_count))
 
 
-def add_drives(current: ClusterMap, records: Sequence[DriveRecord]) -> ClusterMap:
-    """Return a map that adds new drives and puts drained or out drives back into service."""
+def add_drives(
+    current: ClusterMap, records: Sequence[DriveRecord], *, online: Collection[bytes] | None = None
+) -> ClusterMap:
+    """Return a map that adds new drives and puts drained or out drives back into service.
+
+    This change waits for earlier moves, unless too few drives are `online` for them to end.
+    """
     known = {drive.drive_id: drive for drive in current.drives}
     drives = list(current.drives)
     free = iter(_free_slots(current))
@@ -89,7 +94,14 @@ def add_drives(current: ClusterMap, records: Sequence[DriveRecord]) -> ClusterMa
         changed = True
     if not changed:
         raise MapChangeError("these drives are in use already", "drives_already_in_use")
-    return _with_drives(current, drives)
+    usable = sum(
+        drive.state is DriveState.UP and (online is None or drive.drive_id in online)
+        for drive in current.drives
+    )
+    # One place in the list of open epochs stays free, for marking the lost drives out.
+    if usable >= current.scheme.width or len(current.open_epochs) >= OPEN_EPOCHS_MAX - 1:
+        _require_no_open_epochs(current)
+    return _advance_epoch(current, rebalance_with_drives(current, drives))
 
 
 def drain(current: ClusterMap, drive_ids: Collection[DriveId]) -> ClusterMap:

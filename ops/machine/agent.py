@@ -19,6 +19,7 @@ import msgspec
 
 from gateway.http_client.client import REQUEST_ERRORS, HttpClient
 from ops.admin import cluster as cluster_admin
+from ops.admin.drives.edits import online_drives
 from ops.admin.drives.plans import max_shards_per_domain, redundancy_warnings
 from ops.config.cluster_ports import machine_addresses
 from ops.config.credentials import validate_credentials
@@ -78,6 +79,8 @@ IDLE_POLL_SECONDS = 3.0
 CONNECT_SECONDS = 60.0
 """The interval between checks of the certificate while etcd is unreachable."""
 INIT_SECONDS = 30.0
+REGISTRATION_SECONDS = 10.0
+"""How long new drives wait for the machine's other drives, so that shards move only once."""
 ERROR_DELAY_SECONDS = 10.0
 """An error is logged only after it has lasted this long, because many are transient."""
 _log = logging.getLogger("ostraka.machine")
@@ -184,6 +187,7 @@ class Agent:
         self._absences = OfflineMachines(self._clock, settings.grace)
         self._last_status = self._last_error = ""
         self._error_since = 0.0
+        self._new_drives_since = math.inf
         self._ready = self._is_registered = False
 
     async def run(self, registered: threading.Event) -> None:
@@ -413,8 +417,14 @@ class Agent:
             map(bytes.fromhex, self._state.current.placed)
         )
         new = [drive for drive in own if drive.drive not in known]
+        now = self._clock.monotonic()
+        self._new_drives_since = min(self._new_drives_since, now) if new else math.inf
         if new:
-            await self._maps.change(partial(add_drives, records=new))
+            is_partial = len(own) < len(self._settings.drives)
+            if is_partial and now - self._new_drives_since < REGISTRATION_SECONDS:
+                return True
+            online = online_drives(self._view.drives)
+            await self._maps.change(partial(add_drives, records=new, online=online))
             print_status(
                 "added new drives, and shards will be moved to them: "
                 f"{', '.join(d.path for d in new)}"

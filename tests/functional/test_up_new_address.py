@@ -132,6 +132,27 @@ def test_replacement_takes_a_lost_machines_name_but_a_clone_does_not(cluster, tm
         await_moved([first, second, replacement])
 
 
+@pytest.mark.soak
+def test_lost_machine_is_replaced_one_drive_at_a_time(cluster, tmp_path):
+    """The move to the first new drive cannot end before the second one is added."""
+    cluster.close()  # this test needs another grace period
+    first, second, lost = machines = new_machines(tmp_path, 3)
+    new = Machine(tmp_path / "new", "m4", next_address(lost))
+    new.drives, later = new.drives[:1], new.drives[1]
+    with killed_at_the_end([*machines, new]):
+        start_cluster(machines, "--grace", "5")
+        objects = Objects(first)
+        objects.check(machines)
+        token = first.invite()
+        lost.kill()
+        new.up("--join", token).await_output("added new drives")
+        new.kill()
+        new.up(f"--drive={new.drives[0]}", f"--drive={later}")
+        new.await_output(f"moved to them: {later}")
+        eventually(lambda: [d["state"] for d in first.admin("drive", "list")].count("out") == 2, 60)
+        objects.check([first, second, new])
+
+
 def test_start_at_an_address_that_the_machine_no_longer_has_is_rejected(alone):
     folder = MachineDirectory(alone.state)
     folder.create()

@@ -22,16 +22,21 @@ It raises MapChangeError to reject the change.
 _READABLE: Final = frozenset(condition.value for condition in READABLE)
 
 
+def online_drives(records: Records) -> set[DriveId]:
+    return {drive for drive, record in records.items() if record.condition in USABLE_CONDITIONS}
+
+
 def plan_add(names: Sequence[str]) -> Edit:
     """Return an edit that adds these registered drives, or all new drives if `names` is empty."""
 
     def edit(current: ClusterMap, drives: Sequence[DriveView], records: Records) -> ClusterMap:
+        online = online_drives(records)
         if names:
-            return add_drives(current, _find_records(drives, records, names))
+            return add_drives(current, _find_records(drives, records, names), online=online)
         new = [records[drive.drive] for drive in drives if drive.state == "new"]
         if not new:
             raise MapChangeError("all registered drives are already in the map", "no_new_drives")
-        return add_drives(current, new)
+        return add_drives(current, new, online=online)
 
     return edit
 

@@ -88,6 +88,13 @@ def test_adding_drives_keeps_the_old_epoch_open_and_blocks_other_moves() -> None
     assert mark_out(grown, ids(1)).open_epochs == (2, 1)
 
 
+def test_drives_are_added_during_a_move_that_cannot_end_without_them() -> None:
+    stuck = add_drives(cluster(), [record(7)])
+    assert add_drives(stuck, [record(8)], online=ids(1, 2, 3, 4, 7)).open_epochs == (2, 1)
+    with pytest.raises(MapChangeError, match="still being moved"):
+        add_drives(stuck, [record(8)], online=ids(1, 2, 3, 4, 5, 7))
+
+
 def test_draining_must_leave_enough_drives_for_writes() -> None:
     with pytest.raises(MapChangeError, match="5 drives would be left, fewer than the 6"):
         drain(cluster(), ids(1))
