@@ -162,9 +162,9 @@ class Topology:
         if self._view is not None:
             with contextlib.suppress(ValueError):
                 self._view.changed.remove(self._on_members_changed)
-        for task in self._tasks:
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
             await cancel_and_wait(task)
-        self._tasks = []
 
     # Queries
 
@@ -303,6 +303,17 @@ class Topology:
         """Avoid an unreachable node's drives until the node reports again."""
         drives = [drive.drive_id for drive in self._drives.values() if drive.node == node]
         self._record_failures(self._failed_at, drives)
+
+    def record_connected(self, node: str) -> None:
+        """Poll a node at once, because status takes a connection as proof that the node is used."""
+
+        async def poll() -> None:
+            await self._poll_node(node, self._nodes[node])
+            self._recompute_health()
+
+        if self._tasks:  # otherwise the topology has not started, or is closed
+            self._tasks = [task for task in self._tasks if not task.done()]
+            self._tasks.append(asyncio.create_task(poll()))
 
     def record_slow(self, drive: DriveId) -> None:
         """Record a slow read, so that reads prefer other drives for `SLOW_SECONDS`."""

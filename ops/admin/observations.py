@@ -13,6 +13,7 @@ import msgspec
 
 from ops.build import EARLIER_RELEASE
 from ops.health.inputs import EmptyDirectory, EtcdMember, LastKnownDriveState, ObservedEtcdState
+from ops.health.restarts import NodeTraffic
 from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
 from ops.keeper.repair.drive_last_seen import LastSeenDrives
 from ops.runtime.process_metrics import MetadataStats
@@ -180,6 +181,7 @@ class _NodeStats(msgspec.Struct):
     run: str = ""
     clients: list[tuple[str, str]] = []
     clients_without_database: list[str] = []
+    traffic: NodeTraffic | None = None
     empty_directories: dict[str, EmptyPath] = {}
 
 
@@ -191,6 +193,7 @@ class NodeSurvey(msgspec.Struct):
     runs: dict[str, bytes] = {}
     """The process that responded for each node. A new process responds before it has registered."""
     clients_without_database: set[str] = set()
+    traffic: dict[str, NodeTraffic] = {}
     empty_directories: dict[str, EmptyPath] = {}
 
     @property
@@ -229,6 +232,8 @@ class NodeSurveyor:
                 continue
             stats, offset = response
             survey.versions[f"node {name}"] = stats.build
+            if stats.traffic:
+                survey.traffic[name] = stats.traffic
             if stats.run:
                 survey.runs[name] = bytes.fromhex(stats.run)
             for client, build in stats.clients:

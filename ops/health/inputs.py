@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from gateway.metadata.slow_hardware import SlowHardwareRecord
 from ops.canary.result import CanaryResult
 from ops.health.keeper_findings import KeeperFindings
+from ops.health.restarts import NodeTraffic
 from ops.keeper.repair.node_runs import NodeRuns
 from ops.keeper.writer_reports import WriterReport
 from placement.cluster_map import ClusterMap
@@ -158,6 +159,7 @@ class HealthInputs:
     """Whether any of this gateway's worker processes responds. The canary does not test them."""
     lacks_gateway: bool = False
     """Whether a cluster's nodes report that no gateway is connected to them."""
+    traffic: Mapping[str, NodeTraffic] = field(default_factory=dict)
     failed_reads: int = 0
     """The number of client reads at this gateway in the last minute that found too few intact
     shards although all drives were online.

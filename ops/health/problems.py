@@ -78,6 +78,7 @@ class Code(StrEnum):
     DRIVES_RECOVERING = auto()
     DRIVES_DRAINING = auto()
     SHARDS_MOVING = auto()
+    GATEWAYS_CONNECTING = auto()
     NOT_SCANNED_YET = auto()
     REPAIRING = auto()
     DRIVES_REMOVABLE = auto()
@@ -196,6 +197,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.DRIVES_RECOVERING: ProblemKind(_INFO, _DEGRADED, "drives", "failures.md"),
     Code.DRIVES_DRAINING: ProblemKind(_INFO, _DEGRADED, "drives", "cluster.md"),
     Code.SHARDS_MOVING: ProblemKind(_INFO, _DEGRADED, "drives", "cluster.md"),
+    Code.GATEWAYS_CONNECTING: ProblemKind(_INFO, _DEGRADED, "network", "upgrade.md"),
     Code.NOT_SCANNED_YET: ProblemKind(_INFO, _DEGRADED, "drives", "monitoring.md"),
     Code.REPAIRING: ProblemKind(_INFO, _DEGRADED, "drives", "OstrakaRepairStalls"),
     Code.DRIVES_REMOVABLE: ProblemKind(_INFO, _NONE, "drives", "OstrakaDriveDead"),

@@ -19,6 +19,8 @@ from storage_node.interface import READABLE, DriveCondition
 
 _NOTICE_SECONDS: Final = 5.0
 """How long after a node's start a gateway may still plan an upload without it."""
+_RECONNECT_SECONDS_MAX: Final = 30.0
+"""A gateway that has not reached a node this long after its start is presumed to be dead."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +89,19 @@ def why_node_must_not_stop(inputs: RestartInputs, node: str) -> str:
     if _is_built_to_lose_a_machine(inputs) and margins_of(inputs.map, offline | own).drives < 0:
         return "drives are offline, so stopping this node would make objects unreadable"
     return ""
+
+
+def nodes_awaiting_gateways(traffic: Mapping[str, NodeTraffic]) -> list[str]:
+    """Return the recently started nodes that have fewer gateways than the oldest node."""
+    if not traffic:
+        return []
+    oldest = max(traffic.values(), key=lambda report: report.uptime_seconds)
+    return sorted(
+        name
+        for name, report in traffic.items()
+        if report.uptime_seconds < _RECONNECT_SECONDS_MAX
+        and report.gateway_connections < oldest.gateway_connections
+    )
 
 
 def _is_built_to_lose_a_machine(inputs: RestartInputs) -> bool:

@@ -7,6 +7,7 @@ from typing import Final
 from ops.build import EARLIER_RELEASE
 from ops.health.inputs import HealthInputs, LocalMetadata, ObservedEtcdState
 from ops.health.problems import Code, problem
+from ops.health.restarts import nodes_awaiting_gateways
 from ops.health.result import Problem
 from placement.metastore.sqlite.reserve import SCARCE_SIZE_BYTES
 
@@ -98,6 +99,8 @@ def request_problems(inputs: HealthInputs) -> Iterator[Problem]:
         yield problem(Code.NO_WORKER)
     elif inputs.lacks_gateway:
         yield problem(Code.NO_GATEWAY)
+    for node in nodes_awaiting_gateways(inputs.traffic):
+        yield problem(Code.GATEWAYS_CONNECTING, node=node)
     for step, error in inputs.canary.failures.items():
         yield problem(Code(f"canary_{step}_failed"), error=error)
 

@@ -207,6 +207,10 @@ async def connect_cluster(
         name += WITH_DATABASE
     view = MembershipView(membership, clock)
     await _start_with_retries(view.start, patient=patient)
+
+    def on_connect(node: str) -> None:
+        topology.record_connected(node)
+
     nodes = NodeDirectory(
         view,
         node_client_factory(
@@ -217,6 +221,7 @@ async def connect_cluster(
             background=background,
             machine_directory=settings.machine_directory,
             own_node_address=settings.own_node_address,
+            on_connect=on_connect,
         ),
     )
     topology = Topology(nodes, metastore, clock, view=view)
@@ -302,6 +307,7 @@ def node_client_factory(
     background: bool = False,
     machine_directory: str = "",
     own_node_address: str = "",
+    on_connect: Callable[[str], None] = lambda _: None,
 ) -> Callable[[NodeRecord], NodeInterface]:
     """Return a factory for node clients.
 
@@ -319,6 +325,7 @@ def node_client_factory(
         local = local_socket_name(machine_directory, node.address) if is_own else ""
         endpoint = node_endpoint(node, cluster_key, tls, local)
         rpc = RpcClient.dial(endpoint, name=name, randomness=randomness)
+        rpc.on_connect.append(partial(on_connect, node.name))
         bulk = BulkConnection(
             lambda: RpcClient.dial(endpoint, name=bulk_name, randomness=randomness)
         )

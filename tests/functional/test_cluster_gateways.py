@@ -4,6 +4,7 @@ import contextlib
 import hashlib
 import http.client
 import random
+import signal
 import socket
 import sys
 import urllib.parse
@@ -144,6 +145,27 @@ def test_exactly_one_of_racing_conditional_writes_succeeds(
         current = puts[statuses.index(200)].body
         for s3 in gateways:
             assert_holds(s3, key, current)
+
+
+def test_state_is_ok_only_when_every_gateway_uses_a_restarted_node(cluster: LocalCluster) -> None:
+    oracle, s3 = HealthOracle.of_cluster(cluster), client_of(cluster, 1)
+    first, second, late = (cluster.members[name] for name in ("node1", "node2", "gateway2"))
+    first.kill()
+    put_all_sizes(s3, "one node is down")
+    late.signal(signal.SIGSTOP)
+    try:
+        first.start()
+        health = oracle.check(lambda health: health.has(Code.GATEWAYS_CONNECTING), seconds=25)
+        assert health.state == "degraded"
+    finally:
+        late.signal(signal.SIGCONT)
+    oracle.await_ok(poll_seconds=0.05)
+    second.kill()
+    try:
+        check_all(s3, put_all_sizes(s3, "the next node is down"))
+    finally:
+        second.start()
+        oracle.await_ok(poll_seconds=0.5)
 
 
 def test_machine_with_a_wrong_clock_is_named_and_its_gateway_is_not_ready(

@@ -130,6 +130,7 @@ class ClusterDeployment:
             clock_offsets=survey.clock_offsets,
             versions=survey.versions,
             lacks_gateway=survey.lacks_gateway,
+            traffic=survey.traffic,
         )
         if not database.holds_records:
             return DeploymentObservation(inputs, jobs, etcd_database_sizes(statuses))
