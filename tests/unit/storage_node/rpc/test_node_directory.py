@@ -178,6 +178,21 @@ def test_a_node_that_hangs_does_not_hold_up_the_others(monkeypatch: pytest.Monke
     asyncio.run(scenario())
 
 
+def test_a_reconnected_node_is_used_before_the_next_poll(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gateway.objects.topology.aligned_pause", lambda *_: 3600)
+
+    async def scenario() -> None:
+        rig = await Rig().open()
+        rig.topology.record_unreachable("n2")
+        rig.topology.record_connected("n2")
+        for _ in range(100):
+            await asyncio.sleep(0)
+        assert rig.topology.writable == {0, 1, 2}
+        await rig.close()
+
+    asyncio.run(scenario())
+
+
 def test_a_changed_map_is_followed() -> None:
     async def scenario() -> None:
         rig = await Rig().open()
