@@ -18,15 +18,17 @@ def written_us(page: ChangePage, now_us: int) -> int:
 def has_expired(page: ChangePage, cutoff: Instant, now_us: int) -> bool:
     """Return whether the window, which begins at `cutoff`, has passed all of a page's changes.
 
-    The keeper's clock and those of the gateways must agree on that, so a gateway whose clock is
-    behind does not shorten the history.
+    The keeper's clock and those of the gateways must agree on that, so a clock that was behind does
+    not shorten the history. A change's date is overruled only while it is still far in the future.
     """
     written = written_us(page, now_us)
     if written > cutoff.time_us:
         return False
-    if written and written + CLOCK_ERROR_US_MAX <= cutoff.time_us:
-        return True
-    return all(change.instant <= cutoff for change in page.changes)
+    is_overdue = 0 < written <= cutoff.time_us - CLOCK_ERROR_US_MAX
+    return all(
+        change.instant <= cutoff or (is_overdue and change.time_us > now_us + CLOCK_ERROR_US_MAX)
+        for change in page.changes
+    )
 
 
 def last_snapshot_before(change: Change, generations: Sequence[int]) -> int | None:

@@ -33,6 +33,9 @@ class SkewedClock(TestClock):
     def now_ns(self) -> int:
         return self._base.now_ns() + self._skew_ns
 
+    def monotonic(self) -> float:
+        return self._base.monotonic()
+
 
 class HistoryRig(Rig):
     """A rig whose bucket keeps its history for `KEEP_SECONDS`."""
@@ -45,11 +48,11 @@ class HistoryRig(Rig):
         self.history = self.metadata.bucket_history
         self.job = self.new_job()
 
-    def new_job(self) -> BucketHistoryJob:
+    def new_job(self, skew_seconds: float = 0.0) -> BucketHistoryJob:
         async def may_delete() -> bool:
             return self.may_delete
 
-        return BucketHistoryJob(self.metadata, self.clock, may_delete)
+        return BucketHistoryJob(self.metadata, SkewedClock(self.clock, skew_seconds), may_delete)
 
     def skewed_gateway(self, skew_seconds: float) -> Metadata:
         clock = SkewedClock(self.clock, skew_seconds)

@@ -247,6 +247,20 @@ async def test_a_wrong_gateway_clock_neither_shortens_history_nor_blocks_expiry(
 
 
 @started
+async def test_a_keeper_whose_clock_was_behind_does_not_shorten_history(rig):
+    before = await rig.now()
+    rig.advance(1)
+    await put(rig, "k")
+    rig.job = rig.new_job(skew_seconds=-86400)
+    await rig.settle()
+    rig.job = rig.new_job()
+    await rig.settle()
+    assert await rig.group_at(before) is None
+    await rig.settle(KEEP_SECONDS)
+    assert not await rig.stored(*keys.RETAINED)
+
+
+@started
 async def test_a_page_of_the_longest_keys_expires_in_one_transaction(rig):
     names = [f"{number:03}".ljust(1024, "\x00") for number in range(70)]
     for name in names * 2:
