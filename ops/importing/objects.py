@@ -124,10 +124,13 @@ class ObjectPass:
             await uploads.abort_unfinished()
 
     @property
+    def _has_versions(self) -> bool:
+        return self._bucket.source.lists_versions and self._transfers.features.is_versioned
+
+    @property
     def _may_omit_deleted_keys(self) -> bool:
         source = self._bucket.source
-        has_versions = source.lists_versions and self._transfers.features.is_versioned
-        return source.store.is_seaweedfs and has_versions and source.has_several_pages
+        return source.store.is_seaweedfs and self._has_versions and source.has_several_pages
 
     async def _carry_out(self, plan: Callable[[], Awaitable[None]], workers: int) -> None:
         async def fill_queue() -> None:
@@ -161,8 +164,7 @@ class ObjectPass:
         bucket = self._bucket.source
         source, is_complete = await self._unlisted.read_versions(bucket, key)
         stored = await stored_versions_of(self._bucket, key)
-        has_versions = bucket.lists_versions and self._transfers.features.is_versioned
-        if not is_complete and has_versions:
+        if not is_complete and self._has_versions:
             self._report.tally(Outcome.UNVERIFIED, "unlisted versions", _ONLY_CURRENT, key)
         elif not (is_complete or source or stored) and self._unlisted.is_named(bucket.name, key):
             raise ImportFailure("The source has no such object. Correct the file of --keys-from.")

@@ -144,8 +144,5 @@ def test_object_from_before_versioning_stays_the_oldest_version(own_store, tmp_p
         assert not reasons(
             IsolatedImport(seaweedfs, own_store, tmp_path, NO_UNLISTED_KEYS).attempt()
         )
-    assert [each["Size"] for each in new.list_object_versions(Bucket="one")["Versions"]] == [
-        3,
-        2,
-        1,
-    ]
+    versions = new.list_object_versions(Bucket="one")["Versions"]
+    assert [each["Size"] for each in versions] == [3, 2, 1]

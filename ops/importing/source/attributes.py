@@ -5,9 +5,9 @@ an absent attribute from a hidden one.
 """
 
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 from http import HTTPStatus
 from typing import Final, NamedTuple
-from xml.etree.ElementTree import Element
 
 from gateway.domain.tags import Tags
 from ops.importing.listings import BucketPair
@@ -183,10 +183,12 @@ async def _read(
         raise
     if attribute.root.encode() not in response.body[:200]:
         return None  # the store ignored the parameter, and sent the object
-    return _parse(attribute, parse_xml(response.body))
+    return _parse(attribute, response.body)
 
 
-def _parse(attribute: _Attribute, root: Element) -> Tags:
+@lru_cache(maxsize=16)  # most objects have the same ACL and no tags
+def _parse(attribute: _Attribute, document: bytes) -> Tags:
+    root = parse_xml(document)
     if attribute is _TAGS:
         return tuple(
             (tag.findtext("Key", ""), tag.findtext("Value", "")) for tag in root.iter("Tag")

@@ -68,9 +68,13 @@ async def is_proved_absent(bucket: SourceBucket, key: str, token: bytes) -> bool
     if bucket.store.is_seaweedfs:  # it may skip the key if those that start with it fill a page
         query = [*_kind_of_listing(bucket), *listing_options(key)]
         response = await bucket.store.request("GET", bucket.name, "", query)
-        if parse_xml(response.body).findtext("IsTruncated") == "true":
+        page = parse_xml(response.body)
+        if page.findtext("IsTruncated") != "false":
             return False
-    tokens = {each.token for each in await source_versions_of(bucket, key)}
+        versions = _parse_page(bucket, page)
+    else:
+        versions = await source_versions_of(bucket, key)
+    tokens = {each.token for each in versions if each.key == key}
     return token not in tokens and not bucket.is_listing_inconsistent
 
 
