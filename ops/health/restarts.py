@@ -92,7 +92,11 @@ def why_node_must_not_stop(inputs: RestartInputs, node: str) -> str:
 
 
 def nodes_awaiting_gateways(traffic: Mapping[str, NodeTraffic]) -> list[str]:
-    """Return the recently started nodes that have fewer gateways than the oldest node."""
+    """Return the recently started nodes that have fewer gateways than the oldest node.
+
+    A restart waits for equal counts without a time limit. Status must not, because a node can keep
+    the connection of a dead gateway.
+    """
     if not traffic:
         return []
     oldest = max(traffic.values(), key=lambda report: report.uptime_seconds)
