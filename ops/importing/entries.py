@@ -1,7 +1,9 @@
 """The entries from which the report of an import is built."""
 
 from enum import StrEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+RENEW_EXPORT: Final = "Repeat the import with a new export file, or without one."
 
 
 class Outcome(StrEnum):

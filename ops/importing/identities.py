@@ -18,7 +18,7 @@ from gateway.domain.policy.spelling import describe_misspelled_action
 from gateway.minio_admin.encryption import DecryptionError, decrypt_message
 from gateway.minio_admin.import_items import IMPORT_PATH, ImportItem, ImportResult, ItemKind
 from ops.importing.endpoints import Endpoint
-from ops.importing.entries import Entry, Outcome
+from ops.importing.entries import RENEW_EXPORT, Entry, Outcome
 from ops.importing.identities_client import AdminUnreachable, MinioAdminClient
 from ops.importing.identities_export import (
     EXPORT_SIZE_BYTES_MAX,
@@ -88,12 +88,20 @@ def import_identities(
 def verify_identities(
     source: Endpoint, destination: Endpoint, *, is_minio: bool, export_file: Path | None
 ) -> Iterator[Entry]:
-    """Compare every identity, including its secret, and report differences as LEFT_BEHIND."""
+    """Compare every identity, including its secret, and report differences as LEFT_BEHIND.
+
+    `export_file` may be outdated, so it is used only if the source provides no export.
+    """
+    advice = ""
+    if export_file is not None and _provides_export(MinioAdminClient(source)):
+        export_file, advice = None, RENEW_EXPORT
     for entry in import_identities(
         source, destination, is_minio=is_minio, export_file=export_file, dry_run=True
     ):
         if entry.outcome in _VERIFICATION_FAILURES:
-            reason = f"{_VERIFICATION_FAILURES[entry.outcome]} {entry.reason}".rstrip()
+            reason = " ".join(
+                filter(None, (_VERIFICATION_FAILURES[entry.outcome], entry.reason, advice))
+            )
             yield entry._replace(outcome=Outcome.LEFT_BEHIND, reason=reason)
         elif entry.outcome is not Outcome.NOTE:
             yield entry
@@ -127,6 +135,13 @@ def _has_admin_api(source: MinioAdminClient, *, is_expected: bool = False) -> bo
             "proxy blocks /minio/admin, use MinIO's own address or --iam-export."
         )
     return False
+
+
+def _provides_export(source: MinioAdminClient) -> bool:
+    try:
+        return _has_admin_api(source) and bool(_download_export(source))
+    except (AdminUnreachable, _Rejected):
+        return False
 
 
 def _download_export(minio: MinioAdminClient) -> bytes:

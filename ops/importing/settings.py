@@ -5,7 +5,7 @@ from typing import Final
 
 from gateway.http_client.s3_client import content_md5_header
 from ops.importing.destination import BucketFeatures, DestinationChecks
-from ops.importing.entries import Entry, Outcome
+from ops.importing.entries import RENEW_EXPORT, Entry, Outcome
 from ops.importing.identities import translate_bucket_policy
 from ops.importing.listings import BucketPair
 from ops.importing.quotas import read_quota, write_quota
@@ -67,8 +67,9 @@ class SettingsPass:
         option = VERSIONS if setting is VERSIONING else setting.name
         if option in self._bucket.source.skipped:
             return
+        is_verifying = self._report.phase is Phase.VERIFY
         try:
-            original = await self._bucket.source.read(setting)
+            original = await self._bucket.source.read(setting, prefers_store=is_verifying)
         except ImportFailure as failure:
             need = f" The key needs {setting.permission}." if failure.is_denied else ""
             advice = f"To do without it, give --skip {option}."
@@ -136,7 +137,8 @@ class SettingsPass:
             case Decision.CONFLICT:
                 raise ImportFailure(_CONFLICT)
             case Decision.APPLY if phase is Phase.VERIFY or postponed:
-                raise ImportFailure(postponed or "It differs in Ostraka. Repeat the import.")
+                advice = RENEW_EXPORT if self._bucket.source.exported else "Repeat the import."
+                raise ImportFailure(postponed or f"It differs in Ostraka. {advice}")
             case Decision.APPLY:
                 if setting is POLICY and source:
                     await self._checks.require_valid_policy(self._bucket.name, document)

@@ -64,7 +64,8 @@ class ImportStopped(Exception):
 class ImportFailure(Exception):
     """An item cannot be imported. The message is a sentence for the report.
 
-    `code`, `status` and `region` are those of an S3 error. A transient failure may not recur.
+    `code`, `status`, `region` and `has_body` describe an error response. A transient failure may
+    not recur.
     """
 
     def __init__(
@@ -74,12 +75,14 @@ class ImportFailure(Exception):
         code: str = "",
         status: int = 0,
         region: str = "",
+        has_body: bool = False,
         is_transient: bool = False,
     ) -> None:
         super().__init__(reason)
         self.code = code
         self.status = status
         self.region = region
+        self.has_body = has_body
         self.is_transient = is_transient
 
     @property
@@ -353,6 +356,7 @@ class Store:
             code=code,
             status=status,
             region=_region_of(response),
+            has_body=bool(response.body),
             is_transient=is_transient,
         )
 

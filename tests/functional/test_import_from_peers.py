@@ -280,6 +280,7 @@ def test_export_file_failures_and_hidden_keys(
 
     report = run("--bucket-export", str(tmp_path / "old-bucket-metadata.zip"), status=1)
     assert "kms-key create" in reasons(report).pop("one/kms")
+    assert reasons(report).keys() == {"one/kms", "one: tags"}
     assert new.get_bucket_tagging(Bucket="one")["TagSet"][0]["Value"] == "export"
     assert "1.0 GiB" in mc("quota", "info", "new/one")
 
@@ -290,6 +291,29 @@ def test_export_file_failures_and_hidden_keys(
     assert new.get_object(Bucket="one", Key="a/b")["Body"].read() == b"hidden later"
     assert new.get_bucket_tagging(Bucket="one")["TagSet"][0]["Value"] == "server"
     assert "GiB" not in mc("quota", "info", "new/one")
+
+
+@pytest.mark.soak
+@needs_minio
+def test_export_files_are_verified_against_minio(minio, mc, own_store, tmp_path, monkeypatch):
+    fill_minio(minio, mc, tmp_path, 12)
+    add_identities(mc, tmp_path)
+    own_store.admin("kms-key", "create", KMS_KEY)
+    monkeypatch.chdir(tmp_path)
+    mc("admin", "cluster", "bucket", "export", "old")
+    mc("admin", "cluster", "iam", "export", "old", "--output", "iam.zip")
+    run = ImportCommand(minio, own_store, tmp_path)
+    files = (
+        f"--bucket-export={tmp_path}/old-bucket-metadata.zip",
+        f"--iam-export={tmp_path}/iam.zip",
+    )
+    run(*files)
+
+    mc("admin", "user", "disable", "old", "reader")
+    minio.client().delete_bucket_policy(Bucket="plain")
+    outdated = reasons(run(*files, status=1))
+    assert outdated.keys() == {"reader", "plain: policy"}
+    assert all("export file" in reason for reason in outdated.values())
 
 
 def change_source(s3: Any, rng: random.Random) -> None:

@@ -18,7 +18,13 @@ from tests.functional.mock_imports import (
     describe_source,
     list_bucket_names,
 )
-from tests.support.doubles.aws_source import AwsSource, MockError, MockPaging, MockRequest
+from tests.support.doubles.aws_source import (
+    AwsSource,
+    MockError,
+    MockPaging,
+    MockRequest,
+    MockResponse,
+)
 from tests.support.doubles.provider_sources import CephSource, GcsSource, R2Source
 from tests.support.store_process import StoreProcess, served
 
@@ -135,20 +141,39 @@ def test_hidden_tags_and_locks_are_unverified_and_never_removed(
         ("legal-hold", 400, "InvalidRequest", "legal-holds"),
     ],
 )
-def test_rejected_request_removes_no_attribute(source, run, s3, subresource, status, code, subject):
-    bucket = source.add_bucket(f"{subresource}-{status}", is_versioned=True, is_locked=True)
+@pytest.mark.parametrize("rejected", "ab")
+def test_rejected_request_removes_no_attribute(
+    source, run, s3, rejected, subresource, status, code, subject
+):
+    bucket = source.add_bucket(
+        f"{subresource}-{status}-{rejected}", is_versioned=True, is_locked=True
+    )
     for key in "ab":
         bucket.put(key, b"data", tags={"a": "b"}, legal_hold="ON")
     run()
 
     def reject(request: MockRequest) -> None:
-        if request.key == "a" and subresource in request.query:
+        if request.key == rejected and subresource in request.query:
             raise MockError(status, code)
 
     source.before_request = reject
     source.rewritten_headers = {"x-amz-tagging-count": None, "x-amz-object-lock-legal-hold": None}
     assert f"{bucket.name}: {subject}" in reasons(run("--transfers", "1", status=1), "unverified")
     assert_copied(s3, bucket)
+
+
+def test_error_page_of_a_proxy_does_not_prove_that_there_are_no_lifecycle_rules(source, run):
+    source.add_bucket("proxied")
+    error = MockError(404, "")
+
+    def reject(request: MockRequest) -> None:
+        if "lifecycle" in request.query:
+            raise error
+
+    source.before_request = reject
+    assert run()["complete"]  # Garage sends no body
+    error.response = MockResponse(b"<html>Not Found</html>", {}, 404)
+    assert "proxied: lifecycle" in reasons(run(status=1), "unverified")
 
 
 def test_catch_up_reads_tags_once_and_updates_them(source, run, s3):

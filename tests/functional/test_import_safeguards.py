@@ -139,7 +139,8 @@ def test_outdated_export_does_not_hide_a_hold(old, new, run, tmp_path):
         enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
         archive.writestr("held/versioning.xml", enabled)
     run = replace(run, options=("--bucket=held", "--skip=identities", f"--bucket-export={export}"))
-    first = run()
+    first = run(status=1)
+    assert "export" in reasons(first)["held: lock"]
     old.put_object_legal_hold(Bucket="held", Key="k", LegalHold={"Status": "ON"})
     assert "Object Lock" in reasons(run(status=1))["held/k"]
     assert "changes since the export" in first["excluded"]

@@ -75,11 +75,15 @@ class SourceBucket:
             are_disabled = b"BucketOwnerEnforced" in (await self._try_reading(_OWNERSHIP) or b"")
             self.may_have_acls = not are_disabled and await self._try_reading(ACL) != b""
 
-    async def read(self, setting: Setting) -> bytes:
-        """Return a setting's document, or b"" if there is none. Raises ImportFailure if unknown."""
-        if self.exported is not None:
-            return self.exported.get(setting.file, b"")
-        return await self._request(setting)
+    async def read(self, setting: Setting, *, prefers_store: bool) -> bytes:
+        """Return a setting's document, or b"" if there is none. Raises ImportFailure if unknown.
+
+        With `prefers_store`, an export is used only if the store does not reveal the setting.
+        """
+        if self.exported is None:
+            return await self._request(setting)
+        current = await self._try_reading(setting) if prefers_store else None
+        return self.exported.get(setting.file, b"") if current is None else current
 
     async def _request(self, setting: Setting) -> bytes:
         try:
@@ -91,7 +95,8 @@ class SourceBucket:
             is_absent = failure.status == HTTPStatus.NOT_FOUND and failure.code != "NoSuchBucket"
             # An error without a code comes from a proxy, except for Garage's lifecycle rules.
             may_be_garage = setting is LIFECYCLE and self.store.kind is StoreKind.OTHER
-            if failure.is_unsupported or (is_absent and (failure.code or may_be_garage)):
+            is_from_store = failure.code or (may_be_garage and not failure.has_body)
+            if failure.is_unsupported or (is_absent and is_from_store):
                 return b""
             raise
         # Some stores ignore a parameter that they do not know.
