@@ -38,8 +38,9 @@ _UNWRITABLE_CONDITIONS = frozenset(
 """Drives in these conditions do not stop an epoch from closing. Their shards stay on other
 drives.
 """
-_PARTLY_INDEXED = DriveCondition.RECOVERING.value
 _OFFLINE = "away"
+_UNSEARCHABLE = frozenset((DriveCondition.RECOVERING.value, _OFFLINE))
+"""Lookups miss shards in these conditions, and a scan may end before the keeper learns of them."""
 
 ReadDriveConditions = Callable[[], Awaitable[Mapping[DriveId, str]]]
 """Returns the current condition of each drive that reports one."""
@@ -85,7 +86,7 @@ def incompletely_scanned_drives(
         for drive in cluster.drives
         if drive.state is not DriveState.OUT
         and conditions.get(drive.drive_id) not in _UNWRITABLE_CONDITIONS
-        and (drive.drive_id not in covered or conditions.get(drive.drive_id) == _PARTLY_INDEXED)
+        and (drive.drive_id not in covered or conditions.get(drive.drive_id) in _UNSEARCHABLE)
     )
 
 
@@ -119,6 +120,7 @@ class EpochClosing:
         self._waits_for = []
         if progress.due or progress.misplaced or progress.unlisted or not progress.epoch:
             return
+        verified = progress.epoch  # another scan may end during the reads below
         cluster_map, _ = await self._maps.current()
         if cluster_map is None or not cluster_map.open_epochs:
             return
@@ -128,7 +130,6 @@ class EpochClosing:
         if unseen:
             self._waits_for = sorted(drive.hex() for drive in unseen)
             return
-        verified = progress.epoch
 
         def edit(cluster_map: ClusterMap) -> ClusterMap:
             if cluster_map.epoch != verified or not cluster_map.open_epochs:

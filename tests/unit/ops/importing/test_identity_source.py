@@ -127,13 +127,13 @@ def test_an_object_cannot_name_the_deployment_whose_identities_are_replaced(
     assert stores.origin == stores.endpoint.url
 
 
-@pytest.mark.parametrize(("unknown", "is_asked"), [((426, MINIO_ERROR), True), ((403, b""), False)])
-def test_verification_prefers_minio_to_an_export_file(stores, tmp_path, unknown, is_asked):
+@pytest.mark.parametrize(("unknown", "responds"), [((426, MINIO_ERROR), True), ((403, b""), False)])
+def test_verification_prefers_minio_to_an_export_file(stores, tmp_path, unknown, responds):
     (file := tmp_path / "export.zip").write_bytes(stores.export)
     export_service_account(stores)
     stores.unknown = unknown
     entries = verify_identities(stores.endpoint, stores.endpoint, is_minio=True, export_file=file)
-    assert {each.name for each in entries} == ({"ann", "job"} if is_asked else {"ann"})
+    assert {each.name for each in entries} == ({"ann", "job"} if responds else {"ann"})
 
 
 def test_blocked_admin_api_of_minio_is_a_failure(stores: Stores) -> None:

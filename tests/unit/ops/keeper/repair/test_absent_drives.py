@@ -366,6 +366,23 @@ def test_epoch_stays_open_until_a_draining_drive_was_scanned() -> None:
     run(scenario())
 
 
+def test_scan_that_ends_during_the_check_does_not_close_the_epoch() -> None:
+    async def scenario() -> None:
+        rig = await Rig().open(8)
+        await rig.maps.change(lambda now: drain(now, drives(7)))
+        progress = ScanProgress(due=False, epoch=1, covered=drives(*range(8)))
+
+        async def conditions() -> dict[DriveId, str]:
+            progress.epoch, progress.misplaced = 2, 1
+            return dict.fromkeys(progress.covered, "up")
+
+        moves = EpochClosing(conditions, rig.maps, lambda: progress, tuple)
+        await moves.work()
+        assert moves.closed == 0
+
+    run(scenario())
+
+
 def test_unusable_drive_keeps_the_epoch_open_on_a_single_machine() -> None:
     """`serve` never marks a drive out: it must return, be replaced or be marked out by an
     operator.
@@ -384,6 +401,9 @@ def test_unusable_drive_keeps_the_epoch_open_on_a_single_machine() -> None:
         node = cast("NodeInterface", SimpleNamespace(reports=reports))
         progress = ScanProgress(due=False, epoch=2, covered=drives(*range(8)) - {away})
         moves = EpochClosing(local_drive_conditions_reader(node), rig.maps, lambda: progress, tuple)
+        await moves.work()
+        assert moves.status() == {"closed": 0, "waits_for": [away.hex()]}
+        progress.covered |= {away}  # the scan ended before the keeper learned of the failure
         await moves.work()
         assert moves.status() == {"closed": 0, "waits_for": [away.hex()]}
         await rig.maps.change(lambda now: mark_out(now, [away]))
