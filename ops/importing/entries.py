@@ -3,7 +3,9 @@
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-RENEW_EXPORT: Final = "Repeat the import with a new export file, or without one."
+OUTDATED_EXPORT: Final = (
+    "It has changed since the export. Repeat the import with a new export file, or without one."
+)
 
 
 class Outcome(StrEnum):

@@ -6,6 +6,7 @@ can be repeated and resumed.
 """
 
 import contextlib
+import functools
 import json
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -18,8 +19,8 @@ from gateway.domain.policy.spelling import describe_misspelled_action
 from gateway.minio_admin.encryption import DecryptionError, decrypt_message
 from gateway.minio_admin.import_items import IMPORT_PATH, ImportItem, ImportResult, ItemKind
 from ops.importing.endpoints import Endpoint
-from ops.importing.entries import RENEW_EXPORT, Entry, Outcome
-from ops.importing.identities_client import AdminUnreachable, MinioAdminClient
+from ops.importing.entries import OUTDATED_EXPORT, Entry, Outcome
+from ops.importing.identities_client import AdminResponse, AdminUnreachable, MinioAdminClient
 from ops.importing.identities_export import (
     EXPORT_SIZE_BYTES_MAX,
     InvalidExport,
@@ -27,6 +28,7 @@ from ops.importing.identities_export import (
     ServiceAccountInfo,
     parse_export,
 )
+from ops.importing.stores import BLOCKED_STATUSES, TRANSIENT_STATUSES
 from placement.runtime.clock import SystemClock
 from placement.runtime.user_files import UserFileError, read_binary_file
 
@@ -57,13 +59,14 @@ def import_identities(
 
     `is_minio` says whether the source's S3 API behaves like MinIO's. That makes a blocked admin API
     a failure, but is not enough to trust an export.
-    `export_file` replaces the request to the source's admin API. Failures are reported as entries.
+    `export_file` replaces the request to the source's admin API. A dry run checks that the file is
+    still current. Failures are reported as entries.
     """
     try:
         if export_file is not None:
             archive = _read_export(export_file)
         elif _has_admin_api(client := MinioAdminClient(source), is_expected=is_minio):
-            archive = _download_export(client)
+            archive = _archive_of(_get(client, "export-iam"))
         else:
             reason = (
                 "The source does not respond as MinIO does, so its users and policies are not "
@@ -72,14 +75,23 @@ def import_identities(
             yield Entry(*_ALL, Outcome.NOTE, reason)
             return
         caller_key = source.credentials.access_key
-        exported = parse_export(
-            archive,
+        parse = functools.partial(
+            parse_export,
             caller_key=caller_key,
             now_ms=SystemClock().now_ms(),
-            find_info=lambda key: _find_service_account(source, key),
+            find_info=functools.cache(lambda key: _find_service_account(source, key)),
         )
-        copier = _Copier(MinioAdminClient(destination), _identify(source), dry_run=dry_run)
-        yield from copier.run(exported)
+        exported = parse(archive)
+        origin = source.url
+        try:
+            origin = _identify(source)
+            if dry_run and export_file is not None and (current := _try_download_export(source)):
+                for kind, name in exported.differences(parse(current)):
+                    yield Entry(kind, name, Outcome.LEFT_BEHIND, OUTDATED_EXPORT)
+        except (InvalidExport, _Rejected) as error:
+            reason = f"They could not be compared with the source. {error}"
+            yield Entry(*_ALL, Outcome.UNVERIFIED, reason)
+        yield from _Copier(MinioAdminClient(destination), origin, dry_run=dry_run).run(exported)
         yield from _general_notes(exported, caller_key, destination)
     except (AdminUnreachable, InvalidExport, _Rejected) as error:
         yield Entry(*_ALL, Outcome.LEFT_BEHIND, str(error))
@@ -88,20 +100,12 @@ def import_identities(
 def verify_identities(
     source: Endpoint, destination: Endpoint, *, is_minio: bool, export_file: Path | None
 ) -> Iterator[Entry]:
-    """Compare every identity, including its secret, and report differences as LEFT_BEHIND.
-
-    `export_file` may be outdated, so it is used only if the source provides no export.
-    """
-    advice = ""
-    if export_file is not None and _provides_export(MinioAdminClient(source)):
-        export_file, advice = None, RENEW_EXPORT
+    """Compare every identity, including its secret, and report differences as LEFT_BEHIND."""
     for entry in import_identities(
         source, destination, is_minio=is_minio, export_file=export_file, dry_run=True
     ):
         if entry.outcome in _VERIFICATION_FAILURES:
-            reason = " ".join(
-                filter(None, (_VERIFICATION_FAILURES[entry.outcome], entry.reason, advice))
-            )
+            reason = f"{_VERIFICATION_FAILURES[entry.outcome]} {entry.reason}".rstrip()
             yield entry._replace(outcome=Outcome.LEFT_BEHIND, reason=reason)
         elif entry.outcome is not Outcome.NOTE:
             yield entry
@@ -118,6 +122,15 @@ def translate_bucket_policy(document: str) -> str:
         raise ValueError(f"The policy cannot be translated: {str(error).rstrip('.')}.") from error
 
 
+def _get(source: MinioAdminClient, path: str) -> AdminResponse:
+    """Return the response to a request. Raises _Rejected if it allows no conclusion."""
+    response = source.request("GET", path)
+    if response.status in TRANSIENT_STATUSES:
+        message = response.error[1].rstrip(".")
+        raise _Rejected(f"The source's admin API failed. {message}. Repeat the import.")
+    return response
+
+
 def _has_admin_api(source: MinioAdminClient, *, is_expected: bool = False) -> bool:
     """Return whether the source proves to be MinIO. Raises _Rejected if that cannot be determined.
 
@@ -125,11 +138,11 @@ def _has_admin_api(source: MinioAdminClient, *, is_expected: bool = False) -> bo
     belong to anybody. Its owner chooses the body of a successful response, but cannot make the
     store send the status and the error code with which MinIO rejects an unknown admin request.
     """
-    response = source.request("GET", _UNKNOWN_REQUEST)
+    response = _get(source, _UNKNOWN_REQUEST)
     code, message = response.error
     if (response.status, code) == _MINIO_REJECTION:
         return True
-    if is_expected or response.status in (429, 500, 502, 503, 504):
+    if is_expected:
         raise _Rejected(
             f"The source did not respond as MinIO's admin API does. {message.rstrip('.')}. If a "
             "proxy blocks /minio/admin, use MinIO's own address or --iam-export."
@@ -137,15 +150,16 @@ def _has_admin_api(source: MinioAdminClient, *, is_expected: bool = False) -> bo
     return False
 
 
-def _provides_export(source: MinioAdminClient) -> bool:
-    try:
-        return _has_admin_api(source) and bool(_download_export(source))
-    except (AdminUnreachable, _Rejected):
-        return False
+def _try_download_export(source: Endpoint) -> bytes | None:
+    """Return the source's export, or None if access to it is blocked. Raises _Rejected."""
+    client = MinioAdminClient(source)
+    if not _has_admin_api(client):
+        return None
+    response = _get(client, "export-iam")
+    return None if response.status in BLOCKED_STATUSES else _archive_of(response)
 
 
-def _download_export(minio: MinioAdminClient) -> bytes:
-    response = minio.request("GET", "export-iam")
+def _archive_of(response: AdminResponse) -> bytes:
     if response.status == 200 and response.body.startswith(b"PK"):
         return response.body
     advice = " Its key needs admin:ExportIAM." if response.status == 403 else ""
@@ -172,11 +186,12 @@ def _identify(source: Endpoint) -> str:
     """Return the source's deployment ID, or its URL if it is not MinIO or does not reveal the ID.
 
     With the ID, another MinIO at the same address does not appear to have deleted every user.
+    Raises _Rejected.
     """
     client = MinioAdminClient(source)
-    with contextlib.suppress(_Rejected, ValueError, KeyError, TypeError):
+    with contextlib.suppress(ValueError, KeyError, TypeError):
         if _has_admin_api(client):
-            return f"MinIO {json.loads(client.request('GET', 'info').body)['deploymentID']}"
+            return f"MinIO {json.loads(_get(client, 'info').body)['deploymentID']}"
     return source.url
 
 

@@ -95,6 +95,21 @@ class MinioIdentities:
         names = {(each.kind, each.name) for each in unusable}
         return names | {(each.kind, each.name) for each in self.items}
 
+    def differences(self, other: "MinioIdentities") -> list[tuple[str, str]]:
+        """Return the kind and name of every identity that is not the same in both exports."""
+        ours, theirs = (
+            {(item.kind.value, item.name, _unordered(msgspec.to_builtins(item))) for item in items}
+            for items in (self.items, other.items)
+        )
+        return sorted({each[:2] for each in ours ^ theirs} | (self.names() ^ other.names()))
+
+
+def _unordered(value: object) -> object:
+    """Convert decoded JSON to sets, because MinIO exports the lists of a policy in random order."""
+    if isinstance(value, dict):
+        return frozenset((name, _unordered(each)) for name, each in value.items())
+    return frozenset(map(_unordered, value)) if isinstance(value, list) else value
+
 
 def parse_export(
     archive: bytes,

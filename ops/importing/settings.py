@@ -5,7 +5,7 @@ from typing import Final
 
 from gateway.http_client.s3_client import content_md5_header
 from ops.importing.destination import BucketFeatures, DestinationChecks
-from ops.importing.entries import RENEW_EXPORT, Entry, Outcome
+from ops.importing.entries import OUTDATED_EXPORT, Entry, Outcome
 from ops.importing.identities import translate_bucket_policy
 from ops.importing.listings import BucketPair
 from ops.importing.quotas import read_quota, write_quota
@@ -67,9 +67,8 @@ class SettingsPass:
         option = VERSIONS if setting is VERSIONING else setting.name
         if option in self._bucket.source.skipped:
             return
-        is_verifying = self._report.phase is Phase.VERIFY
         try:
-            original = await self._bucket.source.read(setting, prefers_store=is_verifying)
+            original = await self._bucket.source.read(setting)
         except ImportFailure as failure:
             need = f" The key needs {setting.permission}." if failure.is_denied else ""
             advice = f"To do without it, give --skip {option}."
@@ -77,8 +76,27 @@ class SettingsPass:
             return
         try:
             await self._run(setting, original, postponed)
+            if self._bucket.source.exported is not None and self._report.phase is not Phase.COPY:
+                await self._check_export(setting, original)
         except ImportFailure as failure:
             self._add(setting, Outcome.LEFT_BEHIND, str(failure))
+
+    async def _check_export(self, setting: Setting, exported: bytes) -> None:
+        """Raise ImportFailure if the source's setting has changed since the export."""
+        try:
+            current = await self._bucket.source.read_current(setting)
+        except ImportFailure as failure:
+            reason = f"The export could not be compared with the source. {failure}"
+            self._add(setting, Outcome.UNVERIFIED, reason)
+            return
+        if current is None:
+            return
+        then, now = (
+            digest_of(setting, translate(setting, each, self._translate_policy)[0])
+            for each in (exported, current)
+        )
+        if then != now and not (setting.obstacle and then):
+            raise ImportFailure(OUTDATED_EXPORT)
 
     async def _is_set(self, setting: Setting) -> bool:
         return setting in self._planned or bool(
@@ -137,8 +155,7 @@ class SettingsPass:
             case Decision.CONFLICT:
                 raise ImportFailure(_CONFLICT)
             case Decision.APPLY if phase is Phase.VERIFY or postponed:
-                advice = RENEW_EXPORT if self._bucket.source.exported else "Repeat the import."
-                raise ImportFailure(postponed or f"It differs in Ostraka. {advice}")
+                raise ImportFailure(postponed or "It differs in Ostraka. Repeat the import.")
             case Decision.APPLY:
                 if setting is POLICY and source:
                     await self._checks.require_valid_policy(self._bucket.name, document)

@@ -32,6 +32,9 @@ _RESPONSE_SIZE_BYTES_MAX: Final = 64 << 20
 ADMIN_HEADERS: Final = {"user-agent": "MinIO (ostraka) madmin-compatible"}
 """Ostraka recognizes requests to MinIO's admin API by a user agent of this form."""
 _ROOT_NAMESPACE: Final = re.compile(rb'(<\w+) xmlns="[^"]*"')
+BLOCKED_STATUSES: Final = (401, 403, 404, 405)
+"""The statuses with which a store or a proxy refuses access."""
+TRANSIENT_STATUSES: Final = (408, 429, 500, 502, 503, 504)
 _TRANSIENT_CODES: Final = frozenset(
     {"InternalError", "OperationAborted", "RequestTimeout", "ServiceUnavailable", "SlowDown"}
 )
@@ -342,7 +345,7 @@ class Store:
         # A full store accepts deletes, at the latest when the writes in progress have failed.
         if self.is_ostraka and method != "DELETE" and message.startswith("The store is full"):
             raise ImportStopped(f"{message} Then repeat the import to resume.", is_full=True)
-        is_transient = code in _TRANSIENT_CODES or status in (408, 429, 500, 502, 503, 504)
+        is_transient = code in _TRANSIENT_CODES or status in TRANSIENT_STATUSES
         is_temporary = bool(used.credentials.session_token)
         has_expired = code in _EXPIRED_CODES or (is_temporary and code in _BAD_KEY_CODES)
         # The response to a HEAD has no code.

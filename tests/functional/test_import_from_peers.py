@@ -311,7 +311,9 @@ def test_export_files_are_verified_against_minio(minio, mc, own_store, tmp_path,
 
     mc("admin", "user", "disable", "old", "reader")
     minio.client().delete_bucket_policy(Bucket="plain")
+    planned = reasons(run(*files, "--dry-run", status=1))
     outdated = reasons(run(*files, status=1))
+    assert planned == outdated
     assert outdated.keys() == {"reader", "plain: policy"}
     assert all("export file" in reason for reason in outdated.values())
 

@@ -2,6 +2,7 @@
 
 import gzip
 import json
+import zipfile
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -352,3 +353,18 @@ def test_expired_token_is_renewed_or_stops_the_run(
         assert "expired" in report["error"].lower()
     else:
         assert_copied(s3, bucket)
+
+
+@pytest.mark.parametrize(("status", "unverified"), [(403, set()), (507, {"exported: policy"})])
+def test_export_is_trusted_only_if_access_is_blocked(source, run, tmp_path, status, unverified):
+    source.add_bucket("exported")
+    with zipfile.ZipFile(export := tmp_path / "export.zip", "w") as archive:
+        archive.writestr("exported/quota.json", "{}")
+
+    def reject(request: MockRequest) -> None:
+        if "policy" in request.query:
+            raise MockError(status, "")
+
+    source.before_request = reject
+    report = run(f"--bucket-export={export}", "--dry-run", status=len(unverified))
+    assert reasons(report, "unverified").keys() == unverified

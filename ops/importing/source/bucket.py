@@ -17,7 +17,7 @@ from ops.importing.setting_rules import (
     Setting,
     digest_of,
 )
-from ops.importing.stores import ImportFailure, Store, StoreKind, parse_xml
+from ops.importing.stores import BLOCKED_STATUSES, ImportFailure, Store, StoreKind, parse_xml
 
 VERSIONS: Final = "versions"
 OBJECT_TAGS: Final = "object-tags"
@@ -75,15 +75,23 @@ class SourceBucket:
             are_disabled = b"BucketOwnerEnforced" in (await self._try_reading(_OWNERSHIP) or b"")
             self.may_have_acls = not are_disabled and await self._try_reading(ACL) != b""
 
-    async def read(self, setting: Setting, *, prefers_store: bool) -> bytes:
-        """Return a setting's document, or b"" if there is none. Raises ImportFailure if unknown.
-
-        With `prefers_store`, an export is used only if the store does not reveal the setting.
-        """
+    async def read(self, setting: Setting) -> bytes:
+        """Return a setting's document, or b"" if there is none. Raises ImportFailure if unknown."""
         if self.exported is None:
             return await self._request(setting)
-        current = await self._try_reading(setting) if prefers_store else None
-        return self.exported.get(setting.file, b"") if current is None else current
+        return self.exported.get(setting.file, b"")
+
+    async def read_current(self, setting: Setting) -> bytes | None:
+        """Ask the store, not the export. Return None if access to the setting is blocked.
+
+        Raises ImportFailure for any other failure.
+        """
+        try:
+            return await self._request(setting)
+        except ImportFailure as failure:
+            if failure.status not in BLOCKED_STATUSES:
+                raise
+            return None
 
     async def _request(self, setting: Setting) -> bytes:
         try:

@@ -4,7 +4,7 @@ import io
 import json
 import threading
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -42,6 +42,8 @@ class Stores(ThreadingHTTPServer):
     export = export_with_one_user()
     info = (403, b"")
     imported = b"{}"
+    statuses: Mapping[str, int] = {}
+    """Paths that get an empty response with this status."""
     last_item: dict[str, Any]
 
     @property
@@ -63,6 +65,8 @@ class Handler(BaseHTTPRequestHandler):
         if origin := parse_qs(url.query).get("origin"):
             self.server.origin = origin[0]
             self.respond(200, self.server.imported)
+        elif status := self.server.statuses.get(url.path.rpartition("/")[2]):
+            self.respond(status, b"")
         elif url.path.endswith("/export-iam"):
             self.respond(200, self.server.export)
         elif self.path.endswith("/info-service-account?accessKey=job"):
@@ -127,13 +131,26 @@ def test_an_object_cannot_name_the_deployment_whose_identities_are_replaced(
     assert stores.origin == stores.endpoint.url
 
 
-@pytest.mark.parametrize(("unknown", "responds"), [((426, MINIO_ERROR), True), ((403, b""), False)])
-def test_verification_prefers_minio_to_an_export_file(stores, tmp_path, unknown, responds):
+@pytest.mark.parametrize(
+    ("statuses", "expected"),
+    [
+        ({}, [("job", Outcome.LEFT_BEHIND)]),
+        ({"ostraka-import-probe": 403}, []),
+        ({"export-iam": 403}, []),
+        ({"ostraka-import-probe": 503}, [("all", Outcome.UNVERIFIED)]),
+        ({"info": 503}, [("all", Outcome.UNVERIFIED)]),
+        ({"export-iam": 503}, [("all", Outcome.UNVERIFIED)]),
+        ({"export-iam": 200}, [("all", Outcome.UNVERIFIED)]),
+    ],
+)
+def test_export_file_is_compared_with_minio_unless_blocked(stores, tmp_path, statuses, expected):
     (file := tmp_path / "export.zip").write_bytes(stores.export)
     export_service_account(stores)
-    stores.unknown = unknown
-    entries = verify_identities(stores.endpoint, stores.endpoint, is_minio=True, export_file=file)
-    assert {each.name for each in entries} == ({"ann", "job"} if responds else {"ann"})
+    stores.statuses = statuses
+    verified = verify_identities(stores.endpoint, stores.endpoint, is_minio=True, export_file=file)
+    for entries in (stores.run_import(file, is_minio=True), verified):
+        others = [each for each in entries if each.name != "ann"]
+        assert [each[1:3] for each in others if each.outcome is not Outcome.NOTE] == expected
 
 
 def test_blocked_admin_api_of_minio_is_a_failure(stores: Stores) -> None:
