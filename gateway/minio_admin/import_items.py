@@ -10,6 +10,14 @@ IMPORT_PATH: Final = "ostraka/imported-identities"
 SPACE_PATH: Final = "ostraka/import-space"
 KMS_CHECK_PATH: Final = "ostraka/check-kms-key"
 POLICY_CHECK_PATH: Final = "ostraka/check-bucket-policy"
+DEPLOYMENT_PREFIX: Final = "MinIO "
+"""The start of an origin that holds a deployment ID. Any other origin is a URL."""
+
+
+def may_be_same_source(origin: str, other: str) -> bool:
+    """Return whether two origins may name one source. Only deployment IDs prove the opposite."""
+    are_ids = origin.startswith(DEPLOYMENT_PREFIX) and other.startswith(DEPLOYMENT_PREFIX)
+    return origin == other or bool(origin and other and not are_ids)
 
 
 class StoreSpace(msgspec.Struct, frozen=True):

@@ -5,6 +5,7 @@ identities of its own origin. Only an account's root may use these routes.
 """
 
 import json
+import operator
 from typing import Any
 
 import msgspec
@@ -21,7 +22,7 @@ from gateway.metadata.identities.service_accounts import ServiceAccount
 from gateway.metadata.records import AccessKeyRecord, ServiceAccountRecord
 from gateway.minio_admin import groups, policies, users
 from gateway.minio_admin.caller import MinioCaller
-from gateway.minio_admin.import_items import ImportItem, ImportResult, ItemKind
+from gateway.minio_admin.import_items import ImportItem, ImportResult, ItemKind, may_be_same_source
 from gateway.minio_admin.request import MinioAdminRequest, invalid_input
 from gateway.minio_admin.service_accounts import with_policy
 
@@ -40,13 +41,17 @@ async def put_imported(caller: MinioCaller, request: MinioAdminRequest) -> Any:
 
 
 async def list_imported(caller: MinioCaller, request: MinioAdminRequest) -> Any:
-    """Return the names of the identities that were imported from an origin, by kind."""
+    """Return the names of the identities that were imported from an origin, by kind.
+
+    With `include-uncertain`, origins that may name the same source count too.
+    """
     origin = _parse_origin(caller, request)
+    matches = may_be_same_source if "include-uncertain" in request.query else operator.eq
     names = {
         kind: [
             each.record.name
             for each in await caller.list_all(entities)
-            if each.record.origin == origin
+            if matches(each.record.origin, origin)
         ]
         for kind, entities in _ENTITY_KINDS.items()
     }
@@ -55,7 +60,7 @@ async def list_imported(caller: MinioCaller, request: MinioAdminRequest) -> Any:
         for each in await service_accounts.list_service_accounts(
             caller.identities, caller.account_id
         )
-        if each.service_account is not None and each.service_account.origin == origin
+        if each.service_account is not None and matches(each.service_account.origin, origin)
     ]
     return names
 

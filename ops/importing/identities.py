@@ -17,7 +17,13 @@ import msgspec
 from gateway.domain.policy.minio import translation
 from gateway.domain.policy.spelling import describe_misspelled_action
 from gateway.minio_admin.encryption import DecryptionError, decrypt_message
-from gateway.minio_admin.import_items import IMPORT_PATH, ImportItem, ImportResult, ItemKind
+from gateway.minio_admin.import_items import (
+    DEPLOYMENT_PREFIX,
+    IMPORT_PATH,
+    ImportItem,
+    ImportResult,
+    ItemKind,
+)
 from ops.importing.endpoints import Endpoint
 from ops.importing.entries import OUTDATED_EXPORT, Entry, Outcome
 from ops.importing.identities_client import AdminResponse, AdminUnreachable, MinioAdminClient
@@ -32,6 +38,12 @@ from ops.importing.stores import BLOCKED_STATUSES, TRANSIENT_STATUSES
 from placement.runtime.clock import SystemClock
 from placement.runtime.user_files import UserFileError, read_binary_file
 
+EARLIER_IMPORT: Final = "imported identity"
+"""The kind of an entry for an identity that may or may not have come from this source."""
+_UNCERTAIN: Final = (
+    "The source does not have it. It is kept, because MinIO's deployment ID was unknown in this "
+    "import or in the one that created it. If it came from this source, delete it in Ostraka."
+)
 _ALL: Final = ("identities", "all")
 """The kind and name of an entry that concerns the whole import of identities."""
 _UNKNOWN_REQUEST: Final = "ostraka-import-probe"
@@ -85,7 +97,8 @@ def import_identities(
         origin = source.url
         try:
             origin = _identify(source)
-            if dry_run and export_file is not None and (current := _try_download_export(source)):
+            is_checked = dry_run and is_minio and export_file is not None
+            if is_checked and (current := _try_download_export(source)):
                 for kind, name in exported.differences(parse(current)):
                     yield Entry(kind, name, Outcome.LEFT_BEHIND, OUTDATED_EXPORT)
         except (InvalidExport, _Rejected) as error:
@@ -151,11 +164,11 @@ def _has_admin_api(source: MinioAdminClient, *, is_expected: bool = False) -> bo
 
 
 def _try_download_export(source: Endpoint) -> bytes | None:
-    """Return the source's export, or None if access to it is blocked. Raises _Rejected."""
-    client = MinioAdminClient(source)
-    if not _has_admin_api(client):
-        return None
-    response = _get(client, "export-iam")
+    """Return MinIO's export, or None if access to it is blocked. Raises _Rejected.
+
+    The result is only compared and never applied, so the admin API need not prove itself.
+    """
+    response = _get(MinioAdminClient(source), "export-iam")
     return None if response.status in BLOCKED_STATUSES else _archive_of(response)
 
 
@@ -191,7 +204,7 @@ def _identify(source: Endpoint) -> str:
     client = MinioAdminClient(source)
     with contextlib.suppress(ValueError, KeyError, TypeError):
         if _has_admin_api(client):
-            return f"MinIO {json.loads(_get(client, 'info').body)['deploymentID']}"
+            return f"{DEPLOYMENT_PREFIX}{json.loads(_get(client, 'info').body)['deploymentID']}"
     return source.url
 
 
@@ -231,12 +244,11 @@ class _Copier:
 
     def run(self, exported: MinioIdentities) -> Iterator[Entry]:
         """Copy and delete identities. Raises AdminUnreachable and _Rejected."""
-        listing = self._send("GET", IMPORT_PATH, {"origin": self._origin})
-        try:
-            imported = msgspec.json.decode(listing, type=dict[ItemKind, list[str]])
-        except msgspec.DecodeError:
-            raise _Rejected("The destination is not Ostraka's S3 port.") from None
-        current = exported.names()
+        imported, current = self._list_imported({}), exported.names()
+        for kind, names in self._list_imported({"include-uncertain": "true"}).items():
+            for name in sorted(set(names).difference(imported.get(kind, ()))):
+                if (kind, name) not in current:
+                    yield Entry(EARLIER_IMPORT, f"{kind} {name}", Outcome.UNVERIFIED, _UNCERTAIN)
         obsolete = {
             kind: [name for name in imported.get(kind, ()) if (kind, name) not in current]
             for kind in ItemKind
@@ -251,6 +263,13 @@ class _Copier:
         for kind in (ItemKind.GROUP, ItemKind.POLICY):
             yield from (self._delete(kind, name) for name in obsolete[kind])
         yield from exported.remarks
+
+    def _list_imported(self, query: Mapping[str, str]) -> dict[ItemKind, list[str]]:
+        listing = self._send("GET", IMPORT_PATH, {"origin": self._origin, **query})
+        try:
+            return msgspec.json.decode(listing, type=dict[ItemKind, list[str]])
+        except msgspec.DecodeError:
+            raise _Rejected("The destination is not Ostraka's S3 port.") from None
 
     def _copy(self, item: ImportItem) -> Entry:
         try:

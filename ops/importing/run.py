@@ -57,7 +57,8 @@ _OTHER_SOURCE: Final = (
 )
 _UNUSED_PREFIX: Final = "No key starts with it. Give it without the bucket or a leading slash."
 _SOME_BUCKETS: Final = (
-    "MinIO may list only some of its buckets for this key. Use root's key, or give --bucket."
+    "MinIO may list only some of its buckets for this key. Use root's key at an address that "
+    "serves MinIO's admin API, or give --bucket."
 )
 
 
@@ -158,7 +159,10 @@ class _Import:
                 *stores, export_file=file, dry_run=is_dry_run, is_minio=is_minio
             )
         while (entry := await asyncio.to_thread(next, entries, None)) is not None:
-            report.add(entry)
+            if entry.kind == identities.EARLIER_IMPORT:
+                report.add_limit(entry.kind, entry.name, entry.reason)
+            else:
+                report.add(entry)
 
     async def process_buckets(self) -> None:
         report, wanted = self._report, self._options.buckets

@@ -91,10 +91,11 @@ class SettingsPass:
             return
         if current is None:
             return
-        then, now = (
-            digest_of(setting, translate(setting, each, self._translate_policy)[0])
-            for each in (exported, current)
-        )
+        document, remark = translate(setting, current, self._translate_policy)
+        if remark:
+            self._add(setting, Outcome.NOTE, remark)
+        now = digest_of(setting, document)
+        then = digest_of(setting, translate(setting, exported, self._translate_policy)[0])
         if then != now and not (setting.obstacle and then):
             raise ImportFailure(OUTDATED_EXPORT)
 

@@ -3,6 +3,7 @@
 import json
 import time
 import zipfile
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -238,6 +239,13 @@ def test_import_catches_up_and_keeps_what_ostraka_created(
     assert failures() == copied | left
     assert run() == planned
     assert failures() == left
+
+    # At another address, nothing proves that this is the source of the key that it lacks.
+    original, accounts = source, export["svcaccts"]
+    source = replace(source, url=source.url.replace("127.0.0.1", "localhost"))
+    export["svcaccts"] = {}
+    assert "service account imp-key" in run()[Outcome.UNVERIFIED]
+    source, export["svcaccts"] = original, accounts
     key = store.client("imp-key", SECRET)
     key.head_bucket(Bucket="minio-jars")
     assert error_of(store.client("imp-bob", SECRET).list_buckets) == UNKNOWN_KEY, (

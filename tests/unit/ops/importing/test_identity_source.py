@@ -135,8 +135,9 @@ def test_an_object_cannot_name_the_deployment_whose_identities_are_replaced(
     ("statuses", "expected"),
     [
         ({}, [("job", Outcome.LEFT_BEHIND)]),
-        ({"ostraka-import-probe": 403}, []),
+        ({"ostraka-import-probe": 403}, [("job", Outcome.LEFT_BEHIND)]),
         ({"export-iam": 403}, []),
+        ({"ostraka-import-probe": 520, "export-iam": 520}, [("all", Outcome.UNVERIFIED)]),
         ({"ostraka-import-probe": 503}, [("all", Outcome.UNVERIFIED)]),
         ({"info": 503}, [("all", Outcome.UNVERIFIED)]),
         ({"export-iam": 503}, [("all", Outcome.UNVERIFIED)]),
