@@ -103,7 +103,14 @@ def build_event_cause(request: S3Request, event: str) -> EventCause:
     elif REPLICA_HEADER in request.headers:
         replica = _decode_replica(request)
     return EventCause(
-        event, identity, request.remote, request.request_id, replica, request.host_id, imported
+        event,
+        identity,
+        request.remote,
+        request.request_id,
+        replica,
+        request.host_id,
+        imported,
+        principal.requester,
     )
 
 

@@ -80,7 +80,8 @@ class EventCause(NamedTuple):
 
     `event` has no "s3:" prefix, and for a removal is only the family. `principal` is the caller's
     id and `remote` its address. `replica` is set if the write replicates a version from another
-    store, and `imported` if the request comes from `ostraka import`.
+    store, and `imported` if the request comes from `ostraka import`. `requester` is the name that
+    bucket history records. A cause without an `event` is not notified.
     """
 
     event: str
@@ -90,6 +91,7 @@ class EventCause(NamedTuple):
     replica: ReplicaVersionStamp | None = None
     host_id: str = ""
     imported: ImportRequest | None = None
+    requester: str = ""
 
 
 def destination_arn(name: str) -> str:

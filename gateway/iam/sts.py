@@ -81,6 +81,7 @@ def issue_role_session(
     name: str,
     policy: bytes,
     ends_ms: int = 0,
+    requester: str = "",
 ) -> ActionResult:
     """Issue credentials for a role that the caller may assume, and describe the session.
 
@@ -103,6 +104,7 @@ def issue_role_session(
         name=name,
         policy=policy,
         ends_ms=ends_ms,
+        requester=requester,
     )
     return {
         "Credentials": credentials_element(session),
@@ -177,7 +179,11 @@ async def _get_session_token(call: ActionCall) -> ActionResult:
     if not principal.user:
         seconds = min(seconds, _ROOT_SECONDS_MAX)
     session = call.metadata.accounts.sessions.issue(
-        principal.account_id, principal.user_id, seconds, ends_ms=await _caller_key_expiry_ms(call)
+        principal.account_id,
+        principal.user_id,
+        seconds,
+        ends_ms=await _caller_key_expiry_ms(call),
+        requester=principal.requester,
     )
     return {"Credentials": credentials_element(session)}
 
@@ -204,6 +210,7 @@ async def _issue_minio_session(call: ActionCall) -> ActionResult:
         seconds or _ROLE_SECONDS_DEFAULT,
         policy=policy,
         ends_ms=await _caller_key_expiry_ms(call),
+        requester=call.principal.requester,
     )
     return {"Credentials": credentials_element(session)}
 
@@ -245,6 +252,7 @@ async def _assume_role(call: ActionCall) -> ActionResult:
         name=name,
         policy=policy,
         ends_ms=await _caller_key_expiry_ms(call),
+        requester=call.principal.requester,
     )
 
 

@@ -6,7 +6,7 @@ import msgspec
 
 from gateway.domain.cors import CorsRules
 from gateway.domain.lifecycle import LifecycleRules
-from gateway.domain.notifications import NotificationRules
+from gateway.domain.notifications import EventCause, NotificationRules
 from gateway.domain.policy.document import Policy
 from gateway.domain.replication import Replication
 from gateway.metadata import keys
@@ -30,6 +30,7 @@ class RecordedBucketCondition(Compare, frozen=True, gc=False):
 
     generation: int = 0
     is_versioned: bool = False
+    requester: str = ""
 
 
 class BucketEntry(NamedTuple):
@@ -56,7 +57,11 @@ class BucketEntry(NamedTuple):
 
     @property
     def unchanged(self) -> Compare:
-        """A transaction condition that the bucket is unchanged. Every commit includes it."""
+        """A transaction condition that the bucket is unchanged."""
+        return self.unchanged_for(None)
+
+    def unchanged_for(self, cause: EventCause | None) -> Compare:
+        """Return `unchanged` for a commit of objects, whose requester the history records."""
         history = self.record.history
         if history is None or not history.is_on:
             return key_unchanged_condition(keys.bucket(self.name), self.mod_revision)
@@ -68,6 +73,7 @@ class BucketEntry(NamedTuple):
             None,
             history.generation,
             bool(self.record.versioning),
+            "" if cause is None else cause.requester,
         )
 
     @property

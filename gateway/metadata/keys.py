@@ -65,6 +65,7 @@
     C/<8 zeros><key><end>           short-lived objects of the canary
     H/<bucket 8><key><end><instant 12>  bucket history: the object as it was until that instant
     V/<bucket 8><key><end><instant 12><8>  bucket history: a version that was deleted then
+    T/<bucket 8><instant 12>        bucket history: the bucket's settings until that instant
     P/<bucket 8><instant 12><id 6><count 2>  one transaction's changes, not numbered yet
     L/<bucket 8><end number 8>      a page of numbered changes
     N/<bucket 8>                    the head of a bucket's history: what is numbered and expired
@@ -140,6 +141,7 @@ PAST_OBJECTS = b"H/"
 DELETED_VERSIONS = b"V/"
 RETAINED = (PAST_OBJECTS, DELETED_VERSIONS)
 """The families in which bucket history keeps object records, which hold their blobs as copies do."""
+PAST_SETTINGS = b"T/"
 PENDING_CHANGES = b"P/"
 CHANGE_PAGES = b"L/"
 HISTORY_HEADS = b"N/"

@@ -7,7 +7,7 @@ readable.
 
 import struct
 from collections.abc import Sequence
-from typing import TypeVar
+from typing import ClassVar, TypeVar
 
 import msgspec
 
@@ -28,6 +28,8 @@ _ABSENT = msgspec.Raw()
 
 class Record(msgspec.Struct, array_like=True, frozen=True, kw_only=True, gc=False):
     """Base class of all stored records."""
+
+    NEWEST_VERSION: ClassVar[int] = VERSION
 
 
 class BlobRef(Record, frozen=True, kw_only=True):
@@ -120,6 +122,7 @@ class ObjectRecord(Record, frozen=True, kw_only=True):
     replicas: tuple[tuple[bytes, str], ...] = ()  # (destination id, ReplicationStatus);
     # legacy records with a single destination have () and use only `replication`
     imported: ImportMark | None = None
+    changed_by: str = ""  # only in bucket history: the requester that replaced or deleted it
 
     @property
     def public_version_id(self) -> bytes:
@@ -263,6 +266,7 @@ class BucketHistorySettings(Record, frozen=True, kw_only=True):
     started_us: int
     generation: int
     generation_started_us: int
+    settings_changed_us: int = 0  # keeps the times of recorded settings in commit order
 
     @property
     def is_on(self) -> bool:
@@ -271,6 +275,8 @@ class BucketHistorySettings(Record, frozen=True, kw_only=True):
 
 class BucketRecord(Record, frozen=True, kw_only=True):
     """A bucket and its settings. `settings_revision` increases with each change of settings."""
+
+    NEWEST_VERSION = HISTORY_VERSION
 
     bucket_id: bytes
     owner: str  # account id
@@ -476,7 +482,7 @@ def encode(record: Record) -> bytes:
 
 def decode(kind: type[R], data: bytes) -> R:
     """Decode a stored record. Raises RecordError if it is damaged or of a newer version."""
-    if not data or (data[0] != VERSION and (data[0], kind) != (HISTORY_VERSION, BucketRecord)):
+    if not data or (data[0] != VERSION and data[0] != kind.NEWEST_VERSION):
         raise RecordError(
             f"a stored {kind.__name__} is damaged or does not have format version {VERSION}"
         )

@@ -103,6 +103,7 @@ class PrincipalSession(msgspec.Struct, frozen=True):
     issued_ms: int = 0
     ends_ms: int = 0
     is_service_account: bool = False
+    requester: str = ""
 
 
 class Principal(msgspec.Struct, frozen=True):
@@ -148,6 +149,17 @@ class Principal(msgspec.Struct, frozen=True):
         if not self.user:
             return f"arn:aws:iam::{self.account_id}:root"
         return f"arn:aws:iam::{self.account_id}:user{self.user_path}{self.user}"
+
+    @property
+    def requester(self) -> str:
+        """The name that bucket history records for this caller's changes.
+
+        It is the access key, or for temporary credentials the one that obtained them. A session
+        from an identity provider has none, and is known by its ARN.
+        """
+        if self.session is not None and self.session.requester:
+            return self.session.requester
+        return self.access_key or "ostraka/anonymous"
 
     @property
     def identity_id(self) -> str:

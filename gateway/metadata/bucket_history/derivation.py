@@ -11,10 +11,10 @@ from gateway.metadata import keys
 from gateway.metadata.bucket_history import history_keys
 from gateway.metadata.bucket_history.history_records import (
     CHANGES_OF_CURRENT,
-    NO_OBJECT,
     Change,
     ChangeKind,
     PendingChanges,
+    encode_no_object,
 )
 from gateway.metadata.bucket_history.instants import Instant
 from gateway.metadata.entries import ObjectEntry, etag_text
@@ -177,44 +177,44 @@ def recording_txn(
     changes: list[DerivedChange],
     instant: Instant,
     unique: bytes,
+    requester: str,
 ) -> Txn:
     """Return a transaction that also retains the replaced records and queues its changes."""
     conditions, writes = list(compares), list(operations)
     described: list[Change] = []
     encoded = instant.encode()
     for change in changes:
-        described.append(_describe(change, instant))
+        described.append(_describe(change, instant, requester))
         if change.kind in CHANGES_OF_CURRENT:
             prefix = history_keys.past_objects_prefix(change.object_key)
             conditions.append(no_later_change_condition(prefix, encoded))
-            writes += _retain(prefix + encoded, change.retained)
+            writes += _retain(prefix + encoded, change.retained, requester)
         elif change.retained is not None:
             order = change.retained.record.order
             key = history_keys.deleted_version_key(change.object_key, instant, order)
-            writes += _retain(key, change.retained)
+            writes += _retain(key, change.retained, requester)
     bucket_id = changes[0].object_key[2:10]
     pending = history_keys.pending_key(bucket_id, instant, unique, len(described))
     writes.append(Put(pending, encode(PendingChanges(changes=tuple(described)))))
     return build_wide_txn(tuple(conditions), writes)
 
 
-def _retain(key: bytes, version: ObjectEntry | None) -> tuple[Put, ...]:
+def _retain(key: bytes, version: ObjectEntry | None, requester: str) -> tuple[Put, ...]:
     """Return the writes that keep a record at `key`, where it holds its blobs as a copy does."""
     if version is None:
-        return (Put(key, NO_OBJECT),)
+        return (Put(key, encode_no_object(requester)),)
     record = version.record
     if isinstance(record, UnreadableRecord):
         value = record.stored or _EMPTY_DAMAGED_RECORD
-    elif record.delete_marker or record.group_owner:
-        value = encode(record)
     else:
-        value = encode(msgspec.structs.replace(record, group_owner=version.record_key))
+        owner = b"" if record.delete_marker else record.group_owner or version.record_key
+        value = encode(msgspec.structs.replace(record, group_owner=owner, changed_by=requester))
     if record.delete_marker:
         return (Put(key, value),)
     return Put(key, value), Put(keys.reference(record.group, key), b"")
 
 
-def _describe(change: DerivedChange, instant: Instant) -> Change:
+def _describe(change: DerivedChange, instant: Instant, requester: str) -> Change:
     kind, record, retained = change.kind, change.described, change.retained
     key = keys.s3_key_of_record_key(change.object_key)
     retained_bytes = None if retained is None else retained.record.size_bytes
@@ -226,6 +226,7 @@ def _describe(change: DerivedChange, instant: Instant) -> Change:
             generation=generation,
             time_us=time_us,
             retained_bytes=retained_bytes,
+            requester=requester,
         )
     return Change(
         kind=kind,
@@ -239,6 +240,7 @@ def _describe(change: DerivedChange, instant: Instant) -> Change:
         version_id=record.public_version_id,
         order=record.order,
         is_delete_marker=record.delete_marker,
+        requester=requester,
     )
 
 

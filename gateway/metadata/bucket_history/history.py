@@ -5,6 +5,7 @@ from typing import Final
 
 import msgspec
 
+from gateway.domain import requesters
 from gateway.domain.listing import PageSource
 from gateway.metadata.bucket_history import history_keys
 from gateway.metadata.bucket_history.history_records import (
@@ -20,6 +21,7 @@ from gateway.metadata.bucket_history.past_states import (
     first_or_none,
     require_history,
 )
+from gateway.metadata.bucket_history.setting_changes import record_setting_change, with_settings_of
 from gateway.metadata.buckets.buckets import Buckets, bucket_record_writes
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
@@ -30,7 +32,7 @@ from gateway.metadata.errors import (
     BucketSnapshotExists,
     NoSuchBucketSnapshot,
 )
-from gateway.metadata.records import BucketHistorySettings, decode, encode
+from gateway.metadata.records import BucketHistorySettings, BucketRecord, decode, encode
 from gateway.metadata.transactions.retry import Transactions
 from gateway.s3.history_names import SNAPSHOT_NAME_LENGTH_MAX, is_snapshot_name
 from placement.metastore.interface import (
@@ -136,11 +138,13 @@ class BucketHistory:
         snapshot: str,
         *,
         extra: Callable[[BucketSnapshotRecord], Txn] | None = None,
+        restored: BucketRecord | None = None,
     ) -> BucketSnapshotRecord:
         """Name the present state of a bucket.
 
-        `extra` builds conditions and writes to add to the transaction. Raises BucketHistoryInvalid
-        or BucketSnapshotExists.
+        `extra` builds conditions and writes to add to the transaction. A rewind gives the bucket the
+        settings of `restored` directly after the snapshot, in the same transaction. Raises
+        BucketHistoryInvalid or BucketSnapshotExists.
         """
         if not is_snapshot_name(snapshot):
             raise BucketHistoryInvalid(
@@ -172,7 +176,7 @@ class BucketHistory:
             )
             added = Txn() if extra is None else extra(record)
             writes = (
-                *_settings_writes(entry, settings),
+                *_settings_writes(entry, settings, restored),
                 Put(key, encode(record)),
                 Put(
                     history_keys.generation_end_key(entry.bucket_id, now_us),
@@ -267,11 +271,19 @@ class BucketHistory:
         return PastReader(self._metastore, self._buckets, entry, point)
 
 
-def _settings_writes(entry: BucketEntry, settings: BucketHistorySettings) -> tuple[Operation, ...]:
+def _settings_writes(
+    entry: BucketEntry, settings: BucketHistorySettings, restored: BucketRecord | None = None
+) -> tuple[Operation, ...]:
     record = msgspec.structs.replace(
         entry.record, history=settings, settings_revision=entry.record.settings_revision + 1
     )
-    return bucket_record_writes(entry.name, record)
+    record, recorded = record_setting_change(
+        entry.record,
+        with_settings_of(record, restored or record),
+        requesters.REWIND,
+        settings.generation_started_us,
+    )
+    return (*bucket_record_writes(entry.name, record), *recorded)
 
 
 def _unchanged(key: bytes, found: KeyValue | None) -> Compare:

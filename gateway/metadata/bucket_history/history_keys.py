@@ -33,6 +33,11 @@ def instant_of_retained(retained_key: bytes) -> Instant:
     return decode_instant(retained_key[start : start + keys.INSTANT_SIZE_BYTES])
 
 
+def past_settings_key(bucket_id: bytes, instant: Instant) -> bytes:
+    """Return the key of the settings that a bucket had until `instant`."""
+    return keys.PAST_SETTINGS + bucket_id + instant.encode()
+
+
 def pending_prefix(bucket_id: bytes) -> bytes:
     return keys.PENDING_CHANGES + bucket_id
 

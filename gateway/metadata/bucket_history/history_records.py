@@ -1,23 +1,26 @@
 """The stored records of bucket history. The settings are part of the bucket's record.
 
 The value of a past object (`H/`) is an `ObjectRecord`, `NO_OBJECT` or `PURGED`. That of a deleted
-version (`V/`) is an `ObjectRecord`. Either record may be a delete marker.
+version (`V/`) is an `ObjectRecord`. Either record may be a delete marker. Its `changed_by` is the
+requester of the change that ended the state.
 """
 
 from collections.abc import Iterable
 from enum import IntEnum
+from functools import lru_cache
 from typing import Final
 
 from gateway.metadata import keys
 from gateway.metadata.bucket_history import history_keys
 from gateway.metadata.bucket_history.instants import Instant
 from gateway.metadata.entries import ObjectEntry
-from gateway.metadata.records import Record, decode
-from gateway.metadata.unreadable import entry_or_placeholder
+from gateway.metadata.records import BucketRecord, ObjectRecord, Record, decode, encode
+from gateway.metadata.unreadable import record_or_placeholder
 from placement.metastore.interface import KeyValue
 
 NO_OBJECT: Final = b""
-"""The past state of a key that had neither an object nor a delete marker."""
+"""The past state of a key that had neither an object nor a delete marker. See `encode_no_object`."""
+_NO_OBJECT_ORDER: Final = -1
 PURGED: Final = b"purged"
 """A past state that an administrator has erased. Reads find no object, and rewinds skip the key.
 
@@ -50,6 +53,9 @@ class Change(Record, frozen=True, kw_only=True):
     written, or for DELETE_VERSION the one that was deleted. A DELETE without a marker has none.
     `version_id` is the id that clients see. `retained_bytes` is the size of the object that the
     change left in the history, or None if it left none. A purge empties `key`.
+
+    `requester` is empty if an earlier release recorded the change. A change to the bucket's
+    `settings` has no key, and neither has one that `is_lost` because its record was damaged.
     """
 
     kind: ChangeKind
@@ -63,6 +69,9 @@ class Change(Record, frozen=True, kw_only=True):
     version_id: bytes = b""
     order: int = 0
     is_delete_marker: bool = False
+    requester: str = ""
+    settings: tuple[str, ...] = ()
+    is_lost: bool = False
 
     @property
     def instant(self) -> Instant:
@@ -73,7 +82,9 @@ class Change(Record, frozen=True, kw_only=True):
         return self.kind in CHANGES_OF_CURRENT
 
     def retained_key(self, bucket_id: bytes) -> bytes | None:
-        """Return the key of the past object or deleted version that this change wrote, if any."""
+        """Return the key of the past state or deleted version that this change wrote, if any."""
+        if self.settings:
+            return history_keys.past_settings_key(bucket_id, self.instant)
         if not self.key:
             return None
         object_key = keys.OBJECTS + bucket_id + keys.escape(self.key) + keys.END
@@ -82,6 +93,13 @@ class Change(Record, frozen=True, kw_only=True):
         if self.kind is ChangeKind.DELETE_VERSION:
             return history_keys.deleted_version_key(object_key, self.instant, self.order)
         return None
+
+
+class PastSettings(Record, frozen=True, kw_only=True):
+    """A bucket's record as it was until the requester `changed_by` changed its settings."""
+
+    bucket: BucketRecord
+    changed_by: str
 
 
 class PendingChanges(Record, frozen=True, kw_only=True):
@@ -156,9 +174,37 @@ def decode_retained(found: KeyValue) -> ObjectEntry | None:
 
     A damaged record yields a placeholder, as everywhere.
     """
+    return decode_retained_with_requester(found)[0]
+
+
+def decode_retained_with_requester(found: KeyValue) -> tuple[ObjectEntry | None, str]:
+    """Return the result of `decode_retained`, and who ended that state or "" if that is unknown."""
     if found.value in (NO_OBJECT, PURGED):
-        return None
-    return entry_or_placeholder(found.key, found)
+        return None, ""
+    record = record_or_placeholder(found.key, found.value)
+    if record.order == _NO_OBJECT_ORDER:
+        return None, record.changed_by
+    return ObjectEntry(found.key, record, found.mod_revision), record.changed_by
+
+
+@lru_cache(maxsize=1024)
+def encode_no_object(changed_by: str) -> bytes:
+    """Return a past state that means `NO_OBJECT`, and also names who created the key.
+
+    It is a delete marker below every version, which earlier releases neither show nor restore.
+    """
+    marker = ObjectRecord(
+        owner="",
+        group=b"",
+        size_bytes=0,
+        etag=b"",
+        modified_ms=0,
+        commit_id=b"",
+        order=_NO_OBJECT_ORDER,
+        delete_marker=True,
+        changed_by=changed_by,
+    )
+    return encode(marker) if changed_by else NO_OBJECT
 
 
 def in_commit_order(pending: Iterable[KeyValue]) -> list[KeyValue]:

@@ -77,7 +77,9 @@ class Recorder:
             instant = Instant(bucket.generation, time_us)
             unique = self._randomness.token(history_keys.PENDING_ID_SIZE_BYTES)
             outcome = await send(
-                derivation.recording_txn(compares, operations, changes, instant, unique)
+                derivation.recording_txn(
+                    compares, operations, changes, instant, unique, bucket.requester
+                )
             )
             # After an unknown outcome the transaction may have been applied, or may still be.
             if outcome.succeeded or not outcome.certain:

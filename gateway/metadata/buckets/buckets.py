@@ -5,8 +5,10 @@ from dataclasses import dataclass
 
 import msgspec
 
+from gateway.domain import requesters
 from gateway.domain.versions import ENABLED
 from gateway.metadata import keys
+from gateway.metadata.bucket_history.setting_changes import record_setting_change
 from gateway.metadata.buckets.cors import unpack_cors
 from gateway.metadata.buckets.lifecycle import unpack_lifecycle
 from gateway.metadata.buckets.notifications import unpack_notifications
@@ -340,19 +342,24 @@ class Buckets:
         After a lost race, `change` is applied again to the new record. Raises NoSuchBucket,
         NotBucketOwner, BucketBusy or OutcomeUnknown.
         """
-        return await self._change_bucket_record(name, lambda: self.read(name, principal), change)
+        return await self._change_bucket_record(
+            name, lambda: self.read(name, principal), change, principal.requester
+        )
 
     async def change_unchecked(
         self, name: str, change: Callable[[BucketRecord], BucketRecord]
     ) -> BucketEntry:
         """Apply `change` to a bucket's record for the operator, without checking access."""
-        return await self._change_bucket_record(name, lambda: self.read_unchecked(name), change)
+        return await self._change_bucket_record(
+            name, lambda: self.read_unchecked(name), change, requesters.ADMIN
+        )
 
     async def _change_bucket_record(
         self,
         name: str,
         read: Callable[[], Awaitable[BucketEntry]],
         change: Callable[[BucketRecord], BucketRecord],
+        requester: str,
     ) -> BucketEntry:
         for attempt in range(_CHANGE_TRIES):
             entry = await read()
@@ -360,7 +367,9 @@ class Buckets:
                 change(entry.record), settings_revision=entry.record.settings_revision + 1
             )
             assert record.bucket_id == entry.record.bucket_id
-            puts = bucket_record_writes(name, record)
+            now_us = self._clock.now_ns() // 1000
+            record, recorded = record_setting_change(entry.record, record, requester, now_us)
+            puts = (*bucket_record_writes(name, record), *recorded)
             applied = await self._transactions.run(Txn((entry.unchanged,), puts))
             # Reading again fills the cache and resolves an unknown outcome: an equal record counts
             # as success, whoever wrote it. Access is not checked again, because the change may have

@@ -67,10 +67,21 @@ async def load_session_principal(
     metastore: Metastore, account: AccountRecord, access_key: str, session: SessionRecord
 ) -> Principal | None:
     """Load the principal for a session, or None if its user or role was deleted."""
-    expires_ms, times = session.expires_ms, (session.issued_ms, session.ends_ms)
+
+    def describe(arn: str, role_arn: str, policy: Policy | None) -> PrincipalSession:
+        return PrincipalSession(
+            arn,
+            session.expires_ms,
+            role_arn,
+            policy,
+            session.issued_ms,
+            session.ends_ms,
+            requester=session.requester or arn,
+        )
+
     if not session.entity_id:
         root = root_principal(account, access_key)
-        return _with_session(root, PrincipalSession(root.arn, expires_ms, "", None, *times))
+        return _with_session(root, describe(root.arn, "", None))
     found = await load_entity_principal(metastore, account, access_key, session.entity_id)
     if found is None:
         return None
@@ -81,13 +92,13 @@ async def load_session_principal(
             metastore, account.account_id, found.user_id
         ):
             return None  # as in MinIO, disabling a user suspends its sessions
-        return _with_session(found, PrincipalSession(found.arn, expires_ms, "", policy, *times))
+        return _with_session(found, describe(found.arn, "", policy))
     role_arn = found.arn
     name = role_arn.rpartition("/")[2]
     arn = iam.session_arn(account.account_id, name, session.name)
     return _with_session(
         found,
-        PrincipalSession(arn, expires_ms, role_arn, policy, *times),
+        describe(arn, role_arn, policy),
         user_id=f"{session.entity_id}:{session.name}",
     )
 

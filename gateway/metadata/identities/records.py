@@ -76,6 +76,7 @@ class SessionRecord(Record, frozen=True, kw_only=True):
     policy: bytes = b""
     issued_ms: int = 0
     ends_ms: int = 0
+    requester: str = ""  # that of the caller who obtained the session, if there was one
 
 
 async def read_records(

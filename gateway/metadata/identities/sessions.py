@@ -44,6 +44,7 @@ class SessionTokens:
         name: str = "",
         policy: bytes = b"",
         ends_ms: int = 0,
+        requester: str = "",
     ) -> NewSession:
         """Issue temporary credentials for an account's root, a user or a role.
 
@@ -66,6 +67,7 @@ class SessionTokens:
             policy=policy,
             issued_ms=issued_ms,
             ends_ms=ends_ms,
+            requester=requester,
         )
         sealed = self._credentials.seal(encode(record), _associated_data(access_key))
         return NewSession(access_key, secret, urlsafe_b64encode(sealed).decode(), expires_ms)

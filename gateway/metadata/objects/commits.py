@@ -212,7 +212,7 @@ class Commits:
         revision, replaced = (
             (0, None) if previous is None else (previous.mod_revision, previous.record)
         )
-        compares = [entry.unchanged, key_unchanged_condition(record_key, revision)]
+        compares = [entry.unchanged_for(write.cause), key_unchanged_condition(record_key, revision)]
         if write.is_new:
             compares.append(blob_groups.group_unclaimed_compare(record.group))
         elif write.is_copy and previous is None:
@@ -301,7 +301,7 @@ class Commits:
                 entry, cause, target.record_key, target.record, now_ms, kind=DELETED
             )
         ]
-        return blob_groups.delete_txn(entry.unchanged, targets, now_ms, events)
+        return blob_groups.delete_txn(entry.unchanged_for(cause), targets, now_ms, events)
 
     async def delete_many(
         self,

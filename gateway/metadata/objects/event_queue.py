@@ -75,7 +75,7 @@ def queue_event(
     its own use the version's commit id as their request id, so that consumers can distinguish
     events.
     """
-    if not entry.notifications or cause is None:
+    if not entry.notifications or cause is None or not cause.event:
         return ()
     key = keys.s3_key_of_record_key(keys.current_key_of_version(record_key)).decode()
     if kind:

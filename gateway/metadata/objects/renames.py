@@ -185,7 +185,7 @@ class Renames:
             *queue_event(entry, cause, destination.object_key, record, now_ms),
         )
         compares = (
-            entry.unchanged,
+            entry.unchanged_for(cause),
             key_unchanged_condition(source.object_key, source.object_revision),
             key_unchanged_condition(destination.object_key, destination.object_revision),
         )
@@ -211,7 +211,7 @@ class Renames:
         left = versions.make_current_writes(source, marker, encode(marker), now_ms)
         made = versions.make_current_writes(destination, record, encode(record), now_ms)
         compares = (
-            entry.unchanged,
+            entry.unchanged_for(cause),
             *source.compares,
             *destination.compares,
             *null_version_compares(source),

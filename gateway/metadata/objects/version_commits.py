@@ -302,7 +302,7 @@ class VersionCommits:
             events = queue_event(entry, write.cause, write.object_key, record, now_ms)
             extra_writes = () if write.extra_write is None else (write.extra_write(record),)
             compares = [
-                entry.unchanged,
+                entry.unchanged_for(write.cause),
                 *state.compares,
                 *null_version_compares(state),
                 *write.preconditions,
@@ -480,7 +480,11 @@ class VersionCommits:
                 marker, tasks = queue_new_version(entry, object_key, marker, cause)
                 now_ms = self._clock.now_ms()
                 events = queue_event(entry, cause, object_key, marker, now_ms, kind=MARKER_CREATED)
-                compares = (entry.unchanged, *state.compares, *null_version_compares(state))
+                compares = (
+                    entry.unchanged_for(cause),
+                    *state.compares,
+                    *null_version_compares(state),
+                )
                 if marker.order > state.order:
                     writes = versions.make_current_writes(state, marker, encode(marker), now_ms)
                 else:
@@ -545,7 +549,7 @@ class VersionCommits:
         if version.record_key.startswith(keys.VERSIONS):
             writes = versions.remove(version, now_ms)
             compares = (
-                entry.unchanged,
+                entry.unchanged_for(cause),
                 key_unchanged_condition(version.record_key, version.mod_revision),
             )
             return Txn(compares, writes.operations(events))
@@ -564,7 +568,7 @@ class VersionCommits:
             (reencode,) = await self._metastore.get_many([keys.reencode_marker_key(kv.key)])
             extra = (key_unchanged_condition(kv.key, kv.mod_revision),)
         writes = versions.promote(state, newest, reduced_width=reencode is not None, now_ms=now_ms)
-        return Txn((entry.unchanged, *state.compares, *extra), writes.operations(events))
+        return Txn((entry.unchanged_for(cause), *state.compares, *extra), writes.operations(events))
 
     def require_deletable(
         self,

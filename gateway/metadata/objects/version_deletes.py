@@ -184,4 +184,6 @@ def _delete_txn(
     ]
     unchanged = [key_unchanged_condition(each.record_key, each.mod_revision) for each in targets]
     writes = versions.remove_all(targets, now_ms)
-    return blob_groups.build_wide_txn((entry.unchanged, *unchanged), writes.operations(events))
+    return blob_groups.build_wide_txn(
+        (entry.unchanged_for(cause), *unchanged), writes.operations(events)
+    )

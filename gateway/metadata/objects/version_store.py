@@ -149,7 +149,7 @@ class VersionStore:
             record, tasks = queue_updated_version(entry, keys.current_key_of_version(key), record)
             writes = (*writes, *tasks)
         txn = Txn(
-            (entry.unchanged, key_unchanged_condition(key, version.mod_revision)),
+            (entry.unchanged_for(cause), key_unchanged_condition(key, version.mod_revision)),
             (Put(key, encode(record)), *writes),
         )
         applied = await self._transactions.run(txn, None, (version,))

@@ -9,6 +9,8 @@ from typing import Final, NamedTuple
 
 import xxhash
 
+from gateway.domain import requesters
+from gateway.domain.notifications import EventCause
 from gateway.metadata import keys
 from gateway.metadata.bucket_history import history_keys
 from gateway.metadata.bucket_history.history_records import PURGED, decode_retained
@@ -56,6 +58,7 @@ from placement.runtime.clock import Clock, Randomness
 
 ITEMS_PER_CALL: Final = 28
 """The most items that one call may take. So many keys fit into one read and usually one transaction."""
+_CAUSE: Final = EventCause("", requester=requesters.REWIND)
 _WRITING_ACTIONS: Final = (
     RestoreAction.RESTORE,
     RestoreAction.REPLACE,
@@ -310,7 +313,7 @@ class Restorer:
     ) -> tuple[RestoreBatch, list[tuple[_Item, RestoreAction]], list[RestoreItem]]:
         """Return a transaction, its items and those that did not fit. Add the others to `done`."""
         running = key_unchanged_condition(self._running.key, self._running.mod_revision)
-        batch = RestoreBatch((entry.unchanged, running))
+        batch = RestoreBatch((entry.unchanged_for(_CAUSE), running))
         builder = RestoreBuilder(
             entry, self._clock.now_ns(), self._randomness, self._has_reduced_width
         )

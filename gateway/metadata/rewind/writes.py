@@ -219,7 +219,7 @@ def _with_commit_id(source: ObjectEntry, commit_id: bytes) -> ObjectRecord:
     """Return the source's record as that of a new commit which shares its blobs."""
     record = source.record
     owner = b"" if record.delete_marker else record.group_owner or source.record_key
-    return msgspec.structs.replace(record, commit_id=commit_id, group_owner=owner)
+    return msgspec.structs.replace(record, commit_id=commit_id, group_owner=owner, changed_by="")
 
 
 def _unchanged_source(source: ObjectEntry) -> Compare:

@@ -31,6 +31,7 @@ async def update_version_record(
     Raises NoSuchBucket, NotBucketOwner, OperationAborted, OutcomeUnknown, an error from
     `find_version`, or PreconditionFailed if an import would change a client's version.
     """
+    cause = cause or EventCause("", requester=target.principal.requester)
     for _ in range(_ATTEMPTS_MAX):
         entry, current = await find_version(
             context, target.bucket, target.key, target.principal, target.version, changing=method

@@ -1,6 +1,7 @@
 """Writes objects that the store itself creates, such as logs and reports."""
 
 from gateway.context import Context
+from gateway.domain import requesters
 from gateway.domain.encryption import EncryptionSpec
 from gateway.domain.notifications import SERVICE, EventCause
 from gateway.domain.object_lock import UNLOCKED
@@ -53,7 +54,7 @@ async def put_service_object(
         entry,
         None,
         key,
-        EventCause(CREATED_EVENT, SERVICE, SERVICE),
+        EventCause(CREATED_EVENT, SERVICE, SERVICE, requester=requesters.REPORTS),
         ObjectOwnership(entry.record.owner, None),
         parse_object_headers({"content-type": content_type}),
         None,

@@ -134,8 +134,8 @@ class BucketExpiry:
 
         There are leftovers only if changes were lost to damage.
         """
-        prefixes = [family + self._bucket_id for family in (*keys.RETAINED, keys.CHANGE_PAGES)]
-        for prefix in prefixes:
+        for family in (*keys.RETAINED, keys.PAST_SETTINGS, keys.CHANGE_PAGES):
+            prefix = family + self._bucket_id
             request = Range(prefix, prefix_end(prefix), limit=_LEFTOVERS_PER_TURN)
             if kvs := (await self._metastore.range(request)).kvs:
                 retained = kvs if prefix.startswith(keys.RETAINED) else ()
@@ -246,8 +246,6 @@ class BucketExpiry:
 
 
 def _first_entry_since(generation: int, past_key: bytes) -> Range:
-    """Return the read of an object's first past state from a snapshot up to `past_key`."""
-    start = history_keys.past_object_key(
-        keys.current_key_of_version(past_key), Instant(generation, 0)
-    )
+    """Return the read of the first past object or settings from a snapshot up to `past_key`."""
+    start = past_key[: -keys.INSTANT_SIZE_BYTES] + Instant(generation, 0).encode()
     return Range(start, past_key + b"\x00", limit=1, keys_only=True)

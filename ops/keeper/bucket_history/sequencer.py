@@ -202,7 +202,9 @@ def _decode_pending(found: KeyValue) -> Sequence[Change]:
             "changes in the history of bucket %s are lost: %s", found.key[2:10].hex(), error
         )
         generation, time_us = history_keys.instant_of_pending(found.key)
-        lost = Change(kind=ChangeKind.PUT, key=b"", generation=generation, time_us=time_us)
+        lost = Change(
+            kind=ChangeKind.PUT, key=b"", generation=generation, time_us=time_us, is_lost=True
+        )
         return [lost] * history_keys.count_of_pending(found.key)
 
 

@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
+from gateway.domain import requesters
 from gateway.domain.lifecycle import (
     LifecycleRules,
     are_all_versions_expired,
@@ -77,7 +78,7 @@ from placement.runtime.supervised_tasks import gather_all
 PAGE_RECORDS = 1000
 PAGE_BUCKETS = 200
 DAY_SECONDS = 24 * 60 * 60
-EXPIRATION = EventCause("LifecycleExpiration", SERVICE, SERVICE)
+EXPIRATION = EventCause("LifecycleExpiration", SERVICE, SERVICE, requester=requesters.LIFECYCLE)
 TRANSITION = EventCause(event_queue.TRANSITION, SERVICE, SERVICE)
 CHECKPOINT_SECONDS = 10.0
 """How often a pass saves its position, which bounds the work that is repeated after an outage."""
@@ -339,7 +340,9 @@ class Lifecycle:
             version.record_key, version.record, version.mod_revision
         )
         events = self._event_writes(entry, EXPIRATION, version, DELETED)
-        return blob_groups.delete_txn(entry.unchanged, (target,), self._clock.now_ms(), events)
+        return blob_groups.delete_txn(
+            entry.unchanged_for(EXPIRATION), (target,), self._clock.now_ms(), events
+        )
 
     async def _transition_current(
         self, page: _Page, staying: list[ObjectEntry]
@@ -419,7 +422,7 @@ class Lifecycle:
         events = queue_event(
             entry, EXPIRATION, version.record_key, marker, now_ms, kind=MARKER_CREATED
         )
-        compares = (entry.unchanged, *slot.compares, *null_version_compares(slot))
+        compares = (entry.unchanged_for(EXPIRATION), *slot.compares, *null_version_compares(slot))
         return Txn(compares, writes.operations(events))
 
     async def _process_versions(self, entry: BucketEntry, family: bytes) -> AsyncIterator[None]:
@@ -471,7 +474,7 @@ class Lifecycle:
         unchanged = [key_unchanged_condition(e.record_key, e.mod_revision) for e in evaluated]
         writes = versions.remove(version, self._clock.now_ms())
         events = self._event_writes(entry, EXPIRATION, version, DELETED)
-        return Txn((entry.unchanged, *unchanged), writes.operations(events))
+        return Txn((entry.unchanged_for(EXPIRATION), *unchanged), writes.operations(events))
 
     def _is_expired(
         self, rules: LifecycleRules, version: ObjectEntry, succeeded_ms: int, newer: int
@@ -537,7 +540,7 @@ class Lifecycle:
             )
         writes = versions.promote(slot, None, reduced_width=False, now_ms=self._clock.now_ms())
         events = self._event_writes(entry, EXPIRATION, current, DELETED)
-        return Txn((entry.unchanged, *slot.compares), writes.operations(events))
+        return Txn((entry.unchanged_for(EXPIRATION), *slot.compares), writes.operations(events))
 
     async def _abort_uploads(self, page: _Page) -> None:
         for kv in page.kvs:

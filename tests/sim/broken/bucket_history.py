@@ -42,7 +42,7 @@ def recorded_commits_ignore_snapshots(world: World) -> None:
 @mutation("a retained record holds its blobs through a reference", "copies")
 def retained_records_leave_no_references(world: World) -> None:
     retain = derivation._retain
-    derivation._retain = lambda key, version: retain(key, version)[:1]
+    derivation._retain = lambda key, version, requester: retain(key, version, requester)[:1]
 
 
 @mutation("every read of the past checks that its point has not expired", "fair")

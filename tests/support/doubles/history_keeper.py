@@ -15,6 +15,7 @@ from tests.support.doubles.metadata_doubles import SEALING_KEY, Rig, TestClock
 KEEP_SECONDS = 600
 HISTORY_FAMILIES = (
     *keys.RETAINED,
+    keys.PAST_SETTINGS,
     keys.PENDING_CHANGES,
     keys.CHANGE_PAGES,
     keys.HISTORY_HEADS,

@@ -219,7 +219,7 @@ def test_snapshots_and_feed_are_exact_with_races_skew_and_lost_responses(seed: i
         for change in changes:
             if change.kind is ChangeKind.DELETE:
                 mirror.pop(change.key, None)
-            elif change.changes_current_object:
+            elif change.key and change.changes_current_object:
                 mirror[change.key] = change.etag
             if change.kind is ChangeKind.DELETE_VERSION:
                 versions.discard((change.key, change.order))

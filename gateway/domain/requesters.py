@@ -1,0 +1,12 @@
+"""The names under which bucket history records the store's own changes.
+
+An access key cannot contain a slash, so no client can have one of these names.
+"""
+
+from typing import Final
+
+ADMIN: Final = "ostraka/admin"
+LIFECYCLE: Final = "ostraka/lifecycle"
+REPORTS: Final = "ostraka/reports"
+"""The writer of access logs and inventories."""
+REWIND: Final = "ostraka/rewind"
