@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import struct
+from collections.abc import Collection
 from contextlib import aclosing, suppress
 from typing import Any, Final, NamedTuple
 
@@ -12,6 +13,7 @@ from gateway.domain.versions import format_version_id
 from gateway.metadata.bucket_history import history_keys
 from gateway.metadata.bucket_history.changes import BucketChanges, ChangeBatch
 from gateway.metadata.bucket_history.history_records import Change, ChangeKind, PendingChanges
+from gateway.metadata.bucket_history.instants import Instant
 from gateway.metadata.bucket_history.past_states import require_history
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import (
@@ -31,6 +33,8 @@ CHANGES_MAX: Final = 1000
 """Maximum number of changes that one read examines, and that one wait skips."""
 _WATCH_START_SECONDS: Final = 0.25
 _NUMBERING_PAUSES_SECONDS: Final = (0.25, 0.5, 1.0)
+_DISORDER_US: Final = 60_000_000
+"""How much earlier than its predecessors a change is expected to be dated, at most."""
 _CURSOR: Final = struct.Struct(">B8sQQQQ")
 _CURSOR_VERSION: Final = 1
 _EVENTS: Final = {
@@ -81,6 +85,8 @@ class FeedChange(msgspec.Struct, frozen=True, omit_defaults=True):
     etag: str | None = None
     version_id: str | None = None
     delete_marker: bool = False
+    requester: str = ""
+    settings: tuple[str, ...] = ()
 
 
 class FeedPage(msgspec.Struct, frozen=True):
@@ -98,27 +104,59 @@ class FeedRead(NamedTuple):
     revision: int
 
 
-def _describe(change: Change, *, is_versioned: bool) -> FeedChange:
+class FeedScan(NamedTuple):
+    """A `FeedRead` whose changes and cursor are not formatted."""
+
+    changes: list[Change]
+    cursor: Cursor
+    more: bool
+    revision: int
+
+
+class ChangeFilter(NamedTuple):
+    """Selects changes by key, time and requester. Only administrators may see requesters."""
+
+    prefix: bytes = b""
+    since_us: int | None = None
+    until_us: int | None = None
+    by: Collection[str] = ()
+    shows_requesters: bool = False
+
+    def matches(self, change: Change) -> bool:
+        """Return whether to show a change. Followers of a cursor expect only changes to keys."""
+        if change.key:
+            is_shown = change.key.startswith(self.prefix)
+        else:
+            is_shown = bool(change.settings) and self.since_us is not None
+        return (
+            is_shown
+            and change.time_us >= (self.since_us or 0)
+            and (self.until_us is None or change.time_us <= self.until_us)
+            and (not self.by or change.requester in self.by)
+        )
+
+
+def _describe(change: Change, *, is_versioned: bool, with_requester: bool) -> FeedChange:
+    time = format_iso8601(change.time_us // 1000)
+    requester = change.requester if with_requester else ""
+    if change.settings:
+        return FeedChange("Settings", "", time, requester=requester, settings=change.settings)
     has_data = change.kind is not ChangeKind.DELETE and not change.is_delete_marker
     has_version = is_versioned and (has_data or change.is_delete_marker)
     return FeedChange(
         _EVENTS[change.kind],
         change.key.decode(),
-        format_iso8601(change.time_us // 1000),
+        time,
         change.size_bytes if has_data else None,
         change.etag if has_data else None,
         format_version_id(change.version_id) if has_version else None,
         change.is_delete_marker,
+        requester,
     )
 
 
-def _matches(change: Change, prefix: bytes) -> bool:
-    """Return whether the feed for a prefix shows a change. A purged change has an empty key."""
-    return bool(change.key) and change.key.startswith(prefix)
-
-
 class ChangeFeed:
-    """Reads the changes to the keys with one prefix in one bucket. Access is not checked."""
+    """Reads the changes of one bucket that match a filter. Access is not checked."""
 
     def __init__(
         self,
@@ -126,7 +164,7 @@ class ChangeFeed:
         changes: BucketChanges,
         clock: Clock,
         entry: BucketEntry,
-        prefix: str,
+        wanted: ChangeFilter,
     ) -> None:
         """Open the feed of a bucket that was just read. Raises BucketHistoryOff."""
         self._metastore = metastore
@@ -134,7 +172,14 @@ class ChangeFeed:
         self._clock = clock
         self._entry = entry
         self._started_us = require_history(entry).started_us
-        self._prefix = prefix.encode()
+        self._wanted = wanted
+
+    async def seek(self, instant: Instant) -> Cursor:
+        """Return a cursor shortly before the first change after an instant, or the oldest one."""
+        number = await self._changes.first_after(self._entry, instant)
+        number = max(number, await self._changes.start(self._entry))
+        incarnation = await self._read_incarnation()
+        return Cursor(self._entry.bucket_id, self._started_us, incarnation, number, 0)
 
     async def read(self, cursor: Cursor | None, limit: int) -> FeedRead:
         """Return up to `limit` changes after the cursor. Without one, return the current cursor.
@@ -142,13 +187,22 @@ class ChangeFeed:
         Raises CursorInvalid, CursorExpired, BucketHistoryOff, NoSuchBucket, or ChangesNotNumbered
         if the keeper is far behind.
         """
+        changes, cursor, more, revision = await self.scan(cursor, limit)
+        is_versioned, is_admin = bool(self._entry.record.versioning), self._wanted.shows_requesters
+        described = [
+            _describe(each, is_versioned=is_versioned, with_requester=is_admin) for each in changes
+        ]
+        return FeedRead(FeedPage(described, format_cursor(cursor), more), revision)
+
+    async def scan(self, cursor: Cursor | None, limit: int) -> FeedScan:
+        """Do what `read` does, but return the changes as they are stored."""
         for seconds in _NUMBERING_PAUSES_SECONDS:
             with suppress(ChangesNotNumbered):
                 return await self._read(cursor, limit)
             await self._clock.sleep(seconds)
         return await self._read(cursor, limit)
 
-    async def _read(self, cursor: Cursor | None, limit: int) -> FeedRead:
+    async def _read(self, cursor: Cursor | None, limit: int) -> FeedScan:
         incarnation = await self._read_incarnation()
         if cursor is None:
             number = await self._changes.end(self._entry)
@@ -157,27 +211,31 @@ class ChangeFeed:
             cursor = Cursor(
                 self._entry.bucket_id, self._started_us, incarnation, number, previous_us
             )
-            return FeedRead(FeedPage([], format_cursor(cursor), False), batch.revision)
+            return FeedScan([], cursor, False, batch.revision)
         self._check_origin(cursor, incarnation)
         previous, batch = await self._read_with_previous(
-            cursor.number, CHANGES_MAX if self._prefix else limit
+            cursor.number, CHANGES_MAX if self._wanted.prefix else limit
         )
         if previous is not None and cursor.previous_us not in (0, previous.time_us):
             raise CursorExpired("the store's metadata was restored")
-        is_versioned = bool(self._entry.record.versioning)
-        matching: list[FeedChange] = []
+        matching: list[Change] = []
         examined = 0
         for change in batch.changes:
-            if _matches(change, self._prefix):
+            if self._wanted.matches(change):
                 if len(matching) == limit:
                     break
-                matching.append(_describe(change, is_versioned=is_versioned))
+                matching.append(change)
             examined += 1
         if examined:
             last_us = batch.changes[examined - 1].time_us
             cursor = cursor._replace(number=cursor.number + examined, previous_us=last_us)
         more = batch.more or examined < len(batch.changes)
-        return FeedRead(FeedPage(matching, format_cursor(cursor), more), batch.revision)
+        if self._wanted.until_us is not None:
+            earliest_us = min((change.time_us for change in batch.changes), default=0)
+            # A date in the future says nothing about the changes that follow it.
+            now_us = self._clock.now_ns() // 1000
+            more = more and not self._wanted.until_us + _DISORDER_US < earliest_us <= now_us
+        return FeedScan(matching, cursor, more, batch.revision)
 
     async def _read_incarnation(self) -> int:
         (found,) = await self._metastore.get_many([membership.CLUSTER])
@@ -257,6 +315,6 @@ class ChangeFeed:
                         changes = decode(PendingChanges, event.kv.value).changes
                         skipped += len(changes)
                         if skipped >= CHANGES_MAX or any(
-                            _matches(change, self._prefix) for change in changes
+                            self._wanted.matches(change) for change in changes
                         ):
                             return

@@ -17,7 +17,7 @@ from gateway.metadata.bucket_history.history_records import (
     decode_head,
     in_commit_order,
 )
-from gateway.metadata.bucket_history.instants import PointInTime
+from gateway.metadata.bucket_history.instants import Instant
 from gateway.metadata.bucket_history.past_states import first_or_none, require_history
 from gateway.metadata.buckets.buckets import Buckets
 from gateway.metadata.entries import BucketEntry
@@ -76,6 +76,11 @@ class BucketChanges:
         prefix = history_keys.pending_prefix(entry.bucket_id)
         request = Range(prefix, prefix_end(prefix), limit=PENDING_MAX, keys_only=True)
         return await self._read(entry, request)
+
+    async def start(self, entry: BucketEntry) -> int:
+        """Return the number of the first change that has not expired."""
+        head, _ = await self._read(entry, Range(entry.key, keys_only=True))
+        return head.first_number
 
     async def end(self, entry: BucketEntry) -> int:
         """Return the number that the next change will get. Raises ChangesNotNumbered."""
@@ -138,10 +143,10 @@ class BucketChanges:
         next_number = number + len(changes)
         return ChangeBatch(changes, next_number, next_number < end, pending.revision)
 
-    async def first_after(self, entry: BucketEntry, point: PointInTime) -> int:
-        """Return a number before which there is no change after a point, by binary search.
+    async def first_after(self, entry: BucketEntry, instant: Instant) -> int:
+        """Return a number before which there is no change after an instant, by binary search.
 
-        Some changes from that number on may still be before the point.
+        Some changes from that number on may still be before the instant.
         """
         head, _ = await self._read(entry, _page_range(entry, 0))
         low, high = 0, head.next_number
@@ -149,7 +154,7 @@ class BucketChanges:
             middle = (low + high) // 2
             _, found = await self._read(entry, _page_range(entry, middle))
             kv = first_or_none(found)
-            if kv is not None and decode(ChangePage, kv.value).latest <= point.instant:
+            if kv is not None and decode(ChangePage, kv.value).latest <= instant:
                 low = history_keys.end_number_of_page(kv.key)
             else:
                 high = middle

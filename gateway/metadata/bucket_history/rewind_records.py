@@ -7,6 +7,7 @@ stays there for as long as the rewind can be undone.
 from enum import IntEnum
 from typing import Final
 
+from gateway.domain.quotas import UsageAmount
 from gateway.metadata import keys
 from gateway.metadata.bucket_history.instants import Instant, PointInTime
 from gateway.metadata.records import Record, decode, encode
@@ -24,13 +25,17 @@ DONE: Final = "done"
 CANCELLED: Final = "cancelled"
 FAILED: Final = "failed"
 
+USE_RESERVE: Final = DeleteRange(keys.PARTS)
+"""Deletes a key that never exists, because a full metadata store accepts only such transactions."""
+
 
 class RewindScope(Record, frozen=True, kw_only=True):
     """Which objects a rewind restores, from when, and into which bucket.
 
     `instant`, `started_us` and `snapshot` are the fields of a `PointInTime`, and `time_us` is its
     time. With `is_single_key`, `prefix` is a whole key. `destination` is the bucket itself, unless
-    the objects are copied into another bucket.
+    the objects are copied into another bucket. If `by` is not empty, only the changes of those
+    requesters are undone.
     """
 
     bucket: str
@@ -43,6 +48,8 @@ class RewindScope(Record, frozen=True, kw_only=True):
     is_single_key: bool
     destination: str
     destination_id: bytes
+    by: tuple[str, ...] = ()
+    with_settings: bool = False
 
     @property
     def point(self) -> PointInTime:
@@ -69,11 +76,23 @@ class RewindStage(IntEnum):
     DELETED_VERSIONS = 4
 
 
+class RewindPass(IntEnum):
+    """Which changes a walk through the history makes. Under a quota, a rewind frees space first."""
+
+    ALL = 0
+    FREEING = 1
+    REMAINING = 2
+
+    def includes(self, growth: UsageAmount) -> bool:
+        return self is RewindPass.ALL or (min(growth) < 0) == (self is RewindPass.FREEING)
+
+
 class RewindPosition(Record, frozen=True, kw_only=True):
     """How far a rewind has got.
 
     Of the changes from `first_number` up to `end_number`, those before `number` have been read. In
     the other stages, `after` is the last S3 key of a listing or the last metadata key of a scan.
+    In a preview, `planned` is the `UsageAmount` that the changes so far would add.
     """
 
     stage: RewindStage
@@ -81,14 +100,16 @@ class RewindPosition(Record, frozen=True, kw_only=True):
     number: int = 0
     end_number: int = 0
     after: bytes = b""
+    rewind_pass: RewindPass = RewindPass.ALL
+    planned: tuple[int, int] = (0, 0)
 
 
 class RewindCounts(Record, frozen=True, kw_only=True):
     """The numbers of objects that a rewind has restored, deleted and skipped so far.
 
     `versions` counts permanently deleted versions and markers that were put back. `kept`,
-    `over_quota` and `damaged` count what was not restored because of another write, a quota or a
-    damaged record.
+    `over_quota`, `damaged` and `conflicts` count what was not restored because of another write, a
+    quota, a damaged record or other versions.
     """
 
     restored: int = 0
@@ -98,6 +119,15 @@ class RewindCounts(Record, frozen=True, kw_only=True):
     kept: int = 0
     over_quota: int = 0
     damaged: int = 0
+    conflicts: int = 0
+
+
+class SettingsOutcome(Record, frozen=True, kw_only=True):
+    """The names of the settings that a rewind restored, that are still different, and that may be."""
+
+    restored: tuple[str, ...] = ()
+    different: tuple[str, ...] = ()
+    uncertain: tuple[str, ...] = ()
 
 
 class RewindRecord(Record, frozen=True, kw_only=True):
@@ -105,8 +135,11 @@ class RewindRecord(Record, frozen=True, kw_only=True):
 
     `undo_snapshot` is the destination's snapshot that was created together with this record, and
     `generation` is that snapshot's. Both are empty if the destination keeps no history.
-    `error` says why the rewind failed or, while it runs, why it is waiting.
+    `error` says why the rewind failed or, while it runs, why it is waiting. `skipped` has the
+    action and the key of the first items that were not restored.
     """
+
+    NEWEST_VERSION = 2
 
     scope: RewindScope
     created_us: int
@@ -117,6 +150,20 @@ class RewindRecord(Record, frozen=True, kw_only=True):
     state: str = RUNNING
     ended_us: int = 0
     error: str = ""
+    settings: SettingsOutcome = SettingsOutcome()
+    skipped: tuple[tuple[str, bytes], ...] = ()
+
+
+def running_rewind_writes(rewind: RewindRecord) -> tuple[Put, DeleteRange]:
+    """Return the writes that store a running rewind.
+
+    A keeper of an earlier release would undo everybody's changes, or leave out a pass. Such a rewind
+    therefore gets a version that the keeper rejects.
+    """
+    value = encode(rewind)
+    if rewind.scope.by or (rewind.position and rewind.position.rewind_pass is RewindPass.FREEING):
+        value = bytes([rewind.NEWEST_VERSION]) + value[1:]
+    return Put(running_rewind_key(rewind.scope.bucket_id), value), USE_RESERVE
 
 
 def running_rewind_key(bucket_id: bytes) -> bytes:
@@ -140,7 +187,7 @@ async def save_rewind(metastore: Metastore, running: KeyValue, record: RewindRec
     """Replace a running rewind's record, or return False if it has changed since it was read."""
     unchanged = (key_unchanged_condition(running.key, running.mod_revision),)
     if record.state == RUNNING:
-        txn = Txn(unchanged, (Put(running.key, encode(record)),))
+        txn = Txn(unchanged, running_rewind_writes(record))
     else:
         ended = ended_rewind_key(record.scope.bucket_id, record.created_us)
         txn = Txn(unchanged, (DeleteRange(running.key), Put(ended, encode(record))))

@@ -1,8 +1,12 @@
 """Decides what a rewind does to one key or deleted version, as pure functions."""
 
+from collections.abc import Mapping
 from enum import StrEnum
-from typing import NamedTuple
+from hashlib import sha256
+from typing import Final, NamedTuple
 
+from gateway.domain.quotas import ZERO_USAGE, UsageAmount
+from gateway.domain.versions import RANDOM_SIZE_BYTES, make_version_id
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.objects.versions import KeyState
 from gateway.metadata.records import ObjectRecord, UnreadableRecord
@@ -24,6 +28,46 @@ class RestoreAction(StrEnum):
     """Skip a key that was written after the rewind began, or that the other bucket already has."""
     OVER_QUOTA = "over_quota"
     DAMAGED = "damaged"
+    CONFLICT = "conflict"
+    """Skip a deleted version, because other versions have taken both of its possible places."""
+
+
+WRITING_ACTIONS: Final = (
+    RestoreAction.RESTORE,
+    RestoreAction.REPLACE,
+    RestoreAction.UPDATE,
+    RestoreAction.DELETE,
+    RestoreAction.VERSION,
+)
+
+
+class DeletedVersion(NamedTuple):
+    """A permanently deleted version, and what is stored at each order at which it may come back."""
+
+    entry: ObjectEntry
+    places: Mapping[int, ObjectEntry | None]
+
+    @property
+    def free_order(self) -> int:
+        """The first order that no version has, or -1 if there is none."""
+        return next((order for order, found in self.places.items() if found is None), -1)
+
+    @property
+    def is_back(self) -> bool:
+        """Whether the version exists again. Another one may have its id, with other content."""
+        deleted = self.entry.record
+        return any(
+            found.record.version_id in (deleted.version_id, self.substitute_id(order))
+            and _content_of(found.record) == _content_of(deleted)
+            for order, found in self.places.items()
+            if found is not None
+        )
+
+    def substitute_id(self, order: int) -> bytes:
+        """Return the id that every rewind gives the version if another one has its own."""
+        deleted = self.entry.record
+        digest = sha256(deleted.version_id + deleted.group).digest()
+        return make_version_id(order, digest[:RANDOM_SIZE_BYTES])
 
 
 class KeyContext(NamedTuple):
@@ -32,12 +76,17 @@ class KeyContext(NamedTuple):
     `past` is its object or delete marker at the rewind's instant, as it should be restored. `state`
     is the key in the destination now. `has_null_version` is true if any of its versions is the null
     version, and `was_written` if its current version has changed since the rewind began.
+
+    Permanent deletes are not replicated. In a replicated bucket, `replica_order` is the highest
+    order among the versions deleted since the instant. A replica shows that version until it gets a
+    newer one.
     """
 
     past: ObjectEntry | None
     state: KeyState
     has_null_version: bool = False
     was_written: bool = False
+    replica_order: int = -1
 
     @property
     def past_object(self) -> ObjectRecord | None:
@@ -49,6 +98,7 @@ class KeyContext(NamedTuple):
         return (
             self.past is not None
             and self.past.record.order > self.state.order
+            and self.past.record.order >= self.replica_order
             and self.is_id_free(self.past.record)
         )
 
@@ -70,14 +120,17 @@ def _compare_with_past(context: KeyContext) -> RestoreAction:
     if context.past is not None and isinstance(context.past.record, UnreadableRecord):
         is_unchanged = context.past == context.state.present
         return RestoreAction.NONE if is_unchanged else RestoreAction.DAMAGED
+    is_replica_ahead = context.replica_order > context.state.order
     if wanted is None:
-        if current is not None:
+        if current is not None or (is_replica_ahead and not context.can_be_current_again):
             return RestoreAction.DELETE
         return RestoreAction.VERSION if context.can_be_current_again else RestoreAction.NONE
     if current is None:
         return RestoreAction.RESTORE
+    if is_replica_ahead:
+        return RestoreAction.REPLACE
     has_same_settings = _settings_of(wanted) == _settings_of(current.record)
-    if _is_same_write(wanted, current.record):
+    if is_same_write(wanted, current.record):
         return RestoreAction.NONE if has_same_settings else RestoreAction.UPDATE
     # A new version cannot have the old time, so an earlier rewind's copy is as close as it gets.
     is_copy = bool(current.record.version_id) and _has_same_content(wanted, current.record)
@@ -99,21 +152,45 @@ def decide_copy(context: KeyContext) -> RestoreAction:
     return RestoreAction.NONE if is_copy else RestoreAction.KEEP
 
 
-def decide_version(context: KeyContext, deleted: ObjectRecord) -> RestoreAction:
-    """Decide whether to put back a version that was deleted after the instant and is still missing.
+def decide_version(context: KeyContext, version: DeletedVersion) -> RestoreAction:
+    """Decide whether to put back a version that was deleted after the instant.
 
     A version existed at the instant if it is not newer than the one that was current then.
     """
+    deleted = version.entry.record
     if isinstance(deleted, UnreadableRecord):
         return RestoreAction.DAMAGED
-    if context.past is None or deleted.order > context.past.record.order:
+    if context.past is None or deleted.order > context.past.record.order or version.is_back:
         return RestoreAction.NONE
-    if deleted.order == context.past.record.order and context.can_be_current_again:
+    keeps_id = context.is_id_free(deleted) and version.free_order == deleted.order
+    if deleted.order == context.past.record.order and (
+        context.can_be_current_again or not keeps_id
+    ):
         return RestoreAction.NONE  # restoring the current version covers it
-    return RestoreAction.VERSION if context.is_id_free(deleted) else RestoreAction.NONE
+    return RestoreAction.CONFLICT if version.free_order < 0 else RestoreAction.VERSION
 
 
-def _is_same_write(one: ObjectRecord, other: ObjectRecord) -> bool:
+def usage_growth(
+    action: RestoreAction,
+    context: KeyContext,
+    version: DeletedVersion | None,
+    *,
+    is_versioned: bool,
+) -> UsageAmount:
+    """Return how much one of the `WRITING_ACTIONS` adds to the usage of the destination."""
+    if action is RestoreAction.UPDATE:
+        return ZERO_USAGE
+    added = _usage_of(context.past if version is None else version.entry)
+    return added if is_versioned else added.minus(_usage_of(context.state.object))
+
+
+def _usage_of(version: ObjectEntry | None) -> UsageAmount:
+    if version is None or version.record.delete_marker:
+        return ZERO_USAGE
+    return UsageAmount(version.record.size_bytes, 1)
+
+
+def is_same_write(one: ObjectRecord, other: ObjectRecord) -> bool:
     """Return whether two records stem from one write. Re-encoding changes their blobs."""
     return (one.version_id, one.order, one.modified_ms, _content_of(one)) == (
         other.version_id,

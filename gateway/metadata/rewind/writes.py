@@ -16,14 +16,14 @@ from gateway.domain.object_lock import default_retention
 from gateway.domain.quotas import ZERO_USAGE, UsageAmount
 from gateway.domain.versions import ENABLED, RANDOM_SIZE_BYTES, new_version_stamp
 from gateway.metadata import keys
+from gateway.metadata.bucket_history.rewind_records import USE_RESERVE
 from gateway.metadata.buckets.replication import queue_new_version, queue_updated_version
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.objects import versions
 from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED, queue_event
 from gateway.metadata.objects.versions import KeyState
 from gateway.metadata.records import ObjectRecord, encode
-from gateway.metadata.rewind.rules import KeyContext, RestoreAction
-from gateway.metadata.settings.quotas import usage_growth_of_object
+from gateway.metadata.rewind.rules import DeletedVersion, KeyContext, RestoreAction
 from gateway.metadata.transactions import blob_groups
 from placement.metastore.interface import (
     Compare,
@@ -50,7 +50,6 @@ class RestoreWrites(NamedTuple):
 
     compares: tuple[Compare, ...]
     operations: tuple[Operation, ...]
-    growth: UsageAmount = ZERO_USAGE
 
 
 def without_blocked_acl(entry: BucketEntry, past: ObjectEntry) -> ObjectEntry:
@@ -89,13 +88,13 @@ class RestoreBuilder:
         if past is not None and context.can_be_current_again:
             return self._make_current(state, past, _with_commit_id(past, commit_id))
         if action is RestoreAction.DELETE:
-            return self._add_marker(state, commit_id) if is_versioned else self._delete(state)
+            return self._add_marker(context, commit_id) if is_versioned else self._delete(state)
         assert past is not None
         if action is RestoreAction.UPDATE:
             return self._update(state, past.record, commit_id)
         record = _with_commit_id(past, commit_id)
         return self._make_current(
-            state, past, self._as_new_version(record, state) if is_versioned else record
+            state, past, self._as_new_version(record, context) if is_versioned else record
         )
 
     def copy(self, context: KeyContext, commit_id: bytes) -> RestoreWrites:
@@ -105,21 +104,32 @@ class RestoreBuilder:
             _with_commit_id(context.past, commit_id), owner=self._entry.record.owner, acl=None
         )
         if self._entry.record.versioning:
-            record = self._as_new_version(record, context.state)
+            record = self._as_new_version(record, context)
         else:
             record = msgspec.structs.replace(self._as_new_object(record), version_id=b"", order=0)
         return self._make_current(context.state, context.past, record)
 
-    def put_back(self, state: KeyState, deleted: ObjectEntry, commit_id: bytes) -> RestoreWrites:
-        """Return the writes that put back a deleted version below the current version."""
-        record, queued = self._announce(state, _with_commit_id(deleted, commit_id))
+    def put_back(
+        self, context: KeyContext, version: DeletedVersion, commit_id: bytes
+    ) -> RestoreWrites:
+        """Return the writes that put back a deleted version below the current version.
+
+        It gets a new id if another version has its own.
+        """
+        state, deleted, order = context.state, version.entry, version.free_order
+        record = _with_commit_id(deleted, commit_id)
+        if order != record.order or not context.is_id_free(record):
+            version_id = version.substitute_id(order)
+            record = msgspec.structs.replace(
+                record, version_id=version_id, order=order, imported=None
+            )
+        record, queued = self._announce(state, record)
         target, writes = versions.insert_noncurrent_writes(state, record)
         if self._has_reduced_width(record):
             writes.put(keys.reencode_marker_key(target), b"")
         return RestoreWrites(
             (*self._unchanged(state), absent(target), _unchanged_source(deleted)),
             writes.operations(queued),
-            ZERO_USAGE if record.delete_marker else usage_growth_of_object(record, None),
         )
 
     def _make_current(
@@ -137,9 +147,6 @@ class RestoreBuilder:
         return RestoreWrites(
             compares if source is None else (*compares, _unchanged_source(source)),
             writes.operations(queued),
-            ZERO_USAGE
-            if record.delete_marker
-            else usage_growth_of_object(record, None if ended is None else ended.record),
         )
 
     def _announce(
@@ -164,7 +171,7 @@ class RestoreBuilder:
         )
         return RestoreWrites(self._unchanged(state), writes.operations(events))
 
-    def _add_marker(self, state: KeyState, commit_id: bytes) -> RestoreWrites:
+    def _add_marker(self, context: KeyContext, commit_id: bytes) -> RestoreWrites:
         marker = ObjectRecord(
             owner=self._entry.record.owner,
             group=b"",
@@ -174,7 +181,7 @@ class RestoreBuilder:
             commit_id=commit_id,
             delete_marker=True,
         )
-        return self._make_current(state, None, self._with_new_version_id(marker, state))
+        return self._make_current(context.state, None, self._with_new_version_id(marker, context))
 
     def _update(self, state: KeyState, past: ObjectRecord, commit_id: bytes) -> RestoreWrites:
         assert state.present is not None
@@ -197,18 +204,19 @@ class RestoreBuilder:
             imported=None,
         )
 
-    def _as_new_version(self, record: ObjectRecord, state: KeyState) -> ObjectRecord:
+    def _as_new_version(self, record: ObjectRecord, context: KeyContext) -> ObjectRecord:
         """Return a record as the newest version.
 
         Lifecycle rules count a version's age from the time of its successor, so that time is now.
         """
         record = msgspec.structs.replace(self._as_new_object(record), modified_ms=self._now_ms)
-        return self._with_new_version_id(record, state)
+        return self._with_new_version_id(record, context)
 
-    def _with_new_version_id(self, record: ObjectRecord, state: KeyState) -> ObjectRecord:
+    def _with_new_version_id(self, record: ObjectRecord, context: KeyContext) -> ObjectRecord:
         """Assign an id even if versioning is suspended, because a null version would replace one."""
         random = self._randomness.token(RANDOM_SIZE_BYTES)
-        stamp = new_version_stamp(ENABLED, above=state.order, now_ns=self._now_ns, random=random)
+        above = max(context.state.order, context.replica_order)
+        stamp = new_version_stamp(ENABLED, above=above, now_ns=self._now_ns, random=random)
         return msgspec.structs.replace(record, version_id=stamp.version_id, order=stamp.order)
 
     def _unchanged(self, state: KeyState) -> tuple[Compare, ...]:
@@ -236,7 +244,7 @@ class RestoreBatch:
         self.count = 0
         self.growth = ZERO_USAGE
 
-    def add(self, writes: RestoreWrites) -> bool:
+    def add(self, writes: RestoreWrites, growth: UsageAmount) -> bool:
         """Add a key's writes, or return False if they must wait for another transaction.
 
         Copies of one object conflict, for example, because each writes the same garbage entry.
@@ -259,8 +267,10 @@ class RestoreBatch:
         self._operations |= operations
         self._size_bytes += size_bytes
         self.count += 1
-        self.growth = self.growth.plus(writes.growth)
+        self.growth = self.growth.plus(growth)
         return True
 
     def txn(self) -> Txn:
-        return blob_groups.build_wide_txn(tuple(self._compares), list(self._operations.values()))
+        return blob_groups.build_wide_txn(
+            tuple(self._compares), [*self._operations.values(), USE_RESERVE]
+        )

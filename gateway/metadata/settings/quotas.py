@@ -142,6 +142,10 @@ class Quotas:
         """Return the published usage of an account's buckets plus this process's later writes."""
         return self._used_by_account.get(account_id, ZERO_USAGE)
 
+    def applies_to(self, entry: BucketEntry) -> bool:
+        """Return whether a bucket or its account has a quota."""
+        return entry.bucket_id in self.buckets or entry.record.owner in self.accounts
+
     def require_room(self, entry: BucketEntry, growth: UsageAmount) -> None:
         """Raise QuotaExceeded if `growth` would exceed the bucket's or its account's quota."""
         owner = entry.record.owner

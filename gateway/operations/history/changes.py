@@ -12,6 +12,7 @@ from gateway.domain.policy.history_actions import READ_BUCKET_CHANGES
 from gateway.metadata.bucket_history.change_feed import (
     CHANGES_MAX,
     ChangeFeed,
+    ChangeFilter,
     Cursor,
     FeedPage,
     parse_cursor,
@@ -78,7 +79,11 @@ async def _open_feed(
     entry = await metadata.buckets.read_unchecked(params.bucket)
     check_bucket_access(HistoryBucketEntry(*entry), principal)
     return ChangeFeed(
-        metadata.metastore, metadata.bucket_changes, context.clock, entry, params.prefix
+        metadata.metastore,
+        metadata.bucket_changes,
+        context.clock,
+        entry,
+        ChangeFilter(params.prefix.encode()),
     )
 
 

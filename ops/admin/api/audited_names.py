@@ -9,7 +9,16 @@ from gateway.http.audit_log import format_action_identities
 
 _SIGNER: Final = re.compile(f"Credential=({ACCESS_KEY.pattern})/")
 _NAMING: Final = ("account", "action", "name", "key_id", "bucket", "recovery_speed")
-_OF_BUCKET_HISTORY: Final = ("keep_seconds", "time_us", "snapshot", "prefix", "key", "into")
+_OF_BUCKET_HISTORY: Final = (
+    "keep_seconds",
+    "time_us",
+    "snapshot",
+    "prefix",
+    "key",
+    "into",
+    "by",
+    "with_settings",
+)
 
 
 def claimed_access_key(authorization: str) -> str:

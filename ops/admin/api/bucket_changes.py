@@ -1,38 +1,46 @@
-"""The admin route for the change feed of any account's bucket."""
+"""The admin routes for the changes of any account's bucket."""
 
-from typing import Final
+from typing import Annotated
 
-from gateway.metadata.bucket_history.change_feed import (
-    CHANGES_MAX,
-    ChangeFeed,
-    FeedPage,
-    parse_cursor,
-)
+from fastapi import Depends, Query
+
+from gateway.metadata.bucket_history.change_feed import ChangeFilter, FeedPage
+from gateway.metadata.bucket_history.history import KEEP_SECONDS_MAX
 from ops.admin.api.routing import Backend, signed_router
-from ops.admin.bucket_history.errors import as_admin_errors
-
-WAIT_SECONDS: Final = 1.0
-"""How long a request waits for a change. It is short, so that it does not delay a shutdown."""
+from ops.admin.bucket_history.activity import ActivityPage
 
 router = signed_router("buckets")
+
+_Time = Annotated[int | None, Query(ge=0, lt=1 << 63)]
+
+
+async def _parse_filter(
+    prefix: str = "", since_us: _Time = None, until_us: _Time = None, by: str = ""
+) -> ChangeFilter:
+    return ChangeFilter(prefix.encode(), since_us, until_us, by.split(), shows_requesters=True)
+
+
+_Filter = Annotated[ChangeFilter, Depends(_parse_filter)]
 
 
 @router.get("/buckets/{name}/changes")
 async def list_bucket_changes(
-    backend: Backend, name: str, cursor: str | None = None, prefix: str = "", wait: bool = False
+    backend: Backend, name: str, wanted: _Filter, cursor: str | None = None, wait: bool = False
 ) -> FeedPage:
-    """List a page of the changes after a cursor. Without a cursor, return the current one.
+    """List a page of the changes after a cursor or `since_us`. Without either, return a cursor.
 
     With `wait`, a request that finds no changes waits up to a second for one.
     """
-    metadata, clock = backend.clients.metadata, backend.clients.clock
-    with as_admin_errors():
-        entry = await metadata.buckets.read_unchecked(name)
-        feed = ChangeFeed(metadata.metastore, metadata.bucket_changes, clock, entry, prefix)
-        page, revision = await feed.read(
-            None if cursor is None else parse_cursor(cursor), CHANGES_MAX
-        )
-        if wait and cursor is not None and not page.changes and not page.more:
-            await feed.wait(revision, WAIT_SECONDS)
-            page, _ = await feed.read(parse_cursor(page.cursor), CHANGES_MAX)
-    return page
+    return await backend.bucket_changes.changes(name, wanted, cursor, wait=wait)
+
+
+@router.get("/buckets/{name}/activity")
+async def get_bucket_activity(
+    backend: Backend,
+    name: str,
+    wanted: _Filter,
+    cursor: str | None = None,
+    slot_seconds: Annotated[int, Query(ge=1, le=KEEP_SECONDS_MAX)] = 60,
+) -> ActivityPage:
+    """Return a page of the numbers of changes by requester and time slot."""
+    return await backend.bucket_changes.activity(name, wanted, cursor, slot_seconds)

@@ -20,6 +20,7 @@ router = signed_router("bucket history")
 
 _KEY_LENGTH_MAX: Final = 1024
 _NAME_LENGTH_MAX: Final = 255
+_REQUESTERS_LENGTH_MAX: Final = 4096
 RewindId = Annotated[int, Path(ge=0, lt=1 << 63)]
 
 
@@ -53,6 +54,8 @@ class StartRewindRequest(BaseModel, extra="forbid"):
     prefix: str = Field(default="", max_length=_KEY_LENGTH_MAX)
     key: str = Field(default="", max_length=_KEY_LENGTH_MAX)
     into: str = Field(default="", max_length=_NAME_LENGTH_MAX)
+    by: str = Field(default="", max_length=_REQUESTERS_LENGTH_MAX)
+    with_settings: bool = False
 
 
 class PreviewRewindQuery(StartRewindRequest):

@@ -8,6 +8,7 @@ from gateway.metrics import RequestCounts
 from ops.admin.accounts import AccountService
 from ops.admin.backend.deployment import Deployment
 from ops.admin.backend.workers import GatewayWorkers
+from ops.admin.bucket_history.changes import ChangeService
 from ops.admin.bucket_history.rewinds import RewindService
 from ops.admin.bucket_history.settings import BucketHistoryService
 from ops.admin.destinations import DestinationService
@@ -57,6 +58,7 @@ class AdminBackend:
         self.master_keys = MasterKeyService(clients)
         self.limits = QuotaService(clients.metadata, clients.clock)
         self.bucket_history = BucketHistoryService(clients)
+        self.bucket_changes = ChangeService(clients.metadata, clients.clock)
         self.rewinds = RewindService(clients.metadata, clients.clock)
         self.schemes = StorageSchemeService(clients)
         self.destinations = DestinationService(clients.metadata)

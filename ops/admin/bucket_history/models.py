@@ -60,7 +60,8 @@ class PurgedKey:
 class RewindRequest:
     """A request to rewind. It has either `time_us` or `snapshot`, and at most one of `prefix` and `key`.
 
-    `into` names another bucket that receives the objects.
+    `into` names another bucket that receives the objects. `by` limits the rewind to the changes of
+    these requesters, separated by spaces. `with_settings` restores the bucket's settings too.
     """
 
     time_us: int | None = None
@@ -68,14 +69,16 @@ class RewindRequest:
     prefix: str = ""
     key: str = ""
     into: str = ""
+    by: str = ""
+    with_settings: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class RewindTotals:
     """How many objects a rewind restores and deletes, and how many deleted versions it puts back.
 
-    `kept`, `over_quota` and `damaged` count what it does not restore because of another write, a
-    quota or a damaged record.
+    `kept`, `over_quota`, `damaged` and `conflicts` count what it does not restore because of another
+    write, a quota, a damaged record or other versions.
     """
 
     restored: int = 0
@@ -85,6 +88,28 @@ class RewindTotals:
     kept: int = 0
     over_quota: int = 0
     damaged: int = 0
+    conflicts: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class RewindSettings:
+    """The names of the bucket's settings that have changed since the time of a rewind.
+
+    Those in `different` are not restored. Those in `uncertain` need to be checked: others changed
+    them after the rewind's requesters did, or their history is damaged.
+    """
+
+    restored: tuple[str, ...] = ()
+    different: tuple[str, ...] = ()
+    uncertain: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class SkippedKey:
+    """A key that a rewind did not restore. `action` is keep, over_quota, damaged or conflict."""
+
+    key: str
+    action: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,7 +119,7 @@ class RewindView:
     `time_us` is the time that it restores, also for a snapshot. `progress` is the fraction of the
     changes that it has read, if that is known. Rewinding the written bucket to `undo_snapshot`
     undoes it. That name is empty if the bucket keeps no history. `error` says why the rewind failed
-    or, while it runs, why it is waiting.
+    or, while it runs, why it is waiting. `skipped` names the first 20 keys for each reason.
     """
 
     id: int
@@ -111,6 +136,22 @@ class RewindView:
     started_us: int
     ended_us: int | None
     error: str
+    by: str = ""
+    with_settings: bool = False
+    settings: RewindSettings = RewindSettings()
+    skipped: tuple[SkippedKey, ...] = ()
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether everything was restored, apart from what the rewind is meant to leave alone."""
+        totals = self.totals
+        return self.state == "done" and not (
+            totals.over_quota
+            or totals.damaged
+            or totals.conflicts
+            or (self.by and totals.kept)
+            or (self.with_settings and self.settings.different)
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +159,8 @@ class PlannedChange:
     """A change that a rewind would make, with the size and time of the object concerned.
 
     `action` is restore (the key has no object now), replace, update (only tags or the ACL), delete,
-    version (a permanently deleted version is put back), keep or damaged.
+    version (a permanently deleted version is put back), or one of those of `SkippedKey`. `key` is
+    empty if the record that named it is damaged.
     """
 
     key: str
@@ -139,3 +181,5 @@ class RewindPreview:
     changes: tuple[PlannedChange, ...]
     totals: RewindTotals
     next: str | None
+    by: str = ""
+    settings: RewindSettings = RewindSettings()

@@ -5,6 +5,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from gateway.domain import requesters
+from gateway.domain.quotas import UsageAmount
 from gateway.domain.versions import format_version_id
 from gateway.metadata.bucket_history import history_keys
 from gateway.metadata.bucket_history.history_records import BucketSnapshotRecord, decode_head
@@ -13,14 +15,18 @@ from gateway.metadata.bucket_history.rewind_records import (
     CANCELLED,
     DONE,
     RewindCounts,
+    RewindPass,
     RewindPosition,
     RewindRecord,
     RewindScope,
     RewindStage,
+    SettingsOutcome,
     ended_rewind_key,
     running_rewind_key,
+    running_rewind_writes,
     save_rewind,
 )
+from gateway.metadata.buckets.replication import unpack_replication
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import (
     BucketBusy,
@@ -29,22 +35,25 @@ from gateway.metadata.errors import (
     NoSuchBucketSnapshot,
 )
 from gateway.metadata.records import RecordError, decode, encode
-from gateway.metadata.rewind.restores import ITEMS_PER_CALL, Restore, RestorePlanner
+from gateway.metadata.rewind.planner import ITEMS_PER_CALL, Restore, RestorePlanner
+from gateway.metadata.rewind.settings import SettingsPlan, plan_settings
 from gateway.metadata.store import Metadata
 from ops.admin.bucket_history.errors import as_admin_errors, invalid_input, rewind_running
 from ops.admin.bucket_history.models import (
     PlannedChange,
     RewindPreview,
     RewindRequest,
+    RewindSettings,
     RewindTotals,
     RewindView,
+    SkippedKey,
     datetime_of,
 )
 from ops.admin.errors import AdminError, invalid_cursor
 from ops.keeper.batches import chunks
 from ops.keeper.bucket_history.rewind import count_restores, iter_ended_rewinds
 from ops.keeper.bucket_history.rewind_walk import RewindWalk
-from placement.metastore.interface import Compare, Put, Txn, absent, key_unchanged_condition
+from placement.metastore.interface import Compare, Txn, absent, key_unchanged_condition
 from placement.runtime.clock import Clock
 
 PREVIEW_CHANGES = 1000
@@ -63,6 +72,7 @@ class _Target(NamedTuple):
     source: BucketEntry
     destination: BucketEntry
     compares: tuple[Compare, ...]
+    settings: SettingsPlan
 
 
 class _Outdated(Exception):
@@ -97,11 +107,15 @@ class RewindService:
     async def _create(self, target: _Target, attempt: int) -> RewindRecord:
         """Store a new rewind, together with the snapshot that undoes it. Raises _Outdated."""
         key = running_rewind_key(target.source.bucket_id)
-        rewind = RewindRecord(scope=target.scope, created_us=self._clock.now_ns() // 1000)
+        rewind = RewindRecord(
+            scope=target.scope,
+            created_us=self._clock.now_ns() // 1000,
+            settings=target.settings.outcome,
+        )
         compares = (*target.compares, absent(key))
         history = target.destination.recorded_history
         if history is None:
-            txn = Txn(compares, (Put(key, encode(rewind)),))
+            txn = Txn(compares, running_rewind_writes(rewind))
             if not (await self._metadata.transactions.run(txn)).succeeded:
                 raise _Outdated
             return rewind
@@ -113,37 +127,43 @@ class RewindService:
             rewind = msgspec.structs.replace(
                 rewind, undo_snapshot=snapshot.name, generation=snapshot.generation
             )
-            return Txn(compares, (Put(key, encode(rewind)),))
+            return Txn(compares, running_rewind_writes(rewind))
 
         name = f"{_UNDO_SNAPSHOT_PREFIX}{history.generation + attempt}"
         await self._metadata.bucket_history.create_snapshot(
-            target.destination.name, name, extra=add_rewind
+            target.destination.name,
+            name,
+            extra=add_rewind,
+            restored=target.settings.record if target.scope.with_settings else None,
         )
         return rewind
 
     async def _resolve(self, bucket: str, request: RewindRequest) -> _Target:
-        if (request.time_us is None) == (not request.snapshot):
-            raise invalid_input("Give either a time or a snapshot.", "invalid_rewind_target")
-        if request.key and request.prefix:
-            raise invalid_input("Give either a key or a prefix, not both.", "key_and_prefix")
-        if request.into == bucket:
-            message = "To restore into another bucket, name a different one."
-            raise invalid_input(message, "into_same_bucket")
+        _check_request(bucket, request)
         buckets, history = self._metadata.buckets, self._metadata.bucket_history
         source = destination = await buckets.read_unchecked(bucket)
         require_history(source)
         if request.into:
             destination = await buckets.read_unchecked(request.into)
         # The record that keeps the point is read before the point is checked.
-        pin_key = history_keys.head_key(source.bucket_id)
+        pin_key = head_key = history_keys.head_key(source.bucket_id)
         if request.snapshot:
             pin_key = history_keys.snapshot_key(source.bucket_id, request.snapshot)
-        (pin,) = await self._metadata.metastore.get_many([pin_key])
+        pin, head = await self._metadata.metastore.get_many([pin_key, head_key])
+        pins, by = {pin_key: pin}, set(request.by.split())
         if request.time_us is None:
             if pin is None:
                 raise NoSuchBucketSnapshot(bucket, request.snapshot)
             point = await history.at_snapshot(source, request.snapshot)
             time_us = decode(BucketSnapshotRecord, pin.value).created_us
+            if by:  # this needs every later change, and a snapshot keeps only each key's first
+                pins[head_key] = head
+                if time_us <= decode_head(head).expired_us:
+                    message = (
+                        f"Snapshot {request.snapshot} is older than the history, so it is no longer"
+                        " known who made the changes after it. Choose a later time."
+                    )
+                    raise AdminError(409, "BucketHistoryExpired", message, "history_expired")
         else:
             time_us = request.time_us
             if time_us > self._clock.now_ns() // 1000 + _CLOCK_TOLERANCE_US:
@@ -152,6 +172,17 @@ class RewindService:
                 point = await history.at_time(source, time_us)
             except BucketHistoryExpired:
                 raise _too_early(source, decode_head(pin).expired_us) from None
+        settings = SettingsPlan(destination.record, SettingsOutcome(), ())
+        if not request.into:
+            settings = await plan_settings(
+                self._metadata.metastore,
+                source.record,
+                point.instant,
+                by,
+                restore=request.with_settings,
+            )
+        if "lifecycle" in settings.touched:
+            by.add(requesters.LIFECYCLE)
         scope = RewindScope(
             bucket=bucket,
             bucket_id=source.bucket_id,
@@ -163,17 +194,25 @@ class RewindService:
             is_single_key=bool(request.key),
             destination=destination.name,
             destination_id=destination.bucket_id,
+            by=tuple(sorted(by)),
+            with_settings=request.with_settings,
         )
         compares = (
             key_unchanged_condition(source.key, source.mod_revision),
-            key_unchanged_condition(pin_key, 0 if pin is None else pin.mod_revision),
+            *(
+                key_unchanged_condition(key, kv.mod_revision if kv else 0)
+                for key, kv in pins.items()
+            ),
         )
-        return _Target(scope, source, destination, compares)
+        return _Target(scope, source, destination, compares, settings)
 
     async def preview(self, bucket: str, request: RewindRequest, after: str) -> RewindPreview:
         """Return a page of the changes that a rewind would make now."""
         with as_admin_errors():
-            scope, source, destination, _ = await self._resolve(bucket, request)
+            scope, source, destination, _, settings = await self._resolve(bucket, request)
+            if scope.with_settings:
+                replication = unpack_replication(settings.record.replication, bucket)
+                destination = source._replace(record=settings.record, replication=replication)
             walk = RewindWalk(self._metadata, source, scope)
             planner = RestorePlanner(self._metadata, scope)
             position: RewindPosition | None
@@ -181,9 +220,14 @@ class RewindService:
             deadline = self._clock.monotonic() + PREVIEW_SECONDS
             restores: list[Restore] = []
             while position is not None:
-                items, position = await walk.step(position)
-                for some in chunks(items, ITEMS_PER_CALL):
-                    restores += await planner.preview(destination, some)
+                step, planned = await walk.step(position), UsageAmount(*position.planned)
+                restores += step.lost
+                for some in chunks(step.items, ITEMS_PER_CALL):
+                    found, planned = await planner.preview(
+                        destination, some, position.rewind_pass, planned
+                    )
+                    restores += found
+                position = step.position and msgspec.structs.replace(step.position, planned=planned)
                 if len(restores) >= PREVIEW_CHANGES or self._clock.monotonic() >= deadline:
                     break
         return RewindPreview(
@@ -191,6 +235,8 @@ class RewindService:
             tuple(map(_planned_change, restores)),
             _totals(count_restores(RewindCounts(), restores)),
             None if position is None else base64.urlsafe_b64encode(encode(position)).decode(),
+            " ".join(scope.by),
+            _settings_view(settings.outcome),
         )
 
     async def rewinds(self, bucket: str) -> list[RewindView]:
@@ -232,6 +278,21 @@ class RewindService:
             raise BucketBusy(bucket)
 
 
+def _check_request(bucket: str, request: RewindRequest) -> None:
+    if (request.time_us is None) == (not request.snapshot):
+        raise invalid_input("Give either a time or a snapshot.", "invalid_rewind_target")
+    if request.key and request.prefix:
+        raise invalid_input("Give either a key or a prefix, not both.", "key_and_prefix")
+    if request.into == bucket:
+        message = "To restore into another bucket, name a different one."
+        raise invalid_input(message, "into_same_bucket")
+    if request.by.isspace():
+        raise invalid_input("The requester is blank.", "invalid_history_request")
+    if request.into and (request.by or request.with_settings):
+        message = "A rewind into another bucket takes neither requesters nor settings."
+        raise invalid_input(message, "invalid_history_request")
+
+
 def _too_early(entry: BucketEntry, expired_us: int) -> AdminError:
     earliest_us = max(require_history(entry).started_us, expired_us)
     whole_second = datetime_of(earliest_us + 999_999)
@@ -256,7 +317,8 @@ def _parse_position(text: str) -> RewindPosition:
 
 def _planned_change(restore: Restore) -> PlannedChange:
     record = restore.record
-    assert record is not None
+    if record is None:
+        return PlannedChange(restore.key.decode(), restore.action.value, 0, 0, "")
     version_id = format_version_id(record.public_version_id) if record.version_id else ""
     return PlannedChange(
         restore.key.decode(),
@@ -271,6 +333,10 @@ def _totals(counts: RewindCounts) -> RewindTotals:
     return RewindTotals(**msgspec.structs.asdict(counts))
 
 
+def _settings_view(outcome: SettingsOutcome) -> RewindSettings:
+    return RewindSettings(**msgspec.structs.asdict(outcome))
+
+
 def _progress(rewind: RewindRecord) -> float | None:
     position = rewind.position
     if rewind.state == DONE:
@@ -278,7 +344,10 @@ def _progress(rewind: RewindRecord) -> float | None:
     if position is None or position.stage is not RewindStage.CHANGES:
         return None
     read = position.number - position.first_number
-    return read / max(position.end_number - position.first_number, 1)
+    fraction = read / max(position.end_number - position.first_number, 1)
+    if position.rewind_pass is RewindPass.ALL:
+        return fraction
+    return (fraction + (position.rewind_pass is RewindPass.REMAINING)) / 2
 
 
 def _rewind_view(rewind: RewindRecord) -> RewindView:
@@ -298,4 +367,8 @@ def _rewind_view(rewind: RewindRecord) -> RewindView:
         started_us=rewind.created_us,
         ended_us=rewind.ended_us or None,
         error=rewind.error,
+        by=" ".join(scope.by),
+        with_settings=scope.with_settings,
+        settings=_settings_view(rewind.settings),
+        skipped=tuple(SkippedKey(key.decode(), action) for action, key in rewind.skipped),
     )

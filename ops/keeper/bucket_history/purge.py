@@ -23,6 +23,7 @@ from gateway.metadata.bucket_history.history_records import (
     PendingChanges,
     decode_retained,
 )
+from gateway.metadata.bucket_history.rewind_records import RewindRecord, ended_rewinds_prefix
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketBusy, BucketHistoryOff
 from gateway.metadata.records import RecordError, decode, encode
@@ -41,6 +42,7 @@ from placement.metastore.interface import (
     Put,
     Range,
     absent,
+    key_unchanged_condition,
     no_puts_since_condition,
     prefix_end,
 )
@@ -98,6 +100,7 @@ class _Purge:
             async for kv in iter_keys_with_prefix(self._metastore, prefix, page_keys=_SCANNED_KEYS):
                 if self._key in kv.value:
                     await self._repeat(partial(self._erase_name, kv.key))
+        await self._repeat(self._erase_from_rewinds)
         others = keys.noncurrent_versions_prefix(self._object_key)
         current, marker, versions = await self._metastore.read(
             [
@@ -156,6 +159,21 @@ class _Purge:
             await writer.commit(writer.head, [*writes, DeleteRange(last.key)], unwritten)
         self._count(found.kvs)
         return found.more
+
+    async def _erase_from_rewinds(self, writer: HeadWriter) -> bool:
+        """Remove the key from the lists of keys that rewinds have skipped."""
+        prefix = ended_rewinds_prefix(self._entry.bucket_id)
+        async for kv in iter_keys_with_prefix(self._metastore, prefix, page_keys=_SCANNED_KEYS):
+            try:
+                rewind = decode(RewindRecord, kv.value)
+            except RecordError:
+                continue  # the keeper deletes it
+            skipped = tuple(each for each in rewind.skipped if each[1] != self._key)
+            if skipped != rewind.skipped:
+                erased = Put(kv.key, encode(msgspec.structs.replace(rewind, skipped=skipped)))
+                unchanged = key_unchanged_condition(kv.key, kv.mod_revision)
+                await writer.commit(writer.head, [erased], [unchanged])
+        return False
 
     def _releases(self, retained: Sequence[KeyValue]) -> list[Operation]:
         return release_writes(retained, self._metadata.now_ms())

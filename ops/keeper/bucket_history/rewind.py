@@ -2,6 +2,7 @@
 
 import contextlib
 import logging
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import Final
 
@@ -30,14 +31,9 @@ from gateway.metadata.errors import (
     TooMuchContention,
 )
 from gateway.metadata.records import ObjectRecord, RecordError, decode
-from gateway.metadata.rewind.restores import (
-    ITEMS_PER_CALL,
-    Restore,
-    RestoreItem,
-    Restorer,
-    RewindSuperseded,
-)
-from gateway.metadata.rewind.rules import RestoreAction
+from gateway.metadata.rewind.planner import ITEMS_PER_CALL, Restore, RestoreItem, RestorePlanner
+from gateway.metadata.rewind.restores import Restorer, RewindSuperseded
+from gateway.metadata.rewind.rules import WRITING_ACTIONS, RestoreAction
 from gateway.metadata.snapshots import MetadataRebuiltRecord
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.blob_groups import blobs_of
@@ -57,6 +53,8 @@ from placement.schemes import Scheme, StorageClassSchemes
 POLL_SECONDS = 1.0
 ENDED_REWINDS_MAX = 100
 """The number of ended rewinds that a bucket remembers. Each holds one of its snapshots."""
+_SKIPPED_KEYS_MAX: Final = 20
+"""The number of skipped keys that a rewind remembers for each reason."""
 _FORGET_EVERY_SECONDS: Final = 60.0
 _TRANSACTIONS_IN_FLIGHT: Final = 8
 _RECORDS_PER_PAGE: Final = 100
@@ -69,6 +67,7 @@ _COUNTERS: Final = {
     RestoreAction.KEEP: "kept",
     RestoreAction.OVER_QUOTA: "over_quota",
     RestoreAction.DAMAGED: "damaged",
+    RestoreAction.CONFLICT: "conflicts",
 }
 
 log = logging.getLogger("ostraka.keeper.rewind")
@@ -83,6 +82,17 @@ def count_restores(counts: RewindCounts, restores: Iterable[Restore]) -> RewindC
         if counter == "restored" and each.record is not None:
             totals["restored_bytes"] += each.record.size_bytes
     return RewindCounts(**totals)
+
+
+def _with_skipped(
+    skipped: tuple[tuple[str, bytes], ...], restores: Iterable[Restore]
+) -> tuple[tuple[str, bytes], ...]:
+    counts = Counter(action for action, _ in skipped)
+    for key, action, _ in restores:
+        if key and action not in WRITING_ACTIONS and counts[action] < _SKIPPED_KEYS_MAX:
+            counts[action] += 1
+            skipped += ((action.value, key),)
+    return skipped
 
 
 class Rewinder:
@@ -147,19 +157,20 @@ class Rewinder:
         return not rewind.ended_us
 
     async def _run_step(self, running: KeyValue, rewind: RewindRecord) -> RewindRecord:
+        source, destination = await RestorePlanner(self._metadata, rewind.scope).buckets()
+        walk = RewindWalk(self._metadata, source, rewind.scope, rewind.generation)
+        position = rewind.position or await walk.first_position()
         restorer = Restorer(
             self._metadata,
             running,
             rewind,
+            position.rewind_pass,
             clock=self._clock,
             randomness=self._randomness,
             has_reduced_width=self._has_reduced_width,
         )
-        source, destination = await restorer.planner.buckets()
-        walk = RewindWalk(self._metadata, source, rewind.scope, rewind.generation)
-        position = rewind.position or await walk.first_position()
         step = await walk.step(position)
-        done: list[Restore] = []
+        done = list(step.lost)
 
         async def restore(items: Sequence[RestoreItem]) -> None:
             done.extend(await restorer.restore(destination, items))
@@ -168,7 +179,11 @@ class Rewinder:
         workers = 1 if position.stage is RewindStage.DELETED_VERSIONS else _TRANSACTIONS_IN_FLIGHT
         await run_concurrently(restore, chunks(step.items, ITEMS_PER_CALL), workers)
         rewind = msgspec.structs.replace(
-            rewind, position=step.position, counts=count_restores(rewind.counts, done), error=""
+            rewind,
+            position=step.position,
+            counts=count_restores(rewind.counts, done),
+            skipped=_with_skipped(rewind.skipped, done),
+            error="",
         )
         return self._ended(rewind, DONE) if step.position is None else rewind
 

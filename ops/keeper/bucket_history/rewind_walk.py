@@ -9,9 +9,15 @@ from gateway.domain.listing import ListingPosition, StartMode
 from gateway.metadata import keys
 from gateway.metadata.bucket_history import history_keys
 from gateway.metadata.bucket_history.instants import Instant
-from gateway.metadata.bucket_history.rewind_records import RewindPosition, RewindScope, RewindStage
+from gateway.metadata.bucket_history.rewind_records import (
+    RewindPass,
+    RewindPosition,
+    RewindScope,
+    RewindStage,
+)
 from gateway.metadata.entries import BucketEntry
-from gateway.metadata.rewind.restores import RestoreItem
+from gateway.metadata.rewind.planner import Restore, RestoreItem
+from gateway.metadata.rewind.rules import RestoreAction
 from gateway.metadata.store import Metadata
 from placement.metastore.interface import Range, prefix_end
 
@@ -21,10 +27,14 @@ SCAN_ENTRIES_MAX: Final = 5000
 
 
 class RewindStep(NamedTuple):
-    """The items of one step, and the position after them, which is None at the end."""
+    """The items of one step, and the position after them, which is None at the end.
+
+    `lost` reports the changes whose keys are unknown, because their records were damaged.
+    """
 
     items: list[RestoreItem]
     position: RewindPosition | None
+    lost: tuple[Restore, ...] = ()
 
 
 class RewindWalk:
@@ -44,6 +54,14 @@ class RewindWalk:
         self._generation = generation
 
     async def first_position(self) -> RewindPosition:
+        can_free = self._scope.is_in_place and not self._entry.record.versioning
+        must_free = can_free and self._metadata.quotas.applies_to(self._entry)
+        return await self._start_pass(RewindPass.FREEING if must_free else RewindPass.ALL)
+
+    async def _start_pass(self, rewind_pass: RewindPass) -> RewindPosition:
+        return msgspec.structs.replace(await self._find_start(), rewind_pass=rewind_pass)
+
+    async def _find_start(self) -> RewindPosition:
         scope, changes = self._scope, self._metadata.bucket_changes
         if scope.is_single_key:
             return RewindPosition(stage=RewindStage.SINGLE_KEY)
@@ -54,7 +72,7 @@ class RewindWalk:
             sample = Range(prefix, prefix_end(prefix), limit=SCAN_ENTRIES_MAX, keys_only=True)
             if not (await self._metadata.metastore.range(sample)).more:
                 return RewindPosition(stage=RewindStage.PAST_OBJECTS)
-        first = await changes.first_after(self._entry, scope.point)
+        first = await changes.first_after(self._entry, self._instant)
         end = await changes.end(self._entry)
         return RewindPosition(
             stage=RewindStage.CHANGES, first_number=first, number=first, end_number=end
@@ -72,8 +90,11 @@ class RewindWalk:
                 step = await self._scan(position, history_keys.past_objects_prefix)
             case RewindStage.DELETED_VERSIONS:
                 return await self._scan(position, history_keys.deleted_versions_prefix)
+        if position.rewind_pass is RewindPass.FREEING:
+            following = step.position or await self._start_pass(RewindPass.REMAINING)
+            return RewindStep(step.items, following)
         if step.position is None and self._scope.is_in_place and self._entry.record.versioning:
-            return RewindStep(step.items, RewindPosition(stage=RewindStage.DELETED_VERSIONS))
+            return step._replace(position=RewindPosition(stage=RewindStage.DELETED_VERSIONS))
         return step
 
     def _is_undone(self, instant: Instant) -> bool:
@@ -94,9 +115,14 @@ class RewindWalk:
             and change.changes_current_object
             and self._is_undone(change.instant)
         ]
+        lost = tuple(
+            Restore(b"", RestoreAction.DAMAGED, None)
+            for change in batch.changes
+            if change.is_lost and self._is_undone(change.instant)
+        )
         if not batch.more or batch.next_number >= position.end_number:
-            return RewindStep(items, None)
-        return RewindStep(items, msgspec.structs.replace(position, number=batch.next_number))
+            return RewindStep(items, None, lost)
+        return RewindStep(items, msgspec.structs.replace(position, number=batch.next_number), lost)
 
     async def _list_past(self, position: RewindPosition) -> RewindStep:
         pages = self._metadata.bucket_history.pages(self._entry, self._scope.point)

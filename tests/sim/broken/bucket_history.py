@@ -10,7 +10,7 @@ import ops.keeper.bucket_history.bucket_expiry
 from gateway.metadata.bucket_history import derivation
 from gateway.metadata.bucket_history.past_states import PastReader
 from gateway.metadata.entries import RecordedBucketCondition
-from gateway.metadata.rewind.restores import RestorePlanner
+from gateway.metadata.rewind.planner import RestorePlanner
 from ops.keeper.bucket_history import expiry_rules
 from placement.metastore.interface import Compare, Txn
 from tests.sim.broken.registry import always, mutation

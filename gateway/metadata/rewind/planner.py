@@ -1,0 +1,335 @@
+"""Reads the past and present state of keys, and decides what a rewind or its preview does to them."""
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from gateway.domain import requesters
+from gateway.domain.quotas import ZERO_USAGE, UsageAmount
+from gateway.metadata import keys
+from gateway.metadata.bucket_history import history_keys
+from gateway.metadata.bucket_history.history_records import (
+    PURGED,
+    decode_retained,
+    decode_retained_with_requester,
+)
+from gateway.metadata.bucket_history.instants import Instant
+from gateway.metadata.bucket_history.rewind_records import RewindPass, RewindScope
+from gateway.metadata.entries import BucketEntry, ObjectEntry
+from gateway.metadata.errors import BucketHistoryOff, NoSuchBucket, QuotaExceeded
+from gateway.metadata.objects.damaged_versions import place_damaged_version
+from gateway.metadata.objects.versions import KeyState
+from gateway.metadata.records import ObjectRecord, UnreadableRecord
+from gateway.metadata.rewind.replay import KeyReplay
+from gateway.metadata.rewind.rules import (
+    WRITING_ACTIONS,
+    DeletedVersion,
+    KeyContext,
+    RestoreAction,
+    decide_copy,
+    decide_in_place,
+    decide_version,
+    usage_growth,
+)
+from gateway.metadata.rewind.writes import without_blocked_acl
+from gateway.metadata.store import Metadata
+from gateway.metadata.unreadable import entry_or_placeholder
+from placement.ids import BucketId
+from placement.metastore.interface import OPERATIONS_MAX, KeyValue, Range, RangeResult, prefix_end
+
+ITEMS_PER_CALL: Final = 28
+"""The most items that one call may take. So many keys fit into one read and usually one transaction."""
+_FIRST_STATES: Final = 4
+_STATES_PER_READ: Final = 500
+
+
+class RestoreItem(NamedTuple):
+    """A key to restore, or with `deleted_version` the `V/` entry of one of its versions.
+
+    If `instant` is set, the item counts only if that is the key's first change after the rewind's
+    instant. A key that changed many times is then handled once, without remembering any keys.
+    """
+
+    key: bytes
+    instant: Instant | None = None
+    deleted_version: bytes = b""
+
+
+class Restore(NamedTuple):
+    """A rewind's action on one item. `record` is restored or deleted, and None if unknown."""
+
+    key: bytes
+    action: RestoreAction
+    record: ObjectRecord | None
+
+
+class ItemState(NamedTuple):
+    """An item with what was read. `is_rewound` means that this rewind has changed its key."""
+
+    item: RestoreItem
+    context: KeyContext
+    deleted: DeletedVersion | None
+    is_rewound: bool
+
+    def describe(self, action: RestoreAction) -> Restore:
+        if self.deleted is not None:
+            return Restore(self.item.key, action, self.deleted.entry.record)
+        present = self.context.state.present
+        subject = present if action is RestoreAction.DELETE else self.context.past or present
+        return Restore(self.item.key, action, None if subject is None else subject.record)
+
+
+class RestorePlanner:
+    """Compares keys with their state at a rewind's instant.
+
+    Methods raise NoSuchBucket, BucketHistoryOff and MetastoreUnavailable. `generation` is the one
+    that began with the rewind, or 0 in a preview.
+    """
+
+    def __init__(self, metadata: Metadata, scope: RewindScope, generation: int = 0) -> None:
+        self._metadata = metadata
+        self._scope = scope
+        self._generation = generation if scope.is_in_place else 0
+        self._after_instant = scope.point.instant.encode() + b"\x00"
+        self._replayed: tuple[object, KeyReplay] | None = None
+        """The last replay. Consecutive items are often deleted versions of the same key."""
+
+    async def buckets(self) -> tuple[BucketEntry, BucketEntry]:
+        """Read the source and the destination, and check that the source still has its history."""
+        scope, cache = self._scope, self._metadata.buckets
+        names = (scope.bucket, scope.destination)
+        found = await self._metadata.metastore.get_many([keys.bucket(name) for name in names])
+        source, destination = map(cache.cache_entry, names, found)
+        if source.bucket_id != scope.bucket_id:
+            raise NoSuchBucket(scope.bucket)
+        if destination.bucket_id != scope.destination_id:
+            raise NoSuchBucket(scope.destination)
+        history = source.recorded_history
+        if history is None or history.started_us != scope.started_us:
+            raise BucketHistoryOff(scope.bucket)
+        return source, destination
+
+    async def preview(
+        self,
+        entry: BucketEntry,
+        items: Sequence[RestoreItem],
+        rewind_pass: RewindPass,
+        planned: UsageAmount,
+    ) -> tuple[list[Restore], UsageAmount]:
+        """Return what restoring the items would do, and `planned` with their growth added."""
+        restores = []
+        for each in await self.read(entry, items):
+            action, growth = self.decide(entry, each, rewind_pass, planned)
+            if action is not RestoreAction.NONE:
+                restores.append(each.describe(action))
+                planned = planned.plus(growth)
+        return restores, planned
+
+    def decide(
+        self, entry: BucketEntry, found: ItemState, rewind_pass: RewindPass, planned: UsageAmount
+    ) -> tuple[RestoreAction, UsageAmount]:
+        """Return the action on an item, and how much it adds to the usage of the bucket `entry`.
+
+        `planned` is the growth of earlier items that the bucket's usage does not include yet.
+        """
+        if found.deleted is not None:
+            action = decide_version(found.context, found.deleted)
+        else:
+            action = (decide_in_place if self._scope.is_in_place else decide_copy)(found.context)
+        growth = ZERO_USAGE
+        if action in WRITING_ACTIONS:
+            is_versioned = bool(entry.record.versioning)
+            growth = usage_growth(action, found.context, found.deleted, is_versioned=is_versioned)
+        if not rewind_pass.includes(growth):
+            return RestoreAction.NONE, ZERO_USAGE
+        # Only the limits that this item adds to can reject it.
+        needed = (own + other if own > 0 else 0 for own, other in zip(growth, planned, strict=True))
+        try:
+            self._metadata.quotas.require_room(entry, UsageAmount(*needed))
+        except QuotaExceeded:
+            return RestoreAction.OVER_QUOTA, ZERO_USAGE
+        return action, growth
+
+    def later_changes(self, object_key: bytes) -> tuple[bytes, bytes] | None:
+        """Return the range of a key's changes since the rewind began, if those must be kept."""
+        if not self._generation:
+            return None
+        prefix = history_keys.past_objects_prefix(object_key)
+        return prefix + Instant(self._generation, 0).encode(), prefix_end(prefix)
+
+    async def read(self, entry: BucketEntry, items: Sequence[RestoreItem]) -> list[ItemState]:
+        """Read the state of each item, leaving out those that the rewind does not concern.
+
+        The history is read last. If it has no entry for a key then, the record that was read
+        before is the key's past state.
+        """
+        assert len(items) <= ITEMS_PER_CALL
+        sources = [keys.current_object_key(BucketId(self._scope.bucket_id), i.key) for i in items]
+        targets = [keys.current_object_key(entry.bucket_id, item.key) for item in items]
+        wanted = dict.fromkeys((*sources, *targets))
+        for item, target in zip(items, targets, strict=True):
+            if entry.record.versioning:
+                wanted |= dict.fromkeys(_version_keys(item, target))
+        records = await self._get_many(list(wanted))
+        ranges = [self._first_changes_range(key) for key in sources]
+        ranges += (Range(*each, limit=1) for each in map(self.later_changes, sources) if each)
+        results = await self._metadata.metastore.read(ranges)
+        found = []
+        for at, item in enumerate(items):
+            state = await self._read_key_state(entry, targets[at], records)
+            is_relevant, past = await self._past_state(
+                item, results[at], state, records.get(sources[at])
+            )
+            deleted = self._deleted_version(entry, item, state, records)
+            if not is_relevant or (item.deleted_version and deleted is None):
+                continue
+            later = results[len(items) + at].kvs if self._generation else ()
+            has_null_version = keys.null_version_pointer_key(targets[at]) in records or (
+                state.present is not None
+                and (state.is_damaged or not state.present.record.version_id)
+            )
+            context = KeyContext(
+                without_blocked_acl(entry, past) if past and self._scope.is_in_place else past,
+                state,
+                has_null_version,
+                was_written=bool(later),
+                replica_order=await self._find_replica_order(entry, targets[at], past, deleted),
+            )
+            found.append(ItemState(item, context, deleted, any(map(self._is_own_change, later))))
+        return found
+
+    async def _read_key_state(
+        self, entry: BucketEntry, object_key: bytes, records: dict[bytes, KeyValue]
+    ) -> KeyState:
+        state = _key_state(object_key, records)
+        if not state.is_damaged or not entry.record.versioning:
+            return state
+        # Stay above the versions that existed at the instant, which may be put back.
+        instant_ns = (self._scope.point.instant.time_us + 1) * 1000
+        return await place_damaged_version(self._metadata.metastore, state, above=instant_ns)
+
+    async def _past_state(
+        self, item: RestoreItem, first: RangeResult, state: KeyState, current: KeyValue | None
+    ) -> tuple[bool, ObjectEntry | None]:
+        """Return whether an item may need restoring, and the record that its key should have."""
+        if not first.kvs:
+            if self._scope.is_in_place:
+                return bool(item.deleted_version), state.present
+            return True, None if current is None else entry_or_placeholder(current.key, current)
+        change = first.kvs[0]
+        if item.instant is not None and not change.key.endswith(item.instant.encode()):
+            return False, None
+        if not self._scope.by:
+            return change.value != PURGED, decode_retained(change)
+        if not item.deleted_version or self._replayed is None or self._replayed[0] != item.key:
+            self._replayed = item.key, await self._replay(first, state)
+        replay = self._replayed[1]
+        return replay.has_diverged or bool(item.deleted_version), replay.state
+
+    async def _replay(self, page: RangeResult, state: KeyState) -> KeyReplay:
+        """Replay a key's changes from the first one in `page` until this rewind changed it."""
+        end = prefix_end(history_keys.past_objects_prefix(state.object_key))
+        before, requester = decode_retained_with_requester(page.kvs[0])
+        replay, rest = KeyReplay(before, self._scope.by), page.kvs[1:]
+        while True:
+            for kv in rest:
+                after, next_requester = decode_retained_with_requester(kv)
+                replay.apply(before, after, requester)
+                if self._is_own_change(kv):
+                    return replay
+                before, requester = after, next_requester
+            if not page.more:
+                replay.apply(before, state.present, requester)
+                return replay
+            following = Range(page.kvs[-1].key + b"\x00", end, _STATES_PER_READ)
+            page = await self._metadata.metastore.range(following)
+            rest = page.kvs
+
+    def _is_own_change(self, past: KeyValue) -> bool:
+        is_later = 0 < self._generation <= history_keys.instant_of_retained(past.key).generation
+        return is_later and decode_retained_with_requester(past)[1] == requesters.REWIND
+
+    def _deleted_version(
+        self, entry: BucketEntry, item: RestoreItem, state: KeyState, records: dict[bytes, KeyValue]
+    ) -> DeletedVersion | None:
+        """Return an item's deleted version, or None if it has none that this rewind concerns."""
+        retained, by = records.get(item.deleted_version), self._scope.by
+        deleted = None if retained is None else decode_retained(retained)
+        if deleted is None:
+            return None
+        is_damaged = isinstance(deleted.record, UnreadableRecord)
+        if by and deleted.record.changed_by not in by and not is_damaged:
+            return None
+        places = {}
+        for order in _possible_orders(item):
+            key = keys.version(state.object_key, order)
+            stored = entry_or_placeholder(key, records.get(key))
+            places[order] = state.present if order == state.order else stored
+        return DeletedVersion(without_blocked_acl(entry, deleted), places)
+
+    async def _find_replica_order(
+        self,
+        entry: BucketEntry,
+        object_key: bytes,
+        past: ObjectEntry | None,
+        deleted: DeletedVersion | None,
+    ) -> int:
+        """Return `KeyContext.replica_order`. It matters only for the past current version."""
+        if entry.replication is None or not self._scope.is_in_place:
+            return -1
+        if deleted is not None and (
+            past is None or past.record.order != deleted.entry.record.order
+        ):
+            return -1
+        prefix = history_keys.deleted_versions_prefix(object_key)
+        start, highest = prefix + self._after_instant, -1
+        while True:
+            request = Range(start, prefix_end(prefix), _STATES_PER_READ, keys_only=True)
+            page = await self._metadata.metastore.range(request)
+            highest = max([highest, *(keys.order_of_version(kv.key) for kv in page.kvs)])
+            if not page.more:
+                return highest
+            start = page.kvs[-1].key + b"\x00"
+
+    def _first_changes_range(self, object_key: bytes) -> Range:
+        prefix = history_keys.past_objects_prefix(object_key)
+        limit = _FIRST_STATES if self._scope.by else 1
+        return Range(prefix + self._after_instant, prefix_end(prefix), limit)
+
+    async def _get_many(self, wanted: Sequence[bytes]) -> dict[bytes, KeyValue]:
+        found: dict[bytes, KeyValue] = {}
+        for start in range(0, len(wanted), OPERATIONS_MAX):
+            page = await self._metadata.metastore.get_many(wanted[start : start + OPERATIONS_MAX])
+            found |= {kv.key: kv for kv in page if kv is not None}
+        return found
+
+
+def _version_keys(item: RestoreItem, object_key: bytes) -> list[bytes]:
+    """Return the keys that describe an item in a versioned bucket, besides its current object."""
+    wanted = [
+        keys.marker(object_key),
+        keys.reencode_marker_key(object_key),
+        keys.null_version_pointer_key(object_key),
+    ]
+    if item.deleted_version:
+        wanted.append(item.deleted_version)
+        wanted += (keys.version(object_key, order) for order in _possible_orders(item))
+    return wanted
+
+
+def _key_state(object_key: bytes, records: dict[bytes, KeyValue]) -> KeyState:
+    marker_key = keys.marker(object_key)
+    current = entry_or_placeholder(object_key, records.get(object_key))
+    marker = entry_or_placeholder(marker_key, records.get(marker_key))
+    return KeyState(
+        object_key,
+        0 if current is None else current.mod_revision,
+        0 if marker is None else marker.mod_revision,
+        current or marker,
+        reduced_width=keys.reencode_marker_key(object_key) in records,
+    )
+
+
+def _possible_orders(item: RestoreItem) -> tuple[int, int]:
+    """Return a deleted version's order, and the one that it gets if another version has that."""
+    order = keys.order_of_version(item.deleted_version)
+    return order, abs(order - 1)

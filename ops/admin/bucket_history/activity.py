@@ -1,0 +1,104 @@
+"""Adds up a bucket's changes by requester and time, to show when damage began. No I/O."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from gateway.metadata.bucket_history.history_records import Change, ChangeKind
+
+PAUSE_US: Final = 60_000_000
+"""A requester's pause of this length ends a burst."""
+
+
+@dataclass(slots=True)
+class Burst:
+    """Changes that one requester made from `first_us` to `last_us`.
+
+    `requester` is empty if an earlier release recorded them. `updated` counts changes to tags, ACLs
+    and locks, and `settings` names the bucket's settings that changed.
+    """
+
+    requester: str
+    first_us: int
+    last_us: int
+    created: int = 0
+    overwritten: int = 0
+    deleted: int = 0
+    deleted_versions: int = 0
+    updated: int = 0
+    settings: tuple[str, ...] = ()
+
+    @property
+    def losses(self) -> int:
+        return self.overwritten + self.deleted + self.deleted_versions
+
+    def add(self, other: "Burst") -> None:
+        self.first_us = min(self.first_us, other.first_us)
+        self.last_us = max(self.last_us, other.last_us)
+        self.created += other.created
+        self.overwritten += other.overwritten
+        self.deleted += other.deleted
+        self.deleted_versions += other.deleted_versions
+        self.updated += other.updated
+        if other.settings:
+            self.settings = tuple(sorted({*self.settings, *other.settings}))
+
+
+@dataclass(frozen=True, slots=True)
+class ActivityPage:
+    """One `Burst` for each requester and time slot. If `next` is set, pass it as `cursor`.
+
+    The next page may have more of the same slots.
+    """
+
+    slots: list[Burst]
+    next: str | None
+
+
+def count_changes(
+    slots: dict[tuple[int, str], Burst], changes: Iterable[Change], slot_us: int
+) -> None:
+    """Add changes to `slots`, whose keys are the number of a time slot and a requester."""
+    for change in changes:
+        counted = Burst(change.requester, change.time_us, change.time_us, settings=change.settings)
+        match change.kind:
+            case ChangeKind.PUT if change.retained_bytes is None:
+                counted.created = 1
+            case ChangeKind.PUT:
+                counted.overwritten = 1
+            case ChangeKind.DELETE:
+                counted.deleted = 1
+            case ChangeKind.DELETE_VERSION:
+                counted.deleted_versions = 1
+            case _:
+                counted.updated = 0 if change.settings else 1
+        slot = slots.setdefault((change.time_us // slot_us, change.requester), counted)
+        if slot is not counted:
+            slot.add(counted)
+
+
+def find_bursts(slots: Iterable[Burst]) -> list[Burst]:
+    """Join each requester's slots until it pauses, or starts to overwrite or delete far more.
+
+    The second rule separates the misuse of a key from the work of its owner before that.
+    """
+    bursts: list[Burst] = []
+    latest: dict[str, tuple[Burst, int]] = {}
+    for slot in slots:
+        burst, peak = latest.get(slot.requester, (None, 0))
+        if (
+            burst is None
+            or slot.first_us - burst.last_us > PAUSE_US
+            or _is_surge(slot, burst, peak)
+        ):
+            bursts.append(burst := replace(slot))
+            peak = 0
+        else:
+            burst.add(slot)
+        latest[slot.requester] = burst, max(peak, slot.losses)
+    return sorted(bursts, key=lambda burst: burst.first_us)
+
+
+def _is_surge(slot: Burst, burst: Burst, peak: int) -> bool:
+    is_established = burst.last_us - burst.first_us > 5 * PAUSE_US
+    return is_established and slot.losses >= 10 * (peak + 1)

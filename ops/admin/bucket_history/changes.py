@@ -1,0 +1,79 @@
+"""Reads a bucket's changes for the admin API, one by one or added up."""
+
+from typing import Final
+
+from gateway.metadata.bucket_history.change_feed import (
+    CHANGES_MAX,
+    ChangeFeed,
+    ChangeFilter,
+    Cursor,
+    FeedPage,
+    format_cursor,
+    parse_cursor,
+)
+from gateway.metadata.bucket_history.past_states import require_history
+from gateway.metadata.store import Metadata
+from ops.admin.bucket_history.activity import ActivityPage, Burst, count_changes
+from ops.admin.bucket_history.errors import as_admin_errors
+from placement.runtime.clock import Clock
+
+WAIT_SECONDS: Final = 1.0
+"""How long a request waits for a change. It is short, so that it does not delay a shutdown."""
+ACTIVITY_SECONDS = 2.0
+_SLOTS_MAX: Final = 5000
+"""A page of activity ends with the read that reaches `ACTIVITY_SECONDS` or this number of slots."""
+
+
+class ChangeService:
+    """The changes of all buckets, with their requesters. All methods raise AdminError."""
+
+    def __init__(self, metadata: Metadata, clock: Clock) -> None:
+        self._metadata = metadata
+        self._clock = clock
+
+    async def changes(
+        self, bucket: str, wanted: ChangeFilter, cursor: str | None, *, wait: bool
+    ) -> FeedPage:
+        """Return a page of changes. Without a cursor or a start time, return only a cursor."""
+        with as_admin_errors():
+            feed, start = await self._open(bucket, wanted, cursor)
+            page, revision = await feed.read(start, CHANGES_MAX)
+            if wait and cursor is not None and not page.changes and not page.more:
+                await feed.wait(revision, WAIT_SECONDS)
+                page, _ = await feed.read(parse_cursor(page.cursor), CHANGES_MAX)
+        return page
+
+    async def activity(
+        self, bucket: str, wanted: ChangeFilter, cursor: str | None, slot_seconds: int
+    ) -> ActivityPage:
+        """Add up the next changes, by default from the start of the history."""
+        slots: dict[tuple[int, str], Burst] = {}
+        deadline = self._clock.monotonic() + ACTIVITY_SECONDS
+        wanted = wanted._replace(since_us=wanted.since_us or 0)
+        with as_admin_errors():
+            feed, position = await self._open(bucket, wanted, cursor)
+            while True:
+                changes, position, more, _ = await feed.scan(position, CHANGES_MAX)
+                count_changes(slots, changes, slot_seconds * 1_000_000)
+                if not more or len(slots) >= _SLOTS_MAX or self._clock.monotonic() >= deadline:
+                    following = format_cursor(position) if more else None
+                    return ActivityPage([slots[key] for key in sorted(slots)], following)
+
+    async def _open(
+        self, bucket: str, wanted: ChangeFilter, cursor: str | None
+    ) -> tuple[ChangeFeed, Cursor | None]:
+        metadata = self._metadata
+        entry = await metadata.buckets.read_unchecked(bucket)
+        if wanted.since_us is not None:
+            # Older changes may be about to expire, or belong to a history that was turned off.
+            history, now_us = require_history(entry), self._clock.now_ns() // 1000
+            earliest_us = max(history.started_us, now_us - history.keep_seconds * 1_000_000)
+            wanted = wanted._replace(since_us=max(wanted.since_us, earliest_us))
+        feed = ChangeFeed(metadata.metastore, metadata.bucket_changes, self._clock, entry, wanted)
+        if cursor is not None:
+            return feed, parse_cursor(cursor)
+        if wanted.since_us is None:
+            return feed, None
+        return feed, await feed.seek(
+            await metadata.bucket_history.instant_at(entry, wanted.since_us - 1)
+        )

@@ -1,0 +1,184 @@
+"""A rewind can undo one requester's changes and a bucket's settings, and keep everyone else's work."""
+
+import random
+
+import pytest
+from msgspec.structs import replace
+
+from gateway.domain.notifications import EventCause
+from gateway.metadata import keys
+from gateway.metadata.records import VERSION
+from ops.admin.bucket_history.models import RewindRequest, RewindSettings, RewindTotals
+from ops.admin.errors import AdminError
+from tests.support.doubles.history_keeper import KEEP_SECONDS
+from tests.support.doubles.metadata_doubles import OWNER
+from tests.support.doubles.versioned_bucket import ENABLED, SUSPENDED, delete, put, versions_of
+from tests.unit.ops.keeper.bucket_history.test_rewind import NAMES, Store, in_event_loop
+
+
+class Client:
+    def __init__(self, store, name):
+        self.store, self.name, self.cause = store, name, EventCause("", requester=name)
+
+    async def put(self, key):
+        record = self.store.record(etag=self.store.randomness.token(16))
+        if (await settings_of(self.store)).versioning:
+            record = replace(record, order=self.store.clock.now_ns())
+        return await put(self.store, key, record, cause=self.cause)
+
+    async def delete(self, key):
+        await delete(self.store, key, cause=self.cause)
+
+    async def delete_version(self, key, version):
+        entry = await self.store.metadata.bucket("bucket", OWNER)
+        versions = self.store.metadata.versions
+        await versions.delete_version(entry, key, version.version_id, cause=self.cause)
+
+    async def update(self, key, **fields):
+        entry, current = await self.store.metadata.lookup("bucket", key, OWNER)
+        record = replace(current.record, **fields)
+        await self.store.metadata.versions.update(entry, current, record, self.cause)
+
+    async def configure(self, **settings):
+        principal = replace(OWNER, access_key=self.name)
+        await self.store.metadata.change_bucket(
+            "bucket", principal, lambda old: replace(old, **settings)
+        )
+
+
+async def open_store(versioning="", seed=0):
+    store = await Store(seed).open(versioning)
+    return store, Client(store, "honest"), Client(store, "thief")
+
+
+async def etags(store):
+    return {key: record.etag for key, record in (await store.objects()).items()}
+
+
+async def settings_of(store):
+    return (await store.metadata.bucket("bucket", OWNER)).record
+
+
+@pytest.mark.parametrize("versioning", ["", ENABLED, SUSPENDED])
+@pytest.mark.parametrize("seed", range(6))
+@in_event_loop
+async def test_only_the_honest_changes_remain(versioning, seed):
+    store, honest, thief = await open_store(versioning, seed)
+    chance = random.Random(seed)
+    expected = {key: (await thief.put(key)).etag for key in NAMES[:3]}
+    request, written = RewindRequest(time_us=store.now_us(), by="thief"), set()
+    for _ in range(70):
+        key, kind = chance.choice(NAMES), chance.randrange(7)
+        if kind == 0:
+            expected[key] = (await honest.put(key)).etag
+            written.add(expected[key])
+        elif kind == 1 and key in await store.objects():
+            await honest.delete(key)
+            expected.pop(key, None)
+        elif kind == 2 and versioning and (versions := await versions_of(store, key)):
+            await thief.delete_version(key, chance.choice(versions))
+        else:
+            await chance.choice((thief.put, thief.delete))(key)
+    preview = await store.service.preview("bucket", request, "")
+    started = await store.service.start("bucket", request)
+    (running,) = await store.under(keys.RUNNING_REWINDS)
+    assert running.value[0] != VERSION, "an earlier keeper would undo everybody's changes"
+    store.faulty.lost_responses = 0.3
+    done = await store.finish(started)
+    store.faulty.lost_responses = 0.0
+    assert await etags(store) == expected
+    assert done.is_complete
+    assert done.totals == preview.totals
+    if versioning == ENABLED:
+        assert written <= {each.etag for key in NAMES for each in await versions_of(store, key)}
+    await store.rewind(snapshot=done.undo_snapshot)
+    await store.rewind(time_us=request.time_us, by="thief")
+    assert await etags(store) == expected
+    await store.check_without_history()
+
+
+@in_event_loop
+async def test_tags_that_others_add_neither_shield_damage_nor_get_lost():
+    store, honest, thief = await open_store()
+    good = {key: (await honest.put(key)).etag for key in "ab"}
+    then, tags = store.now_us(), (("scanned", "yes"),)
+    await thief.put("a")
+    await thief.update("b", acl=(("thief", "READ"),))
+    for key in "ab":
+        await honest.update(key, tags=tags)
+    await store.rewind(time_us=then, by="thief")
+    a, b = (await store.objects()).values()
+    assert (await etags(store), a.tags, b.tags, b.acl) == (good, (), tags, None)
+
+
+@in_event_loop
+async def test_a_first_rewind_to_too_late_a_time_does_not_shield_damage():
+    store, honest, thief = await open_store()
+    good, times = await honest.put("a"), []
+    for _ in range(2):
+        times.append(store.now_us())
+        await thief.put("a")
+    for time_us in reversed(times):
+        await store.rewind(time_us=time_us, by="thief")
+    assert await etags(store) == {"a": good.etag}
+
+
+@in_event_loop
+async def test_a_thief_who_keeps_writing_makes_the_rewind_incomplete():
+    store, honest, thief = await open_store()
+    then = store.now_us()
+    for key in "ab":
+        await thief.put(key)
+    started = await store.service.start("bucket", RewindRequest(time_us=then, by="thief"))
+    await thief.put("a")
+    await honest.put("b")
+    done = await store.finish(started)
+    assert (done.is_complete, [each.key for each in done.skipped]) == (False, ["a"])
+
+
+@in_event_loop
+async def test_settings_are_named_and_restored_on_request_and_that_can_be_undone():
+    store, honest, thief = await open_store()
+    then, tags = store.now_us(), (("team", "a"),)
+    await thief.configure(acl=(("thief", "READ"),), ownership="ObjectWriter")
+    await honest.configure(tags=tags, ownership="BucketOwnerPreferred")
+    named = await store.rewind(time_us=then)
+    assert named.settings == RewindSettings(different=("acl", "ownership", "tags"))
+    done = await store.rewind(time_us=then, by="thief", with_settings=True)
+    assert done.settings == RewindSettings(restored=("acl",), uncertain=("ownership",))
+    assert ((await settings_of(store)).acl, (await settings_of(store)).tags) == (None, tags)
+    await store.rewind(snapshot=done.undo_snapshot, with_settings=True)
+    assert (await settings_of(store)).acl
+
+
+@pytest.mark.parametrize("is_locked", [False, True])
+@in_event_loop
+async def test_versioning_and_object_lock_are_never_turned_off(is_locked):
+    store, _, thief = await open_store()
+    then = store.now_us()
+    await thief.configure(versioning=ENABLED, object_lock=is_locked)
+    done = await store.rewind(time_us=then, with_settings=True)
+    record = await settings_of(store)
+    assert (record.object_lock, record.versioning) == (
+        is_locked,
+        ENABLED if is_locked else SUSPENDED,
+    )
+    assert (done.is_complete, done.totals) == (False, RewindTotals())
+
+
+@in_event_loop
+async def test_an_old_snapshot_keeps_its_settings_but_not_the_later_requesters():
+    store, _, thief = await open_store()
+    await store.snapshot("old")
+    for value in "123":
+        await thief.configure(tags=(("n", value),))
+    await store.settle(2 * KEEP_SECONDS)
+    assert len(await store.under(keys.PAST_SETTINGS)) == 1
+    with pytest.raises(AdminError, match="older than the history"):
+        await store.rewind(snapshot="old", by="thief")
+    done = await store.rewind(snapshot="old", with_settings=True)
+    assert (await settings_of(store)).tags == ()
+    for name in ("old", done.undo_snapshot):
+        await store.history.delete_snapshot(store.entry, name)
+    await store.settle(2 * KEEP_SECONDS)
+    assert not await store.under(keys.PAST_SETTINGS)
