@@ -16,7 +16,7 @@ _TIME: Final = re.compile(
 )
 _COMPACT: Final = re.compile(r"([0-9]{8}t[0-9]{6})([0-9]{6})?z")
 _USAGE: Final = (
-    "--to is not a time: give one like '2h ago', 09:30, 'yesterday 18:00', '2027-01-31 09:30' or"
+    "is not a time: give one like '2h ago', 09:30, 'yesterday 18:00', '2027-01-31 09:30' or"
     " 2027-01-31T09:30:00Z"
 )
 
@@ -25,7 +25,9 @@ class _AmbiguousTime(ValueError):
     """A local time occurs twice or not at all, because the clocks change."""
 
 
-def parse_past_time_us(text: str, now_us: int, local: tzinfo | None = None) -> int:
+def parse_past_time_us(
+    text: str, now_us: int, local: tzinfo | None = None, *, option: str = "--to"
+) -> int:
     """Return a time in Unix microseconds. Raises ValueError.
 
     A time without a zone is in `local`, by default this machine's zone. A day alone means its start.
@@ -37,7 +39,7 @@ def parse_past_time_us(text: str, now_us: int, local: tzinfo | None = None) -> i
     except _AmbiguousTime:
         raise
     except (ValueError, OverflowError):
-        raise ValueError(_USAGE) from None
+        raise ValueError(f"{option} {_USAGE}") from None
     return max((moment - _EPOCH) // _MICROSECOND, 0)
 
 

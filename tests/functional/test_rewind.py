@@ -103,6 +103,36 @@ def test_a_rewind_undoes_mistakes_and_prints_the_command_that_undoes_it(store, s
     assert contents(s3, bucket) == after
 
 
+def test_past_changes_are_listed_by_time_with_their_requesters(store, s3, bucket):
+    s3.put_object(Bucket=bucket, Key="early")
+    since = now()
+    s3.put_object_tagging(
+        Bucket=bucket, Key="early", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]}
+    )
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "early"}]})
+    until, root = now(), store.credentials[0]
+    s3.put_object(Bucket=bucket, Key="late")
+
+    listed = store.run_admin("bucket", "changes", bucket, "--since", since, "--until", until)
+    assert [(*line.split()[1:3], line.split()[-1]) for line in listed.stdout.splitlines()] == [
+        ("Update", "early", root),
+        ("Settings", "versioning", root),
+        ("Delete", "early", root),
+    ]
+    (burst,) = store.admin("bucket", "changes", bucket, "--summary")
+    assert (burst["created"], burst["deleted"], burst["settings"]) == (2, 1, ["versioning"])
+    assert store.admin("bucket", "changes", bucket, "--summary", "--by", "other") == []
+    assert (
+        "--since is not a time" in store.run_admin("bucket", "changes", bucket, "--since=x").output
+    )
+    assert (
+        "--by needs" in store.run_admin("bucket", "rewind", bucket, "--to", since, "--by=").output
+    )
+    rewound = store.run_admin("bucket", "rewind", bucket, "--to", since)
+    assert "settings changed since then: versioning" in rewound.stdout
+
+
 def test_snapshots_and_purges_are_audited(store, s3, bucket):
     s3.put_object(Bucket=bucket, Key="a", Body=b"a")
     s3.put_object(Bucket=bucket, Key="b", Body=b"b")

@@ -1,13 +1,15 @@
 """The arguments, confirmations and formats that the commands for bucket history share."""
 
+import shlex
 import sys
 from typing import Annotated
 
 import typer
 
 from ops.admin.bucket_history.models import datetime_of
-from ops.cli.admin.options import named_resource_path
-from ops.cli.admin.output import print_message
+from ops.cli.admin.client import URL_DEFAULT
+from ops.cli.admin.options import AdminOptions, named_resource_path
+from ops.cli.admin.output import escape_unprintable, print_message
 from ops.cli.cluster import exit_with_error
 
 Bucket = Annotated[str, typer.Argument(metavar="BUCKET", help="Name of the bucket.")]
@@ -23,6 +25,26 @@ def bucket_path(bucket: str, resource: str) -> str:
 def local_time_text(time_us: int) -> str:
     """Format a time in this machine's zone, in a form that `--to` accepts."""
     return datetime_of(time_us).astimezone().isoformat(" ", timespec="seconds")
+
+
+def exact_time_text(time_us: int) -> str:
+    return datetime_of(time_us).astimezone().isoformat(timespec="microseconds")
+
+
+def join_requesters(names: list[str] | None) -> str:
+    """Return the values of `--by` as the admin API takes them."""
+    for name in names or ():
+        if not (name.strip() and name.isascii()):
+            raise exit_with_error("--by needs an access key, or a name that `bucket changes` shows")
+    return " ".join(names or ())
+
+
+def rewind_command(options: AdminOptions, bucket: str, *arguments: str) -> str:
+    """Return a rewind command for the store that this command addresses."""
+    store = () if options.url == URL_DEFAULT else ("--url", options.url)
+    directory = () if options.directory is None else ("--dir", str(options.directory))
+    words = ("ostraka", "admin", "bucket", "rewind", bucket, *arguments, *store, *directory)
+    return escape_unprintable(shlex.join(words))
 
 
 def confirm_loss(loss: str) -> None:

@@ -1,7 +1,6 @@
 """`ostraka admin bucket rewind`."""
 
 import json
-import shlex
 import shutil
 import sys
 import time
@@ -17,12 +16,19 @@ from ops.admin.bucket_history.models import (
     BucketSnapshotView,
     RewindPreview,
     RewindRequest,
+    RewindSettings,
     RewindTotals,
     RewindView,
     datetime_of,
 )
-from ops.cli.admin.bucket_history.prompts import Bucket, bucket_path, local_time_text
-from ops.cli.admin.client import URL_DEFAULT, AdminRequestError
+from ops.cli.admin.bucket_history.prompts import (
+    Bucket,
+    bucket_path,
+    join_requesters,
+    local_time_text,
+    rewind_command,
+)
+from ops.cli.admin.client import AdminRequestError
 from ops.cli.admin.options import AdminOptions, path_with_query
 from ops.cli.admin.output import escape_unprintable, print_json, print_message
 from ops.cli.cluster import exit_with_error
@@ -69,6 +75,19 @@ def rewind_bucket(
             help="Restore the objects into this bucket instead. Objects that it has are kept.",
         ),
     ] = None,
+    by: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="KEY",
+            help="Undo only the changes of this access key, and keep everyone else's. Can be repeated.",
+        ),
+    ] = None,
+    settings: Annotated[
+        bool,
+        typer.Option(
+            "--settings", help="Also restore the policy, lifecycle rules and other settings."
+        ),
+    ] = False,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="List the changes without making them.")
     ] = False,
@@ -81,7 +100,7 @@ def rewind_bucket(
             raise exit_with_error(f"--{name} is empty; give a value, or leave the option out")
         if value and value != value.encode(errors="replace").decode():
             raise exit_with_error(f"--{name} is not valid UTF-8")
-    if to is None and (prefix or key or into or dry_run):
+    if to is None and (prefix or key or into or by or settings or dry_run):
         raise exit_with_error(_TARGET_MISSING)
     if to is not None and cancel:
         raise exit_with_error("--cancel stops the running rewind, and takes no --to")
@@ -92,17 +111,30 @@ def rewind_bucket(
             rewind = options.request(RewindView, "POST", f"{path}/{rewind.id}/cancel")
     else:
         target = _parse_target(options, bucket, to)
-        request = replace(target, prefix=prefix or "", key=key or "", into=into or "")
+        request = replace(
+            target,
+            prefix=prefix or "",
+            key=key or "",
+            into=into or "",
+            by=join_requesters(by),
+            with_settings=settings,
+        )
         if dry_run:
             _print_preview(options, bucket, request)
             return
-        rewind = options.request(RewindView, "POST", path, request)
+        rewind = options.request(RewindView, "POST", path, _given_fields(request))
     if not options.as_json:
         print_message(f"rewind of {_describe(bucket, rewind, rewind.time_us)}")
     rewind = _follow(options, rewind)
     _print_result(options, rewind)
-    if not cancel and (rewind.state != DONE or rewind.totals.over_quota or rewind.totals.damaged):
+    if not cancel and not rewind.is_complete:
         raise typer.Exit(1)
+
+
+def _given_fields(request: RewindRequest) -> dict[str, object]:
+    """Leave out the defaults, because an earlier release rejects fields that it does not know."""
+    defaults = asdict(RewindRequest())
+    return {name: value for name, value in asdict(request).items() if value != defaults[name]}
 
 
 def _find_latest(options: AdminOptions, bucket: str, *, must_run: bool) -> RewindView:
@@ -148,12 +180,13 @@ def _describe(bucket: str, request: RewindRequest | RewindView, time_us: int) ->
     when = local_time_text(time_us)
     target = f"snapshot {request.snapshot} ({when})" if request.snapshot else when
     into = f", into bucket {request.into}" if request.into else ""
-    return escape_unprintable(f"{subject} to {target}{into}")
+    by = f", undoing only the changes by {', '.join(request.by.split())}" if request.by else ""
+    return escape_unprintable(f"{subject} to {target}{into}{by}")
 
 
 def _print_preview(options: AdminOptions, bucket: str, request: RewindRequest) -> None:
     """Print the changes page by page, so that their number does not matter."""
-    query = {name: str(value) for name, value in asdict(request).items() if value not in ("", None)}
+    query = {name: str(value) for name, value in _given_fields(request).items()}
     totals, after, separator = RewindTotals(), "", ""
     while True:
         path = path_with_query(bucket_path(bucket, "rewind-preview"), query | {"after": after})
@@ -161,7 +194,8 @@ def _print_preview(options: AdminOptions, bucket: str, request: RewindRequest) -
         if not after and options.as_json:
             typer.echo(f'{{"dry_run": true, "time_us": {page.time_us}, "changes": [', nl=False)
         elif not after:
-            print_message(f"dry run: rewind of {_describe(bucket, request, page.time_us)}")
+            subject = _describe(bucket, replace(request, by=page.by), page.time_us)
+            print_message(f"dry run: rewind of {subject}")
         for change in page.changes:
             if options.as_json:
                 typer.echo(separator + json.dumps(asdict(change)), nl=False)
@@ -174,8 +208,10 @@ def _print_preview(options: AdminOptions, bucket: str, request: RewindRequest) -
             break
         after = page.next
     if options.as_json:
-        typer.echo(f'], "totals": {json.dumps(asdict(totals))}}}')
+        settings = json.dumps(asdict(page.settings))
+        typer.echo(f'], "totals": {json.dumps(asdict(totals))}, "settings": {settings}}}')
     else:
+        _print_settings(page.settings, with_settings=request.with_settings, is_dry_run=True)
         print_message(f"nothing was changed; the result would be: {_totals_text(totals)}")
 
 
@@ -199,7 +235,7 @@ def _follow(options: AdminOptions, rewind: RewindView) -> RewindView:
             rewind = following.request(RewindView, "GET", path)
     except KeyboardInterrupt:
         typer.echo("\nthe rewind continues; follow it, or add --cancel to stop it:", err=True)
-        typer.echo(f"  {_command_text(options, rewind.bucket)}", err=True)
+        typer.echo(f"  {rewind_command(options, rewind.bucket)}", err=True)
         raise typer.Exit(_INTERRUPTED) from None
     if is_terminal:
         typer.echo(_CLEAR_LINE, err=True, nl=False, color=True)
@@ -222,7 +258,7 @@ def _totals_text(totals: RewindTotals) -> str:
     ]
     if totals.versions:
         parts.append(f"{_count_text(totals.versions, 'deleted version')} put back")
-    if skipped := totals.kept + totals.over_quota + totals.damaged:
+    if skipped := totals.kept + totals.over_quota + totals.damaged + totals.conflicts:
         parts.append(f"{skipped:,} skipped")
     return ", ".join(parts)
 
@@ -236,35 +272,74 @@ def _print_result(options: AdminOptions, rewind: RewindView) -> None:
         print_json(rewind)
         return
     totals = rewind.totals
-    print_message(f"{rewind.state}: {_totals_text(totals)}")
+    state = "incomplete" if rewind.state == DONE and not rewind.is_complete else rewind.state
+    print_message(f"{state}: {_totals_text(totals)}")
     if rewind.state == DONE and totals == RewindTotals():
-        print_message(_no_changes_text(rewind.key or rewind.prefix))
+        print_message(_no_changes_text(rewind))
     if rewind.state == FAILED:
         print_message(f"the rewind failed: {rewind.error}", err=True)
-    if totals.kept:
-        reason = (
-            f"bucket {rewind.into} already had"
-            if rewind.into
-            else "clients changed during the rewind"
-        )
-        print_message(f"skipped {_count_text(totals.kept, 'key')} that {reason}")
-    if totals.damaged:
-        print_message(f"skipped {_count_text(totals.damaged, 'damaged record')}")
+    _print_skipped(rewind)
+    _print_settings(rewind.settings, with_settings=rewind.with_settings)
     if totals.over_quota:
-        objects = _count_text(totals.over_quota, "object")
-        print_message(f"skipped {objects}, because a quota was reached; raise it, then run:")
+        print_message("raise the quota, then run:")
         target = rewind.snapshot or datetime_of(rewind.time_us).isoformat()
         into = ("--into", rewind.into) if rewind.into else ()
-        again = ("--to", target, *_scope_arguments(rewind), *into)
-        typer.echo(f"  {_command_text(options, rewind.bucket, *again)}")
-    if rewind.undo_snapshot and (totals.restored or totals.deleted or rewind.state != DONE):
-        undo = ("--to", rewind.undo_snapshot, *_scope_arguments(rewind))
+        by = (f"--by={name}" for name in rewind.by.split())
+        again = ("--to", target, *_scope_arguments(rewind), *into, *by)
+        typer.echo(f"  {rewind_command(options, rewind.bucket, *again)}")
+    has_written = totals.restored or totals.deleted or rewind.settings.restored
+    if rewind.undo_snapshot and (has_written or rewind.state != DONE):
+        settings = ("--settings",) if rewind.with_settings else ()
+        undo = ("--to", rewind.undo_snapshot, *_scope_arguments(rewind), *settings)
         print_message("to undo this rewind:")
-        typer.echo(f"  {_command_text(options, rewind.into or rewind.bucket, *undo)}")
+        typer.echo(f"  {rewind_command(options, rewind.into or rewind.bucket, *undo)}")
 
 
-def _no_changes_text(name: str) -> str:
-    if not name:
+def _print_skipped(rewind: RewindView) -> None:
+    totals = rewind.totals
+    kept = (
+        f"bucket {rewind.into} already had" if rewind.into else "clients changed during the rewind"
+    )
+    for action, count, noun, reason in (
+        ("keep", totals.kept, "key", f" that {kept}"),
+        ("damaged", totals.damaged, "damaged record", ""),
+        ("conflict", totals.conflicts, "deleted version", " whose place others have taken"),
+        ("over_quota", totals.over_quota, "object", ", because a quota was reached"),
+    ):
+        if not count:
+            continue
+        print_message(f"skipped {_count_text(count, noun)}{reason}")
+        names = [each.key for each in rewind.skipped if each.action == action]
+        for name in names:
+            typer.echo(f"  {escape_unprintable(name)}")
+        if 0 < len(names) < count:
+            print_message(f"  and {count - len(names):,} more, which --dry-run lists")
+
+
+def _print_settings(
+    settings: RewindSettings, *, with_settings: bool, is_dry_run: bool = False
+) -> None:
+    if restored := ", ".join(settings.restored):
+        print_message(f"settings {'to restore' if is_dry_run else 'restored'}: {restored}")
+    if different := ", ".join(settings.different):
+        if with_settings:
+            print_message(f"settings that S3 does not allow to be turned off again: {different}")
+        else:
+            print_message(f"settings changed since then: {different}; --settings restores them")
+    if "lifecycle" in settings.different:
+        print_message("the changed lifecycle rules may delete the restored objects again")
+    if uncertain := ", ".join(settings.uncertain):
+        print_message(
+            f"check these settings, which may still contain unwanted changes: {uncertain}"
+        )
+
+
+def _no_changes_text(rewind: RewindView) -> str:
+    if rewind.by:
+        return (
+            f"no object shows a change by {rewind.by}; `bucket changes --summary` lists who wrote"
+        )
+    if not (name := rewind.key or rewind.prefix):
         return "no object differs from its state at that time"
     hint = "; keys usually do not start with /" if name.startswith("/") else ""
     return escape_unprintable(f"no object that matches {name} differs from its state then{hint}")
@@ -274,11 +349,3 @@ def _scope_arguments(rewind: RewindView) -> tuple[str, ...]:
     if rewind.key:
         return ("--key", rewind.key)
     return ("--prefix", rewind.prefix) if rewind.prefix else ()
-
-
-def _command_text(options: AdminOptions, bucket: str, *arguments: str) -> str:
-    """Return a rewind command for the store that this command addresses."""
-    store = () if options.url == URL_DEFAULT else ("--url", options.url)
-    directory = () if options.directory is None else ("--dir", str(options.directory))
-    words = ("ostraka", "admin", "bucket", "rewind", bucket, *arguments, *store, *directory)
-    return escape_unprintable(shlex.join(words))
