@@ -1,6 +1,8 @@
 """A store on a full disk starts, reads and deletes, and writes again once there is space."""
 
+import itertools
 import os
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -152,3 +154,28 @@ def test_history_is_kept_on_a_full_disk_until_an_operator_shortens_it(disk: Path
         eventually(lambda: os.statvfs(disk).f_bavail > wanted, 90)
     finally:
         store.kill()
+
+
+@pytest.mark.faults
+@pytest.mark.parametrize("disk", ["tmpfs"], indirect=True)
+def test_a_rewind_works_after_a_client_has_filled_the_metadata_disk(disk, tmp_path):
+    (tmp_path / "drive").mkdir()
+    with served(disk / "data", ("--workers", "1", "--drive", str(tmp_path / "drive"))) as store:
+        s3, target = store.client(), {"Bucket": BUCKET, "Key": "k" * 1000}
+        s3.create_bucket(Bucket=BUCKET)
+        store.admin("bucket", "history", BUCKET, "--keep", "1d")
+        s3.put_object(**target, Body=b"good")
+        store.admin("bucket", "snapshot", "create", BUCKET, "good")
+        s3.put_object(**target, Body=b"bad")
+        with (disk / "others").open("wb") as others:
+            os.posix_fallocate(others.fileno(), 0, shutil.disk_usage(disk).free - (44 << 20))
+
+        def retag_forever():
+            for count in itertools.count():
+                tags = [{"Key": f"{n:0120}", "Value": f"{count:0250}"} for n in range(10)]
+                s3.put_object_tagging(**target, Tagging={"TagSet": tags})
+
+        with pytest.raises(ClientError, match="full"):
+            retag_forever()
+        store.admin("bucket", "rewind", BUCKET, "--to", "good")
+        assert s3.get_object(**target)["Body"].read() == b"good"

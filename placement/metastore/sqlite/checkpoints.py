@@ -4,6 +4,8 @@ Commits wait for a checkpoint only when the WAL must be reset.
 """
 
 import asyncio
+import os
+import shutil
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing
@@ -32,7 +34,7 @@ class Checkpointer:
         self._path = path
         self._thread = DiskThread(loop)
         self._done = done
-        self._rows = 0
+        self._rows = self._measured_at_rows = 0
         self._is_running = self._is_wal_long = False
 
     def begin_if_due(
@@ -43,7 +45,9 @@ class Checkpointer:
         `rows` is the total number of rows written so far.
         """
         new = rows - self._rows
-        waits = self._is_wal_long or (scarce and new >= CHECKPOINT_ROWS_WHEN_FULL)
+        waits = self._is_wal_long or (
+            new >= CHECKPOINT_ROWS_WHEN_FULL and (scarce or self._is_wal_outgrowing_disk(rows))
+        )
         if self._is_running or not (waits or new >= CHECKPOINT_ROWS):
             return False
         self._rows = rows
@@ -53,6 +57,16 @@ class Checkpointer:
         else:
             self._thread.run(self._checkpoint_in_background, partial(self._on_done, waited=False))
         return waits
+
+    def _is_wal_outgrowing_disk(self, rows: int) -> bool:
+        """Return whether a later checkpoint might not fit, which would block even deletes."""
+        if rows - self._measured_at_rows < CHECKPOINT_ROWS_WHEN_FULL:
+            return False
+        self._measured_at_rows = rows
+        try:
+            return os.stat(self._path + "-wal").st_size > shutil.disk_usage(self._path).free
+        except OSError:
+            return False  # commits report what is wrong with the files
 
     def _checkpoint_in_background(self) -> None:
         with closing(connect(self._path)) as connection:

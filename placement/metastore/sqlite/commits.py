@@ -289,6 +289,7 @@ class GroupCommit:
             self._stage = _IDLE
         if is_out_of_space(error, self._database.path):
             _logger.warning("the metadata checkpoint is postponed: %s", error)
+            self._database.disk_space.mark_full(error)
             error = None
         if error is not None:
             _logger.critical("the metadata checkpoint failed", exc_info=error)
