@@ -29,6 +29,7 @@ class Feature(IntEnum):
 
     BUCKET_HISTORY = 1
     POSTGRESQL = 1
+    DEFAULT_HISTORY = 2
 
 
 @cache

@@ -31,6 +31,8 @@ class RecordedBucketCondition(Compare, frozen=True, gc=False):
     generation: int = 0
     is_versioned: bool = False
     requester: str = ""
+    limited_account: str = ""
+    """The bucket's owner, if the limit on its default history applies to the bucket."""
 
 
 class BucketEntry(NamedTuple):
@@ -74,6 +76,7 @@ class BucketEntry(NamedTuple):
             history.generation,
             bool(self.record.versioning),
             "" if cause is None else cause.requester,
+            self.record.owner if history.is_default else "",
         )
 
     @property

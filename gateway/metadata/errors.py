@@ -59,6 +59,10 @@ class TooManyBuckets(MetadataError):
     """The account already owns the maximum number of buckets."""
 
 
+class TooManyDeletedBuckets(MetadataError):
+    """The account's buckets reach the maximum together with those that can be undeleted."""
+
+
 class NoSuchKey(MetadataError):
     """A conditional request requires an object that does not exist."""
 
@@ -204,8 +208,18 @@ class BucketHasHistory(MetadataError):
 
     def __init__(self, bucket: str) -> None:
         super().__init__(
-            f"bucket {bucket!r} keeps history; an administrator must turn that off first"
+            f"bucket {bucket!r} keeps history, so it cannot be deleted. An administrator can bring"
+            f" its objects back with `ostraka admin bucket rewind {bucket}`, or erase them for good"
+            " by turning its history off"
         )
+        self.bucket = bucket
+
+
+class BucketIsRewinding(MetadataError):
+    """The bucket cannot be deleted, because a rewind is restoring its objects."""
+
+    def __init__(self, bucket: str) -> None:
+        super().__init__(f"bucket {bucket!r} cannot be deleted until its running rewind has ended")
         self.bucket = bucket
 
 

@@ -9,6 +9,7 @@
     i/<account id>/m/<group>/<id>   members of a group
     i/<account id>/t/<policy>/<id>  attachments of a managed policy
     b/<bucket name>                 buckets
+    b/~DELETED/<account id>/<bucket name>/<bucket id in hex>  buckets that can be undeleted
     w/<account id>/<bucket name>    buckets by owner: the record as created (its settings are in b/)
     o/<bucket 8><key><end>          current objects, in S3's listing order
     x/<bucket 8><key><end>          current delete markers (the key then has no o/ record)
@@ -60,6 +61,7 @@
     z/q/b/<bucket 8>                quotas of buckets         z/q/a/<account id>   of accounts
     z/u/<bucket 8>                  usage of buckets
     z/s                             store-wide settings
+    z/h                             accounts whose default history is at its limit
     z/g                             number of uncollected garbage entries
     z/m                             rewritten by the keeper to see how far its watch of usage has got
     C/<8 zeros><key><end>           short-lived objects of the canary
@@ -83,6 +85,11 @@ from placement.ids import BlobId, BucketId, Epoch, GroupId, Partition, Slot, Upl
 END = b"\x00\x01"
 MAP_CURRENT = b"m/current"
 BUCKETS = b"b/"
+_DELETED = "~DELETED/"
+"""Starts the hidden names of deleted buckets. A bucket's name in a path has no slash, and one in a
+host name has no capitals."""
+DELETED_BUCKETS = BUCKETS + _DELETED.encode()
+"""Sorts after the keys of all other buckets."""
 OWNED_BUCKETS = b"w/"
 ACCOUNTS = b"a/"
 ACCESS_KEYS = b"k/"
@@ -126,6 +133,7 @@ BUCKET_QUOTAS = b"z/q/b/"
 ACCOUNT_QUOTAS = b"z/q/a/"
 USAGE = b"z/u/"
 STORE_SETTINGS = b"z/s"
+HISTORY_LIMIT = b"z/h"
 GARBAGE_WAITING = b"z/g"
 USAGE_WATCH_MARK = b"z/m"
 DRIVE_MARKS = b"m/mark/"
@@ -193,6 +201,23 @@ def group_of_long_read(key: bytes) -> bytes:
 
 def bucket(name: str) -> bytes:
     return BUCKETS + name.encode()
+
+
+def deleted_bucket_name(account_id: str, name: str, bucket_id: bytes) -> str:
+    """Return the hidden name under which a deleted bucket's record is kept."""
+    return f"{_DELETED}{account_id}/{name}/{bucket_id.hex()}"
+
+
+def is_deleted_bucket(name: str) -> bool:
+    return name.startswith(_DELETED)
+
+
+def name_before_deletion(hidden_name: str) -> str:
+    return hidden_name.split("/")[2]
+
+
+def deleted_buckets_prefix(account_id: str) -> bytes:
+    return DELETED_BUCKETS + account_id.encode() + b"/"
 
 
 def account(account_id: str) -> bytes:

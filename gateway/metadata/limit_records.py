@@ -71,3 +71,16 @@ class StoreSettings(Record, frozen=True, kw_only=True):
     """How long the sweep keeps orphans, or None for the default."""
     recovery_speed: str = ""
     """The name of a `RecoverySpeed`, or "" for the default."""
+    default_keep_seconds: int | None = None
+    """How long new buckets keep history. 0 is off, and so is None, which means that nobody chose."""
+    default_keep_option_seconds: int | None = None
+    """The value of `--default-keep` that a starting process last applied."""
+    history_max_bytes: int = 0
+    history_max_changes: int = 0
+    """The limits on each account's default history, where 0 selects the automatic limit."""
+
+
+class HistoryLimitRecord(Record, frozen=True, kw_only=True):
+    """The ids of the accounts whose default history has reached its limit."""
+
+    accounts: tuple[str, ...]

@@ -267,6 +267,9 @@ class BucketHistorySettings(Record, frozen=True, kw_only=True):
     generation: int
     generation_started_us: int
     settings_changed_us: int = 0  # keeps the times of recorded settings in commit order
+    is_default: bool = False  # it comes from the store's default, so clients may delete the bucket
+    deleted_us: int = 0  # set while the bucket is deleted
+    deleted_by: str = ""
 
     @property
     def is_on(self) -> bool:
@@ -305,6 +308,10 @@ class BucketRecord(Record, frozen=True, kw_only=True):
     replication: bytes = b""  # see `gateway.metadata.buckets.replication`
     policy_principals: tuple[PolicyPrincipal, ...] = ()  # the principals in `policy`
     history: BucketHistorySettings | None = None  # if set, the version is HISTORY_VERSION
+
+    @property
+    def has_default_history(self) -> bool:
+        return self.history is not None and self.history.is_default and self.history.is_on
 
 
 class AccountRecord(Record, frozen=True, kw_only=True):

@@ -12,6 +12,7 @@ from gateway.domain.storage.new_key_prediction import (
 from gateway.metadata import keys
 from gateway.metadata.bucket_history.changes import BucketChanges
 from gateway.metadata.bucket_history.history import BucketHistory
+from gateway.metadata.bucket_history.history_limit import history_limit_error
 from gateway.metadata.bucket_history.recorder import Recorder
 from gateway.metadata.buckets.buckets import Buckets, OwnedBuckets
 from gateway.metadata.entries import (
@@ -129,7 +130,7 @@ class Metadata:
             metastore,
             clock=clock,
             randomness=randomness,
-            recorder=Recorder(metastore, clock, randomness),
+            recorder=Recorder(metastore, clock, randomness, self._is_at_history_limit),
         )
         self.buckets = buckets or Buckets(
             metastore, self.transactions, clock=clock, randomness=randomness
@@ -199,6 +200,9 @@ class Metadata:
             ),
         )
 
+    def _is_at_history_limit(self, account_id: str) -> bool:
+        return account_id in self.quotas.accounts_at_history_limit
+
     def start(self) -> None:
         """Start watching buckets, identities, quotas and settings."""
         self.quotas.mirror.start()
@@ -266,8 +270,14 @@ class Metadata:
     async def change_bucket(
         self, name: str, principal: Principal, change: Callable[[BucketRecord], BucketRecord]
     ) -> BucketEntry:
-        """Change a bucket's settings. Raises NoSuchBucket, NotBucketOwner, BucketBusy."""
-        return await self.buckets.change(name, principal, change)
+        """Change a bucket's settings. Raises QuotaExceeded and the errors of `Buckets.change`."""
+
+        def change_within_limit(record: BucketRecord) -> BucketRecord:
+            if record.has_default_history and self._is_at_history_limit(record.owner):
+                raise history_limit_error()
+            return change(record)
+
+        return await self.buckets.change(name, principal, change_within_limit)
 
     async def owned_buckets(
         self, principal: Principal, *, prefix: str, after: str, region: str | None, limit: int

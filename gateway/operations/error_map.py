@@ -119,6 +119,7 @@ ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     metadata.BucketAlreadyOwned: _bucket_error_factory(ErrorCode.BUCKET_ALREADY_OWNED_BY_YOU),
     metadata.BucketNotEmpty: _bucket_not_empty_error,
     metadata.TooManyBuckets: ErrorCode.TOO_MANY_BUCKETS,
+    metadata.TooManyDeletedBuckets: _explained_error_factory(ErrorCode.TOO_MANY_BUCKETS),
     metadata.NoSuchKey: _no_such_key,
     metadata.PreconditionFailed: _precondition_failed,
     metadata.ObjectLocked: _object_locked,
@@ -126,6 +127,7 @@ ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     metadata.SessionExpired: ErrorCode.EXPIRED_TOKEN,
     # Bucket history
     metadata.BucketHasHistory: _explained_error_factory(ErrorCode.BUCKET_NOT_EMPTY),
+    metadata.BucketIsRewinding: _explained_error_factory(ErrorCode.BUCKET_NOT_EMPTY),
     metadata.BucketHasSnapshots: _explained_error_factory(ErrorCode.INVALID_REQUEST),
     metadata.BucketHistoryExpired: _explained_error_factory(ErrorCode.INVALID_REQUEST),
     metadata.BucketHistoryInvalid: _explained_error_factory(ErrorCode.INVALID_REQUEST),

@@ -19,6 +19,7 @@ from gateway.s3.addressing import is_bucket_name
 
 HISTORY_SUFFIX: Final = "-s3alias"
 SNAPSHOT_NAME_LENGTH_MAX: Final = 32
+KEEP_SECONDS_MAX: Final = 3650 * 86400
 _NAME_LENGTH_MAX: Final = 63
 _SEPARATOR: Final = "--"
 _LABEL: Final = re.compile(r"[a-z0-9]+(?:-[a-z0-9]+)*")

@@ -38,6 +38,9 @@ region: us-east-1
 # Accept signatures and new buckets for any region, including `auto` and none, as MinIO does by
 # default. Buckets still belong to `region`.
 anyRegion: false
+# How long new buckets keep history, such as `7d`, so that they can be rewound and undeleted. `"off"`
+# turns that off, and an empty value leaves the store's setting as it is.
+defaultKeep: ""
 # Domains under which buckets are addressed as virtual hosts (BUCKET.DOMAIN).
 domains: []
 # Addresses or networks of the proxies in front of the gateways (ingress controller pods or a load

@@ -15,7 +15,7 @@ from gateway.metadata.records import RecordError
 from gateway.metadata.store import Metadata
 from gateway.operations.buckets.policy import is_public_bucket
 from ops.history.sizes import DAY_SECONDS, MONTH_SECONDS, decode_samples, size_at
-from placement.metastore.interface import Range, prefix_end
+from placement.metastore.interface import Range
 
 BUCKETS_MAX: Final = 100
 
@@ -75,7 +75,7 @@ class StoreUsage:
 
 async def store_usage(metadata: Metadata) -> StoreUsage:
     """Add up the usage of all buckets. Raises MetastoreUnavailable."""
-    request = Range(keys.BUCKETS, prefix_end(keys.BUCKETS), count_only=True)
+    request = Range(keys.BUCKETS, keys.DELETED_BUCKETS, count_only=True)
     buckets = (await metadata.metastore.range(request)).count
     counted = metadata.quotas.usage.values()
     return StoreUsage(

@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from ops.admin.status import DriveStatus, StatusResponse
+from ops.config.keep_times import DEFAULT_KEEP_OFFER
 from ops.health.inputs import ObservedDatabase
 from ops.health.problems import KINDS, Code
 from ops.health.result import Health, Severity
@@ -25,6 +26,7 @@ ROUND_TRIP_SECONDS_MAX: Final = 0.01
 CERTIFICATE_DAYS_MIN: Final = 21.0
 DESCRIPTORS_MIN: Final = 4096
 CONNECTIONS_SHARE_MAX: Final = 0.8
+HISTORY_LIMIT_SHARE_MAX: Final = 0.8
 LARGE_DATABASE_BYTES: Final = 8 << 30
 """The size from which PostgreSQL's default memory and checkpoint settings are too small."""
 SHARED_BUFFERS_BYTES_MIN: Final = 1 << 30
@@ -56,6 +58,8 @@ class DoctorReport(msgspec.Struct, frozen=True):
     """Empty if there is no etcd or it does not respond. Earlier releases omit the field."""
     checks: tuple[str, ...] = tuple(check for check in CHECKS if check != "postgresql")
     """The checks that apply to this store. The default is for earlier releases, which omit them."""
+    advice: tuple[Finding, ...] = ()
+    """Suggestions. Unlike findings, they do not make the command fail."""
 
 
 class FilesystemInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -91,6 +95,9 @@ class DoctorInputs(msgspec.Struct, frozen=True, kw_only=True):
     is_open_without_tls: bool = False
     misspelled_policies: tuple[str, ...] = ()
     """A description of each stored policy that restricts an action which does not exist."""
+    is_default_keep_undecided: bool = False
+    history_limit_shares: Mapping[str, float] = {}
+    """The share of its limit that each account's default history takes."""
 
 
 def applicable_checks(inputs: DoctorInputs) -> tuple[str, ...]:
@@ -122,6 +129,11 @@ def run_checks(inputs: DoctorInputs) -> list[Finding]:
         for name, check in checks.items()
         for sentence, runbook in check(inputs)
     ]
+
+
+def give_advice(inputs: DoctorInputs) -> tuple[Finding, ...]:
+    offer = Finding("settings", DEFAULT_KEEP_OFFER, "default-history.md")
+    return (offer,) if inputs.is_default_keep_undecided else ()
 
 
 def health_findings(health: Health) -> list[Finding]:
@@ -210,6 +222,14 @@ def _check_space(inputs: DoctorInputs) -> _Findings:
     for disk in inputs.disks:
         if disk.free_share < FREE_SHARE_MIN and not _is_drive(disk, inputs):
             yield f"the disk of {disk.path} has {disk.free_share:.0%} free", "OstrakaMetadataFull"
+    for account, share in inputs.history_limit_shares.items():
+        if share >= HISTORY_LIMIT_SHARE_MAX:
+            yield (
+                f"the default history of account {account} is at {share:.0%} of its limit, and"
+                " writes are rejected from 100%: raise --history-max-bytes or --history-max-changes"
+                " with `ostraka admin settings set`",
+                "default-history.md",
+            )
 
 
 def _check_flush_times(inputs: DoctorInputs) -> _Findings:

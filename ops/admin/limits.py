@@ -36,13 +36,14 @@ from gateway.metadata.settings.quotas import Quotas
 from gateway.metadata.store import Metadata
 from ops.admin.bucket_sizes import BucketSizes, StoreUsage, bucket_sizes, store_usage
 from ops.admin.errors import AdminError, unavailable
+from ops.keeper.bucket_history.account_limits import changes_max
 from ops.keeper.buckets.counts import BucketCount
 from ops.keeper.gc.orphan_ledger import retention_hours
 from ops.keeper.gc.orphan_rules import RETENTION_HOURS_MAX
 from ops.keeper.job_status import RetainedAmount
 from ops.monitoring.metrics import BucketGauges
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
-from placement.metastore.interface import KeyValue, Range, prefix_end
+from placement.metastore.interface import KeyValue, Range
 from placement.recovery_speed import RecoverySpeed, parse_recovery_speed
 from placement.runtime.clock import Clock
 
@@ -89,7 +90,8 @@ class QuotaLimits:
 class BucketView:
     """A bucket's settings, quota and usage. `held` is None until the keeper has counted it.
 
-    `retained` is what its history holds, if it has one. Quotas do not count that.
+    `retained` is what its history holds, if it has one. Quotas do not count that. `keep_seconds` is
+    0 without history, and None if an earlier release sent the response.
     """
 
     name: str
@@ -101,6 +103,8 @@ class BucketView:
     quota: QuotaLimits | None
     held: BucketUsage | None
     retained: RetainedAmount | None = None
+    keep_seconds: int | None = None
+    has_default_history: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +137,11 @@ class SettingsView:
     """How long orphaned shards are kept, or None if an earlier release sent the response."""
     recovery_speed: str | None = None
     """The name of the recovery speed, or None if an earlier release sent the response."""
+    default_keep_seconds: int | None = None
+    """How long new buckets keep history. 0 is off, and so is None, which means that nobody chose."""
+    history_max_bytes: int | None = None
+    """The limit on each account's default history, or None for a quarter of the drives' capacity."""
+    history_max_changes: int | None = None
 
 
 class QuotaService:
@@ -153,7 +162,9 @@ class QuotaService:
     async def buckets(self, after: str) -> BucketPage:
         """Return the page of all accounts' buckets that follows the bucket named `after`."""
         start = keys.bucket(after) + b"\x00" if after else keys.BUCKETS
-        request = Range(start, prefix_end(keys.BUCKETS), limit=BUCKETS_PER_PAGE)
+        request = Range(
+            min(start, keys.DELETED_BUCKETS), keys.DELETED_BUCKETS, limit=BUCKETS_PER_PAGE
+        )
         page = await _with_admin_errors(self._metadata.metastore.range(request))
         entries = [decode_bucket_entry(kv.key[len(keys.BUCKETS) :].decode(), kv) for kv in page.kvs]
         usages = await self._read_many([keys.usage(each.bucket_id) for each in entries])
@@ -272,8 +283,15 @@ class QuotaService:
         bucket_metrics: int | None,
         orphan_retention_hours: float | None = None,
         recovery_speed: RecoverySpeed | None = None,
+        *,
+        default_keep_seconds: int | None = None,
+        history_max_bytes: int | None = None,
+        history_max_changes: int | None = None,
     ) -> SettingsView:
-        """Change the settings whose arguments are not None."""
+        """Change the settings whose arguments are not None.
+
+        Call `BucketHistoryService.allow_default` before turning the default history on.
+        """
         if default_encryption not in (None, NO_ENCRYPTION, AES256):
             raise AdminError(
                 400,
@@ -298,17 +316,19 @@ class QuotaService:
                 most=int(RETENTION_HOURS_MAX),
             )
 
+        values = {
+            "default_encryption": "" if default_encryption == NO_ENCRYPTION else default_encryption,
+            "bucket_metrics": bucket_metrics,
+            "orphan_retention_hours": orphan_retention_hours,
+            "recovery_speed": None if recovery_speed is None else recovery_speed.value,
+            "default_keep_seconds": default_keep_seconds,
+            "history_max_bytes": history_max_bytes,
+            "history_max_changes": history_max_changes,
+        }
+        given = {name: value for name, value in values.items() if value is not None}
+
         def change(now: StoreSettings) -> StoreSettings:
-            if default_encryption is not None:
-                algorithm = "" if default_encryption == NO_ENCRYPTION else default_encryption
-                now = msgspec.structs.replace(now, default_encryption=algorithm)
-            if bucket_metrics is not None:
-                now = msgspec.structs.replace(now, bucket_metrics=bucket_metrics)
-            if orphan_retention_hours is not None:
-                now = msgspec.structs.replace(now, orphan_retention_hours=orphan_retention_hours)
-            if recovery_speed is not None:
-                now = msgspec.structs.replace(now, recovery_speed=recovery_speed.value)
-            return now
+            return msgspec.structs.replace(now, **given)
 
         return _to_settings_view(await _with_admin_errors(change_settings(self._metadata, change)))
 
@@ -368,6 +388,8 @@ def _to_bucket_view(
         object_lock=record.object_lock,
         quota=_to_limits(quota),
         held=held,
+        keep_seconds=0 if record.history is None else record.history.keep_seconds,
+        has_default_history=record.has_default_history,
     )
 
 
@@ -402,4 +424,7 @@ def _to_settings_view(settings: StoreSettings) -> SettingsView:
         settings.bucket_metrics,
         retention_hours(settings),
         parse_recovery_speed(settings.recovery_speed).value,
+        settings.default_keep_seconds,
+        settings.history_max_bytes or None,
+        changes_max(settings),
     )

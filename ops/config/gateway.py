@@ -48,6 +48,7 @@ class GatewayConfig:
     encrypt_at_rest: bool = False
     customer_keys_over_http: bool = False
     vault: VaultSettings | None = None
+    default_keep_seconds: int | None = None
 
     def __post_init__(self) -> None:
         check_ports(self.ports)

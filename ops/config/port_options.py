@@ -9,6 +9,7 @@ import typer
 from ops.config.credentials import read_authorization_header
 from ops.config.environment import TRUSTED_PROXIES
 from ops.config.gateway import GatewayConfig, default_workers
+from ops.config.keep_times import parse_keep
 
 Port = Annotated[int, typer.Option(help="S3 port.")]
 AdminPort = Annotated[int, typer.Option(help="Port for health checks, metrics and the admin API.")]
@@ -65,6 +66,14 @@ EncryptAtRest = Annotated[
         help="Encrypt all new objects, even if neither the client nor the bucket requests it."
     ),
 ]
+DefaultKeep = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DURATION|off",
+        help="How long new buckets keep history, such as 7d, so that they can be rewound and"
+        " undeleted. The store remembers it. Initially off.",
+    ),
+]
 Vault = Annotated[
     Path | None,
     typer.Option(
@@ -81,6 +90,11 @@ SignInFile = Annotated[
         help="JSON file that configures an OpenID Connect provider for signing in to the console.",
     ),
 ]
+
+
+def parse_default_keep(text: str | None) -> int | None:
+    """Return the seconds in `--default-keep`, or None if it was not given. Raises ConfigError."""
+    return None if text is None else parse_keep("--default-keep", text)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,6 +125,7 @@ class S3Options:
         ),
     ] = False
     vault: Vault = None
+    default_keep: DefaultKeep = None
 
     def to_config(
         self, bind: str = "127.0.0.1", port: int = 9000, admin_port: int = 9001
@@ -136,4 +151,5 @@ class S3Options:
             encrypt_at_rest=self.encrypt_at_rest,
             customer_keys_over_http=self.customer_keys_over_http,
             vault=read_vault_file(self.vault),
+            default_keep_seconds=parse_default_keep(self.default_keep),
         )

@@ -87,6 +87,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     existing one.
     """
     less_redundancy: bool = False
+    default_keep_seconds: int | None = None
     region: str = ""
     any_region: bool = False
     domains: list[str] = []
@@ -142,6 +143,7 @@ def process_settings(config: GatewayConfig, role: str, cluster_key: bytes) -> Pr
     return ProcessSettings(
         role=role,
         cluster_key=cluster_key,
+        default_keep_seconds=config.default_keep_seconds,
         region=config.region,
         any_region=config.any_region,
         domains=list(config.domains),

@@ -24,6 +24,7 @@ from ops.admin.drives.plans import max_shards_per_domain, redundancy_warnings
 from ops.config.cluster_ports import machine_addresses
 from ops.config.credentials import validate_credentials
 from ops.config.errors import ConfigError
+from ops.config.keep_times import DEFAULT_KEEP_OFFER
 from ops.errors import OperationFailed
 from ops.machine import certificates
 from ops.machine.directory import EtcdBootstrap, MachineDirectory, MachineSettings, StateFile
@@ -467,6 +468,8 @@ class Agent:
             wait_seconds=INIT_SECONDS,
         )
         print_status(f"new cluster: {len(first_map.drives)} drives, scheme {first_map.scheme}")
+        if settings.s3.default_keep is None:
+            print_status(DEFAULT_KEEP_OFFER)
         if len(online) > 1 and max_shards_per_domain(first_map) <= first_map.scheme.m:
             print_status("reads and writes continue if any one machine fails")
             return

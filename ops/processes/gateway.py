@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.backend.cluster import ClusterDeployment
+from ops.admin.bucket_history.store_default import DefaultKeepOption
 from ops.canary.canary import Canary
 from ops.config.process_settings import ProcessSettings
 from ops.processes.admin_port import AdminApiPort
@@ -29,12 +30,15 @@ async def run_gateway_admin(
     clients: Clients | None = None
     canary: Canary | None = None
     backend: AdminBackend | None = None
+    default_keep: DefaultKeepOption | None = None
     connecting = asyncio.create_task(connect(settings, buffers=BUFFERS))
     stopped = asyncio.create_task(stop.wait())
     try:
         await asyncio.wait({connecting, stopped}, return_when=asyncio.FIRST_COMPLETED)
         if connecting.done():
             clients = connecting.result()
+            default_keep = DefaultKeepOption(clients, settings.default_keep_seconds)
+            await default_keep.start()
             canary = Canary(clients, settings.encryption)
             canary.start()
             backend = AdminBackend(
@@ -47,6 +51,8 @@ async def run_gateway_admin(
         connecting.cancel()
         stopped.cancel()
         watch.stop()
+        if default_keep is not None:
+            default_keep.stop()
         await port.stop()
         if backend is not None:
             await backend.close()

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.backend.serve import ServeDeployment
+from ops.admin.bucket_history.store_default import DefaultKeepOption
 from ops.canary.canary import Canary
 from ops.config.process_settings import ProcessSettings
 from ops.keeper.jobs import BackgroundJobs
@@ -31,6 +32,8 @@ async def run_keeper(
         await apply_scheme(
             MapStore(clients.metastore), scheme, less_redundancy=settings.less_redundancy
         )
+    default_keep = DefaultKeepOption(clients, settings.default_keep_seconds)
+    await default_keep.start()
     duties = BackgroundJobs(
         clients, encryption=settings.encryption, cpu_pressure=CpuPressureMeter()
     )
@@ -52,6 +55,7 @@ async def run_keeper(
             working.result()
     finally:
         watch.stop()
+        default_keep.stop()
         await canary.close()  # before the last changes are copied to the drives
         working.cancel()
         with contextlib.suppress(asyncio.CancelledError):

@@ -30,7 +30,8 @@ def conditions_at(drive: Path, machine: Machine) -> list[str]:
 
 def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
     first, second, third, latecomer = machines
-    first.up("--etcd-members", "1")  # each extra member takes five seconds to add
+    # Each extra member takes five seconds to add.
+    first.up("--etcd-members", "1", "--default-keep", "7d")
     tokens = [first.invite(), first.invite()]
     third.up("--join", tokens[0], "--region", "eu-1")
     audit = second.folder / "audit"
@@ -43,6 +44,8 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
     second.client(credentials, "auto").put_object(Bucket="first-bucket", Key="key", Body=b"object")
     read = third.client(credentials, "eu-1").get_object(Bucket="first-bucket", Key="key")
     assert read["Body"].read() == b"object"
+    listed = CliRunner().invoke(admin, ["bucket", "list", "--dir", str(third.state)])
+    assert "7d (default)" in listed.output
     eventually(
         lambda: '"operation": "PutObject", "bucket": "first-bucket"' in audit.read_text(), 60
     )

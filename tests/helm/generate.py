@@ -58,6 +58,7 @@ RULES: dict[str, dict[str, Any]] = {
     "scheme.parity": {"minimum": 0, "maximum": 16},
     "domains": {"items": {"type": "string", "pattern": HOST}},
     "trustedProxies": {"items": {"type": "string", "pattern": "^[0-9A-Fa-f.:]+(/[0-9]{1,3})?$"}},
+    "defaultKeep": {"pattern": "^(|off|([1-9][0-9]*[smhdw])+)$"},
     "auditLog": {"pattern": "^(|-|https?://.+)$"},
     "tls.certManager.dnsNames": {"items": {"type": "string", "pattern": HOST}},
     "tls.certManager.issuerRef.kind": {"enum": ["Issuer", "ClusterIssuer"]},

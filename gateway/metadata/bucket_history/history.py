@@ -7,6 +7,7 @@ import msgspec
 
 from gateway.domain import requesters
 from gateway.domain.listing import PageSource
+from gateway.metadata import keys
 from gateway.metadata.bucket_history import history_keys
 from gateway.metadata.bucket_history.history_records import (
     BucketSnapshotRecord,
@@ -30,11 +31,12 @@ from gateway.metadata.errors import (
     BucketHistoryExpired,
     BucketHistoryInvalid,
     BucketSnapshotExists,
+    NoSuchBucket,
     NoSuchBucketSnapshot,
 )
 from gateway.metadata.records import BucketHistorySettings, BucketRecord, decode, encode
 from gateway.metadata.transactions.retry import Transactions
-from gateway.s3.history_names import SNAPSHOT_NAME_LENGTH_MAX, is_snapshot_name
+from gateway.s3.history_names import KEEP_SECONDS_MAX, SNAPSHOT_NAME_LENGTH_MAX, is_snapshot_name
 from placement.metastore.interface import (
     Compare,
     DeleteRange,
@@ -50,7 +52,6 @@ from placement.metastore.interface import (
 )
 from placement.runtime.clock import Clock
 
-KEEP_SECONDS_MAX: Final = 3650 * 86400
 SNAPSHOTS_MAX: Final = 1000
 """Maximum number of snapshots per bucket. Expiry reads them all at once."""
 _TRIES_MAX: Final = 20
@@ -79,13 +80,26 @@ class BucketHistory:
         bucket, *results = await self._metastore.read((Range(entry.key), *requests))
         return self._buckets.require_same_bucket(entry, first_or_none(bucket)), results
 
+    async def find_bucket(self, bucket_id: bytes) -> BucketEntry:
+        """Read a bucket with history by its id, even if it was deleted or has a new name."""
+        head_key, name = history_keys.head_key(bucket_id), ""
+        for _ in range(_TRIES_MAX):
+            head, found = await self._metastore.get_many([head_key, keys.bucket(name)])
+            if (current_name := decode_head(head).bucket) == name:
+                entry = self._buckets.cache_entry(name, found)
+                if entry.bucket_id != bucket_id:
+                    raise NoSuchBucket(name)
+                return entry
+            name = current_name
+        raise BucketBusy(name)
+
     # Settings
 
     async def set_keep(self, name: str, keep_seconds: int) -> BucketEntry:
         """Set how long a bucket's history is kept, and return the bucket.
 
-        0 turns history off, and the keeper then deletes all of it. Raises BucketHistoryInvalid or
-        BucketHasSnapshots.
+        0 turns history off, and the keeper then deletes all of it. The bucket then no longer counts
+        as having the store's default. Raises BucketHistoryInvalid or BucketHasSnapshots.
         """
         if not 0 <= keep_seconds <= KEEP_SECONDS_MAX:
             raise BucketHistoryInvalid(
@@ -98,12 +112,13 @@ class BucketHistory:
                 entry, Range(head_key), _snapshots_range(entry, limit=1)
             )
             old = entry.record.history
-            if keep_seconds == (0 if old is None else old.keep_seconds):
+            is_same = keep_seconds == (0 if old is None else old.keep_seconds)
+            if is_same and not entry.record.has_default_history:
                 return entry
             if not keep_seconds and snapshots.kvs:
                 raise BucketHasSnapshots(name)
             if old is not None and old.is_on:
-                settings = msgspec.structs.replace(old, keep_seconds=keep_seconds)
+                settings = msgspec.structs.replace(old, keep_seconds=keep_seconds, is_default=False)
             else:
                 now_us = self._next_generation_start_us(old)
                 settings = BucketHistorySettings(

@@ -8,8 +8,9 @@ condition is a `RecordedBucketCondition`, and `Transactions.run` hands the trans
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
+from gateway.domain import requesters
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import derivation, history_keys
+from gateway.metadata.bucket_history import derivation, history_keys, history_limit
 from gateway.metadata.bucket_history.history_records import CHANGES_OF_CURRENT
 from gateway.metadata.bucket_history.instants import Instant
 from gateway.metadata.entries import ObjectEntry, RecordedBucketCondition
@@ -45,7 +46,14 @@ _MOD_REVISION, _EQUAL = ComparedKeyProperty.MOD_REVISION, CompareOperator.EQUAL
 class Recorder:
     """Runs the transactions of buckets that keep history."""
 
-    def __init__(self, metastore: Metastore, clock: Clock, randomness: Randomness) -> None:
+    def __init__(
+        self,
+        metastore: Metastore,
+        clock: Clock,
+        randomness: Randomness,
+        is_at_limit: Callable[[str], bool],
+    ) -> None:
+        self._is_at_limit = is_at_limit
         self._metastore = metastore
         self._clock = clock
         self._randomness = randomness
@@ -72,6 +80,12 @@ class Recorder:
         changes = derivation.derive_changes(writes, before, is_versioned=bucket.is_versioned)
         if not changes:
             return await send(build_wide_txn(compares, operations))
+        if (
+            self._is_at_limit(bucket.limited_account)
+            and bucket.requester != requesters.REWIND
+            and not all(map(history_limit.is_allowed_at_limit, changes))
+        ):
+            raise history_limit.history_limit_error()
         time_us = self._now_us(changes)
         for _ in range(_ATTEMPTS_MAX):
             instant = Instant(bucket.generation, time_us)

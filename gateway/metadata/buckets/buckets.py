@@ -8,8 +8,11 @@ import msgspec
 from gateway.domain import requesters
 from gateway.domain.versions import ENABLED
 from gateway.metadata import keys
+from gateway.metadata.bucket_history.history_keys import head_key
+from gateway.metadata.bucket_history.history_records import HistoryHead
 from gateway.metadata.bucket_history.setting_changes import record_setting_change
 from gateway.metadata.buckets.cors import unpack_cors
+from gateway.metadata.buckets.default_history import build_hiding_txn, history_of_new_bucket
 from gateway.metadata.buckets.lifecycle import unpack_lifecycle
 from gateway.metadata.buckets.notifications import unpack_notifications
 from gateway.metadata.buckets.replication import unpack_replication
@@ -23,6 +26,7 @@ from gateway.metadata.errors import (
     NoSuchAccount,
     NoSuchBucket,
     TooManyBuckets,
+    TooManyDeletedBuckets,
 )
 from gateway.metadata.identities.policies import load_bucket_policy
 from gateway.metadata.limit_records import UsageRecord
@@ -132,7 +136,7 @@ class Buckets:
 
     The cache is used only to guess a bucket's id. Whoever uses a cached entry also checks the
     bucket's record, in the same read or transaction as the data that it wants, so a stale entry
-    costs only a second read. Missing buckets are never cached.
+    costs only a second read. Missing and deleted buckets are never cached.
     """
 
     def __init__(
@@ -169,6 +173,8 @@ class Buckets:
         if entry is not None and entry.mod_revision == found.mod_revision:
             return entry
         entry = decode_bucket_entry(name, found)
+        if keys.is_deleted_bucket(name):
+            return entry
         if len(self.cached) >= BUCKETS_CACHED_MAX:
             del self.cached[next(iter(self.cached))]
         self.cached[name] = entry
@@ -185,6 +191,8 @@ class Buckets:
 
     async def read_unchecked(self, name: str) -> BucketEntry:
         """Read a bucket's current state without checking access. Raises NoSuchBucket."""
+        if keys.is_deleted_bucket(name):  # a document can name a bucket too, as a log target does
+            raise NoSuchBucket(name)
         (found,) = await self._metastore.get_many([keys.bucket(name)])
         return self.cache_entry(name, found)
 
@@ -216,19 +224,31 @@ class Buckets:
     ) -> BucketEntry:
         """Create a bucket whose name has been validated. Object lock also enables versioning.
 
-        Raises BucketAlreadyOwned, BucketNameTaken, TooManyBuckets, BucketBusy, or NoSuchAccount if
-        the account was deleted concurrently.
+        Raises BucketAlreadyOwned, BucketNameTaken, TooManyBuckets, TooManyDeletedBuckets,
+        BucketBusy, or NoSuchAccount if the account was deleted concurrently.
         """
         key = keys.bucket(name)
         account_key = keys.account(principal.account_id)
         owned = keys.owned_buckets_prefix(principal.account_id)
-        present, counted = await self._metastore.read(
-            [Range(key), Range(owned, prefix_end(owned), count_only=True)]
+        hidden = keys.deleted_buckets_prefix(principal.account_id)
+        present, counted, deleted, settings = await self._metastore.read(
+            [
+                Range(key),
+                Range(owned, prefix_end(owned), count_only=True),
+                Range(hidden, prefix_end(hidden), count_only=True),
+                Range(keys.STORE_SETTINGS),
+            ]
         )
         if present.kvs:
             raise self._conflict_error(name, present.kvs[0], principal)
         if counted.count >= BUCKETS_OWNED_MAX:
             raise TooManyBuckets(f"an account can own at most {BUCKETS_OWNED_MAX} buckets")
+        if counted.count + deleted.count >= BUCKETS_OWNED_MAX:
+            raise TooManyDeletedBuckets(
+                f"an account can own at most {BUCKETS_OWNED_MAX} buckets, including the"
+                f" {deleted.count} deleted ones that are still kept. Wait for those to expire, or"
+                " ask an administrator to run `ostraka admin bucket discard`"
+            )
         record = BucketRecord(
             bucket_id=self._randomness.token(BUCKET_ID_SIZE_BYTES),
             owner=principal.account_id,
@@ -240,9 +260,11 @@ class Buckets:
             object_lock=object_lock,
             versioning=ENABLED if object_lock else "",
             tags=tags,
+            history=history_of_new_bucket(settings, self._clock.now_ns() // 1000),
         )
-        value = encode(record)
-        puts = (Put(key, value), Put(keys.owned_bucket_key(principal.account_id, name), value))
+        puts: tuple[Put, ...] = bucket_record_writes(name, record)
+        if record.history is not None:
+            puts += (Put(head_key(record.bucket_id), encode(HistoryHead(bucket=name))),)
         with UnknownOutcomeGuard() as guard:
             for _ in range(_CREATE_TRIES):
                 once = await blob_groups.build_replay_guard_compares(
@@ -276,13 +298,14 @@ class Buckets:
         """Delete an empty bucket and abort its multipart uploads, as S3 does.
 
         Set `is_counted` if quotas are in use, so that every process that wrote to the bucket learns
-        that its usage is gone. Raises NoSuchBucket, NotBucketOwner, BucketHasHistory,
-        BucketNotEmpty or BucketBusy.
+        that its usage is gone. A bucket with the default history is kept under a hidden name.
+        Raises NoSuchBucket, NotBucketOwner, BucketHasHistory, BucketIsRewinding, BucketNotEmpty
+        or BucketBusy.
         """
         lost = 0
         while lost < _DELETE_TRIES:
             entry = await self.read(name, principal)
-            if entry.record.history is not None:
+            if entry.record.history is not None and not entry.record.has_default_history:
                 raise BucketHasHistory(name)
             objects = keys.current_objects_prefix(entry.bucket_id)
             markers = keys.marker(objects)  # a key with versions always has a current one
@@ -312,9 +335,16 @@ class Buckets:
                 operations += (
                     DeleteRange(entry.key),
                     DeleteRange(keys.owned_bucket_key(entry.record.owner, name)),
-                    DeleteRange(keys.bucket_quota_key(entry.bucket_id)),
                     blob_groups.tombstone_write(entry.bucket_id, self._clock.now_ms()),
                 )
+                if entry.record.has_default_history:
+                    hiding = await build_hiding_txn(
+                        self._metastore, entry, principal.requester, self._clock.now_ns() // 1000
+                    )
+                    compares += hiding.compares
+                    operations += hiding.success
+                else:
+                    operations.append(DeleteRange(keys.bucket_quota_key(entry.bucket_id)))
                 if is_counted:
                     # The keeper may never have counted this bucket. It deletes this record, and
                     # other processes see that deletion.
@@ -331,7 +361,9 @@ class Buckets:
                 return
             if not applied.certain and await self._is_deleted(entry):
                 return
-            lost += not applied.succeeded
+            if not applied.succeeded:
+                await self._transactions.back_off(lost, first_seconds=0.01)
+                lost += 1
         raise BucketBusy(name)
 
     async def change(

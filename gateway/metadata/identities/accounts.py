@@ -291,10 +291,12 @@ class Accounts:
             key = keys.account(account_id)
             owned = keys.owned_buckets_prefix(account_id)
             within = keys.account_iam_prefix(account_id)
-            account, buckets, identities = await self._metastore.read(
+            hidden = keys.deleted_buckets_prefix(account_id)
+            account, buckets, deleted, identities = await self._metastore.read(
                 [
                     Range(key),
                     Range(owned, prefix_end(owned), limit=1, keys_only=True),
+                    Range(hidden, prefix_end(hidden), limit=1, keys_only=True),
                     Range(within, prefix_end(within), limit=1, keys_only=True),
                 ]
             )
@@ -305,6 +307,11 @@ class Accounts:
                 raise AccountInUse("the root account cannot be deleted")
             if buckets.kvs:
                 raise AccountInUse(f"account {record.name} owns buckets; delete them first")
+            if deleted.kvs:
+                raise AccountInUse(
+                    f"account {record.name} has deleted buckets that are still kept; erase them"
+                    " with `ostraka admin bucket discard`, and wait until the keeper has freed them"
+                )
             if identities.kvs:
                 raise AccountInUse(
                     f"account {record.name} has users, groups, roles or policies; delete them first"
@@ -312,6 +319,7 @@ class Accounts:
             compares = (
                 key_unchanged_condition(key, account.kvs[0].mod_revision),
                 prefix_empty_condition(owned),
+                prefix_empty_condition(hidden),
                 prefix_empty_condition(within),
             )
             writes: tuple[Operation, ...] = (

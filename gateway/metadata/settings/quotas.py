@@ -17,6 +17,7 @@ from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import QuotaExceeded
 from gateway.metadata.limit_records import (
     GarbageCountRecord,
+    HistoryLimitRecord,
     QuotaRecord,
     StoreSettings,
     UsageRecord,
@@ -64,6 +65,7 @@ class Quotas:
         self._transactions = transactions
         self.active = False
         self.settings = StoreSettings()
+        self.accounts_at_history_limit: frozenset[str] = frozenset()
         self.usage: dict[bytes, UsageRecord] = {}
         self.buckets: dict[bytes, QuotaRecord] = {}
         self.accounts: dict[str, QuotaRecord] = {}
@@ -102,6 +104,9 @@ class Quotas:
             self._transactions.backlog.publish(
                 empty if value is None else decode(GarbageCountRecord, value)
             )
+        elif key == keys.HISTORY_LIMIT:
+            accounts = () if value is None else decode(HistoryLimitRecord, value).accounts
+            self.accounts_at_history_limit = frozenset(accounts)
         elif key == keys.STORE_SETTINGS:
             self.settings = StoreSettings() if value is None else decode(StoreSettings, value)
 

@@ -287,6 +287,10 @@ readinessProbe:
 {{- if .Values.anyRegion }}
 - --any-region
 {{- end }}
+{{- with .Values.defaultKeep }}
+- --default-keep
+- {{ . | quote }}
+{{- end }}
 - --access-log
 - "-"
 {{- include "ostraka.adminArgs" . }}

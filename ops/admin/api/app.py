@@ -17,6 +17,7 @@ from ops.admin.api import (
     bucket_changes,
     bucket_history,
     buckets,
+    deleted_buckets,
     diagnostics,
     drives,
     identities,
@@ -36,6 +37,7 @@ ROUTERS: Final = (
     *(module.router for module in (diagnostics, drives, identities, buckets, targets)),
     bucket_history.router,
     bucket_changes.router,
+    deleted_buckets.router,
     _schema_router,
 )
 

@@ -19,6 +19,7 @@ _OF_BUCKET_HISTORY: Final = (
     "by",
     "with_settings",
 )
+_OF_DEFAULT_HISTORY: Final = ("default_keep_seconds", "history_max_bytes", "history_max_changes")
 
 
 def claimed_access_key(authorization: str) -> str:
@@ -38,7 +39,7 @@ def format_audited_entities(body: bytes) -> str:
     names = [f"{name}={document[name]}" for name in _NAMING if isinstance(document.get(name), str)]
     names += (
         f"{name}={value}"
-        for name in _OF_BUCKET_HISTORY
+        for name in (*_OF_BUCKET_HISTORY, *_OF_DEFAULT_HISTORY)
         if isinstance(value := document.get(name), str | int) and value != ""
     )
     parameters = document.get("parameters")

@@ -5,7 +5,7 @@ from typing import Annotated
 from fastapi import Depends, Query
 
 from gateway.metadata.bucket_history.change_feed import ChangeFilter, FeedPage
-from gateway.metadata.bucket_history.history import KEEP_SECONDS_MAX
+from gateway.s3.history_names import KEEP_SECONDS_MAX
 from ops.admin.api.routing import Backend, signed_router
 from ops.admin.bucket_history.activity import ActivityPage
 

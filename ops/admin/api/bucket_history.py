@@ -5,7 +5,7 @@ from typing import Annotated, Final
 from fastapi import Path, Query
 from pydantic import BaseModel, Field
 
-from gateway.metadata.bucket_history.history import KEEP_SECONDS_MAX
+from gateway.s3.history_names import KEEP_SECONDS_MAX
 from ops.admin.api.routing import Backend, signed_router
 from ops.admin.bucket_history.models import (
     BucketHistoryView,

@@ -3,6 +3,7 @@
 from pydantic import BaseModel, Field
 
 from gateway.domain.quotas import QUOTA_MAX
+from gateway.s3.history_names import KEEP_SECONDS_MAX
 from ops.admin.api.routing import Backend, signed_router
 from ops.admin.bucket_sizes import BucketSizes, StoreUsage
 from ops.admin.limits import AccountView, BucketPage, BucketView, QuotaLimits, SettingsView
@@ -26,6 +27,9 @@ class UpdateSettingsRequest(BaseModel, extra="forbid"):
     bucket_metrics: int | None = None
     orphan_retention_hours: float | None = None
     recovery_speed: RecoverySpeed | None = None
+    default_keep_seconds: int | None = Field(default=None, ge=0, le=KEEP_SECONDS_MAX, strict=True)
+    history_max_bytes: int | None = Field(default=None, ge=0, le=QUOTA_MAX, strict=True)
+    history_max_changes: int | None = Field(default=None, ge=0, le=QUOTA_MAX, strict=True)
 
 
 class SetSchemeRequest(BaseModel, extra="forbid"):
@@ -103,9 +107,9 @@ async def get_settings(backend: Backend) -> SettingsView:
 @router.put("/settings")
 async def change_settings(backend: Backend, new: UpdateSettingsRequest) -> SettingsView:
     """Change the given store-wide settings."""
-    return await backend.limits.set_settings(
-        new.default_encryption, new.bucket_metrics, new.orphan_retention_hours, new.recovery_speed
-    )
+    if new.default_keep_seconds:
+        await backend.bucket_history.allow_default()
+    return await backend.limits.set_settings(**new.model_dump())
 
 
 @router.get("/storage-classes")

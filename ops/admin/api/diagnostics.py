@@ -2,7 +2,7 @@
 
 from gateway.http.request_watch import TraceFilter
 from ops.admin.api.routing import Backend, signed_router
-from ops.admin.doctor import DoctorReport, applicable_checks, run_checks
+from ops.admin.doctor import DoctorReport, applicable_checks, give_advice, run_checks
 from ops.admin.history import HistoryResponse
 from ops.admin.lost_objects import LostObjectsPage
 from ops.admin.metadata_copy import SnapshotIndex, SnapshotPartData
@@ -25,7 +25,11 @@ async def run_doctor(backend: Backend) -> DoctorReport:
     inputs = await backend.measure_doctor_inputs()
     now_seconds = backend.clients.clock.now_ns() / 1e9
     return DoctorReport(
-        run_checks(inputs), now_seconds, inputs.etcd_version, applicable_checks(inputs)
+        run_checks(inputs),
+        now_seconds,
+        inputs.etcd_version,
+        applicable_checks(inputs),
+        give_advice(inputs),
     )
 
 

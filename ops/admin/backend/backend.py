@@ -9,6 +9,7 @@ from ops.admin.accounts import AccountService
 from ops.admin.backend.deployment import Deployment
 from ops.admin.backend.workers import GatewayWorkers
 from ops.admin.bucket_history.changes import ChangeService
+from ops.admin.bucket_history.deleted_buckets import DeletedBucketService
 from ops.admin.bucket_history.rewinds import RewindService
 from ops.admin.bucket_history.settings import BucketHistoryService
 from ops.admin.destinations import DestinationService
@@ -60,6 +61,7 @@ class AdminBackend:
         self.bucket_history = BucketHistoryService(clients)
         self.bucket_changes = ChangeService(clients.metadata, clients.clock)
         self.rewinds = RewindService(clients.metadata, clients.clock)
+        self.deleted_buckets = DeletedBucketService(clients.metadata, clients.clock)
         self.schemes = StorageSchemeService(clients)
         self.destinations = DestinationService(clients.metadata)
         self.remotes = RemoteService(clients.metadata)
@@ -148,6 +150,7 @@ class AdminBackend:
             commits=(await self._collect_store_counts(status)).commits,
             regions=await self.deployment.regions() if responds else {},
             misspelled_policies=await self.accounts.find_misspelled_policies() if responds else (),
+            metadata=self.clients.metadata if responds else None,
         )
 
     async def _drive_counts(self) -> tuple[DriveCounts, ...]:

@@ -6,6 +6,7 @@ from gateway.metadata.bucket_history import history_keys
 from gateway.metadata.bucket_history.history_records import BucketSnapshotRecord, decode_head
 from gateway.metadata.bucket_history.rewind_records import RewindRecord, running_rewind_key
 from gateway.metadata.entries import BucketEntry
+from gateway.metadata.limit_changes import read_store_settings
 from gateway.metadata.records import decode
 from gateway.s3.history_names import history_bucket_name
 from ops.admin.bucket_history.errors import as_admin_errors, rewind_running
@@ -68,9 +69,16 @@ class BucketHistoryService:
             elif before.keep_seconds and not keep_seconds:
                 await self._prepare_turning_off(entry, before, discard=discard)
             elif not discard and (loss := _describe_shortening(before, keep_seconds)):
-                raise _would_be_lost(bucket, loss)
+                snapshots = await self._describe_snapshots(entry)
+                raise _would_be_lost(bucket, f"{loss} {snapshots}")
             entry = await self._metadata.bucket_history.set_keep(bucket, keep_seconds)
             return await self._view(entry)
+
+    async def allow_default(self) -> None:
+        """Prepare the store for a default history. Raises AdminError during an upgrade."""
+        if not (await read_store_settings(self._metadata)).default_keep_seconds:
+            await require_support(self._clients, Feature.DEFAULT_HISTORY, "a default history")
+        await self._shut_out_earlier_releases()
 
     async def _shut_out_earlier_releases(self) -> None:
         """Check that no earlier release is running, and keep any from starting again."""
@@ -90,15 +98,11 @@ class BucketHistoryService:
         """Check that history may be turned off, and delete the snapshots that rewinds created."""
         if await self._running_rewind(entry) is not None:
             raise rewind_running(entry.name)
-        rewinds = [
-            each
-            async for each in iter_ended_rewinds(self._metadata.metastore)
-            if each.scope.destination_id == entry.bucket_id
-        ]
+        rewinds = await self._ended_rewinds_into(entry)
         automatic = {each.generation for each in rewinds}
         snapshots = await self._metadata.bucket_history.list_snapshots(entry)
         if names := [each.name for each in snapshots if each.generation not in automatic]:
-            listed = ", ".join(names[:_NAMES_MAX]) + (", …" if len(names) > _NAMES_MAX else "")
+            listed = _join(names)
             message = (
                 f"Bucket {entry.name} has snapshots, which need its history: {listed}. Delete them"
                 " first, with `ostraka admin bucket snapshot delete`."
@@ -115,6 +119,26 @@ class BucketHistoryService:
             raise _would_be_lost(entry.name, loss)
         for rewind in rewinds:
             await forget_rewind(self._metadata, rewind)
+
+    async def _describe_snapshots(self, entry: BucketEntry) -> str:
+        """Say what a shorter time does to a bucket's snapshots."""
+        rewinds = [await self._running_rewind(entry), *await self._ended_rewinds_into(entry)]
+        automatic = {(each.undo_snapshot, each.generation) for each in rewinds if each}
+        snapshots = await self._metadata.bucket_history.list_snapshots(entry)
+        names = [each.name for each in snapshots if (each.name, each.generation) in automatic]
+        if not names:
+            return "Snapshots are kept."
+        return (
+            "The snapshots that undo rewinds are deleted too once they are older than the new time,"
+            f" with the objects that only they hold: {_join(names)}. Other snapshots are kept."
+        )
+
+    async def _ended_rewinds_into(self, entry: BucketEntry) -> list[RewindRecord]:
+        return [
+            each
+            async for each in iter_ended_rewinds(self._metadata.metastore)
+            if each.scope.destination_id == entry.bucket_id
+        ]
 
     async def _running_rewind(self, entry: BucketEntry) -> RewindRecord | None:
         (running,) = await self._metadata.metastore.get_many([running_rewind_key(entry.bucket_id)])
@@ -163,8 +187,12 @@ def _describe_shortening(before: BucketHistoryView, keep_seconds: int) -> str:
     )
     return (
         f"This deletes the history of bucket {before.bucket} from {start} to {end} UTC. The bucket"
-        " can then no longer be rewound to those times. Snapshots are kept."
+        " can then no longer be rewound to those times."
     )
+
+
+def _join(names: list[str]) -> str:
+    return ", ".join(names[:_NAMES_MAX]) + (", …" if len(names) > _NAMES_MAX else "")
 
 
 def _would_be_lost(bucket: str, message: str) -> AdminError:

@@ -31,6 +31,9 @@ def doctor(options: AdminOptions) -> None:
         sentence = f"this machine's clock and the store's are {abs(ahead):.0f} s apart"
         findings.append(Finding("clocks", sentence, "sizing.md"))
     _print_findings(findings, report.checks, as_json=options.as_json)
+    for advice in () if options.as_json else report.advice:
+        print_sentence(f"advice: {advice.sentence}")
+        typer.echo(f"    see {page_path(advice.runbook)}")
     if findings:
         raise typer.Exit(1)
 

@@ -17,7 +17,10 @@ from ops.admin.limits import (
 from ops.cli.admin.options import AdminOptions, command, named_resource_path, path_with_query
 from ops.cli.admin.output import print_json, print_table, time_text
 from ops.cli.cluster import exit_with_error
-from ops.config.option_types import duration_option
+from ops.config.errors import ConfigError
+from ops.config.keep_times import keep_text
+from ops.config.option_types import duration_option, size_option
+from ops.config.port_options import DefaultKeep, parse_default_keep
 from ops.config.quantities import parse_size
 from ops.keeper.job_status import RetainedAmount
 from ops.text.units import size_text
@@ -55,7 +58,7 @@ class DefaultToSetCommandGroup(TyperGroup):
 
 @command(bucket_app, "list")
 def list_buckets(options: AdminOptions) -> None:
-    """List buckets with their sizes and object counts."""
+    """List buckets with their sizes, object counts and how long they keep history."""
     buckets: list[BucketView] = []
     more = True
     while more:
@@ -67,7 +70,7 @@ def list_buckets(options: AdminOptions) -> None:
         print_json(buckets)
         return
     print_table(
-        ("bucket", "account", "versioning", "objects", "size", "quota"),
+        ("bucket", "account", "versioning", "objects", "size", "quota", "history"),
         (
             (
                 each.name,
@@ -75,6 +78,7 @@ def list_buckets(options: AdminOptions) -> None:
                 each.versioning or "off",
                 *_usage_cells(each.held),
                 _quota_text(each.quota),
+                _keep_cell(each),
             )
             for each in buckets
         ),
@@ -129,19 +133,42 @@ def change_settings(
             " use the drive. Initially normal."
         ),
     ] = None,
+    default_keep: DefaultKeep = None,
+    history_max_bytes: Annotated[
+        int | None,
+        size_option(
+            "Size of an account's default history at which its writes are rejected. Initially 0,"
+            " which means a quarter of the drives' capacity."
+        ),
+    ] = None,
+    history_max_changes: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            help="Number of changes in an account's default history at which its writes are"
+            " rejected. Initially 5000000.",
+        ),
+    ] = None,
 ) -> None:
     """Change store-wide settings. They apply at once."""
+    try:
+        keep_seconds = parse_default_keep(default_keep)
+    except ConfigError as error:
+        raise exit_with_error(error) from None
     values = {
         "default_encryption": default_encryption,
         "bucket_metrics": bucket_metrics,
         "orphan_retention_hours": orphan_retention_hours,
         "recovery_speed": recovery_speed,
+        "default_keep_seconds": keep_seconds,
+        "history_max_bytes": history_max_bytes,
+        "history_max_changes": history_max_changes,
     }
     body = {name: value for name, value in values.items() if value is not None}
     if not body:
         raise exit_with_error(
-            "give --default-encryption, --bucket-metrics, --orphan-retention-hours"
-            " or --recovery-speed"
+            "give --default-encryption, --bucket-metrics, --orphan-retention-hours,"
+            " --default-keep, --history-max-bytes, --history-max-changes or --recovery-speed"
         )
     _print_response(options, options.request(SettingsView, "PUT", _SETTINGS, body), _settings_lines)
 
@@ -192,6 +219,17 @@ def _settings_lines(settings: SettingsView) -> Iterator[str]:
         yield f"orphan retention    {settings.orphan_retention_hours:g} hours"
     if settings.recovery_speed is not None:
         yield f"recovery speed      {settings.recovery_speed}"
+    if settings.history_max_changes is not None:
+        size = settings.history_max_bytes
+        most = "a quarter of the drives" if size is None else size_text(size)
+        yield f"default history     {keep_text(settings.default_keep_seconds or 0)}"
+        yield f"history limit       {most} or {settings.history_max_changes} changes per account"
+
+
+def _keep_cell(bucket: BucketView) -> str:
+    if bucket.keep_seconds is None:
+        return ""
+    return keep_text(bucket.keep_seconds) + (" (default)" if bucket.has_default_history else "")
 
 
 def _usage_cells(usage: BucketUsage | None) -> tuple[str, str]:

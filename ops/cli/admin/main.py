@@ -20,7 +20,7 @@ from ops.cli.admin import (
     status,
     targets,
 )
-from ops.cli.admin.bucket_history import changes, rewind
+from ops.cli.admin.bucket_history import changes, deleted, rewind
 from ops.cli.admin.bucket_history import settings as history
 from ops.cli.admin.options import command
 
@@ -49,6 +49,9 @@ command(limits.bucket_app, "history")(history.bucket_history)
 command(limits.bucket_app, "rewind")(rewind.rewind_bucket)
 command(limits.bucket_app, "purge")(history.purge_key)
 command(limits.bucket_app, "changes")(changes.list_changes)
+command(limits.bucket_app, "deleted")(deleted.list_deleted)
+command(limits.bucket_app, "undelete")(deleted.undelete_bucket)
+command(limits.bucket_app, "discard")(deleted.discard_bucket)
 limits.bucket_app.add_typer(limits.bucket_quota_app, name="quota")
 limits.bucket_app.add_typer(history.snapshot_app, name="snapshot")
 accounts.account_app.add_typer(limits.account_quota_app, name="quota")

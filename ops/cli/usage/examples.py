@@ -107,6 +107,12 @@ EXAMPLES: Final = {
         # Restore one folder of a snapshot into another bucket
         ostraka admin bucket rewind photos --to nightly --prefix 2026/ --into recovered""",
     "admin bucket purge": "ostraka admin bucket purge photos people/ada.jpg",
+    "admin bucket deleted": "ostraka admin bucket deleted",
+    "admin bucket undelete": """
+        ostraka admin bucket undelete photos
+        # If a new bucket has taken the name
+        ostraka admin bucket undelete photos --as old-photos""",
+    "admin bucket discard": "ostraka admin bucket discard photos",
     "admin bucket snapshot create": "ostraka admin bucket snapshot create photos nightly",
     "admin bucket snapshot list": "ostraka admin bucket snapshot list photos",
     "admin bucket snapshot delete": "ostraka admin bucket snapshot delete photos nightly",
@@ -202,6 +208,7 @@ EXAMPLES: Final = {
     "admin settings show": "ostraka admin settings show",
     "admin settings set": """
         ostraka admin settings set --recovery-speed high
+        ostraka admin settings set --default-keep 7d
         ostraka admin settings set --orphan-retention-hours 7d""",
     "admin destination create": """
         ostraka admin destination create thumbnails https://hooks.example.com/s3

@@ -49,7 +49,7 @@ _OPTION_HEADINGS: Final = {
     " accept-faulty-etcd",
     "Network": "bind listen advertise address port admin-port console-port website-port"
     " cluster-port public-endpoint domain trusted-proxy",
-    "S3 service": "region any-region workers",
+    "S3 service": "region any-region workers default-keep",
     "Security": "tls-cert tls-key sign-in session-key-file encrypt-at-rest customer-keys-over-http"
     " vault",
     "Recovery": "restore alone peer",

@@ -20,6 +20,7 @@ from gateway.metadata.bucket_history.history_records import (
 )
 from gateway.metadata.bucket_history.instants import Instant
 from gateway.metadata.buckets.buckets import bucket_record_writes
+from gateway.metadata.buckets.default_history import discard_writes
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.store import Metadata
@@ -129,6 +130,22 @@ class BucketExpiry:
             await self._commit(msgspec.structs.replace(self.head, released_snapshots=released), [])
         return not found.more
 
+    async def discard_if_deleted(self) -> None:
+        """Discard a deleted bucket once the window has passed its deletion and all its changes.
+
+        A bucket with snapshots stays, because no client may destroy those.
+        """
+        settings, head = self._entry.record.history, self.head
+        if (
+            settings is not None
+            and self._cutoff is not None
+            and 0 < settings.deleted_us <= self._cutoff.time_us
+            and head.first_number == head.next_number
+            and not await self._snapshot_generations()
+        ):
+            no_pending = prefix_empty_condition(history_keys.pending_prefix(self._bucket_id))
+            await self._writer.commit(head, discard_writes(self._entry), (no_pending,))
+
     async def remove_history(self) -> None:
         """Delete some leftovers of a history that is off and has expired, or else its head.
 
@@ -148,6 +165,9 @@ class BucketExpiry:
         plain = msgspec.structs.replace(
             record, history=None, settings_revision=record.settings_revision + 1
         )
+        of_bucket: Sequence[Operation] = bucket_record_writes(self._entry.name, plain)
+        if keys.is_deleted_bucket(self._entry.name):
+            of_bucket = (DeleteRange(self._entry.key),)
         ends = history_keys.generation_ends_prefix(self._bucket_id)
         txn = Txn(
             (
@@ -155,7 +175,7 @@ class BucketExpiry:
                 prefix_empty_condition(history_keys.pending_prefix(self._bucket_id)),
             ),
             (
-                *bucket_record_writes(self._entry.name, plain),
+                *of_bucket,
                 DeleteRange(ends, prefix_end(ends)),
                 DeleteRange(history_keys.head_key(self._bucket_id)),
             ),

@@ -16,6 +16,7 @@ from gateway.metadata.bucket_history.instants import Instant
 from gateway.metadata.bucket_history.rewind_records import pinned_instant, running_rewind_key
 from gateway.metadata.buckets.buckets import decode_bucket_entry
 from gateway.metadata.entries import BucketEntry
+from gateway.metadata.errors import NoSuchBucket
 from gateway.metadata.records import BucketHistorySettings, BucketRecord, RecordError, decode
 from gateway.metadata.store import Metadata
 from ops.keeper.bucket_history.bucket_expiry import BucketExpiry, SnapshotRelease
@@ -62,6 +63,8 @@ class TrackedHistory:
     def may_have_work(self, settings: BucketHistorySettings, now_us: int) -> bool:
         head = self.head
         if not settings.is_on or head.released_snapshots < head.deleted_snapshots:
+            return True
+        if 0 < settings.deleted_us <= _window_start_us(settings, now_us):
             return True
         number, written_us = self.oldest_page
         return head.first_number < head.next_number and (
@@ -150,7 +153,7 @@ class Expiry:
         try:
             if await self._expire(bucket_id, history):
                 self._turns[bucket_id] = None
-        except HeadChanged:
+        except (HeadChanged, NoSuchBucket):
             return  # the next pass reads the head again
         except RecordError as error:
             if history.last_error != str(error):
@@ -166,6 +169,8 @@ class Expiry:
         if found is None:
             return False
         head = decode(HistoryHead, found.value)
+        if head.bucket != name:  # the bucket was just deleted or undeleted
+            raise HeadChanged
         entry = None if bucket is None else decode_bucket_entry(name, bucket)
         if entry is None or entry.bucket_id != bucket_id or entry.record.history is None:
             raise RecordError("the bucket's record has no history settings")
@@ -223,6 +228,7 @@ class Expiry:
         if expiry.is_off and head.first_number == head.next_number:
             await expiry.remove_history()
             return True
+        await expiry.discard_if_deleted()
         return head != before
 
 

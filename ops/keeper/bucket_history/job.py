@@ -7,6 +7,7 @@ import heapq
 from collections.abc import Awaitable, Callable
 
 from gateway.metadata.store import Metadata
+from ops.keeper.bucket_history.account_limits import AccountLimits
 from ops.keeper.bucket_history.expiry import Expiry
 from ops.keeper.bucket_history.sequencer import Sequencer
 from ops.keeper.job_status import BucketHistoryStatus, RetainedAmount
@@ -27,9 +28,11 @@ class BucketHistoryJob:
         self._may_delete = may_delete
         self._sequencer = Sequencer(metadata, clock)
         self._expiry = Expiry(metadata, clock, may_delete)
+        self._limits = AccountLimits(metadata, clock)
 
     async def work(self) -> bool:
         """Do one step of each. Return whether more is due at once."""
+        await self._limits.work()
         has_backlog = bool(self._expiry.histories) and await self._sequencer.work()
         return await self._expiry.work() or has_backlog
 

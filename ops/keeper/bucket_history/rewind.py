@@ -212,9 +212,9 @@ class Rewinder:
 
     async def _is_expired(self, rewind: RewindRecord) -> bool:
         scope = rewind.scope
-        name = scope.destination if rewind.undo_snapshot else scope.bucket
+        bucket_id = scope.destination_id if rewind.undo_snapshot else scope.bucket_id
         try:
-            history = (await self._metadata.buckets.get_cached_or_read(name)).recorded_history
+            history = (await self._metadata.bucket_history.find_bucket(bucket_id)).recorded_history
         except NoSuchBucket:
             return True
         age_seconds = (self._clock.now_ns() // 1000 - rewind.ended_us) / 1e6
@@ -250,12 +250,9 @@ async def forget_rewind(metadata: Metadata, rewind: RewindRecord) -> None:
         if running is not None:
             return
         with contextlib.suppress(NoSuchBucket, NoSuchBucketSnapshot, BucketHistoryOff):
-            entry = await metadata.buckets.read_unchecked(scope.destination)
+            entry = await history.find_bucket(scope.destination_id)
             point = await history.at_snapshot(entry, rewind.undo_snapshot)
-            if (entry.bucket_id, point.instant.generation) == (
-                scope.destination_id,
-                rewind.generation,
-            ):
+            if point.instant.generation == rewind.generation:
                 await history.delete_snapshot(entry, rewind.undo_snapshot)
     key = ended_rewind_key(scope.bucket_id, rewind.created_us)
     await metadata.metastore.txn(Txn((), (DeleteRange(key),)))

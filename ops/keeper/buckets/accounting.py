@@ -150,18 +150,23 @@ class BucketAccounting:
         """Start counting the buckets that were created, and stop counting the deleted ones."""
         for key, value in self._bucket_changes.items():
             name = key[len(keys.BUCKETS) :].decode()
-            record = _decode_bucket(name, value)
-            known = self._bucket_ids.pop(name, None)
-            if known is not None and (record is None or record.bucket_id != known):
-                self._counts.pop(known).forget()
-                self._unscanned.pop(known, None)
-                self._changed.pop(known, None)
+            record = None if keys.is_deleted_bucket(name) else _decode_bucket(name, value)
+            if record is not None and record.bucket_id == self._bucket_ids.get(name):
+                continue
+            self._stop_count(name)
             if record is not None:
+                if record.bucket_id in self._counts:  # it was undeleted under another name
+                    self._stop_count(self._counts[record.bucket_id].name)
                 self._bucket_ids[name] = record.bucket_id
-                if record.bucket_id != known:
-                    self._start_count(record.bucket_id, name, record.owner)
+                self._start_count(record.bucket_id, name, record.owner)
         self._bucket_changes.clear()
         self.progress.buckets = len(self._counts)
+
+    def _stop_count(self, name: str) -> None:
+        if (bucket_id := self._bucket_ids.pop(name, None)) is not None:
+            self._counts.pop(bucket_id).forget()
+            self._unscanned.pop(bucket_id, None)
+            self._changed.pop(bucket_id, None)
 
     def _start_count(self, bucket_id: bytes, name: str, owner: str) -> None:
         self._counts[bucket_id] = BucketCount(bucket_id, name, owner, self._uploads)

@@ -87,7 +87,7 @@ class InventoryReports:
         """Return the bucket if it has inventory configurations, or None."""
         name = kv.key[len(keys.BUCKETS) :].decode()
         try:
-            if decode(BucketRecord, kv.value).inventories:
+            if not keys.is_deleted_bucket(name) and decode(BucketRecord, kv.value).inventories:
                 return await self._context.metadata.buckets.read_unchecked(name)
         except (MetadataError, RecordError) as error:
             log.warning("bucket %s is skipped for inventory reports: %s", name, error)

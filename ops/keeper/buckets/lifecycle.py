@@ -170,6 +170,8 @@ class Lifecycle:
         while True:
             page = await self._metadata.metastore.range(Range(start, end, limit=PAGE_BUCKETS))
             for kv in page.kvs:
+                if kv.key.startswith(keys.DELETED_BUCKETS):
+                    continue
                 try:
                     if not decode(BucketRecord, kv.value).lifecycle:
                         continue

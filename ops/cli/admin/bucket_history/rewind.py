@@ -125,8 +125,8 @@ def rewind_bucket(
         rewind = options.request(RewindView, "POST", path, _given_fields(request))
     if not options.as_json:
         print_message(f"rewind of {_describe(bucket, rewind, rewind.time_us)}")
-    rewind = _follow(options, rewind)
-    _print_result(options, rewind)
+    rewind = follow_rewind(options, rewind)
+    print_rewind_result(options, rewind)
     if not cancel and not rewind.is_complete:
         raise typer.Exit(1)
 
@@ -215,7 +215,7 @@ def _print_preview(options: AdminOptions, bucket: str, request: RewindRequest) -
         print_message(f"nothing was changed; the result would be: {_totals_text(totals)}")
 
 
-def _follow(options: AdminOptions, rewind: RewindView) -> RewindView:
+def follow_rewind(options: AdminOptions, rewind: RewindView) -> RewindView:
     """Wait for a rewind to end. Show its progress on one line of a terminal, or else as a log."""
     following = _FollowingOptions(url=options.url, directory=options.directory)
     path = f"{bucket_path(rewind.bucket, 'rewinds')}/{rewind.id}"
@@ -267,7 +267,7 @@ def _count_text(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
-def _print_result(options: AdminOptions, rewind: RewindView) -> None:
+def print_rewind_result(options: AdminOptions, rewind: RewindView) -> None:
     if options.as_json:
         print_json(rewind)
         return

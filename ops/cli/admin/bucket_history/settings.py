@@ -1,12 +1,10 @@
 """`ostraka admin bucket history`, `snapshot` and `purge`."""
 
-import math
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
 import typer
 
-from gateway.metadata.bucket_history.history import KEEP_SECONDS_MAX
 from ops.admin.bucket_history.models import BucketHistoryView, BucketSnapshotView, PurgedKey
 from ops.cli.admin.bucket_history.prompts import (
     Bucket,
@@ -26,12 +24,11 @@ from ops.cli.admin.output import (
     print_table,
 )
 from ops.cli.cluster import exit_with_error
-from ops.config.quantities import parse_duration
+from ops.config.errors import ConfigError
+from ops.config.keep_times import keep_text, parse_keep
 from ops.text.units import size_text
 
-_DAY_SECONDS: Final = 86_400
 _PURGE_TIMEOUT_SECONDS: Final = 3600.0
-_UNITS: Final = ((_DAY_SECONDS, "d"), (3600, "h"), (60, "m"), (1, "s"))
 
 snapshot_app = typer.Typer(
     help="Name the state of a bucket, to read it or rewind to it later.", no_args_is_help=True
@@ -75,7 +72,10 @@ def bucket_history(
     if keep is None:
         history = options.request(BucketHistoryView, "GET", path)
     else:
-        body = {"keep_seconds": _parse_keep(keep), "discard": yes}
+        try:
+            body = {"keep_seconds": parse_keep("--keep", keep), "discard": yes}
+        except ConfigError as error:
+            raise exit_with_error(error) from None
         try:
             history = options.request(BucketHistoryView, "PUT", path, body)
         except _ConfirmationRequired as loss:
@@ -87,29 +87,12 @@ def bucket_history(
         _print_history(history)
 
 
-def _parse_keep(text: str) -> int:
-    """Return the seconds in a `--keep` value. A bare number is rejected, as 7 may mean days."""
-    if text.strip().lower() == "off":
-        return 0
-    try:
-        seconds = parse_duration(text) if text.strip()[-1:].isalpha() else math.nan
-    except ValueError:
-        seconds = math.nan
-    if not 1 <= seconds <= KEEP_SECONDS_MAX:
-        raise exit_with_error(
-            "--keep needs a duration with a unit, like 7d or 36h, from 1s to"
-            f" {KEEP_SECONDS_MAX // _DAY_SECONDS}d. To turn history off, use --keep off"
-        )
-    return math.ceil(seconds)
-
-
 def _print_history(history: BucketHistoryView) -> None:
     if history.earliest_us is None:
         rest = "; what it held is being deleted" if history.is_being_deleted else ""
         print_message(f"bucket {history.bucket} keeps no history{rest}")
         return
-    size, unit = next(each for each in _UNITS if history.keep_seconds % each[0] == 0)
-    print_message(f"bucket {history.bucket} keeps history for {history.keep_seconds // size}{unit}")
+    print_message(f"bucket {history.bucket} keeps history for {keep_text(history.keep_seconds)}")
     print_fields(
         (
             ("  earliest time", local_time_text(history.earliest_us + 999_999)),

@@ -1,0 +1,25 @@
+"""Decides which changes an account may still make once its default history is at the limit."""
+
+from gateway.metadata.bucket_history.derivation import DerivedChange
+from gateway.metadata.bucket_history.history_records import ChangeKind
+from gateway.metadata.errors import QuotaExceeded
+
+
+def is_allowed_at_limit(change: DerivedChange) -> bool:
+    """Return whether a change only removes something, so that no client can repeat it forever."""
+    new = change.described
+    if new is None or change.kind is ChangeKind.DELETE_VERSION:
+        return True
+    if change.retained is None:
+        return False
+    old = change.retained.record
+    is_older_version = new.order < old.order
+    return is_older_version or (new.delete_marker and not old.delete_marker)
+
+
+def history_limit_error() -> QuotaExceeded:
+    return QuotaExceeded(
+        "The history of this account's buckets has reached its limit, so only deletes are accepted."
+        " Wait for some of it to expire, or ask an administrator to raise the limit with"
+        " `ostraka admin settings set`."
+    )

@@ -1,0 +1,84 @@
+"""Builds the records of buckets that keep history because it is the store's default.
+
+Deleting such a bucket moves its record to a hidden name (`keys.deleted_bucket_name`). Everything
+else is keyed by the bucket's id, so its history is repaired, backed up and expired as before.
+"""
+
+import msgspec
+
+from gateway.metadata import keys
+from gateway.metadata.bucket_history import history_keys
+from gateway.metadata.bucket_history.history_records import decode_head
+from gateway.metadata.bucket_history.rewind_records import running_rewind_key
+from gateway.metadata.entries import BucketEntry
+from gateway.metadata.errors import BucketIsRewinding
+from gateway.metadata.limit_records import StoreSettings
+from gateway.metadata.records import BucketHistorySettings, BucketRecord, decode, encode
+from placement.metastore.interface import (
+    DeleteRange,
+    KeyValue,
+    Metastore,
+    Operation,
+    Put,
+    RangeResult,
+    Txn,
+    absent,
+    key_unchanged_condition,
+)
+
+
+def history_of_new_bucket(settings: RangeResult, now_us: int) -> BucketHistorySettings | None:
+    """Return the history that a new bucket gets, given a read of the store's settings."""
+    store = decode(StoreSettings, settings.kvs[0].value) if settings.kvs else StoreSettings()
+    if not store.default_keep_seconds:
+        return None
+    return BucketHistorySettings(
+        keep_seconds=store.default_keep_seconds,
+        started_us=now_us,
+        generation=1,
+        generation_started_us=now_us,
+        is_default=True,
+    )
+
+
+def with_history_changed(record: BucketRecord, **changes: int | str) -> BucketRecord:
+    """Return the record with these fields of its history settings replaced."""
+    assert record.history is not None
+    return msgspec.structs.replace(
+        record,
+        history=msgspec.structs.replace(record.history, **changes),
+        settings_revision=record.settings_revision + 1,
+    )
+
+
+def rename_head_txn(bucket_id: bytes, found: KeyValue | None, name: str) -> Txn:
+    """Return the transaction that makes a history's head, as read in `found`, name its bucket."""
+    key = history_keys.head_key(bucket_id)
+    head = msgspec.structs.replace(decode_head(found), bucket=name)
+    unchanged = key_unchanged_condition(key, 0 if found is None else found.mod_revision)
+    return Txn((unchanged,), (Put(key, encode(head)),))
+
+
+async def build_hiding_txn(
+    metastore: Metastore, entry: BucketEntry, requester: str, now_us: int
+) -> Txn:
+    """Return what a bucket's deletion must add to keep its record. Raises BucketIsRewinding."""
+    rewind_key = running_rewind_key(entry.bucket_id)
+    head, rewind = await metastore.get_many([history_keys.head_key(entry.bucket_id), rewind_key])
+    if rewind is not None:
+        raise BucketIsRewinding(entry.name)
+    hidden = keys.deleted_bucket_name(entry.record.owner, entry.name, entry.bucket_id)
+    record = with_history_changed(entry.record, deleted_us=now_us, deleted_by=requester)
+    renaming = rename_head_txn(entry.bucket_id, head, hidden)
+    return Txn(
+        (*renaming.compares, absent(rewind_key)),
+        (*renaming.success, Put(keys.bucket(hidden), encode(record))),
+    )
+
+
+def discard_writes(deleted: BucketEntry) -> tuple[Operation, ...]:
+    """Return the writes that turn a deleted bucket's history off, so that the keeper frees it."""
+    return (
+        Put(deleted.key, encode(with_history_changed(deleted.record, keep_seconds=0))),
+        DeleteRange(keys.bucket_quota_key(deleted.bucket_id)),
+    )

@@ -1,0 +1,292 @@
+"""Lists, undeletes and discards the deleted buckets that the default history keeps."""
+
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from gateway.metadata import keys
+from gateway.metadata.bucket_history import history_keys
+from gateway.metadata.bucket_history.history_records import GenerationEnd, decode_head
+from gateway.metadata.bucket_history.past_states import require_history
+from gateway.metadata.bucket_history.rewind_records import (
+    RewindRecord,
+    RewindScope,
+    running_rewind_writes,
+)
+from gateway.metadata.buckets.buckets import bucket_record_writes, decode_bucket_entry
+from gateway.metadata.buckets.default_history import (
+    discard_writes,
+    rename_head_txn,
+    with_history_changed,
+)
+from gateway.metadata.entries import BucketEntry
+from gateway.metadata.errors import BucketBusy, NoSuchBucket
+from gateway.metadata.records import encode
+from gateway.metadata.store import Metadata
+from gateway.s3.addressing import is_bucket_name, parse_regional_bucket_name
+from ops.admin.bucket_history.errors import as_admin_errors, invalid_input
+from ops.admin.bucket_history.final_deletes import PAUSE_US_MAX, find_final_deletes_us
+from ops.admin.bucket_history.models import datetime_of
+from ops.admin.errors import AdminError
+from placement.metastore.interface import (
+    DeleteRange,
+    KeyValue,
+    Put,
+    Range,
+    Txn,
+    absent,
+    key_unchanged_condition,
+    prefix_empty_condition,
+    prefix_end,
+)
+from placement.runtime.clock import Clock
+
+BUCKETS_PER_PAGE = 100
+_TRIES_MAX: Final = 20
+_NOTABLE_SETTINGS: Final = ("policy", "acl", "lifecycle", "replication")
+"""The settings with which whoever deleted a bucket could expose or delete its objects again."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeletedBucketView:
+    """A deleted bucket. Several can have the same `name`, so requests use its `id`.
+
+    It can be undeleted until `expires_us`, or for as long as it has snapshots. `size_bytes` is what
+    its history holds, and lags by a few seconds.
+    """
+
+    id: str
+    name: str
+    owner: str
+    deleted_us: int
+    deleted_by: str
+    expires_us: int
+    size_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class DeletedBucketPage:
+    """A page of deleted buckets, by account and name. `now_us` is the store's time.
+
+    If `next` is set, pass it as `after` to continue. A page may be empty even then.
+    """
+
+    buckets: tuple[DeletedBucketView, ...]
+    next: str | None
+    now_us: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UndeletedBucket:
+    """A bucket that exists again. The rewind `rewind_id` restores its objects of `time_us`.
+
+    Both are None if its history has no deletes. `may_be_incomplete` means that the first of the
+    deletes may have expired. `settings` names those of its policy, ACL, lifecycle and replication
+    that apply again, and `dropped_settings` those that it lost because it has a new name.
+    """
+
+    bucket: str
+    time_us: int | None
+    rewind_id: int | None
+    may_be_incomplete: bool
+    settings: tuple[str, ...]
+    dropped_settings: tuple[str, ...]
+
+
+class DeletedBucketService:
+    """The deleted buckets of all accounts. All methods raise AdminError."""
+
+    def __init__(self, metadata: Metadata, clock: Clock) -> None:
+        self._metadata = metadata
+        self._clock = clock
+
+    async def buckets(self, after: str = "") -> DeletedBucketPage:
+        metastore, prefix = self._metadata.metastore, keys.DELETED_BUCKETS
+        start = max(prefix, keys.bucket(after) + b"\x00")
+        page = await metastore.range(Range(start, prefix_end(prefix), limit=BUCKETS_PER_PAGE))
+        with as_admin_errors():
+            found = [
+                decode_bucket_entry(kv.key.removeprefix(keys.BUCKETS).decode(), kv)
+                for kv in page.kvs
+            ]
+            kept = [entry for entry in found if entry.recorded_history]
+            wanted = [history_keys.head_key(entry.bucket_id) for entry in kept]
+            views = tuple(map(_view, kept, await metastore.get_many(wanted) if wanted else ()))
+        following = found[-1].name if page.more else None
+        return DeletedBucketPage(views, following, self._clock.now_ns() // 1000)
+
+    async def _read(self, bucket_id: str) -> BucketEntry:
+        """Return the deleted bucket with this hexadecimal id, unless it was discarded."""
+        try:
+            entry = await self._metadata.bucket_history.find_bucket(bytes.fromhex(bucket_id))
+        except NoSuchBucket:
+            entry = None
+        if entry is None or not keys.is_deleted_bucket(entry.name) or not entry.recorded_history:
+            message = (
+                f"There is no deleted bucket with the ID {bucket_id}. It may have been undeleted or"
+                " discarded, or have expired."
+            )
+            raise AdminError(404, "NoSuchBucket", message, "no_such_deleted_bucket")
+        return entry
+
+    async def _read_head(self, entry: BucketEntry) -> KeyValue | None:
+        (found,) = await self._metadata.metastore.get_many([history_keys.head_key(entry.bucket_id)])
+        return found
+
+    async def undelete(
+        self, bucket_id: str, name: str = "", time_us: int | None = None
+    ) -> UndeletedBucket:
+        """Bring a bucket back, and start the rewind of its objects in the same transaction.
+
+        By default it gets its old name, and its objects from before the deletes that emptied it.
+        """
+        with as_admin_errors():
+            entry = await self._read(bucket_id)
+            old_name = keys.name_before_deletion(entry.name)
+            name = name or old_name
+            _validate_name(name, entry)
+            may_be_incomplete = False
+            if time_us is None:
+                time_us, may_be_incomplete = await self._choose_time(entry)
+            record = entry.record
+            if name != old_name:  # the policy names the old bucket, and the replica is that one's
+                record = msgspec.structs.replace(
+                    record, policy=b"", policy_principals=(), replication=b""
+                )
+            now_us = self._clock.now_ns() // 1000
+            if time_us is not None and time_us > max(now_us, require_history(entry).deleted_us):
+                raise invalid_input("The time to rewind to is in the future.", "future_time")
+            await self._commit(entry._replace(record=record), name, time_us, now_us)
+        had = [each for each in _NOTABLE_SETTINGS if getattr(entry.record, each)]
+        return UndeletedBucket(
+            bucket=name,
+            time_us=time_us,
+            rewind_id=None if time_us is None else now_us,
+            may_be_incomplete=may_be_incomplete,
+            settings=tuple(each for each in had if getattr(record, each)),
+            dropped_settings=tuple(each for each in had if not getattr(record, each)),
+        )
+
+    async def _choose_time(self, entry: BucketEntry) -> tuple[int | None, bool]:
+        """Return the time before the final deletes, and whether some of them may have expired."""
+        head, history = decode_head(await self._read_head(entry)), require_history(entry)
+        changes = self._metadata.bucket_changes
+        start_us = await find_final_deletes_us(changes, entry, head.first_number)
+        if start_us is None:
+            return None, head.first_number > 0
+        time_us = max(start_us - 1, history.started_us, head.expired_us)
+        return time_us, start_us - head.expired_us <= PAUSE_US_MAX
+
+    async def _commit(
+        self, entry: BucketEntry, name: str, time_us: int | None, now_us: int
+    ) -> None:
+        metadata = self._metadata
+        for attempt in range(_TRIES_MAX):
+            txn = await self._build_txn(entry, name, time_us, now_us)
+            outcome = await metadata.transactions.run(txn)
+            if outcome.succeeded:
+                return
+            (taken,) = await metadata.metastore.get_many([keys.bucket(name)])
+            if taken is not None:
+                is_same = decode_bucket_entry(name, taken).bucket_id == entry.bucket_id
+                if is_same and not outcome.certain:
+                    return
+                message = f"A bucket named {name} exists. Choose another name with `--as`."
+                raise AdminError(409, "BucketAlreadyExists", message, "bucket_exists", bucket=name)
+            await self._read(entry.bucket_id.hex())  # raises if it is gone
+            await metadata.transactions.back_off(attempt, first_seconds=0.001)
+        raise BucketBusy(name)
+
+    async def _build_txn(
+        self, entry: BucketEntry, name: str, time_us: int | None, now_us: int
+    ) -> Txn:
+        """Return the undelete. It starts a generation, so that the rewind keeps all later writes."""
+        old, bucket_id = require_history(entry), entry.bucket_id
+        head = await self._read_head(entry)  # while it is unchanged, `time_us` has not expired
+        renaming = rename_head_txn(bucket_id, head, name)
+        started_us = max(now_us, old.generation_started_us + 1)
+        record = with_history_changed(
+            entry.record,
+            deleted_us=0,
+            deleted_by="",
+            generation=old.generation + 1,
+            generation_started_us=started_us,
+        )
+        ended = encode(GenerationEnd(generation=old.generation))
+        writes = [
+            *bucket_record_writes(name, record),
+            *renaming.success,
+            Put(history_keys.generation_end_key(bucket_id, started_us), ended),
+            DeleteRange(entry.key),
+        ]
+        if time_us is not None:
+            _require_within_history(time_us, max(old.started_us, decode_head(head).expired_us))
+            instant = await self._metadata.bucket_history.instant_at(entry, time_us)
+            scope = RewindScope(
+                bucket=name,
+                bucket_id=bucket_id,
+                instant=(instant.generation, instant.time_us),
+                started_us=old.started_us,
+                snapshot="",
+                time_us=time_us,
+                prefix=b"",
+                is_single_key=False,
+                destination=name,
+                destination_id=bucket_id,
+            )
+            rewind = RewindRecord(scope=scope, created_us=now_us, generation=old.generation + 1)
+            writes += running_rewind_writes(rewind)
+        unchanged = key_unchanged_condition(entry.key, entry.mod_revision)
+        return Txn((unchanged, absent(keys.bucket(name)), *renaming.compares), tuple(writes))
+
+    async def discard(self, bucket_id: str) -> None:
+        """Give up a deleted bucket and its snapshots. The keeper then frees what it holds."""
+        history = self._metadata.bucket_history
+        with as_admin_errors():
+            entry = await self._read(bucket_id)
+            for snapshot in await history.list_snapshots(entry):
+                await history.delete_snapshot(entry, snapshot.name)
+            compares = (
+                key_unchanged_condition(entry.key, entry.mod_revision),
+                prefix_empty_condition(history_keys.snapshots_prefix(entry.bucket_id)),
+            )
+            await self._metadata.transactions.run(Txn(compares, discard_writes(entry)))
+            try:
+                current = await history.find_bucket(entry.bucket_id)
+            except NoSuchBucket:  # the keeper has freed it already
+                return
+            if current.recorded_history:
+                raise BucketBusy(keys.name_before_deletion(entry.name))
+
+
+def _validate_name(name: str, entry: BucketEntry) -> None:
+    own_namespace = (entry.record.owner, entry.record.region)
+    if not is_bucket_name(name) or parse_regional_bucket_name(name) not in (None, own_namespace):
+        message = (
+            "The new name is not a valid bucket name for this account. Use 3 to 63 lowercase"
+            " letters, digits, dots and hyphens."
+        )
+        raise invalid_input(message, "invalid_bucket_name")
+
+
+def _require_within_history(time_us: int, earliest_us: int) -> None:
+    if time_us < earliest_us:
+        start = f"{datetime_of(earliest_us + 999_999):%Y-%m-%d %H:%M:%S}"
+        message = f"The history of the deleted bucket begins at {start} UTC. Choose a later time."
+        raise AdminError(
+            409, "BucketHistoryExpired", message, "history_expired", earliest_us=earliest_us
+        )
+
+
+def _view(entry: BucketEntry, head: KeyValue | None) -> DeletedBucketView:
+    history = require_history(entry)
+    return DeletedBucketView(
+        id=entry.bucket_id.hex(),
+        name=keys.name_before_deletion(entry.name),
+        owner=entry.record.owner,
+        deleted_us=history.deleted_us,
+        deleted_by=history.deleted_by,
+        expires_us=history.deleted_us + history.keep_seconds * 1_000_000,
+        size_bytes=decode_head(head).size_bytes,
+    )

@@ -1,0 +1,175 @@
+"""`ostraka admin bucket deleted`, `undelete` and `discard`."""
+
+from collections.abc import Sequence
+from typing import Annotated, Final
+
+import typer
+
+from ops.admin.bucket_history.deleted_buckets import (
+    DeletedBucketPage,
+    DeletedBucketView,
+    UndeletedBucket,
+)
+from ops.admin.bucket_history.models import RewindView
+from ops.cli.admin.bucket_history.prompts import (
+    Bucket,
+    Yes,
+    bucket_path,
+    confirm_loss,
+    local_time_text,
+)
+from ops.cli.admin.bucket_history.rewind import follow_rewind, print_rewind_result
+from ops.cli.admin.options import AdminOptions, path_with_query
+from ops.cli.admin.output import escape_unprintable, print_json, print_message, print_table
+from ops.cli.cluster import exit_with_error
+from ops.config.past_times import parse_past_time_us
+from ops.text.units import size_text
+
+_DELETED: Final = "/api/v1/deleted-buckets"
+_UNDELETE_TIMEOUT_SECONDS: Final = 3600.0
+
+DeletedId = Annotated[
+    str | None,
+    typer.Option(
+        "--id", metavar="ID", help="ID of the deleted bucket, if several have the same name."
+    ),
+]
+
+
+def list_deleted(options: AdminOptions) -> None:
+    """List the deleted buckets that can be brought back, and who deleted them."""
+    buckets, _ = _read_all(options)
+    if options.as_json:
+        print_json(buckets)
+    else:
+        _print_buckets(buckets)
+
+
+def undelete_bucket(
+    options: AdminOptions,
+    bucket: Bucket,
+    new_name: Annotated[
+        str | None, typer.Option("--as", metavar="OTHER", help="Give the bucket this name.")
+    ] = None,
+    to: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME",
+            help="Restore the objects of this time, such as '2h ago'. Default: just before the"
+            " deletes that emptied the bucket.",
+        ),
+    ] = None,
+    bucket_id: DeletedId = None,
+) -> None:
+    """Bring back a deleted bucket and its objects. It must have had the store's default history."""
+    if new_name == "":
+        raise exit_with_error("--as is empty; give a name, or leave the option out")
+    deleted, now_us = _find_one(options, bucket, bucket_id)
+    try:
+        time_us = None if to is None else parse_past_time_us(to, now_us)
+    except ValueError as error:
+        raise exit_with_error(error) from None
+    path = f"{_DELETED}/{deleted.id}/undelete"
+    body = {"name": escape_unprintable(new_name or ""), "time_us": time_us}
+    undeleted = options.request(UndeletedBucket, "POST", path, body, _UNDELETE_TIMEOUT_SECONDS)
+    if not options.as_json:
+        _print_undeleted(deleted, undeleted, is_time_given=to is not None)
+    rewind = None
+    if undeleted.rewind_id is not None:
+        path = bucket_path(undeleted.bucket, f"rewinds/{undeleted.rewind_id}")
+        rewind = follow_rewind(options, options.request(RewindView, "GET", path))
+    if options.as_json:
+        print_json({"undeleted": undeleted, "rewind": rewind})
+    elif rewind is not None:
+        print_rewind_result(options, rewind)
+    if rewind is not None and not rewind.is_complete:
+        raise typer.Exit(1)
+
+
+def discard_bucket(
+    options: AdminOptions, bucket: Bucket, bucket_id: DeletedId = None, yes: Yes = False
+) -> None:
+    """Permanently erase a deleted bucket before its time, to free its space."""
+    deleted, _ = _find_one(options, bucket, bucket_id)
+    if not yes:
+        confirm_loss(
+            f"This erases the deleted bucket {deleted.name}, with its snapshots and at least"
+            f" {size_text(deleted.size_bytes)} of objects. It can then no longer be undeleted."
+        )
+    options.send("DELETE", f"{_DELETED}/{deleted.id}")
+    if options.as_json:
+        print_json(deleted)
+    else:
+        print_message(f"discarded bucket {deleted.name}; its space returns over the next minutes")
+
+
+def _read_all(options: AdminOptions) -> tuple[list[DeletedBucketView], int]:
+    """Return all deleted buckets in the order of their deletion, and the store's time."""
+    buckets: list[DeletedBucketView] = []
+    after: str | None = ""
+    while after is not None:
+        path = path_with_query(_DELETED, {"after": after})
+        page = options.request(DeletedBucketPage, "GET", path)
+        buckets += page.buckets
+        after = page.next
+    return sorted(buckets, key=lambda each: each.deleted_us), page.now_us
+
+
+def _find_one(
+    options: AdminOptions, name: str, bucket_id: str | None
+) -> tuple[DeletedBucketView, int]:
+    """Return the deleted bucket that the arguments name and the store's time, or exit."""
+    buckets, now_us = _read_all(options)
+    found = [each for each in buckets if each.name == name and bucket_id in (None, each.id)]
+    if not found:
+        wanted = escape_unprintable(name if bucket_id is None else f"{name} with ID {bucket_id}")
+        raise exit_with_error(
+            f"there is no deleted bucket {wanted}. Only buckets with the store's default history"
+            " are kept; list them with `ostraka admin bucket deleted`",
+            status=1,
+        )
+    if len(found) > 1:
+        if not options.as_json:
+            _print_buckets(found)
+        message = f"{len(found)} deleted buckets are named {name}: choose one with --id"
+        raise exit_with_error(message, status=1)
+    return found[0], now_us
+
+
+def _print_buckets(buckets: Sequence[DeletedBucketView]) -> None:
+    print_table(
+        ("bucket", "ID", "account", "deleted", "by", "size", "kept until"),
+        (
+            (
+                each.name,
+                each.id,
+                each.owner,
+                local_time_text(each.deleted_us),
+                each.deleted_by,
+                size_text(each.size_bytes),
+                local_time_text(each.expires_us),
+            )
+            for each in buckets
+        ),
+        optional=("account", "kept until"),
+    )
+
+
+def _print_undeleted(
+    deleted: DeletedBucketView, undeleted: UndeletedBucket, *, is_time_given: bool
+) -> None:
+    print_message(
+        f"bucket {undeleted.bucket} is back; {escape_unprintable(deleted.deleted_by)} deleted it"
+        f" at {local_time_text(deleted.deleted_us)}"
+    )
+    if undeleted.settings:
+        print_message(f"check these settings, which apply again: {', '.join(undeleted.settings)}")
+    if undeleted.dropped_settings:
+        print_message(f"removed because of the new name: {', '.join(undeleted.dropped_settings)}")
+    if undeleted.time_us is None:
+        print_message("its history has no deleted objects")
+    else:
+        reason = "" if is_time_given else ", just before the deletes that emptied it"
+        print_message(f"rewind to {local_time_text(undeleted.time_us)}{reason}")
+    if undeleted.may_be_incomplete:
+        print_message("warning: any objects that were deleted earlier have expired", err=True)

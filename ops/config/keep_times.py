@@ -1,0 +1,40 @@
+"""Parses and formats how long a bucket's history is kept."""
+
+import math
+from typing import Final
+
+from gateway.s3.history_names import KEEP_SECONDS_MAX
+from ops.config.errors import ConfigError
+from ops.config.quantities import parse_duration
+
+DEFAULT_KEEP_OFFER: Final = (
+    "deletes and overwrites in new buckets cannot be undone. To keep a week of history, run:"
+    " ostraka admin settings set --default-keep 7d"
+)
+_DAY_SECONDS: Final = 86_400
+_UNITS: Final = ((_DAY_SECONDS, "d"), (3600, "h"), (60, "m"), (1, "s"))
+
+
+def parse_keep(option: str, text: str) -> int:
+    """Return the seconds in an option's value, or 0 for `off`. Raises ConfigError.
+
+    A bare number is rejected, as 7 may mean days.
+    """
+    if text.strip().lower() == "off":
+        return 0
+    try:
+        seconds = parse_duration(text) if text.strip()[-1:].isalpha() else math.nan
+    except ValueError:
+        seconds = math.nan
+    if not 1 <= seconds <= KEEP_SECONDS_MAX:
+        raise ConfigError(
+            f"{option} needs a duration with a unit, like 7d or 36h, from 1s to"
+            f" {KEEP_SECONDS_MAX // _DAY_SECONDS}d. To turn history off, use {option} off"
+        )
+    return math.ceil(seconds)
+
+
+def keep_text(seconds: int) -> str:
+    """Format a time in a form that `parse_keep` accepts."""
+    size, unit = next(each for each in _UNITS if seconds % each[0] == 0)
+    return f"{seconds // size}{unit}" if seconds else "off"

@@ -1,0 +1,100 @@
+"""Adds up the default history of each account, and publishes which accounts are at the limit.
+
+The gateways then reject those accounts' writes. History is never deleted to make room, because a
+hostile client could otherwise push out the state before its own changes.
+"""
+
+import logging
+from collections import Counter
+from typing import Final
+
+from gateway.metadata import keys
+from gateway.metadata.bucket_history.history_keys import head_key
+from gateway.metadata.bucket_history.history_records import decode_head
+from gateway.metadata.limit_records import HistoryLimitRecord, StoreSettings
+from gateway.metadata.records import BucketRecord, RecordError, decode, encode
+from gateway.metadata.store import Metadata
+from ops.history.sizes import decode_samples
+from placement.errors import MetastoreFull
+from placement.metastore.interface import DeleteRange, Metastore, Put, Txn
+from placement.metastore.pages import iter_pages_with_prefix
+from placement.runtime.clock import Clock
+
+CHANGES_MAX_DEFAULT: Final = 5_000_000
+"""So many overwrites take about half of etcd's 8 GiB."""
+CAPACITY_SHARE_DEFAULT: Final = 0.25
+EVERY_SECONDS = 5.0
+_REST_FACTOR: Final = 20
+"""The minimum pause between two passes, as a multiple of the duration of a pass."""
+_BUCKETS_PER_READ: Final = 100
+
+log = logging.getLogger("ostraka.keeper.history")
+
+
+def changes_max(settings: StoreSettings) -> int:
+    return settings.history_max_changes or CHANGES_MAX_DEFAULT
+
+
+async def measure_limit_shares(metastore: Metastore, settings: StoreSettings) -> dict[str, float]:
+    """Return the share of its limit that each account's default history takes, by account id."""
+    changes, sizes = Counter[str](), Counter[str]()
+    async for page in iter_pages_with_prefix(metastore, keys.BUCKETS, page_keys=_BUCKETS_PER_READ):
+        records = list(filter(None, (_decode_if_limited(kv.value) for kv in page.kvs)))
+        wanted = [head_key(record.bucket_id) for record in records]
+        heads = await metastore.get_many(wanted) if wanted else ()
+        for record, found in zip(records, heads, strict=True):
+            try:
+                head = decode_head(found)
+            except RecordError:  # expiry reports a damaged head
+                continue
+            changes[record.owner] += head.next_number - head.first_number
+            sizes[record.owner] += head.size_bytes
+    bytes_max = settings.history_max_bytes or await _read_default_bytes_max(metastore)
+    return {
+        account: max(count / changes_max(settings), sizes[account] / bytes_max)
+        for account, count in changes.items()
+    }
+
+
+def _decode_if_limited(value: bytes) -> BucketRecord | None:
+    try:
+        record = decode(BucketRecord, value)
+    except RecordError:  # repair restores a damaged record
+        return None
+    return record if record.has_default_history else None
+
+
+async def _read_default_bytes_max(metastore: Metastore) -> float:
+    (found,) = await metastore.get_many([keys.SPACE])
+    samples = decode_samples(found)
+    capacity_bytes = samples[-1].capacity_bytes if samples else 0
+    return capacity_bytes * CAPACITY_SHARE_DEFAULT or float("inf")
+
+
+class AccountLimits:
+    """Keeps the published list of accounts at the limit up to date."""
+
+    def __init__(self, metadata: Metadata, clock: Clock) -> None:
+        self._metadata = metadata
+        self._clock = clock
+        self._due_at = float("-inf")
+
+    async def work(self) -> None:
+        """Measure and publish if that is due. A store that never had a default costs nothing."""
+        metastore, quotas = self._metadata.metastore, self._metadata.quotas
+        began = self._clock.monotonic()
+        if quotas.settings.default_keep_seconds is None or began < self._due_at:
+            return
+        shares = await measure_limit_shares(metastore, quotas.settings)
+        self._due_at = began + max(EVERY_SECONDS, _REST_FACTOR * (self._clock.monotonic() - began))
+        full = {account for account, share in shares.items() if share >= 1}
+        if full == quotas.accounts_at_history_limit:
+            return
+        for account in sorted(full - quotas.accounts_at_history_limit):
+            log.warning("the history of account %s is at its limit: writes are rejected", account)
+        record = encode(HistoryLimitRecord(accounts=tuple(sorted(full))))
+        write = Put(keys.HISTORY_LIMIT, record) if full else DeleteRange(keys.HISTORY_LIMIT)
+        try:
+            await metastore.txn(Txn((), (write,)))
+        except MetastoreFull as error:  # it rejects all writes itself, and expiry must continue
+            log.warning("cannot publish the accounts at the history limit: %s", error)
