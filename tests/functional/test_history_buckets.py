@@ -4,8 +4,10 @@ import json
 import shutil
 import subprocess
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import httpx
 import pytest
@@ -246,6 +248,62 @@ def test_another_accounts_private_object_stays_private(
     past = snapshot(store, kept)
     assert error_of(owner.get_object, Bucket=past, Key="private") == DENIED
     assert body_of(owner, past, "shared") == b"x"
+    other_s3.put_object_acl(Bucket=kept, Key="shared", ACL="private")
+    assert error_of(owner.get_object, Bucket=past, Key="shared") == DENIED
+    for change in (owner.delete_object, owner.put_object):
+        change(Bucket=kept, Key="shared")
+        assert error_of(owner.get_object, Bucket=past, Key="shared") == DENIED
+
+
+def test_another_account_cannot_hide_an_object_by_overwriting_it(
+    store: StoreProcess, owner: Any, kept: str, other_s3: Any
+) -> None:
+    set_policy(owner, kept, statement("Allow", "*", "s3:PutObject", f"{kept}/*"))
+    owner.put_object(Bucket=kept, Key="a", Body=b"old")
+    past = snapshot(store, kept)
+    other_s3.put_object(Bucket=kept, Key="a")
+    assert body_of(owner, past, "a") == b"old"
+
+
+@pytest.mark.parametrize("is_versioned", [False, pytest.param(True, marks=pytest.mark.faults)])
+def test_withdrawn_access_does_not_return_through_history(
+    store: StoreProcess, owner: Any, kept: str, reader: User, is_versioned: bool
+) -> None:
+    """Each key's name lists what happens to it after the snapshot."""
+    hidden = ["tag delete", "tag rename", "tag delete put", "tag put", "put tag delete delete"]
+    readable = ["delete", "rename", "tag untag delete put", "put tag put"]
+    if is_versioned:
+        owner.put_bucket_versioning(Bucket=kept, VersioningConfiguration={"Status": "Enabled"})
+        hidden += ["put tag-first", "delete tag-first", "put tag-first delete-first"]
+        readable += ["tag put untag-first", "tag put untag-first delete-first"]
+    first = {key: owner.put_object(Bucket=kept, Key=key, Body=b"old") for key in hidden + readable}
+    past = snapshot(store, kept)
+    secret = {"StringEquals": {"s3:ExistingObjectTag/secret": "yes"}}
+    set_policy(
+        owner,
+        kept,
+        statement("Allow", reader.arn, READ_HISTORY, f"{kept} {kept}/*"),
+        statement("Deny", reader.arn, "s3:GetObject", f"{kept}/*", Condition=secret),
+    )
+    tags = {"TagSet": [{"Key": "secret", "Value": "yes"}]}
+    calls = {
+        "put": owner.put_object,
+        "delete": owner.delete_object,
+        "tag": partial(owner.put_object_tagging, Tagging=tags),
+        "untag": owner.delete_object_tagging,
+    }
+    for key, written in first.items():
+        for step in key.split():
+            name, _, version = step.partition("-")
+            if name == "rename":
+                owner.rename_object(Bucket=kept, Key=f"moved/{key}", RenameSource=quote(key))
+            else:
+                selected = {"VersionId": written["VersionId"]} if version else {}
+                calls[name](Bucket=kept, Key=key, **selected)
+    for key in hidden:
+        assert error_of(reader.s3.get_object, Bucket=past, Key=key) == DENIED, key
+    for key in readable:
+        assert body_of(reader.s3, past, key) == b"old", key
 
 
 @pytest.mark.soak

@@ -10,6 +10,7 @@ from gateway.authorization import HistoryBucketEntry
 from gateway.context import Context
 from gateway.metadata import keys
 from gateway.metadata.bucket_history.instants import PointInTime
+from gateway.metadata.bucket_history.last_records import find_last_records
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
     BucketHistoryExpired,
@@ -130,14 +131,27 @@ async def find_past_object(
                 history_bucket, principal
             )  # others must not learn which snapshots exist
             raise
-    current = None if state.current is None or state.current.record.delete_marker else state.current
     past = None if state.past is None or state.past.record.delete_marker else state.past
     check_object_access(history_bucket, past, principal)
     if past is None:
         raise NoSuchKey(key.encode())
-    if current is not None and current.record.tags != past.record.tags:
-        # A tag that was added to hide an object must hide its earlier states too.
-        retagged = replace(past, record=replace(past.record, tags=current.record.tags))
-        check_object_access(history_bucket, retagged, principal)
     require_readable(past)
+    # A caller without an authorizer owns the bucket and the object, and no policy applies.
+    if past is not state.current and principal.authorizer is not None:
+        for last in await find_last_records(
+            metadata.metastore, entry.object_key(key), past.record, point.instant
+        ):
+            _check_later_access(history_bucket, past, last, principal)
     return history_bucket, past
+
+
+def _check_later_access(
+    bucket: BucketEntry, past: ObjectEntry, later: ObjectEntry, principal: Principal
+) -> None:
+    """Check the access to a past object as if it had the tags and ACL of a later record."""
+    if principal.identity_id or principal.account_id != bucket.record.owner:
+        require_readable(later)  # Its tags are unknown. Only the owner may restore it nevertheless.
+    # Another account that overwrites an object has no say in who may read the old one.
+    acl = later.record.acl if later.record.owner == past.record.owner else past.record.acl
+    record = replace(past.record, tags=later.record.tags, acl=acl)
+    check_object_access(bucket, replace(past, record=record), principal)

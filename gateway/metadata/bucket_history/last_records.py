@@ -1,0 +1,93 @@
+"""Finds the records whose tags and ACL decide who may read a past object today."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from gateway.metadata import keys
+from gateway.metadata.bucket_history import history_keys
+from gateway.metadata.bucket_history.history_records import decode_retained
+from gateway.metadata.bucket_history.instants import Instant
+from gateway.metadata.bucket_history.past_states import first_or_none
+from gateway.metadata.entries import ObjectEntry
+from gateway.metadata.records import ObjectRecord, UnreadableRecord
+from gateway.metadata.unreadable import entry_or_placeholder
+from placement.metastore.interface import Metastore, Range, prefix_end
+
+_STATES_PER_READ: Final = 32
+_CONSECUTIVE_READS: Final = 2
+_DELETED_VERSIONS_MAX: Final = 1000
+
+_Predicate = Callable[[ObjectRecord], bool]
+
+
+async def find_last_records(
+    metastore: Metastore, object_key: bytes, past: ObjectRecord, since: Instant
+) -> list[ObjectEntry]:
+    """Return the last known records of a key, and of the object that the key had at `since`.
+
+    The two differ if the object was replaced, and the new object must not make a hidden one
+    readable. The bucket is read before the history, so a concurrent delete cannot hide a record.
+    """
+    is_same = partial(_is_same_object, past)
+    version_key = keys.version(object_key, past.order)
+    on_key, on_version = await metastore.read((Range(object_key), Range(version_key)))
+    current = entry_or_placeholder(object_key, first_or_none(on_key))
+    if current is not None and is_same(current.record):
+        return [current]
+    own = entry_or_placeholder(version_key, first_or_none(on_version))
+    own = own or await _find_deleted_version(metastore, object_key, past.order, since)
+    if own is None or not (is_same(own.record) or isinstance(own.record, UnreadableRecord)):
+        own = await _search_last_state(metastore, object_key, since, is_same)
+    last = current or await _search_last_state(
+        metastore, object_key, since, lambda record: not record.delete_marker
+    )
+    return [each for each in (own, last) if each is not None]
+
+
+def _is_same_object(one: ObjectRecord, other: ObjectRecord) -> bool:
+    """Return whether two records come from one write. Re-encoding changes the blob group."""
+    return (one.order, one.modified_ms, one.etag) == (other.order, other.modified_ms, other.etag)
+
+
+async def _find_deleted_version(
+    metastore: Metastore, object_key: bytes, order: int, since: Instant
+) -> ObjectEntry | None:
+    """Return a version if it is among the first that were deleted after `since`."""
+    prefix = history_keys.deleted_versions_prefix(object_key)
+    deleted = await metastore.range(
+        Range(prefix + since.encode(), prefix_end(prefix), _DELETED_VERSIONS_MAX, keys_only=True)
+    )
+    suffix = keys.order_suffix(order)
+    for kv in reversed(deleted.kvs):
+        if kv.key.endswith(suffix):
+            return entry_or_placeholder(kv.key, (await metastore.get_many([kv.key]))[0])
+    return None
+
+
+async def _search_last_state(
+    metastore: Metastore, object_key: bytes, since: Instant, matches: _Predicate
+) -> ObjectEntry | None:
+    """Return a key's last matching past state, in fewer than 100 reads.
+
+    Ranges cannot be read backwards, so this bisects the 96-bit instants if the first reads do not
+    reach the end. It assumes that no match follows a whole read without one.
+    """
+    prefix, size = history_keys.past_objects_prefix(object_key), keys.INSTANT_SIZE_BYTES
+    low, high = int.from_bytes(since.encode()), (1 << 8 * size) - 1
+    last, reads = None, 0
+    while low < high:
+        start = low if reads < _CONSECUTIVE_READS else (low + high) // 2
+        page = await metastore.range(
+            Range(prefix + start.to_bytes(size), prefix + high.to_bytes(size), _STATES_PER_READ)
+        )
+        reads += 1
+        states = filter(None, map(decode_retained, reversed(page.kvs)))
+        found = next((each for each in states if matches(each.record)), None)
+        if found is None:
+            high = start
+        elif page.more:
+            last, low = found, int.from_bytes(found.record_key[-size:]) + 1
+        else:
+            return found
+    return last
