@@ -37,11 +37,16 @@ class ListingPosition:
 
 @dataclass(frozen=True, slots=True)
 class KeyPage:
-    """A page of sorted keys and their values. `more` is true if further keys have the prefix."""
+    """A page of sorted keys and their values. `more` is true if further keys have the prefix.
+
+    A source that has done all the work that one request may cause sets `searched_to`, the key after
+    which to continue. The page may then be short or empty, and `more` only says that keys may follow.
+    """
 
     keys: list[bytes]
     values: list[bytes]
     more: bool
+    searched_to: bytes | None = None
 
 
 class PageSource(Protocol):
@@ -122,7 +127,7 @@ async def list_keys(source: PageSource, query: ListingQuery) -> KeyListing:
     if query.delimiter:
         return await _list_with_common_prefixes(source, query, start)
     page = await source.page(query.prefix, start, query.keys_max)
-    more = ListingPosition(StartMode.AFTER, page.keys[-1]) if page.more else None
+    more = _position_after_last(page.keys, [], page.searched_to) if page.more else None
     return KeyListing(page.keys, page.values, [], more)
 
 
@@ -159,7 +164,10 @@ async def _list_with_common_prefixes(
                 sought = index == end
         if not page.more:
             return listing
-        start = _position_after_last(keys, prefixes)
+        start = _position_after_last(keys, prefixes, page.searched_to)
+        if page.searched_to is not None:
+            listing.next = start
+            return listing
         # A page that ended inside a common prefix was mostly wasted, so read less next time.
         limit = max(limit // 4, SMALLEST_PAGE) if sought else limit * 4
         limit = min(limit, room + 1)
@@ -170,8 +178,12 @@ def _first_index_after_prefix(keys: list[bytes], prefix: bytes, start: int) -> i
     return bisect_left(keys, 1, start, key=lambda key: not key.startswith(prefix))
 
 
-def _position_after_last(keys: list[bytes], prefixes: list[bytes]) -> ListingPosition:
-    """Return the position after the last key or common prefix listed."""
+def _position_after_last(
+    keys: list[bytes], prefixes: list[bytes], searched_to: bytes | None = None
+) -> ListingPosition:
+    """Return the position after the last key or common prefix listed, or else after `searched_to`."""
+    if searched_to is not None and not keys and not prefixes:
+        return ListingPosition(StartMode.AFTER, searched_to)
     if prefixes and (not keys or prefixes[-1] > keys[-1]):
         return ListingPosition(StartMode.PAST, prefixes[-1])
     return ListingPosition(StartMode.AFTER, keys[-1])

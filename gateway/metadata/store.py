@@ -136,6 +136,7 @@ class Metadata:
             metastore, self.transactions, clock=clock, randomness=randomness
         )
         credentials = CredentialFactory(clock=clock, randomness=randomness, sealing_key=sealing_key)
+        self.credentials = credentials
         self.accounts = Accounts(
             metastore,
             self.transactions,

@@ -142,13 +142,7 @@ async def _process_folder(
     if job.action in ("restore", "empty"):
         return await _process_versions(store, job, folder, cursor, result)
     limit = DELETES_PER_STEP if job.action == "delete" else COPIES_PER_STEP
-    query = (
-        *(("list-type", "2"), ("encoding-type", "url"), ("max-keys", str(limit))),
-        *(("prefix", folder), ("start-after", cursor.key)),
-    )
-    page = parse_response(
-        responses.parse_folder, (await store.request("GET", job.bucket, query=query)).body
-    )
+    page = await store.list_folder(job.bucket, folder, cursor.key, is_flat=True, limit=limit)
     await _process_keys(store, job, [each.key for each in page.objects], result)
     return cursor._replace(key=page.objects[-1].key) if page.next_token else None
 

@@ -154,7 +154,7 @@ async def can_open_history(store: StoreClient, clock: Clock, bucket: str, prefix
         return True
     label = time_label(clock.now_ns() // 1000 - _PROBE_AGE_US)
     try:
-        await store.list_folder(history_bucket_name(bucket, label), prefix, "", limit=1)
+        await store.list_folder(history_bucket_name(bucket, label), prefix, "", limit=0)
     except ConsoleError:
         return False
     return True

@@ -38,6 +38,8 @@ from ops.text.policies import (
 from placement.runtime.clock import Clock
 
 PAGE_KEYS: Final = 200
+EMPTY_PAGES_MAX: Final = 100
+"""How many empty pages one listing skips. Only history buckets return them."""
 RESPONSE_SIZE_BYTES_MAX: Final = 64 << 20
 """The response size limit. 1,000 versions can take 4 MB, and a poll of live requests more."""
 PREVIEW_URL_STABLE_SECONDS: Final = 600
@@ -244,12 +246,18 @@ class StoreClient:
                 responses.parse_latest_versions,
                 (await self.request("GET", bucket, query=query)).body,
             )
+        query += (("list-type", "2"),)
         after = "start-after" if is_flat else "continuation-token"
-        query += ("list-type", "2"), *(((after, token),) if token else ())
-        page = parse_response(
-            responses.parse_folder, (await self.request("GET", bucket, query=query)).body
-        )
+        for _ in range(EMPTY_PAGES_MAX):
+            position = ((after, token),) if token else ()
+            response = await self.request("GET", bucket, query=query + position)
+            page = parse_response(responses.parse_folder, response.body)
+            if page.objects or page.prefixes or not page.next_token:
+                break
+            after, token = "continuation-token", page.next_token
         if is_flat and page.next_token:
+            if not page.objects:
+                raise ConsoleError(400, "", translate("history.too_many_newer"))
             return replace(page, next_token=page.objects[-1].key)
         return page
 

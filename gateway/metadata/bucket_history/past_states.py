@@ -5,6 +5,7 @@ record. Every read also checks, at the same revision, that the point has not exp
 otherwise make a later state appear in the place of one that it deleted.
 """
 
+import math
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
@@ -64,17 +65,24 @@ class PastReader:
     """Reads one bucket at one point in time. It is also the `PageSource` of its listings.
 
     Methods raise NoSuchBucket, BucketHistoryOff, BucketHistoryExpired or NoSuchBucketSnapshot if
-    the point can no longer be read.
+    the point can no longer be read. Pages end early once they have together read about
+    `records_max` current records, and as many past states.
     """
 
     def __init__(
-        self, metastore: Metastore, buckets: Buckets, entry: BucketEntry, point: PointInTime
+        self,
+        metastore: Metastore,
+        buckets: Buckets,
+        entry: BucketEntry,
+        point: PointInTime,
+        records_max: float = math.inf,
     ) -> None:
         self._metastore = metastore
         self._buckets = buckets
         self._entry = entry
         self._point = point
         self._instant = point.instant.encode()
+        self._records_left = records_max
 
     async def read(self, requests: Sequence[Range]) -> list[RangeResult]:
         """Read up to 126 ranges at a revision at which the point's history is complete."""
@@ -137,25 +145,32 @@ class PastReader:
         begin: bytes | None = max(first, listing_start_key(objects, start))
         end = prefix_end(first)
         found: list[tuple[bytes, bytes]] = []
-        size = limit + 1
+        size, searched_to = min(limit, _RECORDS_PER_READ_MAX) + 1, None
         # One more object than the limit is needed to tell whether the listing continues.
         while begin is not None and begin < end and len(found) <= limit:
             states, begin = await self._read_states(begin, end, size)
-            found += states
+            found += [(key, value) for key, value in states if value is not None]
+            self._records_left -= size
+            if self._records_left <= 0 and states and (begin is not None or len(found) > limit):
+                last, _ = found[limit - 1] if len(found) > limit else states[-1]
+                searched_to = keys.s3_key_of_record_key(last)
+                break
             size = min(size * 4, _RECORDS_PER_READ_MAX + 1)
         listed = found[:limit]
         return KeyPage(
             [keys.s3_key_of_record_key(key) for key, _ in listed],
             [value for _, value in listed],
-            more=len(found) > limit,
+            more=len(found) > limit or searched_to is not None,
+            searched_to=searched_to,
         )
 
     async def _read_states(
         self, begin: bytes, end: bytes, size: int
-    ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
+    ) -> tuple[list[tuple[bytes, bytes | None]], bytes | None]:
         """Read about `size` records from `begin` on.
 
-        Return the past objects' keys and records, and where to continue (None at the end).
+        Return the keys that were passed, each with its past record or None, and where to continue
+        (None at the end). Two consecutive calls pass at least one key.
         """
         # If `begin` is an object's key, skip its older states, however many there are.
         is_object_key = begin.endswith(keys.END, len(keys.OBJECTS) + 8)
@@ -171,21 +186,21 @@ class PastReader:
             )
         )
         states: dict[bytes, bytes | None] = {kv.key: kv.value for kv in current.kvs}
+        if is_object_key:
+            states.setdefault(begin, None)
         changed: set[bytes] = set()
         for kv in past.kvs:
-            if kv.key[-keys.INSTANT_SIZE_BYTES :] > self._instant:
-                key = keys.current_key_of_version(kv.key)
-                if key not in changed:
-                    changed.add(key)
-                    entry = decode_retained(kv)
-                    states[key] = None if entry is None or entry.record.delete_marker else kv.value
+            key = keys.current_key_of_version(kv.key)
+            states.setdefault(key, None)
+            if kv.key[-keys.INSTANT_SIZE_BYTES :] > self._instant and key not in changed:
+                changed.add(key)
+                entry = decode_retained(kv)
+                states[key] = None if entry is None or entry.record.delete_marker else kv.value
         stops = [prefix_end(current.kvs[-1].key)] if current.more else []
         if past.more:
             last = keys.current_key_of_version(past.kvs[-1].key)
             stops.append(prefix_end(last) if last in changed else last)
         stop = min(stops, default=None)
         return [
-            (key, value)
-            for key, value in sorted(states.items())
-            if value is not None and (stop is None or key < stop)
+            (key, value) for key, value in sorted(states.items()) if stop is None or key < stop
         ], stop

@@ -36,7 +36,7 @@ _MAX_KEYS_LIMIT = 2**31 - 1
 _TOKEN_VERSION = 1
 _URL_SAFE = "/*"
 _OPTIONAL_ATTRIBUTES = "x-amz-optional-object-attributes"
-_TOKEN_LENGTH_MAX = 2048
+_TOKEN_LENGTH_MAX = 4096
 _TOKEN_ORIGINS = {StartMode.AFTER: 0, StartMode.PAST: 1}
 _ORIGINS = {number: origin for origin, number in _TOKEN_ORIGINS.items()}
 
@@ -295,7 +295,7 @@ def _encode_v1(output: ListObjectsResult) -> S3Response:
         key_element("Prefix", params.prefix, params),
         key_element("Marker", params.marker, params),
     ]
-    if position is not None and params.delimiter:
+    if position is not None and (params.delimiter or not output.listing.keys):
         head.append(key_element("NextMarker", position.key.decode(), params))
     contents = _contents_elements(output)
     return xml_response(

@@ -9,12 +9,8 @@ from gateway.metadata.entries import BucketEntry
 from gateway.operation import AnyOperation
 from gateway.operations.bucket_settings import BucketTarget
 from gateway.operations.buckets.buckets import head_bucket
-from gateway.operations.buckets.listing import ListObjectsInput, ListObjectsResult, list_objects
-from gateway.operations.history.past_objects import (
-    find_past_object,
-    open_history_bucket,
-    report_missing_state,
-)
+from gateway.operations.history.past_listing import list_past_objects
+from gateway.operations.history.past_objects import find_past_object, open_history_bucket
 from gateway.operations.objects.attributes import get_object_attributes
 from gateway.operations.objects.get_object import get_object, head_object
 from gateway.operations.objects.tagging import ObjectTaggingInput, ObjectTaggingResult
@@ -26,13 +22,6 @@ Handler = Callable[[Context, Any], Awaitable[Any]]
 async def _find_bucket(context: Context, target: BucketTarget) -> BucketEntry:
     entry, _ = await open_history_bucket(context, target.bucket, target.principal)
     return entry
-
-
-async def _list(context: Context, params: ListObjectsInput) -> ListObjectsResult:
-    entry, point = await open_history_bucket(context, params.bucket, params.principal)
-    with report_missing_state(params.bucket):
-        pages = context.metadata.bucket_history.pages(entry, point)
-        return await list_objects(context, params, entry, pages)
 
 
 async def _get_tags(context: Context, params: ObjectTaggingInput) -> ObjectTaggingResult:
@@ -48,8 +37,8 @@ _HANDLERS: Final[dict[str, Handler]] = {
     "HeadObject": partial(head_object, find=find_past_object),
     "GetObjectAttributes": partial(get_object_attributes, find=find_past_object),
     "GetObjectTagging": _get_tags,
-    "ListObjects": _list,
-    "ListObjectsV2": _list,
+    "ListObjects": list_past_objects,
+    "ListObjectsV2": list_past_objects,
     "HeadBucket": partial(head_bucket, find=_find_bucket),
     "GetBucketLocation": _find_bucket,
 }

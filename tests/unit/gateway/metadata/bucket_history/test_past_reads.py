@@ -1,17 +1,21 @@
 """Reads of the history are exact, and their cost does not grow with what is stored."""
 
+import itertools
+import random
 from unittest.mock import AsyncMock
 
 from msgspec.structs import replace
 
+from gateway.domain.listing import ListingQuery, common_prefix, list_keys
 from gateway.metadata.bucket_history import history_keys
 from gateway.metadata.bucket_history.instants import Instant
 from gateway.metadata.bucket_history.last_records import find_last_records
+from gateway.metadata.bucket_history.past_states import PastReader
 from gateway.metadata.records import encode
 from placement.metastore.interface import Put
 from tests.support.doubles.metadata_doubles import Rig
-from tests.support.doubles.versioned_bucket import run
-from tests.unit.gateway.metadata.bucket_history.test_recording import start, write
+from tests.support.doubles.versioned_bucket import delete, put, run
+from tests.unit.gateway.metadata.bucket_history.test_recording import snapshot, start, write
 
 
 def test_last_records_are_found_among_many_states() -> None:
@@ -36,5 +40,38 @@ def test_last_records_are_found_among_many_states() -> None:
             found = await find_last_records(counted, key, first, Instant(0, 0))
             assert [each.record for each in found] == [records[count - 1], records[-1]], count
             assert counted.range.await_count < (8 if count < 32 else 200), count
+
+    run(main)
+
+
+def test_a_listing_with_a_small_budget_is_complete() -> None:
+    rig, choices = Rig(), random.Random(1)
+    names = [f"{head}{tail}" for head in ("a", "b/", "c\0", "d/e/") for tail in range(25)]
+
+    async def main() -> None:
+        entry, kept = await start(rig), sorted(choices.sample(names, 8))
+        for name in choices.sample(names, 20) * 6:
+            await put(rig, name)
+            await delete(rig, name)
+        for name in kept:
+            await put(rig, name)
+        point = await snapshot(rig, "then")
+        for name in choices.choices(names, k=200):
+            await choices.choice((put, put, delete))(rig, name)
+        for delimiter, keys_max in itertools.product((b"", b"/"), (1, 2, 5, 1000)):
+            found, after = [], None
+            for _ in range(2 * len(names)):
+                counted = AsyncMock(wraps=rig.memory)
+                pages = PastReader(counted, rig.metadata.buckets, entry, point, records_max=1)
+                page = await list_keys(pages, ListingQuery(b"", delimiter, after, keys_max))
+                assert counted.read.await_count <= 2
+                found += sorted(page.keys + page.prefixes)
+                if (after := page.next) is None:
+                    break
+            expected = {
+                (delimiter and common_prefix(key, b"", delimiter)) or key
+                for key in map(str.encode, kept)
+            }
+            assert (found, after) == (sorted(expected), None), (delimiter, keys_max)
 
     run(main)
