@@ -40,10 +40,11 @@ class BucketSize:
 
 @dataclass(frozen=True, slots=True)
 class BucketFlags:
-    """A bucket's versioning state ("", Enabled or Suspended), and whether it is public."""
+    """A bucket's versioning state ("", Enabled or Suspended), whether it is public, and its history."""
 
     versioning: str
     is_public: bool
+    keep_seconds: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +127,11 @@ async def bucket_sizes(
             )
         )
     flags = {
-        name: BucketFlags(entry.record.versioning, is_public_bucket(entry))
+        name: BucketFlags(
+            entry.record.versioning,
+            is_public_bucket(entry),
+            entry.recorded_history.keep_seconds if entry.recorded_history else 0,
+        )
         for name, entry in entries.items()
         if names
     }

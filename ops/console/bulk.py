@@ -22,13 +22,14 @@ from ops.console.copies import (
 )
 from ops.console.errors import describe_error
 from ops.console.store import ConsoleError, StoreClient, parse_response
+from ops.console.undo import Deletion, find_deleted
 from ops.text.language import translate
 
 DELETES_PER_STEP: Final = 1000
 COPIES_PER_STEP: Final = 64
 CONCURRENCY: Final = 8
 REASONS_MAX: Final = 20
-ACTIONS: Final = ("delete", "restore", "copy", "move", "empty")
+ACTIONS: Final = ("delete", "restore", "copy", "move", "empty", "undo")
 _INVALID_IN_XML: Final = re.compile("[\0-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
 
 
@@ -37,7 +38,7 @@ class BulkJob:
     """A bulk action on the given keys and on everything in the given folders.
 
     Copies and moves replace the key prefix `base` with `target`. The action "empty" deletes every
-    version.
+    version, and "undo" restores the objects of the encoded `deletion`.
     """
 
     action: str
@@ -47,6 +48,7 @@ class BulkJob:
     base: str = ""
     target_bucket: str = ""
     target: str = ""
+    deletion: str = ""
 
 
 @dataclass(slots=True)
@@ -97,6 +99,8 @@ async def run_bulk_job_step(store: StoreClient, job: BulkJob, cursor: str) -> St
 
     Raises ConsoleError if a folder cannot be listed.
     """
+    if job.action == "undo":
+        return await _undo_step(store, Deletion.parse(job.deletion), cursor)
     result = StepResult()
     if not cursor:
         if job.keys:
@@ -110,6 +114,18 @@ async def run_bulk_job_step(store: StoreClient, job: BulkJob, cursor: str) -> St
     if after is None and position.folder + 1 < len(job.folders):
         after = _Cursor(position.folder + 1)
     result.next_cursor = "" if after is None else str(after)
+    return result
+
+
+async def _undo_step(store: StoreClient, deletion: Deletion, cursor: str) -> StepResult:
+    """Copy some deleted objects back from the history. A key that was written again is reported."""
+    sources, cursor = await find_deleted(store, deletion, cursor, COPIES_PER_STEP)
+    result = StepResult(next_cursor=cursor)
+
+    async def restore(key: str) -> None:
+        await copy_object(store, ObjectRef(sources[key], key), ObjectRef(deletion.bucket, key))
+
+    await _run_concurrently_and_count(sources, restore, result)
     return result
 
 

@@ -5,6 +5,7 @@ from hashlib import md5
 from typing import Final, NamedTuple
 from urllib.parse import quote, urlencode
 
+from gateway.s3.history_names import parse_history_bucket_name
 from gateway.s3.xml import document, element
 from ops.console import responses
 from ops.console.store import ConsoleError, Query, StoreClient, parse_response, version_query
@@ -15,6 +16,10 @@ PART_SIZE_BYTES: Final = 512 << 20
 _COPIED_HEADERS: Final = (
     *("content-type", "cache-control", "content-disposition", "content-encoding"),
     *("content-language", "expires", "x-amz-storage-class", "x-amz-website-redirect-location"),
+)
+_RESTORED_HEADERS: Final = (
+    *("x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"),
+    *("x-amz-storage-class", "x-amz-website-redirect-location"),
 )
 
 
@@ -37,6 +42,7 @@ async def copy_object(
     source_headers = await store.head_object(*source)
     size_bytes = int(source_headers.get("content-length", "0"))
     headers = {"x-amz-copy-source": _copy_source(source), **precondition}
+    headers |= _restored_headers(source, source_headers)
     try:
         if size_bytes <= PART_SIZE_BYTES:
             response = await store.request("PUT", target.bucket, target.key, headers=headers)
@@ -112,7 +118,7 @@ async def _copy_in_parts(
         name: value
         for name, value in source_headers.items()
         if name in _COPIED_HEADERS or name.startswith("x-amz-meta-")
-    }
+    } | _restored_headers(source, source_headers)
     if tags := await store.get_tags(*source):
         headers["x-amz-tagging"] = urlencode(tags)
     destination = target.bucket, target.key
@@ -169,6 +175,13 @@ async def complete_upload(
 def md5_header(body: bytes) -> dict[str, str]:
     """Return the Content-MD5 header that S3 requires for some request bodies."""
     return {"content-md5": b64encode(md5(body, usedforsecurity=False).digest()).decode()}
+
+
+def _restored_headers(source: ObjectRef, source_headers: dict[str, str]) -> dict[str, str]:
+    """Return the headers with which an object from the history keeps what a copy would reset."""
+    if parse_history_bucket_name(source.bucket) is None:
+        return {}
+    return {name: source_headers[name] for name in _RESTORED_HEADERS if name in source_headers}
 
 
 def _copy_source(source: ObjectRef) -> str:

@@ -12,12 +12,13 @@ from ops.text.language import has_translation, translate
 _SPECIFIC_ERRORS: Final = (
     ("ValidationError", re.compile(r"at '(user|group|role|policy)Name'"), "invalid_name"),
     ("ValidationError", re.compile("ExpirationDate"), "invalid_expiration"),
+    ("BucketNotEmpty", re.compile(" history"), "bucket_has_history"),
     ("LimitExceeded", re.compile("AccessKeysPerUser"), "too_many_keys"),
     ("LimitExceeded", re.compile("policy size .* exceeded for"), "inline_policies_too_large"),
 )
 """Errors that need a more specific text than their code gives: code, message pattern, text key.
 
-IAM uses one code for several causes, so only its message, which follows AWS, distinguishes them.
+These codes have several causes, which only the message distinguishes.
 """
 
 

@@ -437,7 +437,7 @@ class StoreClient:
             else:
                 text = describe_error(code, message)
             raise ConsoleError(response.status, code, text, message)
-        return parse_response(json.loads, response.body)
+        return None if response.status == 204 else parse_response(json.loads, response.body)
 
     async def request(
         self,

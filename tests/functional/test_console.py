@@ -301,7 +301,7 @@ def test_deleted_objects_are_listed_and_restored(browser: httpx.Client, s3: Any)
     assert "Restored f/a." in browser.post("/object/restore", data=form).text
     assert s3.get_object(Bucket="hidden", Key="f/a")["Body"].read() == b"old"
     form = {"bucket": "hidden", "folder": "", "page": "settings"}
-    assert "3 permanently deleted." in browser.post("/objects/empty", data=form).text
+    assert "3 deleted from the bucket." in browser.post("/objects/empty", data=form).text
     assert "Deleted hidden." in browser.post("/buckets/delete", data={"bucket": "hidden"}).text
 
 

@@ -41,9 +41,10 @@ _OBJECT_LOCK = "x-amz-bucket-object-lock-enabled"
 _NAMESPACE = "x-amz-bucket-namespace"
 _BUCKET_ARN = "x-amz-bucket-arn"
 USAGE_HEADER = "x-ostraka-usage"
-"""The request header that makes HeadBucket return `OBJECTS_HEADER` and `SIZE_HEADER`."""
+"""The request header that makes HeadBucket return the following three headers."""
 OBJECTS_HEADER = "x-ostraka-object-count"
 SIZE_HEADER = "x-ostraka-bytes-used"
+HISTORY_HEADER = "x-ostraka-history-seconds"
 
 
 def _arn(bucket: str) -> str:
@@ -279,6 +280,7 @@ class HeadBucketResult:
 
     entry: BucketEntry
     usage: UsageRecord | None
+    reports_history: bool
 
 
 def _decode_head(request: S3Request) -> HeadBucketInput:
@@ -301,7 +303,7 @@ async def head_bucket(
         raise
     has_usage = params.wants_usage and entry.name == params.target.bucket  # not a history bucket
     usage = context.metadata.quotas.usage.get(entry.bucket_id) if has_usage else None
-    return HeadBucketResult(entry, usage)
+    return HeadBucketResult(entry, usage, reports_history=has_usage)
 
 
 async def _delete_bucket(context: Context, params: BucketTarget) -> None:
@@ -317,6 +319,9 @@ def _encode_head(output: HeadBucketResult) -> S3Response:
         (REPLICA_HEADER, "known"),
         *XML_HEADERS,
     ]
+    if output.reports_history:
+        history = output.entry.recorded_history
+        headers.append((HISTORY_HEADER, str(history.keep_seconds if history else 0)))
     if output.usage is not None:
         headers.append((OBJECTS_HEADER, str(output.usage.objects)))
         headers.append((SIZE_HEADER, str(output.usage.amount.size_bytes)))

@@ -38,6 +38,14 @@ from ops.console.search import (
     sort_key,
 )
 from ops.console.store import PAGE_KEYS, ConsoleError, StoreClient
+from ops.console.undo import (
+    UNDO_COOKIE,
+    digest_selection,
+    offer_undo,
+    read_feed_cursor,
+    read_undo_offer,
+)
+from ops.console.views.bucket_history import describe_deletion, read_keep_seconds
 from ops.console.views.previews import THUMBNAIL_SIZE_BYTES_MAX, csp_with_origin, has_thumbnail
 from ops.text.language import translate
 from placement.runtime.clock import Clock
@@ -113,6 +121,8 @@ class BrowsePages:
         seen = request.query_params.get("seen", "")[:12]
         layout = request.query_params.get("layout", "")
         is_grid = (layout or request.cookies.get(LAYOUT_COOKIE)) == "grid"
+        keep_seconds = None if is_part else await read_keep_seconds(store, view.bucket)
+        deletion = "" if is_part else read_undo_offer(request, view.bucket)
         page = self._render(
             request,
             "object_list" if is_part else "objects",
@@ -131,6 +141,8 @@ class BrowsePages:
             has_thumbnail=has_thumbnail,
             thumbnail_size_max=THUMBNAIL_SIZE_BYTES_MAX,
             versioning=versioning,
+            delete_effect=describe_deletion(versioning, keep_seconds),
+            deletion=deletion,
             can_see_deleted=sees_deleted,
             has_history=not is_part
             and await can_open_history(store, self._clock, view.bucket, here),
@@ -138,6 +150,8 @@ class BrowsePages:
             access_levels=tuple(ACCESS_LEVELS),
             has_deleted=is_empty and await _has_versions(store, view.bucket, view.prefix),
         )
+        if deletion:
+            page.delete_cookie(UNDO_COOKIE)
         if is_grid:
             page.headers["content-security-policy"] = csp_with_origin(store.public_endpoint)
         if layout:
@@ -220,16 +234,27 @@ class BrowsePages:
         """Apply a bulk action to one batch of objects for a script, or to several for a plain form."""
         form = await read_form(request)
         action = request.path_params["action"]
-        version, etag = form_value(form, "version"), form_value(form, "etag")
         if action not in ACTIONS:
             raise ConsoleError(404, "", translate("error_page.not_found"))
         job = _parse_job(action, form)
-        if (version or etag) and action == "delete":
+        feed_start = form_value(form, "feed_start")
+        if action == "delete" and not (form_value(form, "version") or form_value(form, "begins")):
+            feed_start = await read_feed_cursor(store, job.bucket)
+        response = await self._run_job(request, store, form, job, feed_start)
+        if feed_start:
+            selection = digest_selection(job.keys, job.folders)
+            await offer_undo(store, response, job.bucket, feed_start, selection)
+        return response
+
+    async def _run_job(
+        self, request: Request, store: StoreClient, form: Form, job: BulkJob, feed_start: str
+    ) -> Response:
+        version, etag = form_value(form, "version"), form_value(form, "etag")
+        if (version or etag) and job.action == "delete":
             return await self._delete_by_version_or_etag(store, job, version, etag)
         if is_script_request(request):
-            return _step_response(
-                form, job, await run_bulk_job_step(store, job, unquote(form_value(form, "begins")))
-            )
+            result = await run_bulk_job_step(store, job, unquote(form_value(form, "begins")))
+            return _step_response(form, job, result, feed_start)
         result = await run_bulk_job_step(store, job, "")
         for _ in range(STEPS_WITHOUT_SCRIPT):
             if result.next_cursor:
@@ -238,7 +263,7 @@ class BrowsePages:
             if result.failed + result.done == 1:
                 raise first_error
             message = translate(
-                f"bulk.{action}_failed",
+                f"bulk.{job.action}_failed",
                 count=result.failed,
                 all=result.failed + result.done,
                 why=first_error,
@@ -272,7 +297,8 @@ def completion_message(job: BulkJob, count: int, *, is_more: bool = False) -> st
     if count == 1 and len(job.keys) == 1:
         return translate(f"bulk.{job.action}_one", name=job.keys[0])
     message = translate(f"bulk.{job.action}", count=count)
-    return f"{message} {translate('bulk.more')}" if is_more else message
+    more = translate("bulk.undo_more" if job.action == "undo" else "bulk.more")
+    return f"{message} {more}" if is_more else message
 
 
 def _parse_job(action: str, form: Form) -> BulkJob:
@@ -288,6 +314,7 @@ def _parse_job(action: str, form: Form) -> BulkJob:
         "".join(prefix for _, prefix in breadcrumbs(unquote(form_value(form, "prefix")))[-1:]),
         form_value(form, "target_bucket").strip(),
         f"{target}/" if target else "",
+        form_value(form, "deletion"),
     )
     if action == "move" and "new_name" in form:
         job = _as_rename(job, form_value(form, "new_name").strip().strip("/"))
@@ -314,10 +341,11 @@ def _as_rename(job: BulkJob, name: str) -> BulkJob:
     return replace(job, base=items[0], target_bucket=job.bucket, target=target)
 
 
-def _step_response(form: Form, job: BulkJob, result: StepResult) -> Response:
+def _step_response(form: Form, job: BulkJob, result: StepResult, feed_start: str) -> Response:
     """Return a batch's result as JSON for bulk.js, which resubmits the form until the job is done.
 
     The final message includes the count of earlier batches, from the form field `done`.
+    `feed_start` is the change feed's cursor from before a deletion, which the script sends back.
     """
     response = JSONResponse(
         {
@@ -325,6 +353,7 @@ def _step_response(form: Form, job: BulkJob, result: StepResult) -> Response:
             "failed": result.failed,
             "reasons": result.reasons,
             "following": quote(result.next_cursor),
+            **({"feed_start": feed_start} if feed_start else {}),
         }
     )
     earlier_count = form_value(form, "done")

@@ -9,6 +9,7 @@ from fastapi.responses import JSONResponse, RedirectResponse
 from gateway.domain.policy.named_folders import Folder
 from ops.console.forms import Form, form_value, read_form, redirect, redirect_with_failure
 from ops.console.handlers import Renderer, Routes
+from ops.console.pages.history import KEEP_DAYS, set_keep_days
 from ops.console.permissions import accessible_folders, describe_own_access
 from ops.console.responses import Bucket
 from ops.console.search import SCAN_SECONDS
@@ -105,7 +106,15 @@ class BucketPages:
 
     async def _new_bucket_form(self, request: Request, store: StoreClient) -> Response:
         actions = (await describe_own_access(store)).actions
-        return self._render(request, "new_bucket", form={}, error="", field="", actions=actions)
+        return self._render(
+            request,
+            "new_bucket",
+            form={},
+            error="",
+            field="",
+            actions=actions,
+            keep_days=KEEP_DAYS[0],
+        )
 
     async def _create(self, request: Request, store: StoreClient) -> Response:
         """Create a bucket and apply its initial settings. If creation fails, redisplay the form."""
@@ -126,6 +135,7 @@ class BucketPages:
                 form=entered,
                 error=str(failure),
                 field=field,
+                keep_days=KEEP_DAYS[0],
                 actions=(await describe_own_access(store)).actions,
             )
         try:
@@ -178,3 +188,5 @@ async def _apply_initial_settings(
         await store.admin_request("PUT", f"v1/buckets/{name}/quota", {"max_bytes": quota})
     if scheme := form_value(form, "scheme").strip():
         await store.admin_request("PUT", f"v1/bucket-schemes/{name}", {"scheme": scheme})
+    if "history" in form:
+        await set_keep_days(store, name, KEEP_DAYS[0])

@@ -1,6 +1,8 @@
-"""Pages that show a bucket as it was, restore a file, and preview and follow a rewind."""
+"""Pages that show a bucket as it was, restore and rewind it, and manage its history."""
 
+import asyncio
 from datetime import UTC
+from itertools import compress
 from typing import Any, Final, TypeVar
 from urllib.parse import unquote, urlencode
 
@@ -8,7 +10,14 @@ import msgspec
 from fastapi import Request, Response
 from fastapi.responses import RedirectResponse
 
-from gateway.s3.history_names import history_bucket_name, parse_time_label, time_label
+from gateway.metadata.bucket_history.history import KEEP_SECONDS_MAX
+from gateway.s3.headers import parse_digits
+from gateway.s3.history_names import (
+    history_bucket_name,
+    is_snapshot_name,
+    parse_time_label,
+    time_label,
+)
 from ops.admin.bucket_history.models import (
     BucketHistoryView,
     BucketSnapshotView,
@@ -20,7 +29,7 @@ from ops.config.past_times import parse_past_time_us
 from ops.console.copies import ObjectRef, copy_object
 from ops.console.forms import form_value, read_form, redirect
 from ops.console.handlers import Renderer, Routes, breadcrumbs, parent_prefix
-from ops.console.permissions import probe_permissions
+from ops.console.permissions import CONCURRENCY, probe_permissions
 from ops.console.responses import FolderPage
 from ops.console.store import ConsoleError, Query, StoreClient
 from ops.text.language import translate
@@ -45,6 +54,9 @@ class HistoryPages:
         return (
             ("GET", "/history", self._past_folder_page),
             ("POST", "/history/enable", self._enable_history),
+            ("POST", "/history/keep", self._set_keep),
+            ("POST", "/history/snapshots", self._create_snapshot),
+            ("POST", "/history/snapshots/delete", self._delete_snapshot),
             ("POST", "/history/restore", self._restore_file),
             ("GET", "/history/preview", self._preview_page),
             ("POST", "/history/rewind", self._start_rewind),
@@ -81,6 +93,7 @@ class HistoryPages:
             rewinds=await _get(store, bucket, "rewinds", list[RewindView]) if is_on else (),
             past_bucket=history_bucket_name(bucket, at),
             folder=folder,
+            gone=await _find_gone(store, bucket, folder) if folder else (),
             token=token,
             can_restore=folder is not None
             and (await probe_permissions(store, bucket, here)).can_upload,
@@ -94,12 +107,32 @@ class HistoryPages:
 
     async def _enable_history(self, request: Request, store: StoreClient) -> Response:
         form = await read_form(request)
-        bucket, days = form_value(form, "bucket"), form_value(form, "days")
-        if days not in map(str, KEEP_DAYS):
-            raise ConsoleError(400, "", translate("error_page.not_found"))
-        body = {"keep_seconds": int(days) * 86_400}
-        await store.admin_request("PUT", f"v1/buckets/{bucket}/history", body)
+        bucket = form_value(form, "bucket")
+        await set_keep_days(store, bucket, _parse_days(form_value(form, "days"), minimum=1))
         return redirect("/history", translate("history.enabled"), bucket=bucket)
+
+    async def _set_keep(self, request: Request, store: StoreClient) -> Response:
+        """Change how long history is kept. If that deletes history, ask for confirmation first."""
+        form = await read_form(request)
+        bucket, days = form_value(form, "bucket"), _parse_days(form_value(form, "days"), minimum=0)
+        try:
+            await set_keep_days(store, bucket, days, discard="discard" in form)
+        except ConsoleError as error:
+            if error.code != "ConfirmationRequired":
+                raise
+            return self._render(request, "history_confirm", bucket=bucket, days=days)
+        note = translate("history.saved", count=days) if days else translate("history.disabled")
+        return redirect("/settings", note, bucket=bucket)
+
+    async def _create_snapshot(self, request: Request, store: StoreClient) -> Response:
+        bucket, name = await _read_snapshot_form(request)
+        await store.admin_request("POST", f"v1/buckets/{bucket}/snapshots", {"name": name})
+        return redirect("/history", translate("created_name", name=name), bucket=bucket)
+
+    async def _delete_snapshot(self, request: Request, store: StoreClient) -> Response:
+        bucket, name = await _read_snapshot_form(request)
+        await store.admin_request("DELETE", f"v1/buckets/{bucket}/snapshots/{name}")
+        return redirect("/history", translate("deleted", name=name), bucket=bucket)
 
     async def _restore_file(self, request: Request, store: StoreClient) -> Response:
         """Copy an object's past state over its current one, which needs no operator."""
@@ -145,6 +178,48 @@ class HistoryPages:
         bucket, number = form_value(form, "bucket"), form_value(form, "id")
         await store.admin_request("POST", f"v1/buckets/{bucket}/{_rewind_path(number)}/cancel")
         return _see_rewind(bucket, number)
+
+
+async def set_keep_days(
+    store: StoreClient, bucket: str, days: int, *, discard: bool = False
+) -> None:
+    """Set how long a bucket keeps history, where 0 turns it off. Losing any requires `discard`."""
+    body = {"keep_seconds": days * 86_400, "discard": discard}
+    await store.admin_request("PUT", f"v1/buckets/{bucket}/history", body)
+
+
+def _parse_days(text: str, *, minimum: int) -> int:
+    days, days_max = parse_digits(text, 10), KEEP_SECONDS_MAX // 86_400
+    if days is None or not minimum <= days <= days_max:
+        raise ConsoleError(400, "", translate("history.invalid_days", limit=days_max))
+    return days
+
+
+async def _read_snapshot_form(request: Request) -> tuple[str, str]:
+    """Return the names of the bucket and the snapshot."""
+    form = await read_form(request)
+    name = form_value(form, "name").strip()
+    if not is_snapshot_name(name):
+        raise ConsoleError(400, "", translate("history.snapshot_rule"))
+    return form_value(form, "bucket"), name
+
+
+async def _find_gone(store: StoreClient, bucket: str, past: FolderPage) -> set[str]:
+    """Return the keys and subfolders of a past page that the bucket is known not to have now."""
+    semaphore = asyncio.Semaphore(CONCURRENCY)
+
+    async def is_gone(name: str) -> bool:
+        try:
+            async with semaphore:
+                found = (await store.list_folder(bucket, name, "", is_flat=True, limit=1)).objects
+        except ConsoleError as error:
+            if error.code != "AccessDenied":
+                raise
+            return False
+        return not found or (name not in past.prefixes and found[0].key != name)
+
+    names = [*past.prefixes, *(each.key for each in past.objects)]
+    return set(compress(names, await asyncio.gather(*map(is_gone, names))))
 
 
 def _moment(bucket: str, prefix: str, at: str) -> dict[str, Any]:

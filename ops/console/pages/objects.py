@@ -23,6 +23,7 @@ from ops.console.forms import (
 from ops.console.handlers import Renderer, Routes, breadcrumbs, parent_prefix
 from ops.console.permissions import probe_permissions, unlistable_parents
 from ops.console.store import ConsoleError, StoreClient, version_query
+from ops.console.views.bucket_history import describe_retention, read_keep_seconds
 from ops.console.views.previews import (
     TEXT_SIZE_BYTES_MAX,
     Preview,
@@ -118,7 +119,9 @@ class ObjectPages:
         if not isinstance(headers, ConsoleError):
             locked = object_lock_form_values(headers)
             context = {
-                "delete_prompt": delete_prompt(ref, headers),
+                "delete_prompt": delete_prompt(
+                    ref, headers, await read_keep_seconds(store, ref.bucket)
+                ),
                 "details": headers_not_shown_elsewhere(headers),
                 "tags_state": object_fingerprint(headers, tags),
                 "locked": locked,
@@ -325,14 +328,17 @@ def tagging_document(tags: Iterable[tuple[str, str]]) -> bytes:
     return document("Tagging", (f"<TagSet>{''.join(each)}</TagSet>",))
 
 
-def delete_prompt(ref: ObjectRef, headers: dict[str, str]) -> str:
+def delete_prompt(ref: ObjectRef, headers: dict[str, str], keep_seconds: int | None) -> str:
     """Return the confirmation prompt for a deletion, which says whether it can be undone.
 
     For the null version that is unknown, because versioning may be suspended.
     """
+    version = headers.get("x-amz-version-id", "")
+    if (retention := describe_retention(keep_seconds)) and (ref.version or version in ("", "null")):
+        question = "history.delete_version_confirm" if ref.version else "object.delete_confirm"
+        return f"{translate(question, name=ref.key)} {retention}"
     if ref.version:
         return translate("object.delete_version_confirm", name=ref.key)
-    version = headers.get("x-amz-version-id", "")
     if version == "null":
         return translate("object.delete_confirm", name=ref.key)
     return translate(

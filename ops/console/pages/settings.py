@@ -37,6 +37,7 @@ from ops.console.handlers import Renderer, Routes
 from ops.console.own_permissions import OwnPermissions, check_permissions
 from ops.console.responses import SETTINGS
 from ops.console.store import ConsoleError, StoreClient
+from ops.console.views.bucket_history import describe_retention, read_keep_seconds
 from ops.console.views.policy_summary import describe_policy
 from ops.console.views.quotas import QuotaForm, fill_quota_form, parse_quota_form
 from ops.text.language import translate
@@ -46,7 +47,7 @@ from placement.runtime.user_text import TextError, decode_text
 
 SECTIONS: Final = {
     "access": ("policy", "publicAccessBlock", "cors", "website"),
-    "protection": ("versioning", "object-lock", "encryption", "replication"),
+    "protection": ("history", "versioning", "object-lock", "encryption", "replication"),
     "storage": ("lifecycle", "quota", "tagging"),
     "monitoring": ("notification", "logging"),
 }
@@ -190,7 +191,9 @@ class SettingPages:
                 "is_blocked": is_blocked,
             }
             return self._render(request, "setting", status, **context)
+        keep_seconds = await read_keep_seconds(store, bucket)
         visible = {*settings}
+        visible |= {"history"} if keep_seconds is not None else set()
         visible |= {"versioning"} if isinstance(versioning, str) else set()
         visible |= {"quota"} if limits is not None else set()
         return self._render(
@@ -204,6 +207,8 @@ class SettingPages:
             },
             versioning=versioning,
             needs_versioning=any(stored.get(name) for name in _NEEDING_VERSIONING),
+            keep_seconds=keep_seconds,
+            retention=describe_retention(keep_seconds),
             limits=limits,
             quota=quota or fill_quota_form(limits or {}),
             is_empty=await _is_empty(store, bucket),

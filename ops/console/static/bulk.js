@@ -62,6 +62,7 @@ async function run(url, fields, title, formError) {
       }
       body.set("begins", step.following);
       body.set("done", done);
+      body.set("feed_start", step.feed_start ?? "");
     } while (body.get("begins") && !stopped);
   } catch (error) {
     failed += 1;

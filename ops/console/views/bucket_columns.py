@@ -5,12 +5,17 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from gateway.operations.buckets.buckets import OBJECTS_HEADER, SIZE_HEADER, USAGE_HEADER
+from gateway.operations.buckets.buckets import (
+    HISTORY_HEADER,
+    OBJECTS_HEADER,
+    SIZE_HEADER,
+    USAGE_HEADER,
+)
 from ops.console.permissions import CONCURRENCY, can_open
 from ops.console.store import ConsoleError, StoreClient
 from ops.console.views.quotas import quota_usage_text
 from ops.text.language import number_text, translate
-from ops.text.units import size_text
+from ops.text.units import duration_text, size_text
 
 Columns = dict[str, str | bool]
 """The texts of one bucket by column name, and the flags that the template needs.
@@ -41,6 +46,7 @@ async def _load_from_admin_api(store: StoreClient, names: Sequence[str]) -> dict
     for name, settings in response.get("looks", {}).items():
         columns[name] = {
             **_versioning_columns(settings["versioning"]),
+            **_history_columns(settings.get("keep_seconds")),
             **_access_columns(is_public=settings["is_public"]),
             **(_usage_columns(sizes[name]) if name in sizes else {"is_counting": True}),
         }
@@ -54,6 +60,7 @@ async def _load_from_s3(store: StoreClient, name: str) -> Columns:
     except ConsoleError as error:
         columns["is_closed"] = error.status == 403 and not await can_open(store, name, "")
     else:
+        columns |= _history_columns(headers.get(HISTORY_HEADER))
         if SIZE_HEADER in headers:
             columns["size"] = size_text(int(headers[SIZE_HEADER]))
             columns["objects"] = number_text(int(headers[OBJECTS_HEADER]))
@@ -78,6 +85,13 @@ def _usage_columns(size: Mapping[str, Any]) -> Columns:
 
 def _versioning_columns(state: str) -> Columns:
     return {"versions": translate(f"buckets.versions_{state or 'Off'}")}
+
+
+def _history_columns(keep_seconds: int | str | None) -> Columns:
+    if keep_seconds is None:  # Earlier releases do not report it.
+        return {}
+    seconds = int(keep_seconds)
+    return {"history": duration_text(seconds) if seconds else translate("setting.off")}
 
 
 def _access_columns(*, is_public: bool) -> Columns:

@@ -19,7 +19,7 @@ NEVER_DISPLAYED = {
     *("UnresolvableGrantByEmailAddress", "MetadataTooLarge", "InvalidBucketOwnerAWSAccountID"),
     *("IllegalLocationConstraintException", "InvalidLocationConstraint", "InvalidPart"),
     *("InvalidPartNumber", "InvalidPartOrder", "InvalidAction", "MissingAuthenticationToken"),
-    *("ExpiredTokenException", "InvalidIdentityToken", "ExpiredCursor", "InvalidCursor"),
+    *("ExpiredTokenException", "InvalidIdentityToken", "InvalidCursor"),
 }
 """Error codes that the console never triggers, or handles itself."""
 

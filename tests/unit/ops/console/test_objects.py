@@ -82,10 +82,14 @@ def test_preview_kind_follows_content_type_or_extension(
 def test_delete_prompt_names_the_object_and_whether_it_can_be_restored(
     version: str, headers: dict[str, str], expected: str
 ) -> None:
-    prompt = delete_prompt(ObjectRef("bucket", "a/b", version), headers)
+    prompt = delete_prompt(ObjectRef("bucket", "a/b", version), headers, 0)
     assert "a/b" in prompt
     assert expected in prompt
     assert ("restored" in prompt) == ("restored" in expected)
+    for keep_seconds in (None, 86_400):
+        prompt = delete_prompt(ObjectRef("bucket", "a/b", version), headers, keep_seconds)
+        assert "Permanently" not in prompt
+        assert ("history" in prompt) != ("restored" in expected)
 
 
 def test_text_truncated_within_a_character_is_decoded() -> None:
@@ -102,6 +106,8 @@ def test_object_is_deleted_only_if_its_etag_is_unchanged(stored: str, is_deleted
             self.stored = stored
 
         async def request(self, method: str, *_: Any, **options: Any) -> Any:
+            if "headers" not in options:
+                raise ConsoleError(400, "InvalidRequest", "the bucket has no change feed")
             if options["headers"] != {"if-match": self.stored}:
                 raise ConsoleError(412, "PreconditionFailed", "")
             self.stored = ""
