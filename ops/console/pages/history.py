@@ -10,9 +10,9 @@ import msgspec
 from fastapi import Request, Response
 from fastapi.responses import RedirectResponse
 
-from gateway.metadata.bucket_history.history import KEEP_SECONDS_MAX
 from gateway.s3.headers import parse_digits
 from gateway.s3.history_names import (
+    KEEP_SECONDS_MAX,
     history_bucket_name,
     is_snapshot_name,
     parse_time_label,
