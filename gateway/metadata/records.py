@@ -270,6 +270,7 @@ class BucketHistorySettings(Record, frozen=True, kw_only=True):
     is_default: bool = False  # it comes from the store's default, so clients may delete the bucket
     deleted_us: int = 0  # set while the bucket is deleted
     deleted_by: str = ""
+    renamed_generation: int = 0  # the first one after an undelete under another name
 
     @property
     def is_on(self) -> bool:

@@ -76,9 +76,9 @@ def prepare(store):
     user = User(store, iam, "app")
     iam.put_user_policy(UserName="app", PolicyName="all", PolicyDocument=policy("Allow", "s3:*"))
     objects = {f"old/{number}": b"good %d" % number for number in range(12)}
-    for bucket in ("photos",):
+    store.admin("settings", "set", "--default-keep", "1d")
+    for bucket in ("photos", "papers"):
         s3.create_bucket(Bucket=bucket)
-        store.admin("bucket", "history", bucket, "--keep", "1d")
         for key, body in objects.items():
             s3.put_object(Bucket=bucket, Key=key, Body=body)
     return user, objects
@@ -95,6 +95,10 @@ def misuse(store, user):
     user.s3.put_bucket_lifecycle_configuration(
         Bucket="photos", LifecycleConfiguration={"Rules": [EXPIRY]}
     )
+    user.s3.put_object(Bucket="papers", Key="old/0", Body=b"scrambled")
+    everything = [{"Key": key} for key in bodies(user.s3, "papers")]
+    user.s3.delete_objects(Bucket="papers", Delete={"Objects": everything})
+    user.s3.delete_bucket(Bucket="papers")
     eventually(lambda: not user.s3.list_objects_v2(Bucket="photos", Prefix="old/9")["KeyCount"], 60)
 
 
@@ -118,5 +122,9 @@ def test_four_commands_undo_the_damage(any_store):
         (row,) = [line for line in summary.splitlines() if "policy" in line]
         when, key = row.split()[:2]
         assert key == user.key
-        store.admin("bucket", "rewind", "photos", "--to", when, "--by", key, "--settings")
+        damage = ("--to", when, "--by", key, "--settings")
+        store.admin("bucket", "rewind", "photos", *damage)
+        (deleted,) = store.admin("bucket", "deleted")
+        store.admin("bucket", "undelete", deleted["name"], *damage)
     assert_restored(s3, expected)
+    assert bodies(s3, "papers") == objects

@@ -3,6 +3,9 @@
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
+from gateway.domain import requesters
 from gateway.metadata import keys
 from gateway.metadata.bucket_history import history_keys
 from gateway.metadata.bucket_history.history_records import PastSettings
@@ -17,11 +20,14 @@ _RECORDS_PER_READ: Final = 100
 
 
 class SettingsPlan(NamedTuple):
-    """The settings that a rewind leaves. `touched` names those that its requesters changed."""
+    """The settings that a rewind leaves.
+
+    `by` has the rewind's requesters, including the lifecycle rules if they changed those.
+    """
 
     record: BucketRecord
     outcome: SettingsOutcome
-    touched: Collection[str]
+    by: tuple[str, ...]
 
 
 async def plan_settings(
@@ -38,7 +44,7 @@ async def plan_settings(
     except RecordError:
         if restore:
             raise
-        return SettingsPlan(current, SettingsOutcome(uncertain=tuple(SETTINGS)), ())
+        return SettingsPlan(current, SettingsOutcome(uncertain=tuple(SETTINGS)), tuple(sorted(by)))
     record = closest_valid_settings(current, replay.state) if restore else current
     different = differing_settings(record, replay.state)
     outcome = SettingsOutcome(
@@ -48,7 +54,22 @@ async def plan_settings(
         different=different,
         uncertain=tuple(sorted(replay.overwritten)),
     )
-    return SettingsPlan(record, outcome, replay.touched)
+    if "lifecycle" in replay.touched:
+        by = {*by, requesters.LIFECYCLE}
+    return SettingsPlan(record, outcome, tuple(sorted(by)))
+
+
+def without_name_bound_settings(record: BucketRecord) -> BucketRecord:
+    """Return settings for another name. The policy names the bucket, and the replica is its own."""
+    return replace(record, policy=b"", policy_principals=(), replication=b"")
+
+
+def _decode_past(value: bytes, current: BucketRecord) -> PastSettings:
+    past = decode(PastSettings, value)
+    then, now = past.bucket.history, current.history
+    if then is not None and now is not None and then.generation < now.renamed_generation:
+        return replace(past, bucket=without_name_bound_settings(past.bucket))
+    return past
 
 
 async def _replay(
@@ -59,14 +80,14 @@ async def _replay(
     page = await metastore.range(Range(start + b"\x00", end, limit=1))
     if not page.kvs:
         return SettingsReplay(current, by)
-    previous = decode(PastSettings, page.kvs[0].value)
+    previous = _decode_past(page.kvs[0].value, current)
     replay = SettingsReplay(previous.bucket, by)
     if not by:
         return replay
     while page.more:
         page = await metastore.range(Range(page.kvs[-1].key + b"\x00", end, _RECORDS_PER_READ))
         for kv in page.kvs:
-            following = decode(PastSettings, kv.value)
+            following = _decode_past(kv.value, current)
             replay.apply(previous.bucket, following.bucket, previous.changed_by)
             previous = following
     replay.apply(previous.bucket, current, previous.changed_by)

@@ -21,6 +21,8 @@ class UndeleteRequest(BaseModel, extra="forbid"):
 
     name: str = Field(default="", max_length=255)
     time_us: int | None = Field(default=None, ge=0, lt=1 << 63)
+    by: str = Field(default="", max_length=4096)
+    with_settings: bool = False
 
 
 @router.get("/deleted-buckets")
@@ -34,7 +36,7 @@ async def undelete_bucket(
     backend: Backend, bucket_id: DeletedBucketId, new: UndeleteRequest
 ) -> UndeletedBucket:
     """Bring a deleted bucket back, and start the rewind that restores its objects."""
-    return await backend.deleted_buckets.undelete(bucket_id, new.name, new.time_us)
+    return await backend.deleted_buckets.undelete(bucket_id, **new.model_dump())
 
 
 @router.delete("/deleted-buckets/{bucket_id}", status_code=204)

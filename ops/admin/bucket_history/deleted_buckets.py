@@ -3,8 +3,7 @@
 from dataclasses import dataclass
 from typing import Final
 
-import msgspec
-
+from gateway.domain import requesters
 from gateway.metadata import keys
 from gateway.metadata.bucket_history import history_keys
 from gateway.metadata.bucket_history.history_records import GenerationEnd, decode_head
@@ -14,6 +13,7 @@ from gateway.metadata.bucket_history.rewind_records import (
     RewindScope,
     running_rewind_writes,
 )
+from gateway.metadata.bucket_history.setting_changes import record_setting_change
 from gateway.metadata.buckets.buckets import bucket_record_writes, decode_bucket_entry
 from gateway.metadata.buckets.default_history import (
     discard_writes,
@@ -22,12 +22,13 @@ from gateway.metadata.buckets.default_history import (
 )
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
-from gateway.metadata.records import encode
+from gateway.metadata.records import BucketRecord, encode
+from gateway.metadata.rewind.settings import plan_settings, without_name_bound_settings
 from gateway.metadata.store import Metadata
 from gateway.s3.addressing import is_bucket_name, parse_regional_bucket_name
 from ops.admin.bucket_history.errors import as_admin_errors, invalid_input
-from ops.admin.bucket_history.final_deletes import PAUSE_US_MAX, find_final_deletes_us
-from ops.admin.bucket_history.models import datetime_of
+from ops.admin.bucket_history.final_deletes import PAUSE_US_MAX, find_final_deletes
+from ops.admin.bucket_history.models import RewindRequest, datetime_of
 from ops.admin.errors import AdminError
 from placement.metastore.interface import (
     DeleteRange,
@@ -135,63 +136,68 @@ class DeletedBucketService:
         return found
 
     async def undelete(
-        self, bucket_id: str, name: str = "", time_us: int | None = None
+        self,
+        bucket_id: str,
+        name: str = "",
+        time_us: int | None = None,
+        by: str = "",
+        *,
+        with_settings: bool = False,
     ) -> UndeletedBucket:
         """Bring a bucket back, and start the rewind of its objects in the same transaction.
 
         By default it gets its old name, and its objects from before the deletes that emptied it.
+        The other arguments are those of a `RewindRequest`.
         """
+        if time_us is None and (by or with_settings):
+            message = "To choose requesters or restore settings, give a time too."
+            raise invalid_input(message, "invalid_rewind_target")
+        request = RewindRequest(time_us=time_us, by=by, with_settings=with_settings)
         with as_admin_errors():
             entry = await self._read(bucket_id)
-            old_name = keys.name_before_deletion(entry.name)
-            name = name or old_name
+            name = name or keys.name_before_deletion(entry.name)
             _validate_name(name, entry)
-            may_be_incomplete = False
+            now_us, may_be_incomplete = self._clock.now_ns() // 1000, False
             if time_us is None:
-                time_us, may_be_incomplete = await self._choose_time(entry)
-            record = entry.record
-            if name != old_name:  # the policy names the old bucket, and the replica is that one's
-                record = msgspec.structs.replace(
-                    record, policy=b"", policy_principals=(), replication=b""
-                )
-            now_us = self._clock.now_ns() // 1000
-            if time_us is not None and time_us > max(now_us, require_history(entry).deleted_us):
+                request, may_be_incomplete = await self._choose_rewind(entry)
+            elif time_us > max(now_us, require_history(entry).deleted_us):
                 raise invalid_input("The time to rewind to is in the future.", "future_time")
-            await self._commit(entry._replace(record=record), name, time_us, now_us)
+            record = await self._commit(entry, name, request, now_us)
+        renamed = _with_name(entry, name)
         had = [each for each in _NOTABLE_SETTINGS if getattr(entry.record, each)]
         return UndeletedBucket(
             bucket=name,
-            time_us=time_us,
-            rewind_id=None if time_us is None else now_us,
+            time_us=request.time_us,
+            rewind_id=None if request.time_us is None else now_us,
             may_be_incomplete=may_be_incomplete,
-            settings=tuple(each for each in had if getattr(record, each)),
-            dropped_settings=tuple(each for each in had if not getattr(record, each)),
+            settings=tuple(each for each in _NOTABLE_SETTINGS if getattr(record, each)),
+            dropped_settings=tuple(each for each in had if not getattr(renamed, each)),
         )
 
-    async def _choose_time(self, entry: BucketEntry) -> tuple[int | None, bool]:
-        """Return the time before the final deletes, and whether some of them may have expired."""
+    async def _choose_rewind(self, entry: BucketEntry) -> tuple[RewindRequest, bool]:
+        """Return the rewind of the final deletes, and whether some of them may have expired."""
         head, history = decode_head(await self._read_head(entry)), require_history(entry)
-        changes = self._metadata.bucket_changes
-        start_us = await find_final_deletes_us(changes, entry, head.first_number)
-        if start_us is None:
-            return None, head.first_number > 0
-        time_us = max(start_us - 1, history.started_us, head.expired_us)
-        return time_us, start_us - head.expired_us <= PAUSE_US_MAX
+        found = await find_final_deletes(self._metadata.bucket_changes, entry, head.first_number)
+        if found is None:
+            return RewindRequest(), head.first_number > 0
+        time_us = max(found.start_us - 1, history.started_us, head.expired_us)
+        request = RewindRequest(time_us=time_us, by=" ".join(found.by))
+        return request, found.start_us - head.expired_us <= PAUSE_US_MAX
 
     async def _commit(
-        self, entry: BucketEntry, name: str, time_us: int | None, now_us: int
-    ) -> None:
+        self, entry: BucketEntry, name: str, request: RewindRequest, now_us: int
+    ) -> BucketRecord:
         metadata = self._metadata
         for attempt in range(_TRIES_MAX):
-            txn = await self._build_txn(entry, name, time_us, now_us)
+            txn, record = await self._build_txn(entry, name, request, now_us)
             outcome = await metadata.transactions.run(txn)
             if outcome.succeeded:
-                return
+                return record
             (taken,) = await metadata.metastore.get_many([keys.bucket(name)])
             if taken is not None:
                 is_same = decode_bucket_entry(name, taken).bucket_id == entry.bucket_id
                 if is_same and not outcome.certain:
-                    return
+                    return record
                 message = f"A bucket named {name} exists. Choose another name with `--as`."
                 raise AdminError(409, "BucketAlreadyExists", message, "bucket_exists", bucket=name)
             await self._read(entry.bucket_id.hex())  # raises if it is gone
@@ -199,15 +205,15 @@ class DeletedBucketService:
         raise BucketBusy(name)
 
     async def _build_txn(
-        self, entry: BucketEntry, name: str, time_us: int | None, now_us: int
-    ) -> Txn:
+        self, entry: BucketEntry, name: str, request: RewindRequest, now_us: int
+    ) -> tuple[Txn, BucketRecord]:
         """Return the undelete. It starts a generation, so that the rewind keeps all later writes."""
         old, bucket_id = require_history(entry), entry.bucket_id
         head = await self._read_head(entry)  # while it is unchanged, `time_us` has not expired
         renaming = rename_head_txn(bucket_id, head, name)
         started_us = max(now_us, old.generation_started_us + 1)
         record = with_history_changed(
-            entry.record,
+            _with_name(entry, name),
             deleted_us=0,
             deleted_by="",
             generation=old.generation + 1,
@@ -215,14 +221,23 @@ class DeletedBucketService:
         )
         ended = encode(GenerationEnd(generation=old.generation))
         writes = [
-            *bucket_record_writes(name, record),
             *renaming.success,
             Put(history_keys.generation_end_key(bucket_id, started_us), ended),
             DeleteRange(entry.key),
         ]
-        if time_us is not None:
+        if (time_us := request.time_us) is not None:
             _require_within_history(time_us, max(old.started_us, decode_head(head).expired_us))
             instant = await self._metadata.bucket_history.instant_at(entry, time_us)
+            plan = await plan_settings(
+                self._metadata.metastore,
+                record,
+                instant,
+                set(request.by.split()),
+                restore=request.with_settings,
+            )
+            record, recorded = record_setting_change(
+                record, plan.record, requesters.REWIND, started_us
+            )
             scope = RewindScope(
                 bucket=name,
                 bucket_id=bucket_id,
@@ -234,11 +249,18 @@ class DeletedBucketService:
                 is_single_key=False,
                 destination=name,
                 destination_id=bucket_id,
+                by=plan.by,
+                with_settings=request.with_settings,
             )
-            rewind = RewindRecord(scope=scope, created_us=now_us, generation=old.generation + 1)
-            writes += running_rewind_writes(rewind)
+            rewind = RewindRecord(
+                scope=scope, created_us=now_us, generation=old.generation + 1, settings=plan.outcome
+            )
+            writes += (*recorded, *running_rewind_writes(rewind))
+        writes += bucket_record_writes(name, record)
         unchanged = key_unchanged_condition(entry.key, entry.mod_revision)
-        return Txn((unchanged, absent(keys.bucket(name)), *renaming.compares), tuple(writes))
+        return Txn(
+            (unchanged, absent(keys.bucket(name)), *renaming.compares), tuple(writes)
+        ), record
 
     async def discard(self, bucket_id: str) -> None:
         """Give up a deleted bucket and its snapshots. The keeper then frees what it holds."""
@@ -258,6 +280,14 @@ class DeletedBucketService:
                 return
             if current.recorded_history:
                 raise BucketBusy(keys.name_before_deletion(entry.name))
+
+
+def _with_name(entry: BucketEntry, name: str) -> BucketRecord:
+    """Return a deleted bucket's record as it comes back under `name`."""
+    if name == keys.name_before_deletion(entry.name):
+        return entry.record
+    record = without_name_bound_settings(entry.record)
+    return with_history_changed(record, renamed_generation=require_history(entry).generation + 1)
 
 
 def _validate_name(name: str, entry: BucketEntry) -> None:

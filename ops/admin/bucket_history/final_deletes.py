@@ -1,7 +1,7 @@
 """Finds the deletes that emptied a bucket, by reading its changes backward."""
 
 from collections.abc import AsyncIterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from gateway.metadata.bucket_history.changes import BucketChanges
 from gateway.metadata.bucket_history.history_records import Change, ChangeKind
@@ -24,28 +24,36 @@ def is_part_of_delete(change: Change, previous: Change | None) -> bool:
     )
 
 
-async def find_final_deletes_us(
-    changes: BucketChanges, entry: BucketEntry, first_number: int
-) -> int | None:
-    """Return when the requester of the last delete joined the final run of deletes, if there is one.
+class FinalDeletes(NamedTuple):
+    """When the requester of the last delete joined the final run of deletes.
 
-    Deletes that others made before that were not part of emptying the bucket.
+    If others wrote during the run, no moment had all the objects. `by` then names the requesters
+    whose changes to undo.
     """
-    last: Change | None = None
-    start_us = earliest_us = 0
+
+    start_us: int
+    by: frozenset[str] = frozenset()
+
+
+async def find_final_deletes(
+    changes: BucketChanges, entry: BucketEntry, first_number: int
+) -> FinalDeletes | None:
+    """Follow the deletes back to a pause, or to a write by the requester of the last one."""
+    found, requester, earliest_us = None, "", 0
+    deleters, writers = set[str](), set[str]()
     async for change, previous in _iter_backward(changes, entry, first_number):
         if not change.key:  # purged, or a change of settings
             continue
-        if not is_part_of_delete(change, previous):
+        if found is None:
+            requester, earliest_us = change.requester, change.time_us
+        is_delete, is_own = is_part_of_delete(change, previous), change.requester == requester
+        if earliest_us - change.time_us > PAUSE_US_MAX or (is_own and not is_delete):
             break
-        if last is None:
-            last, start_us, earliest_us = change, change.time_us, change.time_us
-        if earliest_us - change.time_us > PAUSE_US_MAX:
-            break
-        earliest_us = min(earliest_us, change.time_us)
-        if change.requester == last.requester:
-            start_us = earliest_us
-    return None if last is None else start_us
+        (deleters if is_delete else writers).add(change.requester)
+        if is_own:
+            earliest_us = min(earliest_us, change.time_us)
+            found = FinalDeletes(earliest_us, frozenset(deleters - writers if writers else ()))
+    return found
 
 
 async def _iter_backward(

@@ -5,7 +5,6 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from gateway.domain import requesters
 from gateway.domain.quotas import UsageAmount
 from gateway.domain.versions import format_version_id
 from gateway.metadata.bucket_history import history_keys
@@ -181,8 +180,6 @@ class RewindService:
                 by,
                 restore=request.with_settings,
             )
-        if "lifecycle" in settings.touched:
-            by.add(requesters.LIFECYCLE)
         scope = RewindScope(
             bucket=bucket,
             bucket_id=source.bucket_id,
@@ -194,7 +191,7 @@ class RewindService:
             is_single_key=bool(request.key),
             destination=destination.name,
             destination_id=destination.bucket_id,
-            by=tuple(sorted(by)),
+            by=settings.by,
             with_settings=request.with_settings,
         )
         compares = (

@@ -13,9 +13,12 @@ from ops.admin.bucket_history.deleted_buckets import (
 from ops.admin.bucket_history.models import RewindView
 from ops.cli.admin.bucket_history.prompts import (
     Bucket,
+    UndoneRequesters,
+    WithSettings,
     Yes,
     bucket_path,
     confirm_loss,
+    join_requesters,
     local_time_text,
 )
 from ops.cli.admin.bucket_history.rewind import follow_rewind, print_rewind_result
@@ -59,6 +62,8 @@ def undelete_bucket(
             " deletes that emptied the bucket.",
         ),
     ] = None,
+    by: UndoneRequesters = None,
+    settings: WithSettings = False,
     bucket_id: DeletedId = None,
 ) -> None:
     """Bring back a deleted bucket and its objects. It must have had the store's default history."""
@@ -70,7 +75,12 @@ def undelete_bucket(
     except ValueError as error:
         raise exit_with_error(error) from None
     path = f"{_DELETED}/{deleted.id}/undelete"
-    body = {"name": escape_unprintable(new_name or ""), "time_us": time_us}
+    body = {
+        "name": escape_unprintable(new_name or ""),
+        "time_us": time_us,
+        "by": join_requesters(by),
+        "with_settings": settings,
+    }
     undeleted = options.request(UndeletedBucket, "POST", path, body, _UNDELETE_TIMEOUT_SECONDS)
     if not options.as_json:
         _print_undeleted(deleted, undeleted, is_time_given=to is not None)

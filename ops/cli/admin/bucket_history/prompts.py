@@ -13,6 +13,17 @@ from ops.cli.admin.output import escape_unprintable, print_message
 from ops.cli.cluster import exit_with_error
 
 Bucket = Annotated[str, typer.Argument(metavar="BUCKET", help="Name of the bucket.")]
+UndoneRequesters = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="KEY",
+        help="Undo only the changes of this access key, and keep everyone else's. Can be repeated.",
+    ),
+]
+WithSettings = Annotated[
+    bool,
+    typer.Option("--settings", help="Also restore the policy, lifecycle rules and other settings."),
+]
 Yes = Annotated[bool, typer.Option("--yes", help="Do not ask before history is deleted.")]
 
 

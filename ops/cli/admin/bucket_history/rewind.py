@@ -23,6 +23,8 @@ from ops.admin.bucket_history.models import (
 )
 from ops.cli.admin.bucket_history.prompts import (
     Bucket,
+    UndoneRequesters,
+    WithSettings,
     bucket_path,
     join_requesters,
     local_time_text,
@@ -75,19 +77,8 @@ def rewind_bucket(
             help="Restore the objects into this bucket instead. Objects that it has are kept.",
         ),
     ] = None,
-    by: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="KEY",
-            help="Undo only the changes of this access key, and keep everyone else's. Can be repeated.",
-        ),
-    ] = None,
-    settings: Annotated[
-        bool,
-        typer.Option(
-            "--settings", help="Also restore the policy, lifecycle rules and other settings."
-        ),
-    ] = False,
+    by: UndoneRequesters = None,
+    settings: WithSettings = False,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="List the changes without making them.")
     ] = False,

@@ -5,12 +5,15 @@ import pytest
 
 from gateway.domain.notifications import EventCause
 from gateway.domain.quotas import Quota
+from gateway.domain.replication import Replication
 from gateway.metadata import errors, keys
 from gateway.metadata.buckets import buckets
+from gateway.metadata.buckets.replication import pack_replication
 from gateway.metadata.limit_changes import change_settings, set_bucket_quota
 from gateway.metadata.records import encode
 from ops.admin.bucket_history import final_deletes
 from ops.admin.bucket_history.deleted_buckets import DeletedBucketService, UndeletedBucket
+from ops.admin.bucket_history.models import RewindRequest
 from ops.admin.bucket_history.rewinds import RewindService
 from ops.admin.errors import AdminError
 from ops.history.sizes import SizeHistory, SizeSample
@@ -18,8 +21,10 @@ from ops.keeper.buckets.accounting import BucketAccounting
 from placement.metastore.interface import Put, Txn
 from tests.support.doubles.history_keeper import HISTORY_FAMILIES
 from tests.support.doubles.metadata_doubles import OWNER
+from tests.support.doubles.replicated_bucket import RULE
 from tests.support.doubles.versioned_bucket import ENABLED, delete, delete_version, put, set_state
 from tests.unit.ops.keeper.bucket_history.test_rewind import DAY, Store, in_event_loop
+from tests.unit.ops.keeper.bucket_history.test_rewind_by_requester import Client, etags, settings_of
 
 FAMILIES = (*HISTORY_FAMILIES, keys.BUCKETS, keys.OWNED_BUCKETS, keys.REFERENCES, b"z/q/", b"T/")
 
@@ -261,3 +266,39 @@ async def test_at_the_limit_versions_can_be_deleted_but_markers_cannot_pile_up()
         await delete_version(store, record.version_id)
     await store.history.set_keep("bucket", DAY)  # a bucket's own history has no limit
     await put(store)
+
+
+@in_event_loop
+async def test_what_others_wrote_while_the_bucket_was_emptied_comes_back_too():
+    store = await DefaultStore().create()
+    honest, thief = Client(store, "honest"), Client(store, "thief")
+    for name in "abc":
+        await honest.put(name)
+        await thief.delete(name)
+    await store.remove()
+    await store.undelete()
+    assert await store.names() == "abc"
+
+
+@in_event_loop
+async def test_an_undelete_can_undo_overwrites_and_settings():
+    store = await DefaultStore().create()
+    then, thief = store.now_us(), Client(store, "thief")
+    good = await Client(store, "honest").put("a")
+    await thief.configure(acl=(("thief", "READ"),))
+    await thief.put("a")
+    await thief.delete("a")
+    await store.remove()
+    await store.undelete(time_us=then, by="thief", with_settings=True)
+    assert (await etags(store), (await settings_of(store)).acl) == ({"a": good.etag}, None)
+
+
+@in_event_loop
+async def test_no_rewind_restores_the_replication_of_a_former_name():
+    store = await DefaultStore().create(ENABLED)
+    await store.change(replication=pack_replication(Replication(role="", rules=(RULE,))))
+    request = RewindRequest(time_us=store.now_us(), with_settings=True)
+    await store.change(tags=(("a", "b"),))
+    await store.remove()
+    await store.undelete(name="other")
+    assert (await store.service.start("other", request)).settings.restored == ("tags",)
