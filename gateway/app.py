@@ -174,7 +174,7 @@ class Gateway:
         self, request: S3Request, claim: SignatureClaim, identity: Identity
     ) -> VerifiedSignature:
         request.principal, secret = identity
-        return claim.verify(secret, self._context.clock.now_ns() / _NANOSECONDS)
+        return claim.verify(secret, self._context.clock.machine_ns() / _NANOSECONDS)
 
     def _route(self, request: S3Request, http: HttpRequest) -> AnyOperation:
         if MINIO_REPLICATION_HEADER in request.headers:

@@ -408,7 +408,7 @@ class RequestAuthorizer:
             self.principal,
             rules.owner,
             self._context.region,
-            self._context.clock.now_ns(),
+            self._context.clock.machine_ns(),
             tags,
             prefix,
             self._version_id,

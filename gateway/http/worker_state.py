@@ -157,7 +157,7 @@ class WorkerState:
             _SWEEP_SECONDS, self._refresh_date_and_check_timeouts
         )
         self.fixed_headers = format_shared_headers(
-            now_seconds=self.clock.now_ns() // 1_000_000_000, host_id=self.host_id
+            now_seconds=self.clock.machine_ns() // 1_000_000_000, host_id=self.host_id
         )
         now = self.clock.monotonic()
         for connection in list(self.connections):

@@ -72,7 +72,7 @@ def presigned_url(
     The time of signing is rounded down to `stable_seconds`, so that the URL stays the same.
     """
     target, host = _target(bucket, key, query), Origin.from_url(url).authority
-    now = clock.now_ns() // 10**9
+    now = clock.machine_ns() // 10**9
     timestamp = _format_timestamp(now - now % stable_seconds)
     return url + presign_target(credentials, "GET", target, host, timestamp, seconds)
 
@@ -362,4 +362,4 @@ _format_timestamp = lru_cache(maxsize=1)(format_sigv4_timestamp)
 
 
 def _timestamp(clock: Clock) -> str:
-    return _format_timestamp(clock.now_ns() // 10**9)
+    return _format_timestamp(clock.machine_ns() // 10**9)

@@ -67,7 +67,7 @@ def call_condition_keys(
         parameter_keys["aws:tagkeys"] = keys
     context, request = call.required_http_context.context, call.required_http_context.request
     request_keys = RequestConditionKeys(
-        request, call.principal, owner, context.region, context.clock.now_ns()
+        request, call.principal, owner, context.region, context.clock.machine_ns()
     )
     return IamConditionKeys(
         request_keys,

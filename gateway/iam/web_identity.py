@@ -50,7 +50,7 @@ async def _assume_role_with_web_identity(call: ActionCall) -> ActionResult:
         provider = await _find_issuer(call, role, token)
         url = provider.record.description
         verify(token, await call.required_http_context.provider_keys.get(url, token))
-        now_seconds = call.required_http_context.context.clock.now_ns() / _NANOSECONDS
+        now_seconds = call.required_http_context.context.clock.machine_ns() / _NANOSECONDS
         client = check_claims(token, provider.record.clients, now_seconds)
         if token.authorizes(arn) is False:
             raise TokenInvalid(

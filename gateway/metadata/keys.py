@@ -45,6 +45,7 @@
     m/reading/<group 16><lease 8>   a long read of the group, with the object's size (leased)
     m/windowed                      present once any write window has been opened
     m/slow                          the nodes and drives that are far slower than their peers
+    m/time                          the store's time at an uptime of the keeper's machine
     m/mark/<drive 16>               the newest mark that a drive of a cluster has flushed
     m/mark/<drive 16>/lineage       the last stamp of each recent run that served the drive
     m/restored/<drive 16>           when a drive was found to be older than its mark
@@ -144,6 +145,7 @@ WINDOWS = b"m/window/"
 WINDOWED = b"m/windowed"
 LONG_READS = b"m/reading/"
 SLOW_HARDWARE = b"m/slow"
+STORE_TIME = b"m/time"
 CANARY = b"C/"
 PAST_OBJECTS = b"H/"
 DELETED_VERSIONS = b"V/"

@@ -59,6 +59,7 @@ _EXCLUDED_PREFIXES = (
     keys.WINDOWED,
     keys.LONG_READS,
     keys.SLOW_HARDWARE,
+    keys.STORE_TIME,
     keys.CANARY,
 )
 

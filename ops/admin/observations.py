@@ -263,4 +263,4 @@ class NodeSurveyor:
                 stats = msgspec.convert(await node.stats(), _NodeStats)  # type: ignore[attr-defined]
         except (PeerUnavailable, TimeoutError):
             return None
-        return stats, stats.now_ms / 1000 - self._clients.clock.now_ns() / 1e9
+        return stats, stats.now_ms / 1000 - self._clients.clock.machine_ns() / 1e9

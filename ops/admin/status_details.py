@@ -40,6 +40,7 @@ _JOB_LABELS: Final = {
     "quarantine": "orphan quarantine",
     "ranges": "rebuild",
     "speeds": "speed check",
+    "time": "clock check",
     "uploads": "upload cleanup",
 }
 """Plain names for the background jobs whose own name is not clear."""

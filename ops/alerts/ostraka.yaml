@@ -191,6 +191,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the clocks of the machines differ"
           runbook_url: ops/runbooks/OstrakaClockSkew.md
+      - alert: OstrakaClockJumped
+        expr: max by (job) (ostraka_health_problems{problem=~"clock_jumped_ahead|clock_jumped_back|clock_unconfirmed|history_in_future"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the clock has jumped, or the store was switched off"
+          runbook_url: ops/runbooks/OstrakaClockJumped.md
       - alert: OstrakaHardwareSlow
         expr: max by (job) (ostraka_drive_slow) > 0
         for: 5m

@@ -747,3 +747,16 @@ tests:
               summary: 's: the metadata snapshot on the drives is 1h 35m 0s old'
               runbook_url: ops/runbooks/OstrakaSnapshotOld.md
       - {eval_time: 170m, alertname: OstrakaSnapshotOld}
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="clock_unconfirmed",severity="warning"}', values: '0x5 1x10 0x10'}
+    alert_rule_test:
+      - {eval_time: 7m, alertname: OstrakaClockJumped}
+      - eval_time: 10m
+        alertname: OstrakaClockJumped
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'warning'}
+            exp_annotations:
+              summary: 's: the clock has jumped, or the store was switched off'
+              runbook_url: ops/runbooks/OstrakaClockJumped.md
+      - {eval_time: 20m, alertname: OstrakaClockJumped}

@@ -23,6 +23,7 @@ from ops.health.system_rules import (
     metadata_problems,
     name_conflict_problems,
     request_problems,
+    time_problems,
     version_problems,
 )
 from ops.health.text import message_of
@@ -47,6 +48,7 @@ def assess(inputs: HealthInputs) -> Health:
         *database_problems(inputs),
         *name_conflict_problems(inputs),
         *clock_problems(inputs.clock_offsets),
+        *time_problems(inputs.store_time),
         *version_problems(inputs),
     ]
     cluster, keeper = inputs.map, inputs.keeper

@@ -30,6 +30,8 @@ def history_problems(
         yield problem(Code.HISTORY_NOT_NUMBERED, for_seconds=history.sequencer_stalled_seconds)
     if history.expiry_stalled_seconds > EXPIRY_STALLED_SECONDS:
         yield problem(Code.HISTORY_NOT_EXPIRING, for_seconds=history.expiry_stalled_seconds)
+    for bucket, seconds in history.future_seconds.items():
+        yield problem(Code.HISTORY_IN_FUTURE, bucket=bucket, ahead_seconds=seconds)
     with_parity = history.size_bytes * cluster.scheme.width // cluster.scheme.k
     if percent := _percent_used_if_filled_by(with_parity, *_drive_space(drives)):
         yield problem(Code.HISTORY_FILLS_DRIVES, percent=percent, size=size_text(with_parity))

@@ -9,6 +9,7 @@ from ops.health.keeper_findings import KeeperFindings
 from ops.health.restarts import NodeTraffic
 from ops.keeper.repair.node_runs import NodeRuns
 from ops.keeper.writer_reports import WriterReport
+from ops.store.time.rules import StoreTime
 from placement.cluster_map import ClusterMap
 from placement.ids import DriveId
 from placement.membership.conflicts import NameConflict
@@ -177,6 +178,7 @@ class HealthInputs:
     """The number of registered drives that are not in the map."""
     clock_offsets: Mapping[str, float] = field(default_factory=dict)
     """The seconds by which each machine's clock, including ours, is ahead of ours."""
+    store_time: StoreTime | None = None
     versions: Mapping[str, str] = field(default_factory=dict)
     """The Ostraka build that each process runs."""
 

@@ -72,6 +72,11 @@ class Code(StrEnum):
     ORPHANS_DELETED_EARLY = auto()
     CLOCK_WRONG = auto()
     CLOCK_SKEW = auto()
+    CLOCK_JUMPED_AHEAD = auto()
+    CLOCK_JUMPED_BACK = auto()
+    CLOCK_UNCONFIRMED = auto()
+    CLOCK_RETURNED = auto()
+    HISTORY_IN_FUTURE = auto()
     NO_KEEPER = auto()
     REDUNDANCY_REDUCED = auto()
     MIXED_VERSIONS = auto()
@@ -123,6 +128,7 @@ _POSTGRES_OUTAGE = ProblemKind(_CRITICAL, _ALL, _POSTGRES, "OstrakaPostgresUnava
 _MEMBERSHIP_OUTAGE = ProblemKind(_CRITICAL, _DEGRADED, "etcd", "OstrakaMembershipUnavailable")
 _POSTGRES_RISK = ProblemKind(_WARNING, _NONE, _POSTGRES, "OstrakaPostgresAtRisk")
 _POSTGRES_NOTE = ProblemKind(_INFO, _NONE, _POSTGRES, "postgresql.md")
+_CLOCK_JUMP = ProblemKind(_WARNING, _NONE, "clocks", "OstrakaClockJumped")
 
 KINDS: Final[dict[str, ProblemKind]] = {
     Code.STORAGE_PROCESS_DOWN: ProblemKind(_CRITICAL, _ALL, "drives", "OstrakaMetadataUnavailable"),
@@ -191,6 +197,11 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.ORPHANS_DELETED_EARLY: ProblemKind(_WARNING, _NONE, "space", "orphans.md"),
     Code.CLOCK_WRONG: ProblemKind(_WARNING, _DEGRADED, "clocks", "OstrakaClockSkew"),
     Code.CLOCK_SKEW: ProblemKind(_WARNING, _NONE, "clocks", "OstrakaClockSkew"),
+    Code.CLOCK_JUMPED_AHEAD: _CLOCK_JUMP,
+    Code.CLOCK_JUMPED_BACK: _CLOCK_JUMP,
+    Code.CLOCK_UNCONFIRMED: _CLOCK_JUMP,
+    Code.CLOCK_RETURNED: ProblemKind(_INFO, _NONE, "clocks", "time.md"),
+    Code.HISTORY_IN_FUTURE: _CLOCK_JUMP,
     Code.NO_KEEPER: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaRepairStalls"),
     Code.REDUNDANCY_REDUCED: ProblemKind(_WARNING, _DEGRADED, "drives", "OstrakaToleranceReduced"),
     Code.MIXED_VERSIONS: ProblemKind(_WARNING, _NONE, "versions", "upgrade.md"),

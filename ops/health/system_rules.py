@@ -9,9 +9,13 @@ from ops.health.inputs import HealthInputs, LocalMetadata, ObservedEtcdState
 from ops.health.problems import Code, problem
 from ops.health.restarts import nodes_awaiting_gateways
 from ops.health.result import Problem
+from ops.store.time.rules import SECOND_NS, StoreTime
 from placement.metastore.sqlite.reserve import SCARCE_SIZE_BYTES
 
 USED_SHARE_MAX: Final = 0.8
+UNCONFIRMED_SECONDS_MAX: Final = 3600
+"""Every reboot leaves some time unconfirmed, which is not worth a warning."""
+ENDED_JUMP_SHOWN_SECONDS: Final = 3600
 CLOCK_SKEW_SECONDS_MAX: Final = 30.0
 SIGNATURE_SKEW_SECONDS_MAX: Final = 900.0
 """The largest difference that S3 accepts between a signature's time and the gateway's clock."""
@@ -124,6 +128,28 @@ def clock_problems(offsets: Mapping[str, float]) -> Iterator[Problem]:
         if abs(skew) > CLOCK_SKEW_SECONDS_MAX:
             code = Code.CLOCK_WRONG if abs(skew) > SIGNATURE_SKEW_SECONDS_MAX else Code.CLOCK_SKEW
             yield problem(code, host=machine, skew_seconds=round(abs(skew)))
+
+
+def time_problems(state: StoreTime | None) -> Iterator[Problem]:
+    """Yield the differences between the store's time and the wall clock."""
+    if state is None:
+        return
+    if state.jump_ns:
+        yield problem(
+            Code.CLOCK_JUMPED_AHEAD if state.jump_ns > 0 else Code.CLOCK_JUMPED_BACK,
+            jump_seconds=round(abs(state.jump_ns) / SECOND_NS),
+            wait_seconds=state.jump_wait_ns // SECOND_NS,
+        )
+    elif state.ended_jump_ns and (
+        0 <= state.time_ns - state.jump_ended_at_ns < ENDED_JUMP_SHOWN_SECONDS * SECOND_NS
+    ):
+        yield problem(Code.CLOCK_RETURNED, jump_seconds=round(abs(state.ended_jump_ns) / SECOND_NS))
+    if state.unconfirmed_ns > UNCONFIRMED_SECONDS_MAX * SECOND_NS:
+        yield problem(
+            Code.CLOCK_UNCONFIRMED,
+            skipped_seconds=round(state.unconfirmed_ns / SECOND_NS),
+            wait_seconds=state.catch_up_ns // SECOND_NS,
+        )
 
 
 def version_problems(inputs: HealthInputs) -> Iterator[Problem]:

@@ -271,6 +271,8 @@ class BucketHistoryStatus(JobStatus):
     expired: int = 0
     sequencer_stalled_seconds: int = 0
     expiry_stalled_seconds: int = 0
+    future_seconds: dict[str, int] = {}
+    """How far in the future a wrong clock has dated the history of some buckets, by name."""
 
 
 class OfflineDrivesStatus(JobStatus):
@@ -313,6 +315,7 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     sizes: JobStatus | None = None
     speeds: JobStatus | None = None
     rewinds: JobStatus | None = None
+    time: JobStatus | None = None
     history: JobStatus | None = None
     progress: JobStatus | None = None
     drive_watch: JobStatus | None = msgspec.field(default=None, name="drive watch")

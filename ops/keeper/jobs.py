@@ -59,6 +59,7 @@ from ops.keeper.speeds import monitor as speeds
 from ops.store.clients import Clients, build_context
 from ops.store.map_store import MapStore
 from ops.store.metadata_age import DeletionGuard
+from ops.store.time.clock import StoreClock
 from placement.cluster_map import DriveState
 from placement.ids import DriveId
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
@@ -358,7 +359,7 @@ class BackgroundJobs:
         return not self.guard.is_behind and await self.snapshot.work()
 
     def jobs(self) -> list[Job]:
-        return [
+        jobs = [
             Job("repair", self._repair, every_seconds=0.5),
             Job("ranges", self.repair.ranges.work, every_seconds=0.0, rest_factor=0.0),
             Job("quarantine", self.repair.quarantine.work, every_seconds=0.5),
@@ -421,6 +422,9 @@ class BackgroundJobs:
             ),
             Job("moves", self.moves.work, every_seconds=1.0),
         ]
+        if isinstance(clock := self._clients.clock, StoreClock):  # simulations have their own time
+            jobs.append(Job("time", clock.work, every_seconds=1.0))
+        return jobs
 
     async def close(self) -> None:
         """Release the jobs' connections. Call this after the runner has stopped."""

@@ -22,6 +22,7 @@ from ops.config.errors import ConfigError
 from ops.config.process_settings import NODE, ClusterSettings, EncryptionSettings, ProcessSettings
 from ops.errors import OperationFailed
 from ops.runtime.process_metrics import CommitStats
+from ops.store.time.clock import MachineClocks, StoreClock
 from placement.codec import codec_for
 from placement.errors import MetadataFormatTooNew, MetastoreUnavailable
 from placement.membership.movable_records import MovableRecords
@@ -31,7 +32,7 @@ from placement.metastore.interface import Metastore
 from placement.metastore.remote import EmbeddedMetastore
 from placement.rpc.client import RpcClient
 from placement.rpc.sockets import local_socket_name
-from placement.runtime.clock import Randomness, SystemClock, SystemRandomness
+from placement.runtime.clock import Clock, Randomness, SystemClock, SystemRandomness
 from storage_node.interface import NodeInterface
 from storage_node.rpc.bulk_connection import BulkConnection
 from storage_node.rpc.client import RemoteNodeClient
@@ -79,7 +80,7 @@ class Clients:
     `live_nodes` only the currently registered nodes.
     """
 
-    clock: SystemClock
+    clock: Clock
     randomness: SystemRandomness
     metastore: Metastore
     """The records: everything except the keys in `placement.membership.records`."""
@@ -105,6 +106,11 @@ class Clients:
         return records is self.membership or (
             isinstance(records, MovableRecords) and records.are_in_etcd
         )
+
+    @property
+    def store_clock(self) -> StoreClock:
+        assert isinstance(self.clock, StoreClock), "not available in simulations"
+        return self.clock
 
     @property
     def rpc(self) -> RpcClient:
@@ -139,7 +145,6 @@ async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
         return await connect_cluster(
             settings.cluster, name, buffers=buffers, background=settings.role == KEEPER
         )
-    clock, randomness = SystemClock(), SystemRandomness()
     rpc = await RpcClient.connect(
         settings.storage_socket,
         name=f"{settings.role}-{settings.number}",
@@ -149,8 +154,10 @@ async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
     node = LocalNodeClient(rpc)
     node.background = metastore.is_for_jobs = settings.role == KEEPER
     nodes = {NODE: node}
+    clock, randomness = StoreClock(metastore, MachineClocks()), SystemRandomness()
     topology = Topology(nodes, metastore, clock)
     await topology.start()
+    await _start_with_retries(clock.start, patient=True)
     return await _wait_for_settings(
         _build_clients(
             settings.cluster_key,
@@ -164,7 +171,7 @@ async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
             topology=topology,
             machine=StorageConnection(rpc, node),
             joint=PutAndCommitClient(rpc, NODE),
-            closers=[node.close, metastore.close, rpc.close],
+            closers=[clock.close, node.close, metastore.close, rpc.close],
         )
     )
 
@@ -225,9 +232,11 @@ async def connect_cluster(
         ),
     )
     topology = Topology(nodes, metastore, clock, view=view)
+    store_clock = StoreClock(metastore, MachineClocks(), partial(_one_node_per_host, view, nodes))
     try:
         await _start_with_retries(topology.start, patient=patient)
         await _wait_for_nodes(topology, view)
+        await _start_with_retries(store_clock.start, patient=patient)
     except OperationFailed:
         for close in (nodes.close, view.close, stores.close):
             await close()
@@ -236,7 +245,7 @@ async def connect_cluster(
         _build_clients(
             settings.cluster_key,
             buffers,
-            clock=clock,
+            clock=store_clock,
             randomness=randomness,
             metastore=metastore,
             membership=membership,
@@ -245,9 +254,14 @@ async def connect_cluster(
             topology=topology,
             member=ClusterMembership(record, view),
             commits=lambda: _commit_stats(membership.batch_stats),
-            closers=[nodes.close, view.close, stores.close],
+            closers=[store_clock.close, nodes.close, view.close, stores.close],
         )
     )
+
+
+def _one_node_per_host(view: MembershipView, nodes: NodeDirectory) -> list[NodeInterface]:
+    names = {record.host: name for name, record in view.nodes.items()}
+    return [nodes[names[host]] for host in sorted(names)]
 
 
 async def join_cluster_stores(

@@ -8,11 +8,40 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """A source of wall-clock time for timestamps, and of monotonic time for ages and deadlines."""
+    """A source of the time of day for dates, and of monotonic time for deadlines.
 
-    def now_ns(self) -> int: ...
+    Gateways and keepers have a `StoreClock`, whose times of day differ from each other after the
+    machine's clock has jumped. The defaults here are those of a clock that is simply trusted.
+    """
 
-    def now_ms(self) -> int: ...
+    def now_ns(self) -> int:
+        """Return the time with which to date data."""
+        ...
+
+    def now_ms(self) -> int:
+        return self.now_ns() // 1_000_000
+
+    def machine_ns(self) -> int:
+        """Return the machine's own time, for signatures and other comparisons with a peer's time."""
+        return self.now_ns()
+
+    def machine_ms(self) -> int:
+        return self.machine_ns() // 1_000_000
+
+    def confirmed_ns(self) -> int:
+        """Return the time that is known to have been reached. Delete or unlock only by this time."""
+        return self.now_ns()
+
+    def confirmed_ms(self) -> int:
+        return self.confirmed_ns() // 1_000_000
+
+    def latest_date_ms(self, date_ms: int) -> int:
+        """Return the time from which a date's age counts. It is later if the clock was behind."""
+        return date_ms
+
+    def cutoff_us(self, age_seconds: int) -> int:
+        """Return the date up to which everything is known to be at least `age_seconds` old."""
+        return max(self.confirmed_ns() // 1000 - age_seconds * 1_000_000, 0)
 
     def monotonic(self) -> float:
         """Return the time in seconds on a clock that never goes backward."""
@@ -32,14 +61,11 @@ class Randomness(Protocol):
         """Return a number in [0, 1)."""
 
 
-class SystemClock:
+class SystemClock(Clock):
     """The `Clock` that reads the operating system's clocks."""
 
     now_ns = staticmethod(time.time_ns)
     monotonic = staticmethod(time.monotonic)
-
-    def now_ms(self) -> int:
-        return self.now_ns() // 1_000_000
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)

@@ -7,6 +7,7 @@ import random
 import signal
 import socket
 import sys
+import time
 import urllib.parse
 from collections.abc import Iterator
 from pathlib import Path
@@ -190,6 +191,8 @@ def test_machine_with_a_wrong_clock_is_named_and_its_gateway_is_not_ready(
     assert [p.values["host"] for p in health.problems if p.code == Code.CLOCK_WRONG] == ["host3"]
     assert is_responding(f"{cluster.admin_urls[0]}/health/ready")
     digests = put_all_sizes(right, "clock")
+    report = cluster.admin("clock", "confirm", "--yes", "--url", cluster.admin_urls[0])
+    assert abs(report["confirmed_us"] / 1e6 - time.time()) < shifted_clock.SHIFT_SECONDS / 2
 
     marker.unlink()  # no restart is needed
     check_all(wrong, digests)

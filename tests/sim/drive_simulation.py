@@ -10,6 +10,7 @@ from typing import TypeVar
 import xxhash
 
 from placement.ids import BlobId, DriveId, Slot
+from placement.runtime.clock import Clock
 from placement.runtime.cpu_pressure import no_cpu_pressure
 from storage_node.drive.supervisor import DriveConfig, NodeConfig
 from storage_node.formats.segment_record import shard_key
@@ -34,15 +35,12 @@ T = TypeVar("T")
 CLUSTER = b"c" * 16
 
 
-class SimClock:
+class SimClock(Clock):
     def __init__(self) -> None:
         self.now = 0.0
 
     def now_ns(self) -> int:
         return int(self.now * 1e9)
-
-    def now_ms(self) -> int:
-        return self.now_ns() // 1_000_000
 
     def monotonic(self) -> float:
         return self.now

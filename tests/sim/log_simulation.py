@@ -26,7 +26,7 @@ from placement.metastore.sqlite.draft import MetadataDraft
 from placement.metastore.sqlite.log_state import LogPosition
 from placement.metastore.sqlite.log_writer import CommitDurabilityMode
 from placement.metastore.sqlite.store import SqliteOwner
-from placement.runtime.clock import SystemClock
+from placement.runtime.clock import Clock, SystemClock
 from placement.runtime.cpu_pressure import no_cpu_pressure
 from storage_node.drive.supervisor import DriveConfig, NodeConfig
 from storage_node.formats.shard import ShardEnvelope, encode_envelope
@@ -70,7 +70,7 @@ class PoweredFiles(SimFiles):
         super()._step(operation, path)
 
 
-class _OwnersClock:
+class _OwnersClock(Clock):
     """A clock with a fixed, simulated wall time, from which log terms get their IDs."""
 
     def __init__(self, now_ms: int) -> None:
@@ -79,9 +79,6 @@ class _OwnersClock:
 
     def now_ns(self) -> int:
         return self._now_ms * 1_000_000
-
-    def now_ms(self) -> int:
-        return self.now_ns() // 1_000_000
 
     def monotonic(self) -> float:
         return self._real.monotonic()

@@ -15,13 +15,15 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor, Future
 from typing import Any, TypeVar
 
+from placement.runtime.clock import Clock
+
 T = TypeVar("T")
 
 WALL_START_NS = 1_900_000_000 * 10**9
 _numbers = itertools.count(1)
 
 
-class Process:
+class Process(Clock):
     """A simulated process, which can be killed or paused and has its own clock.
 
     Each process has its own random stream, so that draws by other processes do not affect it.
@@ -68,9 +70,6 @@ class Process:
 
     def now_ns(self) -> int:
         return WALL_START_NS + int((self.loop.time() + self.wall_offset_seconds) * 1e9)
-
-    def now_ms(self) -> int:
-        return self.now_ns() // 1_000_000
 
     def monotonic(self) -> float:
         return self.loop.time() - self.began

@@ -22,7 +22,7 @@ class CredentialFactory:
         self._sealing_key = sealing_key
 
     def now_ms(self) -> int:
-        return self._clock.now_ms()
+        return self._clock.machine_ms()
 
     def new_access_key(self, prefix: str = LONG_TERM_KEY_PREFIX) -> str:
         return prefix + self.random_text(ACCESS_KEY_ALPHABET, 16)

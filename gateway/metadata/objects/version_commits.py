@@ -595,7 +595,7 @@ class VersionCommits:
         if version is None:
             return
         lock = ObjectLock(version.record.retention, version.record.hold)
-        if is_locked(lock, now_ms=self._clock.now_ms(), bypass=bypass):
+        if is_locked(lock, now_ms=self._clock.confirmed_ms(), bypass=bypass):
             raise ObjectLocked(version.key.encode())
 
 

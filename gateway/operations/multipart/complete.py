@@ -449,7 +449,7 @@ async def _finish(
     table = encode_parts(assembly.parts)
     stamp = context.metadata.versions.stamp(bucket, previous)
     if params.cause.imported is None:
-        lock = resolve_upload_lock(bucket.record, upload.record, now_ms)
+        lock = resolve_upload_lock(bucket.record, upload.record, context.clock)
     else:
         lock = ObjectLock(upload.record.retention, upload.record.hold)
     inline = len(table) <= INLINE_TABLE_SIZE_BYTES_MAX

@@ -143,7 +143,9 @@ async def _create_upload(context: Context, params: CreateUploadInput) -> CreateU
     encryption = b"" if encryption_key is None else encryption_key.encoded
     now_ms = context.clock.now_ms()
     imported = params.imported
-    lock = without_expired_retention(params.lock, now_ms) if params.source_version else params.lock
+    lock = params.lock
+    if params.source_version:
+        lock = without_expired_retention(lock, context.clock.machine_ms())
     # Validate the lock before any parts are sent.
     if imported is not None:
         resolve_imported_lock(bucket, lock, params.principal, params.key, context.clock)
@@ -261,7 +263,7 @@ async def _upload_part(context: Context, params: UploadPartInput) -> StoredPart:
         _check_part_algorithm(upload, payload.algorithm)
     # A replicating MinIO server sends part checksums only if the original upload had them.
     if bucket_and_upload[0].record.object_lock and not (upload.source_version or upload.imported):
-        lock = resolve_upload_lock(bucket_and_upload[0].record, upload, context.clock.now_ms())
+        lock = resolve_upload_lock(bucket_and_upload[0].record, upload, context.clock)
         require_checksum_if_locked(lock, "Put Part", has_checksum=payload.has_md5_or_checksum)
     data_key = await part_data_key(context, upload, params.encryption)
     digests = payload.digests(

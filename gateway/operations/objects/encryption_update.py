@@ -80,7 +80,7 @@ async def _rewrap_data_key(
 
 
 def _require_unlocked(context: Context, record: ObjectRecord) -> None:
-    lock, now_ms = ObjectLock(record.retention, record.hold), context.clock.now_ms()
+    lock, now_ms = ObjectLock(record.retention, record.hold), context.clock.confirmed_ms()
     if is_locked(lock, now_ms=now_ms, bypass=False):
         raise S3Error(
             ErrorCode.ACCESS_DENIED,

@@ -116,9 +116,9 @@ async def _set_retention(context: Context, params: PutRetentionInput) -> None:
     bypass = params.bypass and is_action_allowed(
         target.principal, entry, "s3:BypassGovernanceRetention", target.key
     )
-    now_ms = context.clock.now_ms()
+    now_ms = context.clock.confirmed_ms()
     if params.retention is not None and target.imported is None:
-        require_future_date(params.retention[1], now_ms)
+        require_future_date(params.retention[1], context.clock.machine_ms())
 
     def change(record: ObjectRecord) -> ObjectRecord:
         if not may_change_retention(

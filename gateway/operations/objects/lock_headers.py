@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from gateway.authorization import access_denied, is_action_allowed
-from gateway.domain.object_lock import MODES, UNLOCKED, ObjectLock, default_retention
+from gateway.domain.object_lock import MODES, UNLOCKED, ObjectLock, Retention, default_retention
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord, UploadRecord
 from gateway.operations.objects.headers import Headers
@@ -52,11 +52,15 @@ def resolve_version_lock(bucket: BucketRecord, requested: ObjectLock, clock: Clo
         if requested.retention is not None or requested.is_held:
             raise S3Error(ErrorCode.INVALID_REQUEST, "Bucket is missing ObjectLockConfiguration")
         return UNLOCKED
-    now_ms = clock.now_ms()
     if requested.retention is None:
-        return ObjectLock(default_retention(bucket.lock_default, now_ms), requested.legal_hold)
-    require_future_date(requested.retention[1], now_ms)
+        return ObjectLock(_default_retention(bucket, clock), requested.legal_hold)
+    require_future_date(requested.retention[1], clock.machine_ms())
     return requested
+
+
+def _default_retention(bucket: BucketRecord, clock: Clock) -> Retention | None:
+    # During a jump either time may be the right one, and the later one cannot unlock early.
+    return default_retention(bucket.lock_default, max(clock.now_ms(), clock.machine_ms()))
 
 
 def without_expired_retention(lock: ObjectLock, now_ms: int) -> ObjectLock:
@@ -99,9 +103,9 @@ def require_checksum_if_locked(
         )
 
 
-def resolve_upload_lock(bucket: BucketRecord, upload: UploadRecord, now_ms: int) -> ObjectLock:
+def resolve_upload_lock(bucket: BucketRecord, upload: UploadRecord, clock: Clock) -> ObjectLock:
     """Return the lock for a completed upload: the one it was created with, or else the default."""
-    retention = upload.retention or default_retention(bucket.lock_default, now_ms)
+    retention = upload.retention or _default_retention(bucket, clock)
     return ObjectLock(retention, upload.hold)
 
 

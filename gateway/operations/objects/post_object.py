@@ -123,7 +123,7 @@ async def _post_object(context: Context, post: PostObjectInput) -> PostObjectRes
     size_range: tuple[int, int] | None = None
     if policy_text is not None:
         policy = parse_policy(policy_text)
-        now_ms = context.clock.now_ms()
+        now_ms = context.clock.machine_ms()
         policy.check({**fields, BUCKET_FIELD: post.bucket}, now_ms)
         size_range = policy.size_range
     key = _parse_key(fields)
@@ -235,7 +235,7 @@ async def _authenticate(
         return ANONYMOUS, None
     token = form_session_token(fields, claim.access_key)
     principal, secret = await look_up_identity(context.metadata, claim.access_key, token)
-    claim.verify(secret, context.clock.now_ns() / _NANOSECONDS_PER_SECOND)
+    claim.verify(secret, context.clock.machine_ns() / _NANOSECONDS_PER_SECOND)
     return principal, claim.policy
 
 

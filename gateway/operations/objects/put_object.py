@@ -292,7 +292,7 @@ async def _write_object(
     if put.cause.imported is None:
         lock = put.lock
         if put.cause.replica is not None:
-            lock = without_expired_retention(lock, context.clock.now_ms())
+            lock = without_expired_retention(lock, context.clock.machine_ms())
         lock = resolve_version_lock(entry.record, lock, context.clock)
     else:
         lock = resolve_imported_lock(entry, put.lock, put.principal, put.key, context.clock)

@@ -51,7 +51,7 @@ async def authenticate(request: Request, find_identity: FindIdentity, clock: Clo
             raise AdminError(
                 403, "InvalidAccessKeyId", "The access key is not known.", "unknown_access_key"
             )
-        verified = claim.verify(identity.secret, clock.now_ns() / 1e9)
+        verified = claim.verify(identity.secret, clock.machine_ns() / 1e9)
     except S3Error as error:
         raise AdminError(403, error.code.code, error.message, "invalid_signature") from error
     if not identity.principal.is_root:

@@ -1,4 +1,4 @@
-"""Admin routes that report on a store: status, history, requests, shards and backups."""
+"""Admin routes that report on a store: status, time, history, requests, shards and backups."""
 
 from gateway.http.request_watch import TraceFilter
 from ops.admin.api.routing import Backend, signed_router
@@ -9,6 +9,7 @@ from ops.admin.metadata_copy import SnapshotIndex, SnapshotPartData
 from ops.admin.object_locate import ShardsPage
 from ops.admin.request_trace import RequestTallies, TracedRequests
 from ops.admin.status import StatusResponse, status_response
+from ops.admin.store_time import ClockReport, read_clock_report
 
 router = signed_router("diagnostics")
 
@@ -23,7 +24,7 @@ async def get_status(backend: Backend) -> StatusResponse:
 async def run_doctor(backend: Backend) -> DoctorReport:
     """Run the checks of `ostraka admin doctor`."""
     inputs = await backend.measure_doctor_inputs()
-    now_seconds = backend.clients.clock.now_ns() / 1e9
+    now_seconds = backend.clients.clock.machine_ns() / 1e9
     return DoctorReport(
         run_checks(inputs),
         now_seconds,
@@ -31,6 +32,19 @@ async def run_doctor(backend: Backend) -> DoctorReport:
         applicable_checks(inputs),
         give_advice(inputs),
     )
+
+
+@router.get("/clock")
+async def get_clock(backend: Backend) -> ClockReport:
+    """Compare the store's time with the wall clock."""
+    return await read_clock_report(backend.clients.store_clock)
+
+
+@router.post("/clock-confirmations")
+async def confirm_clock(backend: Backend) -> ClockReport:
+    """Declare the wall clock right, so that data is dated, expired and unlocked by it."""
+    await backend.clients.store_clock.confirm()
+    return await read_clock_report(backend.clients.store_clock)
 
 
 @router.get("/history")

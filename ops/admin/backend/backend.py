@@ -89,6 +89,7 @@ class AdminBackend:
         inputs = replace(
             inputs,
             now_seconds=clock.now_ns() / 1e9,
+            store_time=self.clients.store_clock.state,
             canary=self._canary_result(),
             workers_respond=workers_respond,
             failed_reads=self._failed_reads.recent(clock.monotonic()),

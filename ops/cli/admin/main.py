@@ -78,5 +78,6 @@ for name, group in (
     ("destination", targets.destination_app),
     ("remote", targets.remote_app),
     ("backup", backup.backup_app),
+    ("clock", doctor.clock_app),
 ):
     admin.add_typer(group, name=name)

@@ -75,6 +75,8 @@ EXAMPLES: Final = {
         ostraka admin trace --bucket photos --slower 500ms""",
     "admin top": "ostraka admin top --every 5s",
     "admin doctor": "ostraka admin doctor",
+    "admin clock show": "ostraka admin clock show",
+    "admin clock confirm": "ostraka admin clock confirm",
     "admin speedtest": """
         ostraka admin speedtest
         ostraka admin speedtest --size 64KiB --seconds 10s""",

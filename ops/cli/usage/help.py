@@ -35,7 +35,7 @@ _COMMAND_HEADINGS: Final = {
         "Run a cluster's processes separately": "node gateway keeper cosi",
     },
     "ostraka admin": {
-        "Monitoring": "status doctor top trace speedtest",
+        "Monitoring": "status doctor top trace speedtest clock",
         "Users and access": "user access-key group role policy account",
         "Buckets and objects": "bucket object destination remote kms-key",
         "Drives and settings": "drive scheme settings",

@@ -66,7 +66,7 @@ class BucketExpiry:
 
     `writer` must require `entry` to be unchanged, which covers the settings and new snapshots.
     Deleting a snapshot changes the head. `cutoff` is where the window begins, or None if history is
-    off.
+    off. The changes before `start` were discarded by turning history off.
     """
 
     def __init__(
@@ -76,6 +76,7 @@ class BucketExpiry:
         writer: HeadWriter,
         cutoff: Instant | None,
         now_us: int,
+        start: Instant,
     ) -> None:
         self._metadata = metadata
         self._metastore = metadata.metastore
@@ -84,6 +85,7 @@ class BucketExpiry:
         self._bucket_id = writer.bucket_id
         self._cutoff = cutoff
         self._now_us = now_us
+        self._start = start
         self._generations: list[int] | None = None
 
     @property
@@ -105,7 +107,10 @@ class BucketExpiry:
             if kv is None:
                 break
             page = await self._decode_page(kv)
-            if cutoff is not None and not expiry_rules.has_expired(page, cutoff, self._now_us):
+            if cutoff is not None and not (
+                expiry_rules.is_discarded(page, self._start)
+                or expiry_rules.has_expired(page, cutoff, self._now_us)
+            ):
                 return expiry_rules.written_us(page, self._now_us)
             first_number = history_keys.end_number_of_page(kv.key)
             head = msgspec.structs.replace(self.head, first_number=first_number)

@@ -54,21 +54,32 @@ class TrackedHistory:
     """
 
     head: HistoryHead
+    settings: BucketHistorySettings | None = None
     last_pass: int = 0
     oldest_page: tuple[int, int] = (-1, 0)
     due_since: float | None = None
     release: SnapshotRelease | None = None
     last_error: str = ""
 
-    def may_have_work(self, settings: BucketHistorySettings, now_us: int) -> bool:
+    @property
+    def latest_date_us(self) -> int:
+        """The latest date in this history. Only a wrong clock puts it in the future."""
+        head, settings = self.head, self.settings
+        return max(
+            head.expired_us,
+            head.latest[1] if head.first_number < head.next_number else 0,
+            0 if settings is None else settings.generation_started_us,
+        )
+
+    def may_have_work(self, settings: BucketHistorySettings, clock: Clock) -> bool:
         head = self.head
         if not settings.is_on or head.released_snapshots < head.deleted_snapshots:
             return True
-        if 0 < settings.deleted_us <= _window_start_us(settings, now_us):
+        if 0 < settings.deleted_us <= clock.cutoff_us(settings.keep_seconds):
             return True
         number, written_us = self.oldest_page
         return head.first_number < head.next_number and (
-            number != head.first_number or written_us <= _window_start_us(settings, now_us)
+            number != head.first_number or written_us <= clock.cutoff_us(settings.keep_seconds)
         )
 
 
@@ -116,10 +127,11 @@ class Expiry:
         tracked = [(kv.key[len(keys.HISTORY_HEADS) :], self._track(kv)) for kv in page.kvs]
         wanted = [keys.bucket(history.head.bucket) for _, history in tracked]
         buckets = await self._metastore.get_many(wanted) if wanted else ()
-        now_us = self._clock.now_ns() // 1000
         for (bucket_id, history), bucket in zip(tracked, buckets, strict=True):
             settings = _decode_settings(bucket)
-            if settings is not None and not history.may_have_work(settings, now_us):
+            if settings != history.settings:  # history may have been turned off and on
+                history.settings, history.oldest_page = settings, (-1, 0)
+            if settings is not None and not history.may_have_work(settings, self._clock):
                 history.due_since = None
                 continue
             self._turns[bucket_id] = None
@@ -189,8 +201,11 @@ class Expiry:
             found.mod_revision,
             (key_unchanged_condition(entry.key, entry.mod_revision), same_rewind, _NOT_REBUILT),
         )
-        cutoff = await self._find_cutoff(entry, settings, pin, now_us)
-        expiry = BucketExpiry(self._metadata, entry, writer, cutoff, now_us)
+        cutoff = await self._find_cutoff(entry, settings, pin)
+        start = Instant(0, 0)
+        if head.expired_us <= settings.started_us:  # later, that time's generation is unknown
+            start = await self._metadata.bucket_history.instant_at(entry, settings.started_us)
+        expiry = BucketExpiry(self._metadata, entry, writer, cutoff, now_us, start)
         try:
             has_progressed = await self._advance(expiry, history, is_pinned=pin is not None)
         finally:
@@ -198,15 +213,15 @@ class Expiry:
             self.expired += head.records - writer.head.records
         if has_progressed or pin is None:
             history.due_since = None
-        return has_progressed and history.may_have_work(settings, now_us)
+        return has_progressed and history.may_have_work(settings, self._clock)
 
     async def _find_cutoff(
-        self, entry: BucketEntry, settings: BucketHistorySettings, pin: Instant | None, now_us: int
+        self, entry: BucketEntry, settings: BucketHistorySettings, pin: Instant | None
     ) -> Instant | None:
         """Return the instant up to which history may expire, or None if all of it may."""
         if not settings.is_on:
             return None
-        time_us = _window_start_us(settings, now_us)
+        time_us = self._clock.cutoff_us(settings.keep_seconds)
         if pin is not None and pin.time_us <= time_us:
             return pin  # that of a snapshot has the time 0, so nothing expires
         return await self._metadata.bucket_history.instant_at(entry, time_us)
@@ -230,10 +245,6 @@ class Expiry:
             return True
         await expiry.discard_if_deleted()
         return head != before
-
-
-def _window_start_us(settings: BucketHistorySettings, now_us: int) -> int:
-    return max(now_us - settings.keep_seconds * 1_000_000, 0)
 
 
 def _decode_settings(bucket: KeyValue | None) -> BucketHistorySettings | None:

@@ -31,6 +31,13 @@ def has_expired(page: ChangePage, cutoff: Instant, now_us: int) -> bool:
     )
 
 
+def is_discarded(page: ChangePage, start: Instant) -> bool:
+    """Return whether all of a page's changes precede `start`, when history was last turned on."""
+    return bool(page.changes) and all(
+        each.generation < start.generation and each.time_us < start.time_us for each in page.changes
+    )
+
+
 def last_snapshot_before(change: Change, generations: Sequence[int]) -> int | None:
     """Return the generation of the only snapshot that can decide whether a change is kept.
 

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 from gateway.metadata.store import Metadata
 from ops.keeper.bucket_history.account_limits import AccountLimits
 from ops.keeper.bucket_history.expiry import Expiry
+from ops.keeper.bucket_history.expiry_rules import CLOCK_ERROR_US_MAX
 from ops.keeper.bucket_history.sequencer import Sequencer
 from ops.keeper.job_status import BucketHistoryStatus, RetainedAmount
 from placement.runtime.clock import Clock
@@ -61,4 +62,14 @@ class BucketHistoryJob:
             expired=self._expiry.expired,
             sequencer_stalled_seconds=round(self._sequencer.stalled_seconds),
             expiry_stalled_seconds=round(self._expiry.stalled_seconds),
+            future_seconds=self._find_future_dates(),
         )
+
+    def _find_future_dates(self) -> dict[str, int]:
+        now_us = self._clock.now_ns() // 1000
+        leads = (
+            (history.head.bucket, lead_us // 1_000_000)
+            for history in self._expiry.histories.values()
+            if (lead_us := history.latest_date_us - now_us) > CLOCK_ERROR_US_MAX
+        )
+        return dict(heapq.nsmallest(LARGEST_BUCKETS, leads))

@@ -217,8 +217,7 @@ class Rewinder:
             history = (await self._metadata.bucket_history.find_bucket(bucket_id)).recorded_history
         except NoSuchBucket:
             return True
-        age_seconds = (self._clock.now_ns() // 1000 - rewind.ended_us) / 1e6
-        return history is None or age_seconds > history.keep_seconds
+        return history is None or rewind.ended_us < self._clock.cutoff_us(history.keep_seconds)
 
 
 async def iter_ended_rewinds(

@@ -306,10 +306,10 @@ class Lifecycle:
                 version.key,
                 tags=record.tags,
                 size_bytes=record.size_bytes,
-                modified_ms=record.modified_ms,
+                modified_ms=self._clock.latest_date_ms(record.modified_ms),
                 day_ms=self._day_ms,
             )
-            if due is None or due.at_ms > self._clock.now_ms():
+            if due is None or due.at_ms > self._clock.confirmed_ms():
                 staying.append(version)
             else:
                 expired.append(version)
@@ -328,14 +328,14 @@ class Lifecycle:
             is_marker=record.delete_marker,
             tags=record.tags,
             size_bytes=record.size_bytes,
-            modified_ms=record.modified_ms,
-            now_ms=self._clock.now_ms(),
+            modified_ms=self._clock.latest_date_ms(record.modified_ms),
+            now_ms=self._clock.confirmed_ms(),
             day_ms=self._day_ms,
         )
 
     def _is_locked(self, record: ObjectRecord) -> bool:
         lock = ObjectLock(record.retention, record.legal_hold)
-        return is_locked(lock, now_ms=self._clock.now_ms(), bypass=False)
+        return is_locked(lock, now_ms=self._clock.confirmed_ms(), bypass=False)
 
     async def _delete_object_txn(self, entry: BucketEntry, version: ObjectEntry) -> Txn:
         target = blob_groups.ObjectToDelete(
@@ -356,9 +356,9 @@ class Lifecycle:
                 version.key,
                 tags=record.tags,
                 size_bytes=record.size_bytes,
-                modified_ms=record.modified_ms,
+                modified_ms=self._clock.latest_date_ms(record.modified_ms),
                 storage_class=record.storage_class,
-                now_ms=self._clock.now_ms(),
+                now_ms=self._clock.confirmed_ms(),
                 day_ms=self._day_ms,
             )
             if target is not None:
@@ -375,10 +375,10 @@ class Lifecycle:
                 version.key,
                 tags=record.tags,
                 size_bytes=record.size_bytes,
-                succeeded_ms=succeeded_ms,
+                succeeded_ms=self._clock.latest_date_ms(succeeded_ms),
                 newer=newer,
                 storage_class=record.storage_class,
-                now_ms=self._clock.now_ms(),
+                now_ms=self._clock.confirmed_ms(),
                 day_ms=self._day_ms,
             )
             if target is not None:
@@ -481,13 +481,13 @@ class Lifecycle:
     def _is_expired(
         self, rules: LifecycleRules, version: ObjectEntry, succeeded_ms: int, newer: int
     ) -> bool:
-        record, now_ms = version.record, self._clock.now_ms()
+        record, now_ms = version.record, self._clock.confirmed_ms()
         return is_noncurrent_expired(
             rules,
             version.key,
             tags=record.tags,
             size_bytes=record.size_bytes,
-            succeeded_ms=succeeded_ms,
+            succeeded_ms=self._clock.latest_date_ms(succeeded_ms),
             newer=newer,
             now_ms=now_ms,
             day_ms=self._day_ms,
@@ -509,7 +509,8 @@ class Lifecycle:
             version = self._read(kv)
             if version is None or is_unreplicated(page.entry, version.record):
                 continue
-            modified_ms, now_ms = version.record.modified_ms, self._clock.now_ms()
+            modified_ms = self._clock.latest_date_ms(version.record.modified_ms)
+            now_ms = self._clock.confirmed_ms()
             if self._are_all_versions_expired(page, version) or is_lone_marker_expired(
                 page.rules, version.key, modified_ms=modified_ms, now_ms=now_ms, day_ms=self._day_ms
             ):
@@ -554,8 +555,13 @@ class Lifecycle:
             assert upload is not None
             record, now_ms = upload.record, self._clock.now_ms()
             key = keys.s3_key_of_record_key(keys.object_key_of_upload(kv.key)).decode()
-            due = upload_expiry(page.rules, key, begun_ms=record.created_ms, day_ms=self._day_ms)
-            if due is not None and due.at_ms <= now_ms and record.state == "open":
+            begun_ms = self._clock.latest_date_ms(record.created_ms)
+            due = upload_expiry(page.rules, key, begun_ms=begun_ms, day_ms=self._day_ms)
+            if (
+                due is not None
+                and due.at_ms <= self._clock.confirmed_ms()
+                and record.state == "open"
+            ):
                 try:
                     self.progress.uploads += await upload_commits.abort(
                         self._metadata, page.entry, upload, now_ms=now_ms

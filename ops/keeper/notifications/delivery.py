@@ -275,8 +275,8 @@ class EventDelivery:
 
     def _expiry_cutoff_key(self, name: str) -> bytes:
         """Return the queue key before which events are older than `AGE_SECONDS_MAX`."""
-        oldest_ms = self._clock.now_ms() - AGE_SECONDS_MAX * 1000
-        return keys.event_queue_prefix(name) + max(oldest_ms, 0).to_bytes(8, "big")
+        oldest_ms = self._clock.cutoff_us(AGE_SECONDS_MAX) // 1000
+        return keys.event_queue_prefix(name) + oldest_ms.to_bytes(8, "big")
 
     async def _drop_excess(
         self, name: str, delivery: DestinationProgress, dropped: int = 0

@@ -157,7 +157,7 @@ class ReplicaSender:
             query = ()
             found = await self._head(key, query)
         bypass_governance = may_end_retention and requests.needs_governance_bypass(
-            found.headers, record.retention, self._context.clock.now_ms()
+            found.headers, record.retention, self._context.clock.machine_ms()
         )
         try:
             await self._put_attributes(record, key, query, bypass_governance=bypass_governance)
@@ -193,7 +193,7 @@ class ReplicaSender:
             )
 
     def _record_to_replicate(self, version: ObjectEntry) -> ObjectRecord:
-        return requests.without_past_retention(version.record, self._context.clock.now_ms())
+        return requests.without_past_retention(version.record, self._context.clock.machine_ms())
 
     async def _send_parts(
         self, record: ObjectRecord, key: str, rule: ReplicationRule, on_upload: OnUploadStarted

@@ -12,18 +12,16 @@ from gateway.http.settings import HttpSettings
 from gateway.http.worker_state import WorkerState
 from gateway.s3.message import S3Response
 from placement.buffer import Buffer
+from placement.runtime.clock import Clock
 from placement.runtime.stages import require_task
 
 
-class FakeClock:
+class FakeClock(Clock):
     def __init__(self) -> None:
         self.seconds = 1000.0
 
     def now_ns(self) -> int:
         return 0
-
-    def now_ms(self) -> int:
-        return self.now_ns() // 1_000_000
 
     def monotonic(self) -> float:
         return self.seconds

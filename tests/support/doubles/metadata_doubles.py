@@ -22,9 +22,10 @@ from placement.metastore.interface import (
     WatchBatch,
 )
 from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import Clock
 
 
-class TestClock:
+class TestClock(Clock):
     """A clock that advances one millisecond per reading. Sleeping only yields to other tasks."""
 
     __test__ = False
@@ -36,9 +37,6 @@ class TestClock:
     def now_ns(self) -> int:
         self.wall_ms += 1
         return self.wall_ms * 1_000_000
-
-    def now_ms(self) -> int:
-        return self.now_ns() // 1_000_000
 
     def monotonic(self) -> float:
         return self.seconds

@@ -75,3 +75,8 @@ def test_status_and_metrics_name_the_largest_histories():
     }
     assert samples["ostraka_history_size_bytes",] == 3 * GIB
     assert samples["ostraka_bucket_history_records", "logs"] == 5
+
+
+def test_history_with_future_dates_is_reported():
+    keeper = findings(future_seconds={"photos": 86400})
+    assert codes(machine("uuuuuu", keeper=keeper)) == ["history_in_future"]

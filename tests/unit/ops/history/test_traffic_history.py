@@ -11,20 +11,18 @@ from ops.history.traffic import SPANS, Traffic, latency_quantile, rates_of, sum_
 from ops.history.traffic_log import TrafficLog, read_traffic
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import SystemClock
 from tests.support.doubles.metadata_doubles import FaultyMetastore, SeededRandomness
 
 BEGAN = 1_700_000_100
 HOUR, DAY, MONTH = SPANS.values()
 
 
-class Clock:
+class Clock(SystemClock):
     seconds = float(BEGAN)
 
     def now_ns(self) -> int:
         return int(self.seconds * 1e9)
-
-    def now_ms(self) -> int:
-        return self.now_ns() // 1_000_000
 
     def monotonic(self) -> float:
         return self.seconds

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import random
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -19,11 +20,13 @@ from gateway.metadata.limit_records import GarbageCountRecord
 from gateway.metadata.records import RecordError, encode
 from gateway.metadata.snapshots import MetadataRebuiltRecord
 from ops.keeper.bucket_history import bucket_expiry, sequencer
+from ops.keeper.bucket_history.job import BucketHistoryJob
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import DeleteRange, Put, Txn
 from tests.support.doubles.commits import garbage, reclaim_all
 from tests.support.doubles.history_keeper import HISTORY_FAMILIES, KEEP_SECONDS, HistoryRig
 from tests.support.doubles.metadata_doubles import OWNER
+from tests.support.doubles.store_time import DAY, YEAR, Machine
 from tests.support.doubles.versioned_bucket import (
     ENABLED,
     check_invariants,
@@ -282,3 +285,54 @@ async def test_a_damaged_page_is_an_error_until_it_expires_with_the_next_one(rig
         await rig.feed()
     await rig.settle(KEEP_SECONDS)
     assert not await rig.stored(keys.CHANGE_PAGES)
+
+
+@started
+async def test_history_expires_by_the_confirmed_time(rig):
+    await put(rig)
+    await rig.settle()
+    await (await Machine(rig.clock).start_process(rig.memory)).work()
+    rig.advance(30 * DAY)
+    clock = await Machine(rig.clock).start_process(rig.memory)
+    for is_kept in (True, False):
+        await BucketHistoryJob(rig.metadata, clock, AsyncMock(return_value=True)).work()
+        assert bool(await rig.stored(*keys.RETAINED)) == is_kept
+        await clock.confirm()
+
+
+@pytest.mark.parametrize("misdated", ["expiry", "snapshot", "change"])
+def test_future_dates_are_reported_until_the_history_is_restarted(misdated):
+    async def scenario() -> None:
+        rig = HistoryRig()
+        await rig.start()
+        await put(rig)
+        await rig.settle()
+        if misdated == "expiry":
+            await rig.new_job(skew_seconds=YEAR).work()
+        elif misdated == "snapshot":
+            await rig.skewed_gateway(YEAR).bucket_history.create_snapshot("bucket", "s")
+            await rig.history.delete_snapshot(rig.entry, "s")
+        else:
+            await put(rig, metadata=rig.skewed_gateway(YEAR))
+        await rig.settle()
+        assert rig.job.status().future_seconds == {"bucket": pytest.approx(YEAR, abs=DAY)}
+        for keep_seconds in (0, KEEP_SECONDS):
+            await rig.history.set_keep("bucket", keep_seconds)
+            await rig.settle()
+            assert not rig.job.status().future_seconds
+
+    asyncio.run(scenario())
+
+
+@started
+async def test_history_that_was_turned_off_is_deleted_although_it_is_on_again(rig):
+    discarded, kept = await put(rig), await put(rig)
+    await rig.settle()
+    await rig.history.set_keep("bucket", 0)
+    rig.entry = await rig.history.set_keep("bucket", KEEP_SECONDS)
+    point = await rig.now()
+    await put(rig)
+    await rig.snapshot("s")
+    await rig.settle()
+    assert await reclaim_all(rig) == {discarded.group}
+    assert await rig.group_at(point) == kept.group

@@ -16,7 +16,9 @@ from gateway.metadata.records import encode
 from ops.keeper.buckets import lifecycle
 from ops.keeper.buckets.lifecycle import Lifecycle
 from placement.metastore.interface import Put, Range, RangeResult, Txn, TxnResult, prefix_end
+from placement.runtime.clock import Clock
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
+from tests.support.doubles.store_time import DAY, YEAR, Machine
 
 EVENTS = NotificationRule(
     id="n", kind="Queue", arn="arn:aws:sqs:::hook", events=("s3:LifecycleExpiration:*",)
@@ -50,9 +52,9 @@ class Bucket(Rig):
         record, key = msgspec.structs.replace(self.record(), **fields), self.entry.object_key(name)
         await self.metadata.commits.commit(self.entry, key, record, stored=stored(record))
 
-    async def run_pass(self) -> lifecycle.LifecycleProgress:
+    async def run_pass(self, clock: Clock | None = None) -> lifecycle.LifecycleProgress:
         self.faulty.transactions.clear()
-        job = Lifecycle(self.metadata, self.clock, None)  # type: ignore[arg-type]
+        job = Lifecycle(self.metadata, clock or self.clock, None)  # type: ignore[arg-type]
         while await job.work():
             pass
         return job.progress
@@ -262,5 +264,33 @@ def test_surplus_versions_expire_without_a_number_of_days() -> None:
         )
         await bucket.run_pass()
         assert await bucket.versions() == ["k"] * 3
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("versioning", ["", "Enabled"])
+@pytest.mark.parametrize("was_off", [True, False])
+def test_age_includes_a_confirmed_shutdown_but_no_jump(versioning: str, was_off: bool) -> None:
+    async def scenario() -> None:
+        bucket = Bucket()
+        machine = Machine(bucket.clock)
+        clock = await machine.start_process(bucket.memory)
+        await bucket.fill([], rule(expire_days=7, noncurrent_days=7), versioning=versioning)
+        for _ in range(2):
+            await bucket.put("k", modified_ms=clock.now_ms())
+        await clock.work()
+        machine.error_seconds = YEAR
+        if was_off:
+            clock = await Machine(bucket.clock, YEAR).start_process(bucket.memory)
+        else:
+            await clock.confirm()
+        progress = await bucket.run_pass(clock)
+        assert (progress.expired, progress.noncurrent) == (0, 0)
+        if was_off:
+            await clock.confirm()
+        else:
+            bucket.clock.wall_ms += 8 * DAY * 1000
+        progress = await bucket.run_pass(clock)
+        assert (progress.expired, bool(progress.noncurrent)) == (1, bool(versioning))
 
     asyncio.run(scenario())
