@@ -11,8 +11,6 @@ import msgspec
 from gateway.domain.encryption import AES256
 from gateway.domain.quotas import ZERO_USAGE, Quota
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.history_keys import head_key
-from gateway.metadata.bucket_history.history_records import decode_head
 from gateway.metadata.buckets.buckets import decode_bucket_entry
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import (
@@ -22,6 +20,8 @@ from gateway.metadata.errors import (
     QuotaInvalid,
     TooMuchContention,
 )
+from gateway.metadata.history_format.history_keys import head_key
+from gateway.metadata.history_format.history_records import decode_head
 from gateway.metadata.limit_changes import (
     change_settings,
     read_quota,

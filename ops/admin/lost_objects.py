@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 
 from gateway.domain.versions import format_version_id
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.history_records import NO_OBJECT, PURGED
 from gateway.metadata.buckets.buckets import BUCKET_ID_SIZE_BYTES
+from gateway.metadata.history_format.history_records import NO_OBJECT, PURGED
 from gateway.metadata.records import BlobRef, BucketRecord, ObjectRecord, decode
 from gateway.metadata.unreadable import record_or_placeholder
 from gateway.objects.errors import BlobDamaged

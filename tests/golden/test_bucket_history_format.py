@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.history_records import ChangeKind
+from gateway.metadata.history_format.history_records import ChangeKind
 from gateway.metadata.records import BucketRecord, decode, encode
 from ops.store.map_store import MapStore
 from placement.balance import balance_map

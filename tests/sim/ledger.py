@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.history_records import NO_OBJECT
+from gateway.metadata.history_format.history_records import NO_OBJECT
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRecord, UploadRecord, decode
 from gateway.metadata.transactions.blob_groups import blobs_of
 from placement.cluster_map import ClusterMap, DriveState

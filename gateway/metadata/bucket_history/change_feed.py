@@ -10,10 +10,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from gateway.domain.versions import format_version_id
-from gateway.metadata.bucket_history import history_keys
 from gateway.metadata.bucket_history.changes import BucketChanges, ChangeBatch
-from gateway.metadata.bucket_history.history_records import Change, ChangeKind, PendingChanges
-from gateway.metadata.bucket_history.instants import Instant
 from gateway.metadata.bucket_history.past_states import require_history
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import (
@@ -22,6 +19,9 @@ from gateway.metadata.errors import (
     CursorExpired,
     CursorInvalid,
 )
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import Change, ChangeKind, PendingChanges
+from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.records import decode
 from gateway.s3.headers import format_iso8601
 from placement.errors import MetastoreUnavailable, RevisionCompacted

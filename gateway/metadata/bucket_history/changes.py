@@ -8,8 +8,12 @@ get, and need not wait for the keeper.
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import (
+from gateway.metadata.bucket_history.past_states import first_or_none, require_history
+from gateway.metadata.buckets.buckets import Buckets
+from gateway.metadata.entries import BucketEntry
+from gateway.metadata.errors import BucketHistoryExpired, ChangesNotNumbered
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import (
     Change,
     ChangePage,
     HistoryHead,
@@ -17,11 +21,7 @@ from gateway.metadata.bucket_history.history_records import (
     decode_head,
     in_commit_order,
 )
-from gateway.metadata.bucket_history.instants import Instant
-from gateway.metadata.bucket_history.past_states import first_or_none, require_history
-from gateway.metadata.buckets.buckets import Buckets
-from gateway.metadata.entries import BucketEntry
-from gateway.metadata.errors import BucketHistoryExpired, ChangesNotNumbered
+from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.records import RecordError, decode
 from placement.metastore.interface import (
     OPERATIONS_MAX,

@@ -8,16 +8,16 @@ from collections.abc import Iterable, Iterator, Mapping
 import msgspec
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import (
+from gateway.metadata.entries import ObjectEntry, etag_text
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import (
     CHANGES_OF_CURRENT,
     Change,
     ChangeKind,
     PendingChanges,
     encode_no_object,
 )
-from gateway.metadata.bucket_history.instants import Instant
-from gateway.metadata.entries import ObjectEntry, etag_text
+from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.records import ObjectRecord, UnreadableRecord, encode
 from gateway.metadata.transactions.blob_groups import build_wide_txn
 from gateway.metadata.unreadable import record_or_placeholder

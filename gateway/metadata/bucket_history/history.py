@@ -8,21 +8,12 @@ import msgspec
 from gateway.domain import requesters
 from gateway.domain.listing import PageSource
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import (
-    BucketSnapshotRecord,
-    GenerationEnd,
-    HistoryHead,
-    decode_head,
-)
-from gateway.metadata.bucket_history.instants import Instant, PointInTime
 from gateway.metadata.bucket_history.past_states import (
     PastReader,
     PastState,
     first_or_none,
     require_history,
 )
-from gateway.metadata.bucket_history.setting_changes import record_setting_change, with_settings_of
 from gateway.metadata.buckets.buckets import Buckets, bucket_record_writes
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
@@ -34,6 +25,15 @@ from gateway.metadata.errors import (
     NoSuchBucket,
     NoSuchBucketSnapshot,
 )
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import (
+    BucketSnapshotRecord,
+    GenerationEnd,
+    HistoryHead,
+    decode_head,
+)
+from gateway.metadata.history_format.instants import Instant, PointInTime
+from gateway.metadata.history_format.setting_changes import record_setting_change, with_settings_of
 from gateway.metadata.records import BucketHistorySettings, BucketRecord, decode, encode
 from gateway.metadata.transactions.retry import Transactions
 from gateway.s3.history_names import KEEP_SECONDS_MAX, SNAPSHOT_NAME_LENGTH_MAX, is_snapshot_name

@@ -1,8 +1,8 @@
 """Decides which changes an account may still make once its default history is at the limit."""
 
 from gateway.metadata.bucket_history.derivation import DerivedChange
-from gateway.metadata.bucket_history.history_records import ChangeKind
 from gateway.metadata.errors import QuotaExceeded
+from gateway.metadata.history_format.history_records import ChangeKind
 
 
 def is_allowed_at_limit(change: DerivedChange) -> bool:

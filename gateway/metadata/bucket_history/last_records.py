@@ -5,11 +5,11 @@ from functools import partial
 from typing import Final
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import decode_retained
-from gateway.metadata.bucket_history.instants import Instant
 from gateway.metadata.bucket_history.past_states import first_or_none
 from gateway.metadata.entries import ObjectEntry
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import decode_retained
+from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.records import ObjectRecord, UnreadableRecord
 from gateway.metadata.unreadable import entry_or_placeholder
 from placement.metastore.interface import Metastore, Range, prefix_end

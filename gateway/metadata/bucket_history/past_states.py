@@ -11,17 +11,17 @@ from typing import Final, NamedTuple
 
 from gateway.domain.listing import KeyPage, ListingPosition
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import (
+from gateway.metadata.buckets.buckets import Buckets
+from gateway.metadata.entries import BucketEntry, ObjectEntry
+from gateway.metadata.errors import BucketHistoryExpired, BucketHistoryOff, NoSuchBucketSnapshot
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import (
     PURGED,
     BucketSnapshotRecord,
     decode_head,
     decode_retained,
 )
-from gateway.metadata.bucket_history.instants import PointInTime
-from gateway.metadata.buckets.buckets import Buckets
-from gateway.metadata.entries import BucketEntry, ObjectEntry
-from gateway.metadata.errors import BucketHistoryExpired, BucketHistoryOff, NoSuchBucketSnapshot
+from gateway.metadata.history_format.instants import PointInTime
 from gateway.metadata.listing_keys import listing_start_key
 from gateway.metadata.records import BucketHistorySettings, decode
 from gateway.metadata.unreadable import entry_or_placeholder

@@ -10,10 +10,11 @@ from typing import Final
 
 from gateway.domain import requesters
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import derivation, history_keys, history_limit
-from gateway.metadata.bucket_history.history_records import CHANGES_OF_CURRENT
-from gateway.metadata.bucket_history.instants import Instant
+from gateway.metadata.bucket_history import derivation, history_limit
 from gateway.metadata.entries import ObjectEntry, RecordedBucketCondition
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import CHANGES_OF_CURRENT
+from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.transactions.blob_groups import build_wide_txn
 from gateway.metadata.transactions.retry import TxnOutcome
 from gateway.metadata.unreadable import record_or_placeholder

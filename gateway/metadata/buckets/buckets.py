@@ -8,9 +8,6 @@ import msgspec
 from gateway.domain import requesters
 from gateway.domain.versions import ENABLED
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.history_keys import head_key
-from gateway.metadata.bucket_history.history_records import HistoryHead
-from gateway.metadata.bucket_history.setting_changes import record_setting_change
 from gateway.metadata.buckets.cors import unpack_cors
 from gateway.metadata.buckets.default_history import build_hiding_txn, history_of_new_bucket
 from gateway.metadata.buckets.lifecycle import unpack_lifecycle
@@ -28,6 +25,9 @@ from gateway.metadata.errors import (
     TooManyBuckets,
     TooManyDeletedBuckets,
 )
+from gateway.metadata.history_format.history_keys import head_key
+from gateway.metadata.history_format.history_records import HistoryHead
+from gateway.metadata.history_format.setting_changes import record_setting_change
 from gateway.metadata.identities.policies import load_bucket_policy
 from gateway.metadata.limit_records import UsageRecord
 from gateway.metadata.record_authorization import check_bucket_access

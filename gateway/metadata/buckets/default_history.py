@@ -7,11 +7,11 @@ else is keyed by the bucket's id, so its history is repaired, backed up and expi
 import msgspec
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import decode_head
-from gateway.metadata.bucket_history.rewind_records import running_rewind_key
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketIsRewinding
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import decode_head
+from gateway.metadata.history_format.rewind_records import running_rewind_key
 from gateway.metadata.limit_records import StoreSettings
 from gateway.metadata.records import BucketHistorySettings, BucketRecord, decode, encode
 from placement.metastore.interface import (

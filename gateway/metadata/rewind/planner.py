@@ -6,16 +6,16 @@ from typing import Final, NamedTuple
 from gateway.domain import requesters
 from gateway.domain.quotas import ZERO_USAGE, UsageAmount
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import (
+from gateway.metadata.entries import BucketEntry, ObjectEntry
+from gateway.metadata.errors import BucketHistoryOff, NoSuchBucket, QuotaExceeded
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import (
     PURGED,
     decode_retained,
     decode_retained_with_requester,
 )
-from gateway.metadata.bucket_history.instants import Instant
-from gateway.metadata.bucket_history.rewind_records import RewindPass, RewindScope
-from gateway.metadata.entries import BucketEntry, ObjectEntry
-from gateway.metadata.errors import BucketHistoryOff, NoSuchBucket, QuotaExceeded
+from gateway.metadata.history_format.instants import Instant
+from gateway.metadata.history_format.rewind_records import RewindPass, RewindScope
 from gateway.metadata.objects.damaged_versions import place_damaged_version
 from gateway.metadata.objects.versions import KeyState
 from gateway.metadata.records import ObjectRecord, UnreadableRecord

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from gateway.domain import requesters
 from gateway.domain.versions import ENABLED, SUSPENDED
-from gateway.metadata.bucket_history.setting_changes import differing_settings, with_settings_of
 from gateway.metadata.entries import ObjectEntry
+from gateway.metadata.history_format.setting_changes import differing_settings, with_settings_of
 from gateway.metadata.records import BucketRecord, UnreadableRecord
 from gateway.metadata.rewind.rules import is_same_write
 

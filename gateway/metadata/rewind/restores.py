@@ -11,12 +11,12 @@ import xxhash
 
 from gateway.domain import requesters
 from gateway.domain.notifications import EventCause
-from gateway.metadata.bucket_history.rewind_records import RewindPass, RewindRecord
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import (
     QuotaExceeded,
     TooMuchContention,
 )
+from gateway.metadata.history_format.rewind_records import RewindPass, RewindRecord
 from gateway.metadata.objects.version_commits import RACES_MAX
 from gateway.metadata.records import ObjectRecord
 from gateway.metadata.rewind.planner import ItemState, Restore, RestoreItem, RestorePlanner

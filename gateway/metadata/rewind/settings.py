@@ -7,11 +7,11 @@ from msgspec.structs import replace
 
 from gateway.domain import requesters
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import PastSettings
-from gateway.metadata.bucket_history.instants import Instant
-from gateway.metadata.bucket_history.rewind_records import SettingsOutcome
-from gateway.metadata.bucket_history.setting_changes import SETTINGS, differing_settings
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import PastSettings
+from gateway.metadata.history_format.instants import Instant
+from gateway.metadata.history_format.rewind_records import SettingsOutcome
+from gateway.metadata.history_format.setting_changes import SETTINGS, differing_settings
 from gateway.metadata.records import BucketRecord, RecordError, decode
 from gateway.metadata.rewind.replay import SettingsReplay, closest_valid_settings
 from placement.metastore.interface import Metastore, Range, prefix_end

@@ -16,9 +16,9 @@ from gateway.domain.object_lock import default_retention
 from gateway.domain.quotas import ZERO_USAGE, UsageAmount
 from gateway.domain.versions import ENABLED, RANDOM_SIZE_BYTES, new_version_stamp
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.rewind_records import USE_RESERVE
 from gateway.metadata.buckets.replication import queue_new_version, queue_updated_version
 from gateway.metadata.entries import BucketEntry, ObjectEntry
+from gateway.metadata.history_format.rewind_records import USE_RESERVE
 from gateway.metadata.objects import versions
 from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED, queue_event
 from gateway.metadata.objects.versions import KeyState

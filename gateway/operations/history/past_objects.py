@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from gateway.authorization import HistoryBucketEntry
 from gateway.context import Context
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.instants import PointInTime
 from gateway.metadata.bucket_history.last_records import find_last_records
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
@@ -20,6 +19,7 @@ from gateway.metadata.errors import (
     NoSuchBucketSnapshot,
     NoSuchKey,
 )
+from gateway.metadata.history_format.instants import PointInTime
 from gateway.metadata.record_authorization import check_bucket_access, check_object_access
 from gateway.metadata.store import Metadata
 from gateway.metadata.unreadable import require_readable

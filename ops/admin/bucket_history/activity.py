@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from gateway.metadata.bucket_history.history_records import Change, ChangeKind
+from gateway.metadata.history_format.history_records import Change, ChangeKind
 
 PAUSE_US: Final = 60_000_000
 """A requester's pause of this length ends a burst."""

@@ -5,15 +5,7 @@ from typing import Final
 
 from gateway.domain import requesters
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import GenerationEnd, decode_head
 from gateway.metadata.bucket_history.past_states import require_history
-from gateway.metadata.bucket_history.rewind_records import (
-    RewindRecord,
-    RewindScope,
-    running_rewind_writes,
-)
-from gateway.metadata.bucket_history.setting_changes import record_setting_change
 from gateway.metadata.buckets.buckets import bucket_record_writes, decode_bucket_entry
 from gateway.metadata.buckets.default_history import (
     discard_writes,
@@ -22,6 +14,14 @@ from gateway.metadata.buckets.default_history import (
 )
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import GenerationEnd, decode_head
+from gateway.metadata.history_format.rewind_records import (
+    RewindRecord,
+    RewindScope,
+    running_rewind_writes,
+)
+from gateway.metadata.history_format.setting_changes import record_setting_change
 from gateway.metadata.records import BucketRecord, encode
 from gateway.metadata.rewind.settings import plan_settings, without_name_bound_settings
 from gateway.metadata.store import Metadata

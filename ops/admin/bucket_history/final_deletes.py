@@ -4,8 +4,8 @@ from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 
 from gateway.metadata.bucket_history.changes import BucketChanges
-from gateway.metadata.bucket_history.history_records import Change, ChangeKind
 from gateway.metadata.entries import BucketEntry
+from gateway.metadata.history_format.history_records import Change, ChangeKind
 
 PAUSE_US_MAX: Final = 3600 * 1_000_000
 """A longer pause between two deletes separates them into two runs."""

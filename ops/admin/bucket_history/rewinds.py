@@ -7,10 +7,18 @@ import msgspec
 
 from gateway.domain.quotas import UsageAmount
 from gateway.domain.versions import format_version_id
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import BucketSnapshotRecord, decode_head
 from gateway.metadata.bucket_history.past_states import require_history
-from gateway.metadata.bucket_history.rewind_records import (
+from gateway.metadata.buckets.replication import unpack_replication
+from gateway.metadata.entries import BucketEntry
+from gateway.metadata.errors import (
+    BucketBusy,
+    BucketHistoryExpired,
+    BucketSnapshotExists,
+    NoSuchBucketSnapshot,
+)
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import BucketSnapshotRecord, decode_head
+from gateway.metadata.history_format.rewind_records import (
     CANCELLED,
     DONE,
     RewindCounts,
@@ -24,14 +32,6 @@ from gateway.metadata.bucket_history.rewind_records import (
     running_rewind_key,
     running_rewind_writes,
     save_rewind,
-)
-from gateway.metadata.buckets.replication import unpack_replication
-from gateway.metadata.entries import BucketEntry
-from gateway.metadata.errors import (
-    BucketBusy,
-    BucketHistoryExpired,
-    BucketSnapshotExists,
-    NoSuchBucketSnapshot,
 )
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.rewind.planner import ITEMS_PER_CALL, Restore, RestorePlanner

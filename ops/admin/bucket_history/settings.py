@@ -2,10 +2,10 @@
 
 from dataclasses import asdict
 
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import BucketSnapshotRecord, decode_head
-from gateway.metadata.bucket_history.rewind_records import RewindRecord, running_rewind_key
 from gateway.metadata.entries import BucketEntry
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import BucketSnapshotRecord, decode_head
+from gateway.metadata.history_format.rewind_records import RewindRecord, running_rewind_key
 from gateway.metadata.limit_changes import read_store_settings
 from gateway.metadata.records import decode
 from gateway.s3.history_names import history_bucket_name

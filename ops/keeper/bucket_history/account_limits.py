@@ -9,8 +9,8 @@ from collections import Counter
 from typing import Final
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.history_keys import head_key
-from gateway.metadata.bucket_history.history_records import decode_head
+from gateway.metadata.history_format.history_keys import head_key
+from gateway.metadata.history_format.history_records import decode_head
 from gateway.metadata.limit_records import HistoryLimitRecord, StoreSettings
 from gateway.metadata.records import BucketRecord, RecordError, decode, encode
 from gateway.metadata.store import Metadata

@@ -11,17 +11,17 @@ from dataclasses import dataclass
 import msgspec
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import (
+from gateway.metadata.buckets.buckets import bucket_record_writes
+from gateway.metadata.buckets.default_history import discard_writes
+from gateway.metadata.entries import BucketEntry
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import (
     BucketSnapshotRecord,
     Change,
     ChangePage,
     HistoryHead,
 )
-from gateway.metadata.bucket_history.instants import Instant
-from gateway.metadata.buckets.buckets import bucket_record_writes
-from gateway.metadata.buckets.default_history import discard_writes
-from gateway.metadata.entries import BucketEntry
+from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.store import Metadata
 from ops.keeper.batches import chunks

@@ -10,13 +10,13 @@ from itertools import islice
 
 from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import HistoryHead
-from gateway.metadata.bucket_history.instants import Instant
-from gateway.metadata.bucket_history.rewind_records import pinned_instant, running_rewind_key
 from gateway.metadata.buckets.buckets import decode_bucket_entry
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import NoSuchBucket
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import HistoryHead
+from gateway.metadata.history_format.instants import Instant
+from gateway.metadata.history_format.rewind_records import pinned_instant, running_rewind_key
 from gateway.metadata.records import BucketHistorySettings, BucketRecord, RecordError, decode
 from gateway.metadata.store import Metadata
 from ops.keeper.bucket_history.bucket_expiry import BucketExpiry, SnapshotRelease

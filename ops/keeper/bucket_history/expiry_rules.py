@@ -3,8 +3,8 @@
 from bisect import bisect_right
 from collections.abc import Sequence
 
-from gateway.metadata.bucket_history.history_records import Change, ChangePage
-from gateway.metadata.bucket_history.instants import Instant
+from gateway.metadata.history_format.history_records import Change, ChangePage
+from gateway.metadata.history_format.instants import Instant
 
 CLOCK_ERROR_US_MAX = 3600 * 1_000_000
 """A time that is this far ahead comes from a wrong clock, and does not hold up expiry."""

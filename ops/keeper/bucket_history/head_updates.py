@@ -9,8 +9,8 @@ from dataclasses import dataclass
 
 import msgspec
 
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import Change, HistoryHead, decode_retained
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import Change, HistoryHead, decode_retained
 from gateway.metadata.records import encode
 from gateway.metadata.transactions.blob_groups import release_blob_group_writes
 from gateway.metadata.transactions.retry import Transactions

@@ -9,7 +9,7 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from gateway.metadata.bucket_history import history_keys
+from gateway.metadata.history_format import history_keys
 from placement.metastore.interface import KeyValue, Metastore, Range
 from placement.metastore.pages import iter_pages_with_prefix
 

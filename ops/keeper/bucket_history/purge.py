@@ -14,8 +14,10 @@ from functools import partial
 import msgspec
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import (
+from gateway.metadata.entries import BucketEntry
+from gateway.metadata.errors import BucketBusy, BucketHistoryOff
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import (
     PURGED,
     Change,
     ChangePage,
@@ -23,9 +25,7 @@ from gateway.metadata.bucket_history.history_records import (
     PendingChanges,
     decode_retained,
 )
-from gateway.metadata.bucket_history.rewind_records import RewindRecord, ended_rewinds_prefix
-from gateway.metadata.entries import BucketEntry
-from gateway.metadata.errors import BucketBusy, BucketHistoryOff
+from gateway.metadata.history_format.rewind_records import RewindRecord, ended_rewinds_prefix
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.store import Metadata
 from ops.keeper.bucket_history.head_updates import (

@@ -10,7 +10,16 @@ import msgspec
 
 from gateway.domain.storage_classes import BlobLayout, has_too_few_data_shards
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.rewind_records import (
+from gateway.metadata.errors import (
+    BucketHistoryExpired,
+    BucketHistoryOff,
+    ChangesNotNumbered,
+    GarbageBacklogged,
+    NoSuchBucket,
+    NoSuchBucketSnapshot,
+    TooMuchContention,
+)
+from gateway.metadata.history_format.rewind_records import (
     DONE,
     FAILED,
     RewindCounts,
@@ -20,15 +29,6 @@ from gateway.metadata.bucket_history.rewind_records import (
     ended_rewinds_prefix,
     running_rewind_key,
     save_rewind,
-)
-from gateway.metadata.errors import (
-    BucketHistoryExpired,
-    BucketHistoryOff,
-    ChangesNotNumbered,
-    GarbageBacklogged,
-    NoSuchBucket,
-    NoSuchBucketSnapshot,
-    TooMuchContention,
 )
 from gateway.metadata.records import ObjectRecord, RecordError, decode
 from gateway.metadata.rewind.planner import ITEMS_PER_CALL, Restore, RestoreItem, RestorePlanner

@@ -7,15 +7,15 @@ import msgspec
 
 from gateway.domain.listing import ListingPosition, StartMode
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.instants import Instant
-from gateway.metadata.bucket_history.rewind_records import (
+from gateway.metadata.entries import BucketEntry
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.instants import Instant
+from gateway.metadata.history_format.rewind_records import (
     RewindPass,
     RewindPosition,
     RewindScope,
     RewindStage,
 )
-from gateway.metadata.entries import BucketEntry
 from gateway.metadata.rewind.planner import Restore, RestoreItem
 from gateway.metadata.rewind.rules import RestoreAction
 from gateway.metadata.store import Metadata

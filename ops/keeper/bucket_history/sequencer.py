@@ -12,8 +12,8 @@ from typing import TypeVar
 import msgspec
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import (
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import (
     Change,
     ChangeKind,
     ChangePage,

@@ -8,21 +8,21 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import (
+from gateway.metadata.entries import BucketEntry, etag_text
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import (
     BucketSnapshotRecord,
     Change,
     ChangeKind,
     PendingChanges,
 )
-from gateway.metadata.bucket_history.instants import Instant
-from gateway.metadata.bucket_history.rewind_records import (
+from gateway.metadata.history_format.instants import Instant
+from gateway.metadata.history_format.rewind_records import (
     DONE,
     RewindRecord,
     ended_rewind_key,
     running_rewind_key,
 )
-from gateway.metadata.entries import BucketEntry, etag_text
 from gateway.metadata.records import ObjectRecord, decode
 from placement.metastore.interface import DeleteRange, KeyValue, Put, Txn, prefix_end
 from tests.sim.etcd import writes_of

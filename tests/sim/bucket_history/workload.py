@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 
 from gateway.metadata import keys
 from gateway.metadata.bucket_history.change_feed import parse_cursor
-from gateway.metadata.bucket_history.history_records import ChangeKind
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucketSnapshot
+from gateway.metadata.history_format.history_records import ChangeKind
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from gateway.s3.history_names import history_bucket_name, time_label

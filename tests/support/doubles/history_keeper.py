@@ -1,10 +1,10 @@
 """A bucket with history in an in-memory metastore, and the keeper's job for it."""
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import Change, HistoryHead, decode_head
-from gateway.metadata.bucket_history.instants import PointInTime
 from gateway.metadata.entries import BucketEntry
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import Change, HistoryHead, decode_head
+from gateway.metadata.history_format.instants import PointInTime
 from gateway.metadata.store import Metadata
 from ops.keeper.bucket_history.job import BucketHistoryJob
 from ops.keeper.bucket_history.sequencer import WAIT_SECONDS

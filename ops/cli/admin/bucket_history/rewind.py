@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from gateway.metadata.bucket_history.rewind_records import DONE, FAILED, RUNNING
+from gateway.metadata.history_format.rewind_records import DONE, FAILED, RUNNING
 from gateway.s3.history_names import is_snapshot_name
 from ops.admin.bucket_history.models import (
     BucketHistoryView,

@@ -7,10 +7,10 @@ from unittest.mock import AsyncMock
 from msgspec.structs import replace
 
 from gateway.domain.listing import ListingQuery, common_prefix, list_keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.instants import Instant
 from gateway.metadata.bucket_history.last_records import find_last_records
 from gateway.metadata.bucket_history.past_states import PastReader
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.records import encode
 from placement.metastore.interface import Put
 from tests.support.doubles.metadata_doubles import Rig

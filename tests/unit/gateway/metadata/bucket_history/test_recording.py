@@ -10,17 +10,6 @@ import pytest
 
 from gateway.domain.listing import ListingQuery, list_keys
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import (
-    PURGED,
-    Change,
-    ChangeKind,
-    ChangePage,
-    PendingChanges,
-    decode_head,
-    in_commit_order,
-)
-from gateway.metadata.bucket_history.instants import Instant, PointInTime
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import (
     BucketHasHistory,
@@ -32,6 +21,17 @@ from gateway.metadata.errors import (
     MetadataError,
     NoSuchBucketSnapshot,
 )
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import (
+    PURGED,
+    Change,
+    ChangeKind,
+    ChangePage,
+    PendingChanges,
+    decode_head,
+    in_commit_order,
+)
+from gateway.metadata.history_format.instants import Instant, PointInTime
 from gateway.metadata.objects.commits import DeleteRequest
 from gateway.metadata.objects.renames import RenameRequest
 from gateway.metadata.objects.version_deletes import VersionDelete

@@ -3,7 +3,7 @@
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.history_records import ChangeKind
+from gateway.metadata.history_format.history_records import ChangeKind
 from gateway.metadata.objects.renames import RenameRequest
 from gateway.metadata.records import ObjectRecord
 from tests.support.doubles.history_keeper import HistoryRig

@@ -9,13 +9,13 @@ import pytest
 
 from gateway.domain.storage.garbage_backlog import ENTRIES_BEFORE_SLOWDOWN
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.instants import PointInTime
-from gateway.metadata.bucket_history.rewind_records import (
+from gateway.metadata.errors import BucketHistoryExpired
+from gateway.metadata.history_format.instants import PointInTime
+from gateway.metadata.history_format.rewind_records import (
     RewindRecord,
     RewindScope,
     running_rewind_key,
 )
-from gateway.metadata.errors import BucketHistoryExpired
 from gateway.metadata.limit_records import GarbageCountRecord
 from gateway.metadata.records import RecordError, encode
 from gateway.metadata.snapshots import MetadataRebuiltRecord

@@ -15,9 +15,9 @@ from gateway.domain.quotas import Quota
 from gateway.domain.replication import Replication
 from gateway.metadata import keys
 from gateway.metadata.bucket_history import changes
-from gateway.metadata.bucket_history.history_records import PURGED, decode_retained
 from gateway.metadata.buckets.notifications import pack_notifications
 from gateway.metadata.buckets.replication import ReplicationTask, pack_replication
+from gateway.metadata.history_format.history_records import PURGED, decode_retained
 from gateway.metadata.limit_changes import set_bucket_quota
 from gateway.metadata.objects.event_queue import EventRecord
 from gateway.metadata.records import ObjectRecord, decode, encode

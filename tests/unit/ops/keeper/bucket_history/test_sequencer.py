@@ -7,8 +7,8 @@ import random
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.instants import Instant
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.records import encode
 from gateway.metadata.snapshots import MetadataRebuiltRecord
 from ops.keeper.bucket_history import pending_order, pending_ranges, sequencer

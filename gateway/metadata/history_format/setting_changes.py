@@ -8,8 +8,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.history_records import (
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.history_records import (
     Change,
     ChangeKind,
     PastSettings,

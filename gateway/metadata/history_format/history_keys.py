@@ -1,7 +1,7 @@
 """Builds the keys of bucket history. `gateway.metadata.keys` has the table of all keys."""
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.instants import Instant, decode_instant
+from gateway.metadata.history_format.instants import Instant, decode_instant
 
 PENDING_ID_SIZE_BYTES = 6
 _BUCKET_END = 10

@@ -9,7 +9,7 @@ from typing import Final
 
 from gateway.domain.quotas import UsageAmount
 from gateway.metadata import keys
-from gateway.metadata.bucket_history.instants import Instant, PointInTime
+from gateway.metadata.history_format.instants import Instant, PointInTime
 from gateway.metadata.records import Record, decode, encode
 from placement.metastore.interface import (
     DeleteRange,

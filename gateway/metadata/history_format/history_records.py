@@ -11,9 +11,9 @@ from functools import lru_cache
 from typing import Final
 
 from gateway.metadata import keys
-from gateway.metadata.bucket_history import history_keys
-from gateway.metadata.bucket_history.instants import Instant
 from gateway.metadata.entries import ObjectEntry
+from gateway.metadata.history_format import history_keys
+from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.records import BucketRecord, ObjectRecord, Record, decode, encode
 from gateway.metadata.unreadable import record_or_placeholder
 from placement.metastore.interface import KeyValue

@@ -1,0 +1,1 @@
+"""The keys and stored records of bucket history."""
