@@ -20,6 +20,7 @@ from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
 from gateway.objects.manifest import parts_of
 from ops.keeper.batches import chunks
+from ops.keeper.repair.loss_tolerance import loss_tolerance
 from placement.cluster_map import MapDrive
 from placement.hashing import Placement
 from placement.ids import BlobId, DriveId
@@ -76,12 +77,8 @@ class LocatedBlob:
 
     @property
     def tolerance(self) -> int:
-        """How many more drives the blob can lose. Negative if the blob is unreadable.
-
-        Two shards on one drive are lost together, so they count once.
-        """
-        indexes = sum(1 for held in self.shards.values() if held)
-        return min(indexes, len(self.drives)) - self.ref.k
+        """How many more drives the blob can lose. Negative if the blob is unreadable."""
+        return loss_tolerance(list(self.drives_by_index.values()), self.ref.k)
 
     def is_correctly_placed(self, order: Sequence[MapDrive]) -> bool:
         """Return whether every shard exists exactly once, on its preferred drive in `order`."""

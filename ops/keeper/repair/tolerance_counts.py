@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from gateway.objects.interface import Objects
+from ops.keeper.repair.loss_tolerance import loss_tolerance
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.shard_scan import (
     LocatedBlob,
@@ -67,11 +68,16 @@ class DriveMasks(NamedTuple):
 
     def tolerance(self, live: int) -> int:
         """Return how many `live` drives the blob can still lose, or `LOST` if unreadable."""
-        alone, drives = (self.alone & live).bit_count(), self.alone
-        for places in self.others:
-            drives |= places
-        indexes = alone + sum(places & live != 0 for places in self.others)
-        return max(min(indexes, (drives & live).bit_count()) - self.k, LOST)
+        shards = [_bit_numbers(places & live) for places in self.others]
+        return max(loss_tolerance(shards, self.k - (self.alone & live).bit_count()), LOST)
+
+
+def _bit_numbers(mask: int) -> list[int]:
+    numbers = []
+    while mask:
+        numbers.append(mask.bit_length() - 1)
+        mask ^= 1 << numbers[-1]
+    return numbers
 
 
 @dataclass(frozen=True, slots=True)

@@ -247,3 +247,10 @@ def test_status_line_shows_totals_by_tolerance(
         "by_tolerance": {left: {"blobs": n, "bytes": b} for left, (n, b) in by_tolerance.items()},
     }
     assert redundancy_text(msgspec.convert(stored, RedundancyCount), now_seconds=1090.0) == line
+
+
+def test_a_copy_of_one_shard_does_not_make_up_for_two_shards_on_one_drive():
+    one, two, three = DRIVES[:3]
+    blob, counter = located_blob(2, 1, 1, [[one], [one], [two, three]]), RedundancyCounter()
+    counter.add(blob)
+    assert (blob.tolerance, counter.totals()[0]) == (0, (1, 1))
