@@ -223,15 +223,18 @@ def test_gateways_export_etcd_metrics(prometheus: Prometheus) -> None:
     (full,) = values(prometheus.query("max(ostraka_metadata_full)"))
     assert full == 0.0
 
-    def sizes() -> set[float]:
-        gateways = prometheus.query('max(ostraka_metadata_size_bytes{kind="file"})')
-        return {
-            *values(gateways),
-            *values(prometheus.query("max(etcd_mvcc_db_total_size_in_bytes)")),
-        }
+    def size(series: str) -> float:
+        return max(values(prometheus.query(series)))
 
-    # Its file may grow by a page between two scrapes.
-    eventually(lambda: len(sizes()) == 1, 60)
+    # The file grows between any two scrapes, so the gateway's value must lie between two of etcd's.
+    of_etcd, of_gateway = (
+        "etcd_mvcc_db_total_size_in_bytes",
+        'ostraka_metadata_size_bytes{kind="file"}',
+    )
+    earlier = size(of_etcd)
+    eventually(lambda: size(of_gateway) >= earlier, 20)
+    reported = size(of_gateway)
+    eventually(lambda: size(of_etcd) >= reported, 20)
     for metric in ("ostraka_metadata_reads_total", "ostraka_metadata_read_seconds_total"):
         assert max(values(prometheus.query(metric))) > 0, metric
     written = prometheus.query('sum(ostraka_commit_members_total{kind="metadata"})')
