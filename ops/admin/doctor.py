@@ -26,7 +26,6 @@ ROUND_TRIP_SECONDS_MAX: Final = 0.01
 CERTIFICATE_DAYS_MIN: Final = 21.0
 DESCRIPTORS_MIN: Final = 4096
 CONNECTIONS_SHARE_MAX: Final = 0.8
-HISTORY_LIMIT_SHARE_MAX: Final = 0.8
 LARGE_DATABASE_BYTES: Final = 8 << 30
 """The size from which PostgreSQL's default memory and checkpoint settings are too small."""
 SHARED_BUFFERS_BYTES_MIN: Final = 1 << 30
@@ -96,8 +95,6 @@ class DoctorInputs(msgspec.Struct, frozen=True, kw_only=True):
     misspelled_policies: tuple[str, ...] = ()
     """A description of each stored policy that restricts an action which does not exist."""
     is_default_keep_undecided: bool = False
-    history_limit_shares: Mapping[str, float] = {}
-    """The share of its limit that each account's default history takes."""
 
 
 def applicable_checks(inputs: DoctorInputs) -> tuple[str, ...]:
@@ -222,14 +219,6 @@ def _check_space(inputs: DoctorInputs) -> _Findings:
     for disk in inputs.disks:
         if disk.free_share < FREE_SHARE_MIN and not _is_drive(disk, inputs):
             yield f"the disk of {disk.path} has {disk.free_share:.0%} free", "OstrakaMetadataFull"
-    for account, share in inputs.history_limit_shares.items():
-        if share >= HISTORY_LIMIT_SHARE_MAX:
-            yield (
-                f"the default history of account {account} is at {share:.0%} of its limit, and"
-                " writes are rejected from 100%: raise --history-max-bytes or --history-max-changes"
-                " with `ostraka admin settings set`",
-                "default-history.md",
-            )
 
 
 def _check_flush_times(inputs: DoctorInputs) -> _Findings:

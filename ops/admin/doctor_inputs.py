@@ -10,12 +10,10 @@ from typing import Final, NamedTuple
 
 from cryptography import x509
 
-from gateway.metadata.store import Metadata
 from ops.admin.doctor import DoctorInputs, FilesystemInfo
 from ops.admin.status import StatusResponse
 from ops.config.process_settings import ProcessSettings
 from ops.health.inputs import ObservedDatabase
-from ops.keeper.bucket_history.account_limits import measure_limit_shares
 from ops.monitoring.metrics import CommitCounts, DriveCounts
 from ops.runtime.mounts import read_mounts
 from placement.errors import PeerUnavailable
@@ -42,12 +40,9 @@ async def gather_doctor_inputs(
     commits: Iterable[CommitCounts],
     regions: Mapping[str, str],
     misspelled_policies: Iterable[str],
-    metadata: Metadata | None,
+    is_default_keep_undecided: bool,
 ) -> DoctorInputs:
-    """Measure the nodes and this machine. Each node gets `NODE_TIMEOUT_SECONDS` to respond.
-
-    `metadata` is None if it cannot be read.
-    """
+    """Measure the nodes and this machine. Each node gets `NODE_TIMEOUT_SECONDS` to respond."""
     if settings.cluster is None:
         nodes = {}  # the storage process of `serve` shares this machine's clock, and has no network
     results = await asyncio.gather(*(_measure_node(node) for node in nodes.values()))
@@ -58,11 +53,6 @@ async def gather_doctor_inputs(
         for name, one in timings.items()
         if one and one.clock_offset is not None
     }
-    is_undecided, shares = False, {}
-    if metadata is not None:
-        stored = metadata.quotas.settings
-        is_undecided = stored.default_keep_seconds is None
-        shares = {} if is_undecided else await measure_limit_shares(metadata.metastore, stored)
     return DoctorInputs(
         status=status,
         database=database,
@@ -78,8 +68,7 @@ async def gather_doctor_inputs(
         round_trips={name: one.round_trip if one else None for name, one in timings.items()},
         certificates=days_until_certificates_expire(settings, _now_seconds()),
         regions=regions,
-        is_default_keep_undecided=is_undecided,
-        history_limit_shares=shares,
+        is_default_keep_undecided=is_default_keep_undecided,
         misspelled_policies=tuple(misspelled_policies),
         disks=tuple(_measure_filesystems(settings)),
         descriptors_max=resource.getrlimit(resource.RLIMIT_NOFILE)[1],

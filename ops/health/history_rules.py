@@ -14,7 +14,7 @@ USED_SHARE_MAX: Final = 0.7
 """Lower than the thresholds of the general warnings, because deleting objects does not help."""
 SHARE_OF_FREE_MIN: Final = 1 / 3
 """History that is smaller than this share of the free space is not what fills the store."""
-RECORD_SIZE_BYTES: Final = 850
+RECORD_SIZE_BYTES: Final = 900
 """The metadata of one overwrite or delete in the history, for keys of about 40 bytes."""
 SEQUENCER_STALLED_SECONDS: Final = 120
 EXPIRY_STALLED_SECONDS: Final = 3600
@@ -32,6 +32,8 @@ def history_problems(
         yield problem(Code.HISTORY_NOT_EXPIRING, for_seconds=history.expiry_stalled_seconds)
     for bucket, seconds in history.future_seconds.items():
         yield problem(Code.HISTORY_IN_FUTURE, bucket=bucket, ahead_seconds=seconds)
+    for account, percent in history.limit_percents.items():
+        yield problem(Code.HISTORY_NEAR_LIMIT, account=account, percent=percent)
     with_parity = history.size_bytes * cluster.scheme.width // cluster.scheme.k
     if percent := _percent_used_if_filled_by(with_parity, *_drive_space(drives)):
         yield problem(Code.HISTORY_FILLS_DRIVES, percent=percent, size=size_text(with_parity))

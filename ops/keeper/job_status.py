@@ -271,6 +271,8 @@ class BucketHistoryStatus(JobStatus):
     expired: int = 0
     sequencer_stalled_seconds: int = 0
     expiry_stalled_seconds: int = 0
+    limit_percents: dict[str, int] = {}
+    """The accounts whose default history is near or at its limit, by id."""
     future_seconds: dict[str, int] = {}
     """How far in the future a wrong clock has dated the history of some buckets, by name."""
 

@@ -151,7 +151,8 @@ class AdminBackend:
             commits=(await self._collect_store_counts(status)).commits,
             regions=await self.deployment.regions() if responds else {},
             misspelled_policies=await self.accounts.find_misspelled_policies() if responds else (),
-            metadata=self.clients.metadata if responds else None,
+            is_default_keep_undecided=self.clients.metadata.quotas.settings.default_keep_seconds
+            is None,
         )
 
     async def _drive_counts(self) -> tuple[DriveCounts, ...]:

@@ -4,6 +4,7 @@ The gateways then reject those accounts' writes. History is never deleted to mak
 hostile client could otherwise push out the state before its own changes.
 """
 
+import heapq
 import logging
 from collections import Counter
 from typing import Final
@@ -23,6 +24,8 @@ from placement.runtime.clock import Clock
 CHANGES_MAX_DEFAULT: Final = 5_000_000
 """So many overwrites take about half of etcd's 8 GiB."""
 CAPACITY_SHARE_DEFAULT: Final = 0.25
+_REPORTED_SHARE_MIN: Final = 0.8
+_REPORTED_ACCOUNTS_MAX: Final = 20
 EVERY_SECONDS = 5.0
 _REST_FACTOR: Final = 20
 """The minimum pause between two passes, as a multiple of the duration of a pass."""
@@ -78,6 +81,8 @@ class AccountLimits:
         self._metadata = metadata
         self._clock = clock
         self._due_at = float("-inf")
+        self.percents: dict[str, int] = {}
+        """How much of their limit the accounts that are closest to it have used."""
 
     async def work(self) -> None:
         """Measure and publish if that is due. A store that never had a default costs nothing."""
@@ -87,6 +92,11 @@ class AccountLimits:
             return
         shares = await measure_limit_shares(metastore, quotas.settings)
         self._due_at = began + max(EVERY_SECONDS, _REST_FACTOR * (self._clock.monotonic() - began))
+        self.percents = {
+            account: int(100 * shares[account])
+            for account in heapq.nlargest(_REPORTED_ACCOUNTS_MAX, shares, key=shares.__getitem__)
+            if shares[account] >= _REPORTED_SHARE_MIN
+        }
         full = {account for account, share in shares.items() if share >= 1}
         if full == quotas.accounts_at_history_limit:
             return

@@ -62,6 +62,7 @@ class BucketHistoryJob:
             expired=self._expiry.expired,
             sequencer_stalled_seconds=round(self._sequencer.stalled_seconds),
             expiry_stalled_seconds=round(self._expiry.stalled_seconds),
+            limit_percents=self._limits.percents,
             future_seconds=self._find_future_dates(),
         )
 
