@@ -152,6 +152,7 @@ class RewindRecord(Record, frozen=True, kw_only=True):
     error: str = ""
     settings: SettingsOutcome = SettingsOutcome()
     skipped: tuple[tuple[str, bytes], ...] = ()
+    has_future_dates: bool = False
 
 
 def running_rewind_writes(rewind: RewindRecord) -> tuple[Put, DeleteRange]:

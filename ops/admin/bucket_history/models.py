@@ -140,6 +140,8 @@ class RewindView:
     with_settings: bool = False
     settings: RewindSettings = RewindSettings()
     skipped: tuple[SkippedKey, ...] = ()
+    has_future_dates: bool = False
+    """Whether a wrong clock has dated changes, so that `time_us` may select the wrong state."""
 
     @property
     def is_complete(self) -> bool:
@@ -149,6 +151,7 @@ class RewindView:
             totals.over_quota
             or totals.damaged
             or totals.conflicts
+            or self.has_future_dates
             or (self.by and totals.kept)
             or (self.with_settings and self.settings.different)
         )
@@ -181,5 +184,6 @@ class RewindPreview:
     changes: tuple[PlannedChange, ...]
     totals: RewindTotals
     next: str | None
+    has_future_dates: bool = False
     by: str = ""
     settings: RewindSettings = RewindSettings()

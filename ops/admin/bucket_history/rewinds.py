@@ -50,6 +50,7 @@ from ops.admin.bucket_history.models import (
 )
 from ops.admin.errors import AdminError, invalid_cursor
 from ops.keeper.batches import chunks
+from ops.keeper.bucket_history.expiry_rules import CLOCK_ERROR_US_MAX, latest_date_us
 from ops.keeper.bucket_history.rewind import count_restores, iter_ended_rewinds
 from ops.keeper.bucket_history.rewind_walk import RewindWalk
 from placement.metastore.interface import Compare, Txn, absent, key_unchanged_condition
@@ -72,6 +73,7 @@ class _Target(NamedTuple):
     destination: BucketEntry
     compares: tuple[Compare, ...]
     settings: SettingsPlan
+    has_future_dates: bool
 
 
 class _Outdated(Exception):
@@ -110,6 +112,7 @@ class RewindService:
             scope=target.scope,
             created_us=self._clock.now_ns() // 1000,
             settings=target.settings.outcome,
+            has_future_dates=target.has_future_dates,
         )
         compares = (*target.compares, absent(key))
         history = target.destination.recorded_history
@@ -201,12 +204,18 @@ class RewindService:
                 for key, kv in pins.items()
             ),
         )
-        return _Target(scope, source, destination, compares, settings)
+        has_future_dates = not request.snapshot and (
+            latest_date_us(decode_head(head), source.recorded_history)
+            > self._clock.now_ns() // 1000 + CLOCK_ERROR_US_MAX
+        )
+        return _Target(scope, source, destination, compares, settings, has_future_dates)
 
     async def preview(self, bucket: str, request: RewindRequest, after: str) -> RewindPreview:
         """Return a page of the changes that a rewind would make now."""
         with as_admin_errors():
-            scope, source, destination, _, settings = await self._resolve(bucket, request)
+            scope, source, destination, _, settings, has_future_dates = await self._resolve(
+                bucket, request
+            )
             if scope.with_settings:
                 replication = unpack_replication(settings.record.replication, bucket)
                 destination = source._replace(record=settings.record, replication=replication)
@@ -232,6 +241,7 @@ class RewindService:
             tuple(map(_planned_change, restores)),
             _totals(count_restores(RewindCounts(), restores)),
             None if position is None else base64.urlsafe_b64encode(encode(position)).decode(),
+            has_future_dates,
             " ".join(scope.by),
             _settings_view(settings.outcome),
         )
@@ -364,6 +374,7 @@ def _rewind_view(rewind: RewindRecord) -> RewindView:
         started_us=rewind.created_us,
         ended_us=rewind.ended_us or None,
         error=rewind.error,
+        has_future_dates=rewind.has_future_dates,
         by=" ".join(scope.by),
         with_settings=scope.with_settings,
         settings=_settings_view(rewind.settings),

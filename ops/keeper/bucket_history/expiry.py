@@ -61,16 +61,6 @@ class TrackedHistory:
     release: SnapshotRelease | None = None
     last_error: str = ""
 
-    @property
-    def latest_date_us(self) -> int:
-        """The latest date in this history. Only a wrong clock puts it in the future."""
-        head, settings = self.head, self.settings
-        return max(
-            head.expired_us,
-            head.latest[1] if head.first_number < head.next_number else 0,
-            0 if settings is None else settings.generation_started_us,
-        )
-
     def may_have_work(self, settings: BucketHistorySettings, clock: Clock) -> bool:
         head = self.head
         if not settings.is_on or head.released_snapshots < head.deleted_snapshots:

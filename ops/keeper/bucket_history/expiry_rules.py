@@ -3,8 +3,9 @@
 from bisect import bisect_right
 from collections.abc import Sequence
 
-from gateway.metadata.history_format.history_records import Change, ChangePage
+from gateway.metadata.history_format.history_records import Change, ChangePage, HistoryHead
 from gateway.metadata.history_format.instants import Instant
+from gateway.metadata.records import BucketHistorySettings
 
 CLOCK_ERROR_US_MAX = 3600 * 1_000_000
 """A time that is this far ahead comes from a wrong clock, and does not hold up expiry."""
@@ -28,6 +29,15 @@ def has_expired(page: ChangePage, cutoff: Instant, now_us: int) -> bool:
     return all(
         change.instant <= cutoff or (is_overdue and change.time_us > now_us + CLOCK_ERROR_US_MAX)
         for change in page.changes
+    )
+
+
+def latest_date_us(head: HistoryHead, settings: BucketHistorySettings | None) -> int:
+    """Return the latest date in a history. Only a wrong clock puts it in the future."""
+    return max(
+        head.expired_us,
+        head.latest[1] if head.first_number < head.next_number else 0,
+        0 if settings is None else settings.generation_started_us,
     )
 
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from gateway.metadata.store import Metadata
 from ops.keeper.bucket_history.account_limits import AccountLimits
 from ops.keeper.bucket_history.expiry import Expiry
-from ops.keeper.bucket_history.expiry_rules import CLOCK_ERROR_US_MAX
+from ops.keeper.bucket_history.expiry_rules import CLOCK_ERROR_US_MAX, latest_date_us
 from ops.keeper.bucket_history.sequencer import Sequencer
 from ops.keeper.job_status import BucketHistoryStatus, RetainedAmount
 from placement.runtime.clock import Clock
@@ -71,6 +71,7 @@ class BucketHistoryJob:
         leads = (
             (history.head.bucket, lead_us // 1_000_000)
             for history in self._expiry.histories.values()
-            if (lead_us := history.latest_date_us - now_us) > CLOCK_ERROR_US_MAX
+            if (lead_us := latest_date_us(history.head, history.settings) - now_us)
+            > CLOCK_ERROR_US_MAX
         )
         return dict(heapq.nsmallest(LARGEST_BUCKETS, leads))

@@ -42,6 +42,10 @@ _POLL_SECONDS_MAX: Final = 0.5
 _LOG_INTERVAL_SECONDS: Final = 10.0
 _CLEAR_LINE: Final = "\r\x1b[K"
 _INTERRUPTED: Final = 130
+_FUTURE_DATES: Final = (
+    "warning: a wrong clock has dated part of this history in the future, so this time may select"
+    " the wrong state. Check the objects, or rewind to a snapshot"
+)
 _TARGET_MISSING: Final = "give the time or snapshot with --to, like --to '2h ago'"
 
 
@@ -116,6 +120,8 @@ def rewind_bucket(
         rewind = options.request(RewindView, "POST", path, _given_fields(request))
     if not options.as_json:
         print_message(f"rewind of {_describe(bucket, rewind, rewind.time_us)}")
+    if rewind.has_future_dates:
+        print_message(_FUTURE_DATES, err=True)
     rewind = follow_rewind(options, rewind)
     print_rewind_result(options, rewind)
     if not cancel and not rewind.is_complete:
@@ -198,6 +204,8 @@ def _print_preview(options: AdminOptions, bucket: str, request: RewindRequest) -
         if page.next is None:
             break
         after = page.next
+    if page.has_future_dates:
+        print_message(_FUTURE_DATES, err=True)
     if options.as_json:
         settings = json.dumps(asdict(page.settings))
         typer.echo(f'], "totals": {json.dumps(asdict(totals))}, "settings": {settings}}}')

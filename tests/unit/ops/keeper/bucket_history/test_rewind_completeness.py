@@ -141,3 +141,11 @@ async def test_full_metadata_stores_admit_every_transaction_of_a_rewind():
     for txn in store.faulty.transactions:
         assert may_free_space(txn)
         assert not adds_data(txn, (keys.OBJECTS, keys.VERSIONS, keys.UPLOADS, keys.PARTS))
+
+
+@in_event_loop
+async def test_a_time_is_not_trusted_in_a_history_with_future_dates():
+    store = await Store().open()
+    await store.skewed_gateway(2 * 86_400).bucket_history.create_snapshot("bucket", "ahead")
+    assert not (await store.rewind(time_us=store.now_us())).is_complete
+    assert (await store.rewind(snapshot="ahead")).is_complete
