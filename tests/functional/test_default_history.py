@@ -124,13 +124,13 @@ def test_an_account_at_its_limit_is_stopped_until_its_deleted_bucket_is_discarde
         return False
 
     eventually(is_rejected, 30)
-    assert "of its limit" in store.run_admin("doctor", "--json").stdout
+    eventually(lambda: "of its limit" in store.run_admin("status").stdout, 30)
     fill(store.client(), "of-another-account")
     remove(s3, "waste")
     assert "bucket discard" in store.refused("account", "delete", "wasteful")
     assert "--yes" in store.refused("bucket", "discard", "waste")
     store.admin("bucket", "discard", "waste", "--yes")
-    assert "of its limit" not in store.run_admin("doctor", "--json").stdout
+    eventually(lambda: "of its limit" not in store.run_admin("status").stdout, 30)
     eventually(lambda: store.run_admin("account", "delete", "wasteful").exit_code == 0, 30)
 
 
