@@ -209,7 +209,7 @@ class BucketHasHistory(MetadataError):
     def __init__(self, bucket: str) -> None:
         super().__init__(
             f"bucket {bucket!r} keeps history, so it cannot be deleted. An administrator can bring"
-            f" its objects back with `ostraka admin bucket rewind {bucket}`, or erase them for good"
+            f" its objects back with `ostraka admin bucket rewind {bucket}`, or erase them"
             " by turning its history off"
         )
         self.bucket = bucket

@@ -15,7 +15,7 @@ from placement.metastore.sqlite.reserve import SCARCE_SIZE_BYTES
 USED_SHARE_MAX: Final = 0.8
 UNCONFIRMED_SECONDS_MAX: Final = 3600
 """Every reboot leaves some time unconfirmed, which is not worth a warning."""
-ENDED_JUMP_SHOWN_SECONDS: Final = 3600
+ENDED_JUMP_REPORTED_SECONDS: Final = 3600
 CLOCK_SKEW_SECONDS_MAX: Final = 30.0
 SIGNATURE_SKEW_SECONDS_MAX: Final = 900.0
 """The largest difference that S3 accepts between a signature's time and the gateway's clock."""
@@ -141,7 +141,7 @@ def time_problems(state: StoreTime | None) -> Iterator[Problem]:
             wait_seconds=state.jump_wait_ns // SECOND_NS,
         )
     elif state.ended_jump_ns and (
-        0 <= state.time_ns - state.jump_ended_at_ns < ENDED_JUMP_SHOWN_SECONDS * SECOND_NS
+        0 <= state.time_ns - state.jump_ended_at_ns < ENDED_JUMP_REPORTED_SECONDS * SECOND_NS
     ):
         yield problem(Code.CLOCK_RETURNED, jump_seconds=round(abs(state.ended_jump_ns) / SECOND_NS))
     if state.unconfirmed_ns > UNCONFIRMED_SECONDS_MAX * SECOND_NS:

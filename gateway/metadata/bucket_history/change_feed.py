@@ -125,11 +125,11 @@ class ChangeFilter(NamedTuple):
     def matches(self, change: Change) -> bool:
         """Return whether to show a change. Followers of a cursor expect only changes to keys."""
         if change.key:
-            is_shown = change.key.startswith(self.prefix)
+            is_included = change.key.startswith(self.prefix)
         else:
-            is_shown = bool(change.settings) and self.since_us is not None
+            is_included = bool(change.settings) and self.since_us is not None
         return (
-            is_shown
+            is_included
             and change.time_us >= (self.since_us or 0)
             and (self.until_us is None or change.time_us <= self.until_us)
             and (not self.by or change.requester in self.by)
