@@ -9,7 +9,7 @@ Run `python -m tests.bench.bucket_history [CASE …]`. The cases are:
 - `feed`: the time from sending a PUT until a waiting request for changes has its response. That
   includes the PUT, so it is an upper bound for the time from the commit.
 
-With `--before TREE`, the first two cases also compare history off with another source tree. With
+With `--before TREE`, the first two cases also compare this tree with another source tree. With
 `--cluster`, `cpu` and `feed` use a small cluster with etcd in place of `serve`.
 """
 
@@ -100,8 +100,10 @@ def running(
 
 def start_sides(ends: ExitStack, before: Path | None, **options: bool) -> dict[str, StoreProcess]:
     trees = {"on": HERE, "off": HERE} | ({} if before is None else {"before": before})
+    if before is not None and (before / "gateway/metadata/bucket_history").exists():
+        trees["before_on"] = before
     return {
-        name: ends.enter_context(running(tree, has_history=name == "on", **options))
+        name: ends.enter_context(running(tree, has_history=name.endswith("on"), **options))
         for name, tree in trees.items()
     }
 
@@ -127,6 +129,8 @@ def build_row(scenario: str, unit: str, costs: dict[str, float]) -> Row:
     row["on_to_off"] = round(costs["on"] / costs["off"], 3)
     if "before" in costs:
         row["off_to_before"] = round(costs["off"] / costs["before"], 3)
+    if "before_on" in costs:
+        row["on_to_before_on"] = round(costs["on"] / costs["before_on"], 3)
     return row
 
 

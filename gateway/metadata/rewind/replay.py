@@ -1,10 +1,11 @@
 """Computes the state that a key or a bucket's settings would have without some requesters' changes.
 
-The functions take one change at a time, in commit order, so their memory hardly depends on the
-length of the history. No I/O.
+Both classes take one change at a time, in commit order. No I/O.
 """
 
-from collections.abc import Collection
+from collections import OrderedDict
+from collections.abc import Collection, Hashable
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -15,6 +16,8 @@ from gateway.metadata.history_format.setting_changes import differing_settings, 
 from gateway.metadata.records import BucketRecord, UnreadableRecord
 from gateway.metadata.rewind.rules import is_same_write
 
+_REMEMBERED_STATES_MAX: Final = 50_000
+
 
 class KeyReplay:
     """Applies a key's changes to its earlier `state`, leaving out those of the requesters `by`."""
@@ -24,20 +27,36 @@ class KeyReplay:
         self.has_diverged = False
         """Whether a change was left out, and nobody else has replaced or deleted the object since."""
         self._by = by
-        self._left_out: set[int] = set()
+        self._intended: OrderedDict[Hashable, ObjectEntry | None] = OrderedDict()
+        """What the key should have had instead of each damaged state, by its order and its content."""
 
     def apply(self, before: ObjectEntry | None, after: ObjectEntry | None, requester: str) -> None:
-        # An earlier rewind may have brought back what these requesters did.
-        is_repetition = requester == requesters.REWIND and _fingerprint(after) in self._left_out
         if before is not None and isinstance(before.record, UnreadableRecord):
             self.state, self.has_diverged = before, True  # the requester is unknown
-        elif requester in self._by or is_repetition:
-            self._left_out.add(_fingerprint(after))
+        elif requester in self._by:
             self.has_diverged = True
+        elif requester == requesters.REWIND and _content_of(after) in self._intended:
+            self.state, self.has_diverged = self._intended[_content_of(after)], True
+        elif self._uncovers_damage(before, after):
+            self.state, self.has_diverged = self._intended[_order_of(after)], True
         elif self.has_diverged and before and after and is_same_write(before.record, after.record):
             self._apply_update(before, after)
         else:
             self.state, self.has_diverged = after, False
+        for identity in (_order_of(after), _content_of(after)):
+            if self.has_diverged:
+                self._intended[identity] = self.state
+            else:
+                self._intended.pop(identity, None)
+        while len(self._intended) > 2 * _REMEMBERED_STATES_MAX:
+            self._intended.popitem(last=False)
+
+    def _uncovers_damage(self, before: ObjectEntry | None, after: ObjectEntry | None) -> bool:
+        """Return whether deleting a version by its id made a damaged state current again."""
+        deleted, uncovered = _order_of(before), _order_of(after)
+        if deleted <= max(uncovered, 0) or uncovered not in self._intended:
+            return False
+        return _order_of(self._intended[uncovered]) != deleted
 
     def _apply_update(self, before: ObjectEntry, after: ObjectEntry) -> None:
         """Keep someone else's new tags or ACL, if they were meant for the object that is restored."""
@@ -51,10 +70,14 @@ class KeyReplay:
         self.state = replace(self.state, record=replace(self.state.record, **changed))
 
 
-def _fingerprint(state: ObjectEntry | None) -> int:
+def _order_of(state: ObjectEntry | None) -> int:
+    return -1 if state is None else state.record.order
+
+
+def _content_of(state: ObjectEntry | None) -> Hashable:
     if state is None or state.record.delete_marker:
-        return 0
-    return hash((state.record.group, state.record.tags, state.record.acl))
+        return None
+    return state.record.group, hash((state.record.tags, state.record.acl))
 
 
 class SettingsReplay:

@@ -181,5 +181,10 @@ def _print_undeleted(
     else:
         reason = "" if is_time_given else ", just before the deletes that emptied it"
         print_message(f"rewind to {local_time_text(undeleted.time_us)}{reason}")
+        if not is_time_given:
+            print_message(
+                "earlier deletes and overwrites are not undone; to check for them, run"
+                f" `ostraka admin bucket changes {undeleted.bucket} --summary`"
+            )
     if undeleted.may_be_incomplete:
         print_message("warning: any objects that were deleted earlier have expired", err=True)

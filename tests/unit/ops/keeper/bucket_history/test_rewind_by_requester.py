@@ -182,3 +182,25 @@ async def test_an_old_snapshot_keeps_its_settings_but_not_the_later_requesters()
         await store.history.delete_snapshot(store.entry, name)
     await store.settle(2 * KEEP_SECONDS)
     assert not await store.under(keys.PAST_SETTINGS)
+
+
+@pytest.mark.parametrize("damage", ["put", "delete"])
+@in_event_loop
+async def test_damage_that_another_client_uncovers_is_undone(damage):
+    store, honest, thief = await open_store(ENABLED)
+    good, then = await honest.put("a"), store.now_us()
+    await getattr(thief, damage)("a")
+    await honest.delete_version("a", await honest.put("a"))
+    await store.rewind(time_us=then, by="thief")
+    assert await etags(store) == {"a": good.etag}
+
+
+@in_event_loop
+async def test_tagged_damage_is_undone_again_after_the_rewind_was_undone():
+    store, honest, thief = await open_store()
+    good, then = await honest.put("a"), store.now_us()
+    await thief.put("a")
+    await honest.update("a", tags=(("a", "b"),))
+    await store.rewind(snapshot=(await store.rewind(time_us=then, by="thief")).undo_snapshot)
+    await store.rewind(time_us=then, by="thief")
+    assert await etags(store) == {"a": good.etag}
