@@ -12,7 +12,11 @@ from msgspec.structs import replace
 from gateway.domain import requesters
 from gateway.domain.versions import ENABLED, SUSPENDED
 from gateway.metadata.entries import ObjectEntry
-from gateway.metadata.history_format.setting_changes import differing_settings, with_settings_of
+from gateway.metadata.history_format.setting_changes import (
+    SETTINGS,
+    differing_settings,
+    with_settings_of,
+)
 from gateway.metadata.records import BucketRecord, UnreadableRecord
 from gateway.metadata.rewind.rules import is_same_write
 
@@ -92,17 +96,22 @@ class SettingsReplay:
         self.touched: set[str] = set()
         self.overwritten: set[str] = set()
         self._by = by
+        self._intended: dict[int, BucketRecord] = {}
+        """What the bucket should have had instead of each value that they set, by its hash."""
 
     def apply(self, before: BucketRecord, after: BucketRecord, requester: str) -> None:
-        names = differing_settings(before, after)
-        if requester in self._by:
-            self.touched.update(names)
-            return
-        if requester == requesters.REWIND:  # it may have brought back what they did
-            names = tuple(name for name in names if name not in self.touched)
-        differing = differing_settings(self.state, after)
-        self.overwritten |= self.touched.intersection(names, differing)
-        self.state = with_settings_of(self.state, after, names)
+        for name in differing_settings(before, after):
+            value = hash(repr([name, *(getattr(after, field) for field in SETTINGS[name])]))
+            if requester in self._by:
+                self.touched.add(name)
+                self._intended[value] = self.state
+            elif requester == requesters.REWIND:  # it may have brought back what they did
+                self.state = with_settings_of(self.state, self._intended.get(value, after), (name,))
+            else:
+                if name in self.touched and name in differing_settings(self.state, after):
+                    self.overwritten.add(name)
+                self._intended.pop(value, None)
+                self.state = with_settings_of(self.state, after, (name,))
 
 
 def closest_valid_settings(current: BucketRecord, wanted: BucketRecord) -> BucketRecord:

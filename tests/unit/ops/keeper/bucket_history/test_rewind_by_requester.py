@@ -204,3 +204,16 @@ async def test_tagged_damage_is_undone_again_after_the_rewind_was_undone():
     await store.rewind(snapshot=(await store.rewind(time_us=then, by="thief")).undo_snapshot)
     await store.rewind(time_us=then, by="thief")
     assert await etags(store) == {"a": good.etag}
+
+
+@pytest.mark.parametrize("first", ["", "second"])
+@in_event_loop
+async def test_what_an_earlier_rewind_removed_does_not_return(first):
+    store, honest, thief = await open_store()
+    good, then = await honest.put("a"), store.now_us()
+    for client in (thief, Client(store, "second")):
+        await client.put("a")
+        await client.configure(acl=((client.name, "READ"),))
+    for by in (first, "thief"):
+        await store.rewind(time_us=then, by=by, with_settings=True)
+    assert (await etags(store), (await settings_of(store)).acl) == ({"a": good.etag}, None)
