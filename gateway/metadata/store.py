@@ -12,7 +12,10 @@ from gateway.domain.storage.new_key_prediction import (
 from gateway.metadata import keys
 from gateway.metadata.bucket_history.changes import BucketChanges
 from gateway.metadata.bucket_history.history import BucketHistory
-from gateway.metadata.bucket_history.history_limit import history_limit_error
+from gateway.metadata.bucket_history.history_limit import (
+    are_settings_allowed_at_limit,
+    history_limit_error,
+)
 from gateway.metadata.bucket_history.recorder import Recorder
 from gateway.metadata.buckets.buckets import Buckets, OwnedBuckets
 from gateway.metadata.entries import (
@@ -274,9 +277,11 @@ class Metadata:
         """Change a bucket's settings. Raises QuotaExceeded and the errors of `Buckets.change`."""
 
         def change_within_limit(record: BucketRecord) -> BucketRecord:
-            if record.has_default_history and self._is_at_history_limit(record.owner):
+            changed = change(record)
+            is_limited = record.has_default_history and self._is_at_history_limit(record.owner)
+            if is_limited and not are_settings_allowed_at_limit(record, changed):
                 raise history_limit_error()
-            return change(record)
+            return changed
 
         return await self.buckets.change(name, principal, change_within_limit)
 

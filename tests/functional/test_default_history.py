@@ -124,6 +124,7 @@ def test_an_account_at_its_limit_is_stopped_until_its_deleted_bucket_is_discarde
         return False
 
     eventually(is_rejected, 30)
+    s3.delete_bucket_policy(Bucket="waste")
     eventually(lambda: "of its limit" in store.run_admin("status").stdout, 30)
     fill(store.client(), "of-another-account")
     remove(s3, "waste")

@@ -3,6 +3,8 @@
 from gateway.metadata.bucket_history.derivation import DerivedChange
 from gateway.metadata.errors import QuotaExceeded
 from gateway.metadata.history_format.history_records import ChangeKind
+from gateway.metadata.history_format.setting_changes import differing_settings
+from gateway.metadata.records import BucketRecord
 
 
 def is_allowed_at_limit(change: DerivedChange) -> bool:
@@ -15,6 +17,16 @@ def is_allowed_at_limit(change: DerivedChange) -> bool:
     old = change.retained.record
     is_older_version = new.order < old.order
     return is_older_version or (new.delete_marker and not old.delete_marker)
+
+
+def are_settings_allowed_at_limit(old: BucketRecord, new: BucketRecord) -> bool:
+    """Return whether a change only stops public access or expiry, which cannot be repeated."""
+    is_allowed = {
+        "policy": not new.policy,
+        "lifecycle": not new.lifecycle,
+        "public-access-block": new.public_access_block == (True, True, True, True),
+    }
+    return all(map(is_allowed.get, differing_settings(old, new)))
 
 
 def history_limit_error() -> QuotaExceeded:

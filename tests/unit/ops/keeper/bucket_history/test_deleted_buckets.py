@@ -302,3 +302,13 @@ async def test_no_rewind_restores_the_replication_of_a_former_name():
     await store.remove()
     await store.undelete(name="other")
     assert (await store.service.start("other", request)).settings.restored == ("tags",)
+
+
+@in_event_loop
+async def test_a_bucket_can_be_closed_but_not_opened_at_the_limit():
+    store = await DefaultStore().create()
+    await store.fill("ab")
+    await store.configure(history_max_changes=1)
+    await store.change(public_access_block=(True,) * 4)
+    with pytest.raises(errors.QuotaExceeded):
+        await store.change(public_access_block=None)
