@@ -28,6 +28,7 @@ from ops.console.forms import (
 from ops.console.handlers import Handler, Routes
 from ops.console.pages.browse import BrowsePages
 from ops.console.pages.buckets import BucketPages
+from ops.console.pages.default_history import DefaultHistoryPages
 from ops.console.pages.drives import DrivePages
 from ops.console.pages.history import HistoryPages
 from ops.console.pages.identity import IdentityPages
@@ -44,6 +45,7 @@ from ops.console.session import SessionCookies
 from ops.console.sign_in import OidcSignInFlow
 from ops.console.static_files import ConsoleFiles
 from ops.console.store import ConsoleError, CredentialsInvalid, StoreClient, StoreEndpoints
+from ops.console.views.bucket_history import describe_requester, describe_settings
 from ops.console.views.file_types import file_type
 from ops.console.views.snippets import connection_snippets
 from ops.text.language import (
@@ -99,6 +101,8 @@ class Console:
             "size": size_text,
             "number": number_text,
             "fingerprint": fingerprint,
+            "requester": describe_requester,
+            "setting_titles": describe_settings,
         }
         self._templates.globals |= {
             "translate": translate,
@@ -135,6 +139,7 @@ class Console:
             *BrowsePages(self._render_page, self._clock).routes(),
             *ObjectPages(self._render_page, self._clock).routes(),
             *HistoryPages(self._render_page, self._clock).routes(),
+            *DefaultHistoryPages(self._render_page, self._clock).routes(),
             *UploadPages().routes(),
             *SettingPages(self._render_page).routes(),
             *IdentityPages(self._render_page).routes(),

@@ -13,6 +13,8 @@ _SPECIFIC_ERRORS: Final = (
     ("ValidationError", re.compile(r"at '(user|group|role|policy)Name'"), "invalid_name"),
     ("ValidationError", re.compile("ExpirationDate"), "invalid_expiration"),
     ("BucketNotEmpty", re.compile(" history"), "bucket_has_history"),
+    ("QuotaExceeded", re.compile("^The history "), "history_limit"),
+    ("InvalidInput", re.compile("not a valid bucket name"), "InvalidBucketName"),
     ("LimitExceeded", re.compile("AccessKeysPerUser"), "too_many_keys"),
     ("LimitExceeded", re.compile("policy size .* exceeded for"), "inline_policies_too_large"),
 )

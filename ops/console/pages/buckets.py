@@ -15,6 +15,7 @@ from ops.console.responses import Bucket
 from ops.console.search import SCAN_SECONDS
 from ops.console.store import ConsoleError, StoreClient
 from ops.console.views.bucket_columns import load_bucket_columns
+from ops.console.views.bucket_history import describe_default, read_default_keep_seconds
 from ops.console.views.quotas import parse_size_limit
 from ops.text.language import translate
 from placement.runtime.clock import Clock
@@ -114,6 +115,7 @@ class BucketPages:
             field="",
             actions=actions,
             keep_days=KEEP_DAYS[0],
+            default_history=await _describe_default_history(store),
         )
 
     async def _create(self, request: Request, store: StoreClient) -> Response:
@@ -136,6 +138,7 @@ class BucketPages:
                 error=str(failure),
                 field=field,
                 keep_days=KEEP_DAYS[0],
+                default_history=await _describe_default_history(store),
                 actions=(await describe_own_access(store)).actions,
             )
         try:
@@ -152,6 +155,15 @@ class BucketPages:
         name = form_value(await read_form(request), "bucket")
         await store.delete_bucket(name)
         return redirect("/", translate("deleted", name=name))
+
+
+async def _describe_default_history(store: StoreClient) -> str:
+    """Describe the store's default history, or return "" if it is off or unknown."""
+    try:
+        seconds = await read_default_keep_seconds(store) if store.is_operator else 0
+    except ConsoleError:
+        return ""  # Buckets can also be created while the admin port is unavailable.
+    return describe_default(seconds) if seconds else ""
 
 
 async def _search_buckets(

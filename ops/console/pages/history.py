@@ -10,6 +10,7 @@ import msgspec
 from fastapi import Request, Response
 from fastapi.responses import RedirectResponse
 
+from gateway.metadata.history_format.setting_changes import SETTINGS
 from gateway.s3.headers import parse_digits
 from gateway.s3.history_names import (
     KEEP_SECONDS_MAX,
@@ -32,6 +33,9 @@ from ops.console.handlers import Renderer, Routes, breadcrumbs, parent_prefix
 from ops.console.permissions import CONCURRENCY, probe_permissions
 from ops.console.responses import FolderPage
 from ops.console.store import ConsoleError, Query, StoreClient
+from ops.console.views.activity import SPAN_SECONDS, Activity, read_activity
+from ops.console.views.bucket_history import describe_settings
+from ops.console.views.graphs import HEIGHT
 from ops.text.language import translate
 from ops.text.units import duration_text
 from placement.runtime.clock import Clock
@@ -39,6 +43,7 @@ from placement.runtime.clock import Clock
 KEEP_DAYS: Final = (7, 1, 30, 90)
 """The lengths of history that the console offers. The first is the default."""
 PREVIEW_ROWS_MAX: Final = 200
+_FAILED_ACTIONS: Final = ("over_quota", "damaged", "conflict")
 
 T = TypeVar("T")
 
@@ -71,18 +76,24 @@ class HistoryPages:
         path = breadcrumbs(query.get("prefix", ""))
         here = path[-1][1] if path else ""
         if typed := query.get("time"):
-            target = {"bucket": bucket, "prefix": here, "at": self._label_of(typed)}
+            at = time_label(parse_typed_time_us(typed, self._clock))
+            target = {"bucket": bucket, "prefix": here, "at": at}
             return RedirectResponse(f"/history?{urlencode(target)}", 303)
         history = await _read_history(store, bucket)
         folder = None
         if at and (history is None or history.keep_seconds):
             folder = await _list_past_folder(store, history_bucket_name(bucket, at), here, token)
         is_on = history is not None and history.keep_seconds > 0
+        activity = {}
+        if history and is_on and not at:
+            activity = await self._activity_context(request, store, history, here)
         return self._render(
             request,
             "history",
             404 if at and folder is None else 200,
-            **_moment(bucket, here, at),
+            **moment_context(bucket, here, at),
+            **activity,
+            undelete_notes=_undelete_notes(request),
             path=path,
             history=history,
             keep=duration_text(history.keep_seconds) if history else "",
@@ -99,22 +110,29 @@ class HistoryPages:
             and (await probe_permissions(store, bucket, here)).can_upload,
         )
 
-    def _label_of(self, typed: str) -> str:
+    async def _activity_context(
+        self, request: Request, store: StoreClient, history: BucketHistoryView, prefix: str
+    ) -> dict[str, Any]:
+        """Return what activity.html needs. It shows a failure, so that the page stays usable."""
+        span, cursor = (request.query_params.get(name, "") for name in ("span", "token"))
+        span = span if span in SPAN_SECONDS else "day"
+        activity: Activity | ConsoleError
         try:
-            return time_label(parse_past_time_us(typed, self._clock.now_ns() // 1000, UTC))
-        except ValueError as error:
-            raise ConsoleError(400, "", translate("history.invalid_time")) from error
+            activity = await read_activity(store, history, prefix, span, cursor)
+        except ConsoleError as error:
+            activity = error
+        return {"activity": activity, "span": span, "spans": SPAN_SECONDS, "height": HEIGHT}
 
     async def _enable_history(self, request: Request, store: StoreClient) -> Response:
         form = await read_form(request)
         bucket = form_value(form, "bucket")
-        await set_keep_days(store, bucket, _parse_days(form_value(form, "days"), minimum=1))
+        await set_keep_days(store, bucket, parse_days(form_value(form, "days"), minimum=1))
         return redirect("/history", translate("history.enabled"), bucket=bucket)
 
     async def _set_keep(self, request: Request, store: StoreClient) -> Response:
         """Change how long history is kept. If that deletes history, ask for confirmation first."""
         form = await read_form(request)
-        bucket, days = form_value(form, "bucket"), _parse_days(form_value(form, "days"), minimum=0)
+        bucket, days = form_value(form, "bucket"), parse_days(form_value(form, "days"), minimum=0)
         try:
             await set_keep_days(store, bucket, days, discard="discard" in form)
         except ConsoleError as error:
@@ -144,22 +162,37 @@ class HistoryPages:
         return redirect("/objects", note, bucket=bucket, prefix=parent_prefix(key))
 
     async def _preview_page(self, request: Request, store: StoreClient) -> Response:
+        """Render what a rewind would do. `requester` is offered as a choice for `by`."""
         query = request.query_params
         bucket, prefix, at = (query.get(name, "") for name in ("bucket", "prefix", "at"))
-        wanted = tuple((name, str(value)) for name, value in _rewind_request(at, prefix).items())
+        by, with_settings = query.get("by", ""), bool(query.get("with_settings"))
+        body = _rewind_request(at, prefix, by, with_settings=with_settings)
+        wanted = tuple((name, str(value)) for name, value in body.items())
         preview = await _get(store, bucket, "rewind-preview", RewindPreview, wanted)
+        changes = sorted(
+            preview.changes, key=lambda each: (each.action not in _FAILED_ACTIONS, each.key)
+        )
         return self._render(
             request,
             "rewind_preview",
-            **_moment(bucket, prefix, at),
+            **moment_context(bucket, prefix, at),
             preview=preview,
-            changes=sorted(preview.changes, key=lambda change: change.key)[:PREVIEW_ROWS_MAX],
+            changes=changes[:PREVIEW_ROWS_MAX],
+            by=by,
+            requester=by or query.get("requester", ""),
+            with_settings=with_settings,
+            failed_actions=_FAILED_ACTIONS,
         )
 
     async def _start_rewind(self, request: Request, store: StoreClient) -> Response:
         form = await read_form(request)
         bucket = form_value(form, "bucket")
-        wanted = _rewind_request(form_value(form, "at"), unquote(form_value(form, "prefix")))
+        wanted = _rewind_request(
+            form_value(form, "at"),
+            unquote(form_value(form, "prefix")),
+            form_value(form, "by"),
+            with_settings=bool(form_value(form, "with_settings")),
+        )
         rewind = await store.admin_request("POST", f"v1/buckets/{bucket}/rewinds", wanted)
         return _see_rewind(bucket, rewind["id"])
 
@@ -168,7 +201,14 @@ class HistoryPages:
         bucket, number = (request.query_params.get(name, "") for name in ("bucket", "id"))
         rewind = await _get(store, bucket, _rewind_path(number), RewindView)
         at = rewind.snapshot or time_label(rewind.time_us)
-        page = self._render(request, "rewind", **_moment(bucket, rewind.prefix, at), rewind=rewind)
+        page = self._render(
+            request,
+            "rewind",
+            **moment_context(bucket, rewind.prefix, at),
+            rewind=rewind,
+            failed_actions=_FAILED_ACTIONS,
+            undelete_notes=_undelete_notes(request),
+        )
         if rewind.state == "running":
             page.headers["refresh"] = "2"
         return page
@@ -188,7 +228,14 @@ async def set_keep_days(
     await store.admin_request("PUT", f"v1/buckets/{bucket}/history", body)
 
 
-def _parse_days(text: str, *, minimum: int) -> int:
+def parse_typed_time_us(typed: str, clock: Clock) -> int:
+    try:
+        return parse_past_time_us(typed, clock.now_ns() // 1000, UTC)
+    except ValueError as error:
+        raise ConsoleError(400, "", translate("history.invalid_time")) from error
+
+
+def parse_days(text: str, *, minimum: int) -> int:
     days, days_max = parse_digits(text, 10), KEEP_SECONDS_MAX // 86_400
     if days is None or not minimum <= days <= days_max:
         raise ConsoleError(400, "", translate("history.invalid_days", limit=days_max))
@@ -222,20 +269,44 @@ async def _find_gone(store: StoreClient, bucket: str, past: FolderPage) -> set[s
     return set(compress(names, await asyncio.gather(*map(is_gone, names))))
 
 
-def _moment(bucket: str, prefix: str, at: str) -> dict[str, Any]:
+def moment_context(bucket: str, prefix: str, at: str) -> dict[str, Any]:
     """Return what every page needs to name a folder at a moment."""
     return {
         "bucket": bucket,
         "prefix": prefix,
         "at": at,
         "at_us": parse_time_label(at),
+        "time_label": time_label,
         "iso_time": lambda time_us: datetime_of(time_us).strftime("%Y-%m-%dT%H:%M:%SZ"),
     }
 
 
-def _rewind_request(at: str, prefix: str) -> dict[str, Any]:
+def _rewind_request(at: str, prefix: str, by: str, *, with_settings: bool) -> dict[str, Any]:
+    """Return a rewind's parameters. Unused ones are omitted, since earlier releases reject them."""
     time_us = parse_time_label(at)
-    return {"prefix": prefix, **({"snapshot": at} if time_us is None else {"time_us": time_us})}
+    options = {"prefix": prefix, "by": by, "with_settings": with_settings}
+    return {
+        **({"snapshot": at} if time_us is None else {"time_us": time_us}),
+        **{name: value for name, value in options.items() if value},
+    }
+
+
+def _undelete_notes(request: Request) -> list[tuple[str, str]]:
+    """Return the tones and texts of the results that an undelete has put in the page's URL."""
+    query = request.query_params
+    if "undeleted" not in query:
+        return []
+    is_partial = query["undeleted"] == "partly"
+    notes = [
+        ("warn", translate("undelete.partly"))
+        if is_partial
+        else ("info", translate("undelete.back"))
+    ]
+    for kind in ("applied", "dropped"):
+        names = describe_settings(name for name in query.getlist(kind) if name in SETTINGS)
+        if names:
+            notes.append(("warn", translate(f"undelete.settings_{kind}", names=names)))
+    return notes
 
 
 def _rewind_path(number: str) -> str:

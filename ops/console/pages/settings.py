@@ -154,12 +154,12 @@ class SettingPages:
         edited: str = "",
     ) -> Response:
         """Render the overview, or the editor of the setting that is `edited` or `failed` to save."""
-        (versioning, *texts), limits = await asyncio.gather(
+        (versioning, *texts), details = await asyncio.gather(
             gather_allowing_denials(
                 store.get_versioning(bucket),
                 *(store.get_setting(bucket, name) for name in SETTINGS),
             ),
-            _quota_limits(store, bucket),
+            _read_details(store, bucket),
         )
         edited = edited if failed is None else failed.name
         stored, settings = {}, {}
@@ -192,6 +192,7 @@ class SettingPages:
             }
             return self._render(request, "setting", status, **context)
         keep_seconds = await read_keep_seconds(store, bucket)
+        limits = (details["quota"] or {}) if details else None
         visible = {*settings}
         visible |= {"history"} if keep_seconds is not None else set()
         visible |= {"versioning"} if isinstance(versioning, str) else set()
@@ -209,6 +210,7 @@ class SettingPages:
             needs_versioning=any(stored.get(name) for name in _NEEDING_VERSIONING),
             keep_seconds=keep_seconds,
             retention=describe_retention(keep_seconds),
+            has_default_history=details.get("has_default_history", False),
             limits=limits,
             quota=quota or fill_quota_form(limits or {}),
             is_empty=await _is_empty(store, bucket),
@@ -308,12 +310,11 @@ async def _is_empty(store: StoreClient, bucket: str) -> bool | None:
     return not page.objects
 
 
-async def _quota_limits(store: StoreClient, bucket: str) -> dict[str, Any] | None:
-    """Return a bucket's quota limits, or None if the session has no access to the admin API."""
+async def _read_details(store: StoreClient, bucket: str) -> dict[str, Any]:
+    """Return the admin API's view of a bucket, which is empty if the session has no access to it."""
     if not store.is_operator:
-        return None
-    response = await store.admin_request("GET", f"v1/buckets/{bucket}/quota")
-    return response["quota"] or {}
+        return {}
+    return dict(await store.admin_request("GET", f"v1/buckets/{bucket}/quota"))
 
 
 def _parse_setting(bucket: str, name: str, text: str, *, with_form: bool) -> BucketSettingView:

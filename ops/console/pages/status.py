@@ -23,6 +23,7 @@ class FirstSteps(NamedTuple):
 
     bucket: str
     has_user: bool
+    has_default_history: bool
 
 
 class OperatorPages:
@@ -99,4 +100,9 @@ async def _fetch_first_steps(store: StoreClient, usage: dict[str, Any]) -> First
         )
     except ConsoleError:
         return None  # The overview must also work while the S3 port does not.
-    return FirstSteps(buckets[0].name if buckets else "", bool(users.get("Users")))
+    settings = await _fetch_optional(store, "v1/settings")
+    return FirstSteps(
+        buckets[0].name if buckets else "",
+        bool(users.get("Users")),
+        bool(settings.get("default_keep_seconds")),
+    )

@@ -12,7 +12,8 @@ const spanMs = (plot) => lastColumn(plot) * plot.dataset.slot * 1000;
 function labelTimeAxis(plot) {
   const span = spanMs(plot);
   const now = Date.now();
-  const step = span <= HOUR_MS ? HOUR_MS / 4 : span <= DAY_MS ? 6 * HOUR_MS : 7 * DAY_MS;
+  const days = span <= 7 * DAY_MS ? 2 : 7 * Math.ceil(span / (35 * DAY_MS));
+  const step = span <= HOUR_MS ? HOUR_MS / 4 : span <= DAY_MS ? 6 * HOUR_MS : days * DAY_MS;
   const localNow = now - new Date().getTimezoneOffset() * 60_000;
   const labels = [];
   for (let ago = localNow % Math.min(step, DAY_MS); ago < span; ago += step) {
@@ -64,6 +65,16 @@ function onKeyDown(event) {
   showValues(plot, Number(plot.dataset.column ?? lastColumn(plot)) + step);
 }
 
+/** Follow the link of the highest burst at the clicked column, if the chart has a list of bursts. */
+function onClick(event) {
+  const plot = event.target.closest?.(".plot");
+  if (!plot) return;
+  const column = Number(plot.dataset.column);
+  [...plot.closest("section").querySelectorAll("a[data-height]")]
+    .filter(({ dataset }) => dataset.height > 0 && dataset.first <= column + 1 && dataset.last >= column - 1)
+    .sort((one, other) => other.dataset.height - one.dataset.height)[0]?.click();
+}
+
 const labelTimeAxes = () => document.querySelectorAll(".plot").forEach(labelTimeAxis);
 
 if (document.querySelector(".plot")) {
@@ -71,5 +82,6 @@ if (document.querySelector(".plot")) {
   document.addEventListener("refreshed", labelTimeAxes);
   document.addEventListener("pointermove", onPointer);
   document.addEventListener("pointerdown", onPointer);
+  document.addEventListener("click", onClick);
   document.addEventListener("keydown", onKeyDown);
 }

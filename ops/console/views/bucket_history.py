@@ -1,8 +1,10 @@
-"""Finds out whether a bucket keeps history, and says what that means for deleted objects."""
+"""Finds out whether a bucket keeps history, and describes history in the user's language."""
+
+from collections.abc import Iterable
 
 from gateway.operations.buckets.buckets import HISTORY_HEADER, USAGE_HEADER
 from ops.console.store import ConsoleError, StoreClient
-from ops.text.language import translate
+from ops.text.language import has_translation, translate
 from ops.text.units import duration_text
 
 
@@ -28,3 +30,29 @@ def describe_deletion(versioning: str | None, keep_seconds: int | None) -> str:
     if versioning is None or (retention and versioning != "Enabled"):
         return retention
     return translate(f"objects.versioning_{versioning}" if versioning else "objects.unversioned")
+
+
+async def read_default_keep_seconds(store: StoreClient) -> int:
+    """Return how long new buckets keep history, or 0. Only the operator can read that."""
+    return (await store.admin_request("GET", "v1/settings")).get("default_keep_seconds") or 0
+
+
+def describe_default(keep_seconds: int) -> str:
+    if not keep_seconds:
+        return translate("default_history.off")
+    return translate("default_history.on", keep=duration_text(keep_seconds))
+
+
+def describe_requester(requester: str) -> str:
+    """Return a label for an unknown requester or one of the store's own, or else its name."""
+    if not requester:
+        return translate("requesters.unknown")
+    key = f"requesters.{requester.removeprefix('ostraka/')}"
+    is_own = requester.startswith("ostraka/") and has_translation(key)
+    return translate(key) if is_own else requester
+
+
+def describe_settings(names: Iterable[str]) -> str:
+    """List recorded settings by their titles. One that a later release added keeps its name."""
+    keys = {name: f"recorded_settings.{name}" for name in names}
+    return ", ".join(translate(key) if has_translation(key) else name for name, key in keys.items())

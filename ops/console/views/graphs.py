@@ -1,4 +1,4 @@
-"""Draws the store's traffic history as line charts."""
+"""Draws values over time, such as the store's traffic, as line charts."""
 
 import math
 from collections.abc import Callable, Mapping, Sequence
@@ -92,6 +92,7 @@ def _format_latency(seconds: float) -> str:
     return f"{number_text(seconds * 1000, '.3g')} ms"
 
 
+COUNT: Final = Unit(lambda count: number_text(count, ",.0f"), top_min=2)
 RATE: Final = Unit(_format_rate, top_min=2)
 THROUGHPUT: Final = Unit(_format_throughput, top_min=2048, base=1024)
 LATENCY: Final = Unit(_format_latency, top_min=0.01, has_gaps=True)

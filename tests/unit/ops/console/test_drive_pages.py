@@ -52,6 +52,11 @@ def page(address: str, language: str = "en", *drives: dict[str, Any], **override
                            "seconds": 1, "is_upper_bound": False, "warnings": [WARNING], "shares": {},
                            "notices": [NOTICE]},
     }  # fmt: skip
+    return render_page(address, responses, language)
+
+
+def render_page(address: str, responses: dict[str, Any], language: str = "en") -> str:
+    """Render a page as root from the admin API's responses, which are given by path."""
 
     async def admin_request(
         self: StoreClient, method: str, path: str, *_: object, **__: object

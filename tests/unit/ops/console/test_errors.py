@@ -3,6 +3,7 @@
 import pytest
 
 from gateway.domain.identity.iam import IamErrorCode
+from gateway.metadata.bucket_history.history_limit import history_limit_error
 from gateway.s3.errors import ErrorCode
 from ops.console.errors import describe_error
 from ops.text.language import DEFAULT_LANGUAGE, has_translation, languages, set_language
@@ -43,3 +44,7 @@ def test_invalid_name_is_explained_without_api_jargon(language: str) -> None:
         assert "X." in describe_error("Unheard", "X.")
     finally:
         set_language(DEFAULT_LANGUAGE, "")
+
+
+def test_history_limit_is_not_described_as_a_quota() -> None:
+    assert "default history" in describe_error("QuotaExceeded", str(history_limit_error()))

@@ -1,0 +1,97 @@
+"""Reads who changed a bucket when, and prepares the chart and the bursts of the History page."""
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from ops.admin.bucket_history.activity import PAUSE_US, ActivityPage, Burst, find_bursts
+from ops.admin.bucket_history.models import BucketHistoryView
+from ops.console.store import StoreClient
+from ops.console.views.graphs import COUNT, Graph, draw_graph
+from ops.text.language import number_text, translate
+
+SPAN_SECONDS: Final = {"hour": 3600, "day": 86_400, "week": 604_800, "all": None}
+COLUMNS: Final = 60
+BURSTS_MAX: Final = 20
+"""The page lists this many of the largest bursts, and as many of the latest that changed settings."""
+
+
+class BurstRow(NamedTuple):
+    """A burst and its columns in the chart. With `may_be_cut`, it may have begun before them."""
+
+    burst: Burst
+    first_column: int
+    last_column: int
+    may_be_cut: bool
+
+
+class Activity(NamedTuple):
+    """The changes in a period, or in a part of it. `next` is the cursor of the following part.
+
+    `first_us` and `last_us` are the times of the first and the last change that were counted.
+    """
+
+    graph: Graph
+    column_seconds: float
+    rows: list[BurstRow]
+    omitted_bursts: int
+    first_us: int
+    last_us: int
+    next: str | None
+
+
+async def read_activity(
+    store: StoreClient, history: BucketHistoryView, prefix: str, span: str, cursor: str
+) -> Activity:
+    """Read one page of a period's activity, which takes a bounded time for any history."""
+    since_us = max(history.now_us - (SPAN_SECONDS[span] or history.keep_seconds) * 1_000_000, 0)
+    query = {"prefix": prefix, "since_us": str(since_us)} | ({"cursor": cursor} if cursor else {})
+    path = f"v1/buckets/{history.bucket}/activity"
+    found = await store.admin_request("GET", path, query=tuple(query.items()))
+    page = msgspec.convert(found, ActivityPage)
+    return summarize_activity(page, since_us, history.now_us, is_continued=bool(cursor))
+
+
+def summarize_activity(
+    page: ActivityPage, since_us: int, now_us: int, *, is_continued: bool
+) -> Activity:
+    def column_of(time_us: int) -> int:
+        return min(max((time_us - since_us) * COLUMNS // (now_us - since_us), 0), COLUMNS - 1)
+
+    deleted, overwritten = [0] * COLUMNS, [0] * COLUMNS
+    for slot in page.slots:
+        deleted[column_of(slot.first_us)] += slot.deleted + slot.deleted_versions
+        overwritten[column_of(slot.first_us)] += slot.overwritten
+    first_us = min((slot.first_us for slot in page.slots), default=since_us)
+    cut_us = (first_us if is_continued else since_us) + PAUSE_US
+    bursts = find_bursts(page.slots)
+    rows = [
+        BurstRow(each, column_of(each.first_us), column_of(each.last_us), each.first_us <= cut_us)
+        for each in _select_bursts(bursts)
+    ]
+    return Activity(
+        graph=_draw(deleted, overwritten),
+        column_seconds=(now_us - since_us) / COLUMNS / 1_000_000,
+        rows=rows,
+        omitted_bursts=len(bursts) - len(rows),
+        first_us=first_us,
+        last_us=max((slot.last_us for slot in page.slots), default=since_us),
+        next=page.next,
+    )
+
+
+def _select_bursts(bursts: Sequence[Burst]) -> list[Burst]:
+    """Return the bursts to list, newest first. `bursts` has the oldest first."""
+    by_size = sorted(bursts, key=lambda burst: (burst.losses + burst.updated, burst.created))
+    selected = by_size[-BURSTS_MAX:]
+    selected += [each for each in bursts if each.settings and each not in selected][-BURSTS_MAX:]
+    return sorted(selected, key=lambda burst: -burst.first_us)
+
+
+def _draw(deleted: list[int], overwritten: list[int]) -> Graph:
+    """Draw the chart, with totals in its legend instead of the latest values."""
+    named = {translate("activity.deleted"): deleted, translate("activity.overwritten"): overwritten}
+    graph = draw_graph(translate("activity.chart"), COUNT, named)
+    series = tuple(each._replace(now=number_text(sum(named[each.name]))) for each in graph.series)
+    return graph._replace(series=series)

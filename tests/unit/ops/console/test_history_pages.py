@@ -1,0 +1,92 @@
+"""The history pages that the console renders from the admin API's responses."""
+
+from dataclasses import replace
+
+import msgspec
+import pytest
+
+from gateway.metadata.history_format.setting_changes import SETTINGS
+from gateway.s3.history_names import time_label
+from ops.admin.bucket_history.activity import ActivityPage, Burst
+from ops.admin.bucket_history.models import (
+    BucketHistoryView,
+    PlannedChange,
+    RewindPreview,
+    RewindSettings,
+    RewindTotals,
+    RewindView,
+    SkippedKey,
+)
+from ops.console.pages.history import PREVIEW_ROWS_MAX
+from ops.console.views.activity import BURSTS_MAX, summarize_activity
+from ops.text.language import has_translation
+from tests.unit.ops.console.test_drive_pages import render_page
+
+NOW_US, HOUR_US = 1_800_000_000_000_000, 3_600_000_000
+DONE = RewindView(
+    id=1, bucket="b", time_us=NOW_US, snapshot="", prefix="", key="", into="", state="done",
+    progress=None, totals=RewindTotals(), undo_snapshot="undo", started_us=0, ended_us=0, error="",
+)  # fmt: skip
+
+
+def page(address, responses):
+    by_path = {f"v1/buckets/b/{path}": each for path, each in responses.items()}
+    return render_page(address, msgspec.to_builtins(by_path))
+
+
+@pytest.mark.parametrize("cursor", [None, "more"])
+def test_activity_names_requesters_and_says_when_it_is_partial(cursor):
+    slots = [Burst(name, NOW_US, NOW_US, deleted=2) for name in ("", "ostraka/anonymous", "admin")]
+    history = BucketHistoryView("b", 86_400, 1, NOW_US, 0, 0, 0, is_being_deleted=False)
+    responses = {"history": history, "activity": ActivityPage(slots, cursor)}
+    text = page("/history?bucket=b", {**responses, "snapshots": [], "rewinds": []})
+    for expected in ("Deleted 6", "Unknown", "Anonymous requests", "admin 2 deleted"):
+        assert expected in text
+    assert f"at={time_label(NOW_US - 1)}" in text
+    assert ("only a part" in text) == ("token=more" in text) == bool(cursor)
+
+
+def test_largest_bursts_and_changed_settings_are_listed():
+    slots = [Burst("quiet", 1, 1, settings=("policy",))]
+    slots += [Burst(str(n), HOUR_US, HOUR_US, deleted=100 - n) for n in range(BURSTS_MAX + 3)]
+    activity = summarize_activity(ActivityPage(slots, None), 0, HOUR_US, is_continued=False)
+    listed = {row.burst.requester: row.may_be_cut for row in activity.rows}
+    assert listed == {"quiet": True, **{str(n): False for n in range(BURSTS_MAX)}}
+    assert activity.omitted_bursts == 3
+
+
+def test_incomplete_rewind_names_what_it_did_not_restore():
+    rewind = replace(
+        DONE,
+        totals=RewindTotals(conflicts=30),
+        with_settings=True,
+        settings=RewindSettings(("policy",), ("versioning",), ("cors",)),
+        skipped=(SkippedKey("a", "conflict"), SkippedKey("", "damaged")),
+    )
+    text = page("/history/rewind?bucket=b&id=1&undeleted=partly", {"rewinds/1": rewind})
+    assert "has finished" not in text
+    for expected in (
+        *("is incomplete", "other versions30", "a Version conflict", "Unknown key"),
+        *("restored: Bucket policy", "off again: Versioning", "unwanted changes: CORS"),
+        *("Only the first keys", "may have expired"),
+    ):
+        assert expected in text
+
+
+def test_long_preview_lists_failures_first():
+    changes = [PlannedChange("a", "restore", 1, 0, "")] * PREVIEW_ROWS_MAX
+    changes.append(PlannedChange("z", "over_quota", 1, 0, ""))
+    preview = RewindPreview(NOW_US, tuple(changes), RewindTotals(over_quota=1), None)
+    text = page("/history/preview?bucket=b&at=s", {"rewind-preview": preview})
+    assert "z Over quota" in text
+    assert "cannot restore everything" in text
+
+
+def test_rewind_of_settings_alone_can_be_started():
+    preview = RewindPreview(NOW_US, (), RewindTotals(), None, settings=RewindSettings(("acl",)))
+    address = "/history/preview?bucket=b&at=s&with_settings=on"
+    assert "Start the rewind" in page(address, {"rewind-preview": preview})
+
+
+def test_every_recorded_setting_has_a_title():
+    assert [name for name in SETTINGS if not has_translation(f"recorded_settings.{name}")] == []
