@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
+from gateway.domain import requesters
+
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -142,6 +144,11 @@ class RewindView:
     skipped: tuple[SkippedKey, ...] = ()
     has_future_dates: bool = False
     """Whether a wrong clock has dated changes, so that `time_us` may select the wrong state."""
+
+    @property
+    def undo_by(self) -> str:
+        """The `by` of the rewind that undoes this one. It keeps others' work if this one did."""
+        return requesters.REWIND if self.by else ""
 
     @property
     def is_complete(self) -> bool:

@@ -289,7 +289,8 @@ def print_rewind_result(options: AdminOptions, rewind: RewindView) -> None:
     has_written = totals.restored or totals.deleted or rewind.settings.restored
     if rewind.undo_snapshot and (has_written or rewind.state != DONE):
         settings = ("--settings",) if rewind.with_settings else ()
-        undo = ("--to", rewind.undo_snapshot, *_scope_arguments(rewind), *settings)
+        own = ("--by", rewind.undo_by) if rewind.undo_by else ()
+        undo = ("--to", rewind.undo_snapshot, *_scope_arguments(rewind), *own, *settings)
         print_message("to undo this rewind:")
         typer.echo(f"  {rewind_command(options, rewind.into or rewind.bucket, *undo)}")
 

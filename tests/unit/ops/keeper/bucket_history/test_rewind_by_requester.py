@@ -217,3 +217,14 @@ async def test_what_an_earlier_rewind_removed_does_not_return(first):
     for by in (first, "thief"):
         await store.rewind(time_us=then, by=by, with_settings=True)
     assert (await etags(store), (await settings_of(store)).acl) == ({"a": good.etag}, None)
+
+
+@in_event_loop
+async def test_undoing_the_rewind_keeps_later_work():
+    store, honest, thief = await open_store()
+    then = store.now_us()
+    await thief.put("a")
+    done = await store.rewind(time_us=then, by="thief")
+    await honest.put("b")
+    await store.rewind(snapshot=done.undo_snapshot, by=done.undo_by)
+    assert list(await etags(store)) == ["a", "b"]
