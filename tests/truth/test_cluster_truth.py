@@ -231,6 +231,7 @@ def test_gateways_export_etcd_metrics(prometheus: Prometheus) -> None:
         "etcd_mvcc_db_total_size_in_bytes",
         'ostraka_metadata_size_bytes{kind="file"}',
     )
+    eventually(lambda: bool(prometheus.query(of_etcd)), 20)
     earlier = size(of_etcd)
     eventually(lambda: size(of_gateway) >= earlier, 20)
     reported = size(of_gateway)
