@@ -32,7 +32,7 @@ class KeyReplay:
         """Whether a change was left out, and nobody else has replaced or deleted the object since."""
         self._by = by
         self._intended: OrderedDict[Hashable, ObjectEntry | None] = OrderedDict()
-        """What the key should have had instead of each damaged state, by its order and its content."""
+        """Maps the order and the content of each damaged state to the state that should replace it."""
 
     def apply(self, before: ObjectEntry | None, after: ObjectEntry | None, requester: str) -> None:
         if before is not None and isinstance(before.record, UnreadableRecord):
@@ -97,7 +97,7 @@ class SettingsReplay:
         self.overwritten: set[str] = set()
         self._by = by
         self._intended: dict[int, BucketRecord] = {}
-        """What the bucket should have had instead of each value that they set, by its hash."""
+        """Maps the hash of each value that the requesters set to the settings that should replace it."""
 
     def apply(self, before: BucketRecord, after: BucketRecord, requester: str) -> None:
         for name in differing_settings(before, after):

@@ -35,7 +35,7 @@ def page(address, responses):
 
 
 @pytest.mark.parametrize("cursor", [None, "more"])
-def test_activity_names_requesters_and_says_when_it_is_partial(cursor):
+def test_activity_names_requesters_and_warns_when_it_is_partial(cursor):
     slots = [Burst(name, NOW_US, NOW_US, deleted=2) for name in ("", "ostraka/anonymous", "admin")]
     history = BucketHistoryView("b", 86_400, 1, NOW_US, 0, 0, 0, is_being_deleted=False)
     responses = {"history": history, "activity": ActivityPage(slots, cursor)}
