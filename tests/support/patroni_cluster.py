@@ -156,6 +156,7 @@ class PatroniCluster:
         self._network = network
         self._folder = folder
         self.is_synchronous = is_synchronous
+        self._timeline = 1
         self._password = secrets.token_hex(12)
         self._etcd: subprocess.Popen[bytes] | None = None
 
@@ -205,7 +206,9 @@ class PatroniCluster:
         while time.monotonic() < until:
             for machine in machines:
                 status = machine.get("/primary")
-                if "timeline" in status and condition(machine, status):
+                # A deposed primary still reports its role and its standbys for a while.
+                if status.get("timeline", 0) >= self._timeline and condition(machine, status):
+                    self._timeline = status["timeline"]
                     return machine, status["timeline"]
             time.sleep(1)
         logs = "\n".join(f"{m.name}:\n{m.log.read_text()[-2000:]}" for m in self.machines)
