@@ -223,7 +223,9 @@ class RestorePlanner:
         if not item.deleted_version or self._replayed is None or self._replayed[0] != item.key:
             self._replayed = item.key, await self._replay(first, state)
         replay = self._replayed[1]
-        return replay.has_diverged or bool(item.deleted_version), replay.state
+        if item.deleted_version:
+            return True, replay.original
+        return replay.has_diverged, replay.state
 
     async def _replay(self, page: RangeResult, state: KeyState) -> KeyReplay:
         """Replay a key's changes from the first one in `page` until this rewind changed it."""

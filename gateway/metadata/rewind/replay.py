@@ -28,6 +28,8 @@ class KeyReplay:
 
     def __init__(self, state: ObjectEntry | None, by: Collection[str]) -> None:
         self.state = state
+        self.original = state
+        """The same as `state`, unless a rewind has copied this version to make that one."""
         self.has_diverged = False
         """Whether a change was left out, and nobody else has replaced or deleted the object since."""
         self._by = by
@@ -35,6 +37,7 @@ class KeyReplay:
         """Maps the order and the content of each damaged state to the state that should replace it."""
 
     def apply(self, before: ObjectEntry | None, after: ObjectEntry | None, requester: str) -> None:
+        previous = self.state
         if before is not None and isinstance(before.record, UnreadableRecord):
             self.state, self.has_diverged = before, True  # the requester is unknown
         elif requester in self._by:
@@ -47,6 +50,9 @@ class KeyReplay:
             self._apply_update(before, after)
         else:
             self.state, self.has_diverged = after, False
+        is_copy = _content_of(self.state) == _content_of(self.original)
+        if self.state is not previous and not (requester == requesters.REWIND and is_copy):
+            self.original = self.state
         for identity in (_order_of(after), _content_of(after)):
             if self.has_diverged:
                 self._intended[identity] = self.state

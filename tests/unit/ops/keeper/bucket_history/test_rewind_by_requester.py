@@ -228,3 +228,16 @@ async def test_undoing_the_rewind_keeps_later_work():
     await honest.put("b")
     await store.rewind(snapshot=done.undo_snapshot, by=done.undo_by)
     assert list(await etags(store)) == ["a", "b"]
+
+
+@pytest.mark.parametrize("versioning", [ENABLED, SUSPENDED])
+@in_event_loop
+async def test_repeating_the_rewind_changes_nothing(versioning):
+    store, honest, thief = await open_store(versioning)
+    await honest.put("a")
+    then = store.now_us()
+    await thief.put("a")
+    await thief.delete_version("a", await thief.put("a"))
+    await thief.put("a")
+    await store.rewind(time_us=then, by="thief")
+    assert (await store.rewind(time_us=then, by="thief")).totals == RewindTotals()
