@@ -1,5 +1,6 @@
 """The settings and snapshots of bucket history, and reads of a bucket's past."""
 
+import math
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -281,9 +282,11 @@ class BucketHistory:
     ) -> list[PastState]:
         return await PastReader(self._metastore, self._buckets, entry, point).lookup(object_keys)
 
-    def pages(self, entry: BucketEntry, point: PointInTime) -> PageSource:
+    def pages(
+        self, entry: BucketEntry, point: PointInTime, records_max: float = math.inf
+    ) -> PageSource:
         """Return the page source for listing the objects that a bucket had at a point."""
-        return PastReader(self._metastore, self._buckets, entry, point)
+        return PastReader(self._metastore, self._buckets, entry, point, records_max)
 
 
 def _settings_writes(

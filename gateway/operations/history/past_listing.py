@@ -14,7 +14,6 @@ import msgspec
 
 from gateway.context import Context
 from gateway.domain.listing import ListingPosition, StartMode
-from gateway.metadata.bucket_history.past_states import PastReader
 from gateway.metadata.errors import SecretDecryptionFailed
 from gateway.metadata.identities.credentials import CredentialFactory
 from gateway.operations.buckets.listing import ListObjectsInput, ListObjectsResult, list_objects
@@ -40,7 +39,7 @@ async def list_past_objects(context: Context, params: ListObjectsInput) -> ListO
     else:
         after = ListingPosition(StartMode.AFTER, key)
         params = replace(params, question=replace(query, after=after))
-    pages = PastReader(metadata.metastore, metadata.buckets, entry, point, RECORDS_PER_REQUEST)
+    pages = metadata.bucket_history.pages(entry, point, RECORDS_PER_REQUEST)
     with report_missing_state(params.bucket):
         result = await list_objects(context, params, entry, pages)
     listing = result.listing

@@ -125,10 +125,14 @@ class RewindWalk:
         return RewindStep(items, msgspec.structs.replace(position, number=batch.next_number), lost)
 
     async def _list_past(self, position: RewindPosition) -> RewindStep:
-        pages = self._metadata.bucket_history.pages(self._entry, self._scope.point)
+        pages = self._metadata.bucket_history.pages(self._entry, self._scope.point, 10 * STEP_ITEMS)
         start = ListingPosition(StartMode.AFTER, position.after)
         page = await pages.page(self._scope.prefix, start, STEP_ITEMS)
-        following = msgspec.structs.replace(position, after=page.keys[-1]) if page.more else None
+        following = (
+            msgspec.structs.replace(position, after=page.searched_to or page.keys[-1])
+            if page.more
+            else None
+        )
         return RewindStep([RestoreItem(key) for key in page.keys], following)
 
     async def _scan(self, position: RewindPosition, family: Callable[[bytes], bytes]) -> RewindStep:

@@ -16,6 +16,7 @@ from ops.keeper.bucket_history.purge import purge_key
 from placement.metastore.etcd.write_limit import adds_data
 from placement.metastore.interface import Put, Txn
 from placement.metastore.sqlite.reserve import may_free_space
+from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.replicated_bucket import RULE
 from tests.support.doubles.versioned_bucket import (
     ENABLED,
@@ -149,3 +150,18 @@ async def test_a_time_is_not_trusted_in_a_history_with_future_dates():
     await store.skewed_gateway(2 * 86_400).bucket_history.create_snapshot("bucket", "ahead")
     assert not (await store.rewind(time_us=store.now_us())).is_complete
     assert (await store.rewind(snapshot="ahead")).is_complete
+
+
+@in_event_loop
+async def test_a_copy_into_another_bucket_passes_newer_keys_in_bounded_steps(monkeypatch):
+    monkeypatch.setattr(rewind_walk, "STEP_ITEMS", 1)
+    store = await Store().open()
+    await store.metadata.create_bucket("other", OWNER, "us-east-1")
+    await store.write("z")
+    request = RewindRequest(time_us=store.now_us(), into="other")
+    for number in range(40):
+        await store.write(str(number))
+    started = await store.service.start("bucket", request)
+    assert await store.rewinder().work(), "one step must not read them all"
+    await store.finish(started)
+    assert list(await store.objects("other")) == ["z"]
