@@ -27,7 +27,11 @@ from gateway.metadata.rewind.settings import plan_settings, without_name_bound_s
 from gateway.metadata.store import Metadata
 from gateway.s3.addressing import is_bucket_name, parse_regional_bucket_name
 from ops.admin.bucket_history.errors import as_admin_errors, invalid_input
-from ops.admin.bucket_history.final_deletes import PAUSE_US_MAX, find_final_deletes
+from ops.admin.bucket_history.final_deletes import (
+    PAUSE_US_MAX,
+    count_other_deletes,
+    find_final_deletes,
+)
 from ops.admin.bucket_history.models import RewindRequest, datetime_of
 from ops.admin.errors import AdminError
 from placement.metastore.interface import (
@@ -93,6 +97,8 @@ class UndeletedBucket:
     may_be_incomplete: bool
     settings: tuple[str, ...]
     dropped_settings: tuple[str, ...]
+    other_deletes: int = 0
+    """The number of deletes that are not undone, from an hour before a time that the store chose."""
 
 
 class DeletedBucketService:
@@ -157,9 +163,9 @@ class DeletedBucketService:
             entry = await self._read(bucket_id)
             name = name or keys.name_before_deletion(entry.name)
             _validate_name(name, entry)
-            now_us, may_be_incomplete = self._clock.now_ns() // 1000, False
+            now_us, may_be_incomplete, other_deletes = self._clock.now_ns() // 1000, False, 0
             if time_us is None:
-                request, may_be_incomplete = await self._choose_rewind(entry)
+                request, may_be_incomplete, other_deletes = await self._choose_rewind(entry)
             elif time_us > max(now_us, require_history(entry).deleted_us):
                 raise invalid_input("The time to rewind to is in the future.", "future_time")
             record = await self._commit(entry, name, request, now_us)
@@ -170,19 +176,23 @@ class DeletedBucketService:
             time_us=request.time_us,
             rewind_id=None if request.time_us is None else now_us,
             may_be_incomplete=may_be_incomplete,
+            other_deletes=other_deletes,
             settings=tuple(each for each in _NOTABLE_SETTINGS if getattr(record, each)),
             dropped_settings=tuple(each for each in had if not getattr(renamed, each)),
         )
 
-    async def _choose_rewind(self, entry: BucketEntry) -> tuple[RewindRequest, bool]:
-        """Return the rewind of the final deletes, and whether some of them may have expired."""
+    async def _choose_rewind(self, entry: BucketEntry) -> tuple[RewindRequest, bool, int]:
+        """Return the rewind of the final deletes, `may_be_incomplete` and `other_deletes`."""
         head, history = decode_head(await self._read_head(entry)), require_history(entry)
         found = await find_final_deletes(self._metadata.bucket_changes, entry, head.first_number)
         if found is None:
-            return RewindRequest(), head.first_number > 0
+            return RewindRequest(), head.first_number > 0, 0
         time_us = max(found.start_us - 1, history.started_us, head.expired_us)
         request = RewindRequest(time_us=time_us, by=" ".join(found.by))
-        return request, found.start_us - head.expired_us <= PAUSE_US_MAX
+        others = await count_other_deletes(
+            self._metadata.bucket_changes, entry, head.first_number, found
+        )
+        return request, found.start_us - head.expired_us <= PAUSE_US_MAX, others
 
     async def _commit(
         self, entry: BucketEntry, name: str, request: RewindRequest, now_us: int

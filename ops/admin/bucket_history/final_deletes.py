@@ -56,6 +56,21 @@ async def find_final_deletes(
     return found
 
 
+async def count_other_deletes(
+    changes: BucketChanges, entry: BucketEntry, first_number: int, final: FinalDeletes
+) -> int:
+    """Count the deletes that undoing `final` leaves, from `PAUSE_US_MAX` before it on."""
+    count = 0
+    async for change, _ in _iter_backward(changes, entry, first_number):
+        if change.time_us < final.start_us - PAUSE_US_MAX:
+            break
+        is_undone = change.time_us >= final.start_us and (
+            not final.by or change.requester in final.by
+        )
+        count += bool(change.key) and change.kind is ChangeKind.DELETE and not is_undone
+    return count
+
+
 async def _iter_backward(
     changes: BucketChanges, entry: BucketEntry, first_number: int
 ) -> AsyncIterator[tuple[Change, Change | None]]:

@@ -70,6 +70,7 @@ class DefaultHistoryPages:
             "bucket": result.bucket,
             "id": result.rewind_id or "",
             "undeleted": "partly" if result.may_be_incomplete else "fully",
+            "other_deletes": result.other_deletes,
             "applied": result.settings,
             "dropped": result.dropped_settings,
         }

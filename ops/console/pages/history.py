@@ -302,6 +302,8 @@ def _undelete_notes(request: Request) -> list[tuple[str, str]]:
         if is_partial
         else ("info", translate("undelete.back"))
     ]
+    if others := parse_digits(query.get("other_deletes", "0"), 10):
+        notes.append(("warn", translate("undelete.other_deletes", number=others)))
     for kind in ("applied", "dropped"):
         names = describe_settings(name for name in query.getlist(kind) if name in SETTINGS)
         if names:

@@ -181,10 +181,12 @@ def _print_undeleted(
     else:
         reason = "" if is_time_given else ", just before the deletes that emptied it"
         print_message(f"rewind to {local_time_text(undeleted.time_us)}{reason}")
-        if not is_time_given:
-            print_message(
-                "earlier deletes and overwrites are not undone; to check for them, run"
-                f" `ostraka admin bucket changes {undeleted.bucket} --summary`"
-            )
+    if undeleted.other_deletes:
+        print_message(
+            "warning: deletes that are not undone, from an hour before that time on:"
+            f" {undeleted.other_deletes:,}. To undo them too, find them with"
+            f" `ostraka admin bucket changes {undeleted.bucket} --summary`, and rewind",
+            err=True,
+        )
     if undeleted.may_be_incomplete:
         print_message("warning: any objects that were deleted earlier have expired", err=True)

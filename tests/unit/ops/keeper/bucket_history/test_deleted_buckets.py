@@ -312,3 +312,14 @@ async def test_a_bucket_can_be_closed_but_not_opened_at_the_limit():
     await store.change(public_access_block=(True,) * 4)
     with pytest.raises(errors.QuotaExceeded):
         await store.change(public_access_block=None)
+
+
+@in_event_loop
+async def test_deletes_before_a_late_write_are_counted():
+    store = await DefaultStore().create()
+    await store.fill("ab")
+    for name in "ab":
+        await delete(store, name)
+    await store.fill("c")
+    await store.remove("c")
+    assert ((await store.undelete()).other_deletes, await store.names()) == (2, "c")
