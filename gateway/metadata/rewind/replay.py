@@ -44,6 +44,8 @@ class KeyReplay:
             self.has_diverged = True
         elif requester == requesters.REWIND and _content_of(after) in self._intended:
             self.state, self.has_diverged = self._intended[_content_of(after)], True
+        elif _order_of(after) < _order_of(before) < _order_of(self.state):
+            pass  # The deleted version was current only because they had deleted a newer one.
         elif self._uncovers_damage(before, after):
             self.state, self.has_diverged = self._intended[_order_of(after)], True
         elif self.has_diverged and before and after and is_same_write(before.record, after.record):

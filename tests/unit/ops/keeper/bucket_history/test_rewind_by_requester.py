@@ -241,3 +241,13 @@ async def test_repeating_the_rewind_changes_nothing(versioning):
     await thief.put("a")
     await store.rewind(time_us=then, by="thief")
     assert (await store.rewind(time_us=then, by="thief")).totals == RewindTotals()
+
+
+@in_event_loop
+async def test_a_deleted_version_returns_although_its_owner_deleted_the_older_one():
+    store, honest, thief = await open_store(ENABLED)
+    then, old, new = store.now_us(), await honest.put("a"), await honest.put("a")
+    await thief.delete_version("a", new)
+    await honest.delete_version("a", old)
+    await store.rewind(time_us=then, by="thief")
+    assert await etags(store) == {"a": new.etag}
