@@ -56,14 +56,16 @@ def test_a_drive_that_is_out_does_not_count_as_missing_at_a_restart(tmp_path, lo
     store, mounts = new_store(tmp_path, 7)
     try:
         stored = fill(store.start())
+        shutil.rmtree(mounts[6])
         if loses_dir:  # stopping takes a snapshot, and then only the log gets the later changes
+            # Log records are not rebuilt, so none after the snapshot may rely on this drive.
+            eventually(lambda: '"tolerance": 1' in store.run_admin("status", "--json").stdout, 30)
             store.stop()
             store.constants = {
                 "ops.keeper.metadata_snapshots.FIRST_SECONDS_MAX": 3600.0,
                 "ops.keeper.metadata_snapshots.FIRST_SHARE": 0.001,
             }
             store.start()
-        shutil.rmtree(mounts[6])
         eventually(lambda: store.run_admin("drive", "out", str(mounts[6])).exit_code == 0, 30)
 
         def is_rebuilt():
