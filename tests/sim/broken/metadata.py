@@ -108,7 +108,7 @@ def absent_buckets_are_cached(world: World) -> None:
 @mutation("a commit requires that its bucket is unchanged", "buckets")
 def commits_ignore_the_bucket(world: World) -> None:
     """Commit objects to a bucket that may have been deleted."""
-    BucketEntry.unchanged = property(always)
+    BucketEntry.unchanged_for = always
 
 
 # -- replaced records ----------------------------------------------------------------------------
