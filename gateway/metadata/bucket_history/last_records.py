@@ -21,15 +21,15 @@ _DELETED_VERSIONS_MAX: Final = 1000
 _Predicate = Callable[[ObjectRecord], bool]
 
 
-async def find_last_records(
-    metastore: Metastore, object_key: bytes, past: ObjectRecord, since: Instant
-) -> list[ObjectEntry]:
-    """Return the last known records of a key, and of the object that the key had at `since`.
+async def find_last_records(metastore: Metastore, retained: ObjectEntry) -> list[ObjectEntry]:
+    """Return the last known records of a past object, and of its key.
 
     The two differ if the object was replaced, and the new object must not make a hidden one
     readable. The bucket is read before the history, so a concurrent delete cannot hide a record.
     """
-    is_same = partial(_is_same_object, past)
+    past, object_key = retained.record, keys.current_key_of_version(retained.record_key)
+    since = history_keys.instant_of_retained(retained.record_key)
+    is_same = partial(is_same_object, past)
     version_key = keys.version(object_key, past.order)
     on_key, on_version = await metastore.read((Range(object_key), Range(version_key)))
     current = entry_or_placeholder(object_key, first_or_none(on_key))
@@ -45,8 +45,8 @@ async def find_last_records(
     return [each for each in (own, last) if each is not None]
 
 
-def _is_same_object(one: ObjectRecord, other: ObjectRecord) -> bool:
-    """Return whether two records come from one write. Re-encoding changes the blob group."""
+def is_same_object(one: ObjectRecord, other: ObjectRecord) -> bool:
+    """Return whether two records describe one object, even if its blobs or encryption changed."""
     return (one.order, one.modified_ms, one.etag) == (other.order, other.modified_ms, other.etag)
 
 

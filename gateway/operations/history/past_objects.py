@@ -137,21 +137,26 @@ async def find_past_object(
         raise NoSuchKey(key.encode())
     require_readable(past)
     # A caller without an authorizer owns the bucket and the object, and no policy applies.
-    if past is not state.current and principal.authorizer is not None:
-        for last in await find_last_records(
-            metadata.metastore, entry.object_key(key), past.record, point.instant
-        ):
-            _check_later_access(history_bucket, past, last, principal)
+    if principal.authorizer is not None:
+        for later in await with_last_tags_and_acls(context, history_bucket, past, principal):
+            check_object_access(history_bucket, later, principal)
     return history_bucket, past
 
 
-def _check_later_access(
-    bucket: BucketEntry, past: ObjectEntry, later: ObjectEntry, principal: Principal
-) -> None:
-    """Check the access to a past object as if it had the tags and ACL of a later record."""
-    if principal.identity_id or principal.account_id != bucket.record.owner:
-        require_readable(later)  # Its tags are unknown. Only the owner may restore it nevertheless.
-    # Another account that overwrites an object has no say in who may read the old one.
-    acl = later.record.acl if later.record.owner == past.record.owner else past.record.acl
-    record = replace(past.record, tags=later.record.tags, acl=acl)
-    check_object_access(bucket, replace(past, record=record), principal)
+async def with_last_tags_and_acls(
+    context: Context, bucket: BucketEntry, past: ObjectEntry, principal: Principal
+) -> list[ObjectEntry]:
+    """Return a past object with the tags and ACL of each later record that must permit access too.
+
+    The result is empty for an object that is still in the bucket.
+    """
+    if not past.record_key.startswith(keys.PAST_OBJECTS):
+        return []
+    variants = []
+    for later in await find_last_records(context.metadata.metastore, past):
+        if principal.identity_id or principal.account_id != bucket.record.owner:
+            require_readable(later)  # Only the owner may restore an object whose tags are unknown.
+        # Another account that overwrites an object has no say in who may read the old one.
+        acl = later.record.acl if later.record.owner == past.record.owner else past.record.acl
+        variants.append(replace(past, record=replace(past.record, tags=later.record.tags, acl=acl)))
+    return variants

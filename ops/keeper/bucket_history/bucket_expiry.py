@@ -17,14 +17,12 @@ from gateway.metadata.entries import BucketEntry
 from gateway.metadata.history_format import history_keys
 from gateway.metadata.history_format.history_records import (
     BucketSnapshotRecord,
-    Change,
     ChangePage,
     HistoryHead,
 )
 from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.store import Metadata
-from ops.keeper.batches import chunks
 from ops.keeper.bucket_history import expiry_rules
 from ops.keeper.bucket_history.head_updates import (
     HeadChanged,
@@ -33,8 +31,8 @@ from ops.keeper.bucket_history.head_updates import (
     release_writes,
     with_changes_counted,
 )
+from ops.keeper.bucket_history.snapshot_retention import find_needed_changes
 from placement.metastore.interface import (
-    OPERATIONS_MAX,
     DeleteRange,
     KeyValue,
     Operation,
@@ -86,7 +84,7 @@ class BucketExpiry:
         self._cutoff = cutoff
         self._now_us = now_us
         self._start = start
-        self._generations: list[int] | None = None
+        self._snapshots: list[BucketSnapshotRecord] | None = None
 
     @property
     def head(self) -> HistoryHead:
@@ -122,7 +120,7 @@ class BucketExpiry:
         start = walk.position or history_keys.pages_prefix(self._bucket_id)
         end = history_keys.page_key(self._bucket_id, self.head.first_number) + b"\x00"
         found = await self._metastore.range(Range(start, end, limit=KEPT_PAGES_PER_TURN))
-        generations, trimmed = set(await self._snapshot_generations()), 0
+        generations, trimmed = {each.generation for each in await self._read_snapshots()}, 0
         for kv in found.kvs:
             if trimmed == PAGES_PER_TURN:
                 return False
@@ -146,7 +144,7 @@ class BucketExpiry:
             and self._cutoff is not None
             and 0 < settings.deleted_us <= self._cutoff.time_us
             and head.first_number == head.next_number
-            and not await self._snapshot_generations()
+            and not await self._read_snapshots()
         ):
             no_pending = prefix_empty_condition(history_keys.pending_prefix(self._bucket_id))
             await self._writer.commit(head, discard_writes(self._entry), (no_pending,))
@@ -210,7 +208,8 @@ class BucketExpiry:
         return ChangePage(latest=(0, 0), sequenced_us=written_us, changes=())
 
     async def _trim_page(self, page_key: bytes, page: ChangePage, head: HistoryHead) -> None:
-        needed = await self._find_needed(page.changes)
+        snapshots = await self._read_snapshots()
+        needed = await find_needed_changes(self._metastore, self._bucket_id, page, snapshots)
         dropped = [change for at, change in enumerate(page.changes) if at not in needed]
         writes: list[Operation] = []
         holding_blobs: list[bytes] = []
@@ -224,7 +223,7 @@ class BucketExpiry:
         if needed:
             kept = msgspec.structs.replace(
                 page,
-                changes=tuple(page.changes[at] for at in needed),
+                changes=tuple(page.changes[at] for at in sorted(needed)),
                 kept_for=tuple(sorted(set(needed.values()))),
             )
             writes.append(Put(page_key, encode(kept)))
@@ -242,35 +241,10 @@ class BucketExpiry:
         after = history_keys.generation_end_key(self._bucket_id, head.expired_us + 1)
         await self._writer.commit(head, [*writes, DeleteRange(ends, after)])
 
-    async def _find_needed(self, changes: Sequence[Change]) -> dict[int, int]:
-        """Return the positions of the changes that a snapshot needs, each with its generation."""
-        generations = await self._snapshot_generations()
-        candidates: list[tuple[int, int, bytes]] = []
-        for at, change in enumerate(changes if generations else ()):
-            generation = expiry_rules.last_snapshot_before(change, generations)
-            if generation is not None and (key := change.retained_key(self._bucket_id)):
-                candidates.append((at, generation, key))
-        needed: dict[int, int] = {}
-        for some in chunks(candidates, OPERATIONS_MAX):
-            firsts = await self._metastore.read(
-                [_first_entry_since(generation, key) for _, generation, key in some]
-            )
-            for (at, generation, key), first in zip(some, firsts, strict=True):
-                if first.kvs and first.kvs[0].key == key:
-                    needed[at] = generation
-        return needed
-
-    async def _snapshot_generations(self) -> list[int]:
-        if self._generations is None:
+    async def _read_snapshots(self) -> list[BucketSnapshotRecord]:
+        if self._snapshots is None:
             prefix = history_keys.snapshots_prefix(self._bucket_id)
             found = iter_keys_with_prefix(self._metastore, prefix, page_keys=1000)
-            self._generations = sorted(
-                [decode(BucketSnapshotRecord, kv.value).generation async for kv in found]
-            )
-        return self._generations
-
-
-def _first_entry_since(generation: int, past_key: bytes) -> Range:
-    """Return the read of the first past object or settings from a snapshot up to `past_key`."""
-    start = past_key[: -keys.INSTANT_SIZE_BYTES] + Instant(generation, 0).encode()
-    return Range(start, past_key + b"\x00", limit=1, keys_only=True)
+            self._snapshots = [decode(BucketSnapshotRecord, kv.value) async for kv in found]
+            self._snapshots.sort(key=lambda snapshot: snapshot.generation)
+        return self._snapshots

@@ -2,8 +2,14 @@
 
 from bisect import bisect_right
 from collections.abc import Sequence
+from operator import attrgetter
 
-from gateway.metadata.history_format.history_records import Change, ChangePage, HistoryHead
+from gateway.metadata.history_format.history_records import (
+    BucketSnapshotRecord,
+    Change,
+    ChangePage,
+    HistoryHead,
+)
 from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.records import BucketHistorySettings
 
@@ -48,11 +54,10 @@ def is_discarded(page: ChangePage, start: Instant) -> bool:
     )
 
 
-def last_snapshot_before(change: Change, generations: Sequence[int]) -> int | None:
-    """Return the generation of the only snapshot that can decide whether a change is kept.
+def last_snapshot_before(change: Change, snapshots: Sequence[BucketSnapshotRecord]) -> int | None:
+    """Return the generation of the last of the sorted snapshots that precedes a change.
 
-    A snapshot needs each key's first change after it. If that is this change for any snapshot, it
-    also is for the last one before it. `generations` is sorted.
+    If the change is its key's first after any snapshot, it also is the first after that one.
     """
-    at = bisect_right(generations, change.generation)
-    return generations[at - 1] if at and change.changes_current_object else None
+    at = bisect_right(snapshots, change.generation, key=attrgetter("generation"))
+    return snapshots[at - 1].generation if at else None

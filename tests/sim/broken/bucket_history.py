@@ -52,7 +52,7 @@ def reads_ignore_expiry(world: World) -> None:
 
 @mutation("expiry keeps what a snapshot needs", "fair")
 def expiry_ignores_snapshots(world: World) -> None:
-    expiry_rules.last_snapshot_before = lambda change, generations: None
+    expiry_rules.last_snapshot_before = lambda change, snapshots: None
 
 
 @mutation("expiry releases the blobs of the records that it deletes", "fair")
