@@ -306,6 +306,25 @@ def test_withdrawn_access_does_not_return_through_history(
         assert body_of(reader.s3, past, key) == b"old", key
 
 
+def test_a_copy_does_not_reveal_tags_that_were_hidden_later(
+    store: StoreProcess, owner: Any, kept: str, reader: User
+) -> None:
+    owner.put_object(Bucket=kept, Key="a", Tagging="patient=ada")
+    copy = {"Bucket": kept, "Key": "copy", "CopySource": f"{snapshot(store, kept)}/a"}
+    secret = {"StringEquals": {"s3:ExistingObjectTag/secret": "yes"}}
+    set_policy(
+        owner,
+        kept,
+        statement("Allow", reader.arn, "s3:*", f"{kept} {kept}/*"),
+        statement("Deny", reader.arn, "s3:GetObjectTagging", f"{kept}/*", Condition=secret),
+    )
+    reader.s3.copy_object(**copy)
+    tags = {"TagSet": [{"Key": "secret", "Value": "yes"}]}
+    owner.put_object_tagging(Bucket=kept, Key="a", Tagging=tags)
+    assert error_of(reader.s3.copy_object, **copy) == DENIED
+    reader.s3.copy_object(**copy, TaggingDirective="REPLACE")
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize("style", ["path", "virtual"])
 @pytest.mark.parametrize("name", ["photos", "photos-" + "x" * 56])

@@ -38,7 +38,7 @@ from gateway.operation import (
     get_principal,
 )
 from gateway.operations.acl_grants import RequestedAcl, new_object_ownership, parse_acl_headers
-from gateway.operations.history.past_objects import find_past_object
+from gateway.operations.history.past_objects import find_past_object, with_last_tags_and_acls
 from gateway.operations.keepalive_responses import (
     AnnounceHeaders,
     Headers,
@@ -252,7 +252,7 @@ async def _copy_object(
         _reject_unchanged_copy(context, copy, entry)
         source_bucket, source = await find_copy_source(context, copy.source, copy.principal)
         if copy.tags is None and source.record.tags:
-            _authorize_tag_copy(copy, source_bucket, source, entry)
+            await _authorize_tag_copy(context, copy, source_bucket, source, entry)
         check_write_conditions(copy.conditions, copy.key, previous)
         storage = resolve_storage(context, entry, copy.storage_class)
         plan = await plan_copy(context, copy.encryption, source.record, entry, storage)
@@ -308,15 +308,21 @@ def _build_result(
     )
 
 
-def _authorize_tag_copy(
-    copy: CopyObjectInput, source_bucket: BucketEntry, source: ObjectEntry, entry: BucketEntry
+async def _authorize_tag_copy(
+    context: Context,
+    copy: CopyObjectInput,
+    source_bucket: BucketEntry,
+    source: ObjectEntry,
+    entry: BucketEntry,
 ) -> None:
     """Raise AccessDenied unless the caller may copy the source object's tags."""
     authorizer, by_version = get_authorizer(copy.principal), copy.source.version is not None
-    if authorizer is not None and not authorizer.may_copy_tags(
-        source_bucket, source, entry, by_version=by_version
-    ):
-        raise access_denied()
+    if authorizer is None:
+        return
+    later = await with_last_tags_and_acls(context, source_bucket, source, copy.principal)
+    for each in (source, *later):
+        if not authorizer.may_copy_tags(source_bucket, each, entry, by_version=by_version):
+            raise access_denied()
 
 
 def _reject_unchanged_copy(context: Context, copy: CopyObjectInput, entry: BucketEntry) -> None:
