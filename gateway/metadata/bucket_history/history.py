@@ -37,6 +37,7 @@ from gateway.metadata.history_format.instants import Instant, PointInTime
 from gateway.metadata.history_format.setting_changes import record_setting_change, with_settings_of
 from gateway.metadata.records import BucketHistorySettings, BucketRecord, decode, encode
 from gateway.metadata.transactions.retry import Transactions
+from gateway.metadata.transactions.space_reserve import USE_RESERVE
 from gateway.s3.history_names import KEEP_SECONDS_MAX, SNAPSHOT_NAME_LENGTH_MAX, is_snapshot_name
 from placement.metastore.interface import (
     Compare,
@@ -130,8 +131,7 @@ class BucketHistory:
                 )
             writes = _settings_writes(entry, settings)
             if old is not None and keep_seconds < old.keep_seconds:
-                # A full metadata store accepts only transactions that delete. This key never exists.
-                writes += (DeleteRange(history_keys.snapshots_prefix(entry.bucket_id)),)
+                writes += (USE_RESERVE,)
             if not head.kvs:
                 writes += (Put(head_key, encode(HistoryHead(bucket=name))),)
             compares = (entry.unchanged, _unchanged(head_key, first_or_none(head)))

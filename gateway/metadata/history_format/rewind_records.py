@@ -11,6 +11,7 @@ from gateway.domain.quotas import UsageAmount
 from gateway.metadata import keys
 from gateway.metadata.history_format.instants import Instant, PointInTime
 from gateway.metadata.records import Record, decode, encode
+from gateway.metadata.transactions.space_reserve import USE_RESERVE
 from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
@@ -24,9 +25,6 @@ RUNNING: Final = "running"
 DONE: Final = "done"
 CANCELLED: Final = "cancelled"
 FAILED: Final = "failed"
-
-USE_RESERVE: Final = DeleteRange(keys.PARTS)
-"""Deletes a key that never exists, because a full metadata store accepts only such transactions."""
 
 
 class RewindScope(Record, frozen=True, kw_only=True):

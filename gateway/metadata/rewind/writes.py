@@ -18,13 +18,13 @@ from gateway.domain.versions import ENABLED, RANDOM_SIZE_BYTES, new_version_stam
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import queue_new_version, queue_updated_version
 from gateway.metadata.entries import BucketEntry, ObjectEntry
-from gateway.metadata.history_format.rewind_records import USE_RESERVE
 from gateway.metadata.objects import versions
 from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED, queue_event
 from gateway.metadata.objects.versions import KeyState
 from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.rewind.rules import DeletedVersion, KeyContext, RestoreAction
 from gateway.metadata.transactions import blob_groups
+from gateway.metadata.transactions.space_reserve import USE_RESERVE
 from placement.metastore.interface import (
     Compare,
     DeleteRange,

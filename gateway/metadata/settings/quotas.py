@@ -175,7 +175,7 @@ class Quotas:
         `compute_growth` is called only if a quota applies. Raises QuotaExceeded and the errors of
         `Transactions.run`.
         """
-        if entry.bucket_id in self.buckets or entry.record.owner in self.accounts:
+        if self.applies_to(entry):
             return self._run_within_quota(entry, compute_growth(), txn, carrier, before)
         return self._transactions.run(txn, carrier, before)
 

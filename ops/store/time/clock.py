@@ -16,10 +16,11 @@ from msgspec.structs import replace
 
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
+from gateway.metadata.transactions.space_reserve import USE_RESERVE
 from ops.store.time import rules
 from ops.store.time.rules import SECOND_NS, TOLERANCE_NS, StoreTime
 from placement.errors import MetastoreUnavailable, PeerUnavailable, PlacementError
-from placement.metastore.interface import DeleteRange, Metastore, Put, Txn, key_unchanged_condition
+from placement.metastore.interface import Metastore, Put, Txn, key_unchanged_condition
 from placement.runtime.clock import Clock, SystemClock, SystemRandomness, aligned_pause
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 from storage_node.drive.recovery import read_boot_id
@@ -196,8 +197,7 @@ class StoreClock(Clock):
     async def _save(self, old: StoreTime, new: StoreTime, revision: int) -> bool:
         new = replace(new, sequence=old.sequence + 1)
         stored = encode(new)
-        # A full metadata disk accepts only transactions that delete. The deleted key never exists.
-        writes = (Put(keys.STORE_TIME, stored), DeleteRange(keys.STORE_TIME + b"/"))
+        writes = (Put(keys.STORE_TIME, stored), USE_RESERVE)
         unchanged = key_unchanged_condition(keys.STORE_TIME, revision)
         if not (await self._metastore.txn(Txn((unchanged,), writes))).succeeded:
             return False
