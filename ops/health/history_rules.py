@@ -18,6 +18,7 @@ RECORD_SIZE_BYTES: Final = 900
 """The metadata of one overwrite or delete in the history, for keys of about 40 bytes."""
 SEQUENCER_STALLED_SECONDS: Final = 120
 EXPIRY_STALLED_SECONDS: Final = 3600
+_FULL_PERCENT: Final = 100
 
 
 def history_problems(
@@ -33,7 +34,8 @@ def history_problems(
     for bucket, seconds in history.future_seconds.items():
         yield problem(Code.HISTORY_IN_FUTURE, bucket=bucket, ahead_seconds=seconds)
     for account, percent in history.limit_percents.items():
-        yield problem(Code.HISTORY_NEAR_LIMIT, account=account, percent=percent)
+        code = Code.HISTORY_AT_LIMIT if percent >= _FULL_PERCENT else Code.HISTORY_NEAR_LIMIT
+        yield problem(code, account=account, percent=percent)
     with_parity = history.size_bytes * cluster.scheme.width // cluster.scheme.k
     if percent := _percent_used_if_filled_by(with_parity, *_drive_space(drives)):
         yield problem(Code.HISTORY_FILLS_DRIVES, percent=percent, size=size_text(with_parity))

@@ -67,6 +67,7 @@ class Code(StrEnum):
     METADATA_OPTION_MISSING = auto()
     HISTORY_FILLS_DRIVES = auto()
     HISTORY_FILLS_METADATA = auto()
+    HISTORY_AT_LIMIT = auto()
     HISTORY_NEAR_LIMIT = auto()
     HISTORY_NOT_NUMBERED = auto()
     HISTORY_NOT_EXPIRING = auto()
@@ -193,6 +194,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.METADATA_OPTION_MISSING: _POSTGRES_RISK,
     Code.HISTORY_FILLS_DRIVES: ProblemKind(_WARNING, _NONE, "space", "OstrakaHistorySpaceLow"),
     Code.HISTORY_FILLS_METADATA: ProblemKind(_WARNING, _NONE, "space", "OstrakaHistorySpaceLow"),
+    Code.HISTORY_AT_LIMIT: ProblemKind(_WARNING, _NONE, "space", "OstrakaHistorySpaceLow"),
     Code.HISTORY_NEAR_LIMIT: ProblemKind(_WARNING, _NONE, "space", "OstrakaHistorySpaceLow"),
     Code.HISTORY_NOT_NUMBERED: ProblemKind(_WARNING, _NONE, "requests", "OstrakaHistoryStalls"),
     Code.HISTORY_NOT_EXPIRING: ProblemKind(_WARNING, _NONE, "space", "OstrakaHistoryStalls"),

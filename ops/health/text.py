@@ -58,7 +58,8 @@ def headline_of(health: Health) -> str:
         return translate("health.writes_fail")
     if health.has(Code.NOT_SCANNED_YET) or health.has(Code.NO_KEEPER):
         return translate("health.unverified")
-    return translate("health.available")
+    is_limited = health.has(Code.HISTORY_AT_LIMIT)
+    return translate("health.some_writes_fail" if is_limited else "health.available")
 
 
 def tolerance_text(health: Health) -> str:

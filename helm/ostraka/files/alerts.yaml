@@ -171,7 +171,7 @@ groups:
           summary: "{{ $labels.job }}: the sweep halted because many objects on the drives have no metadata record"
           runbook_url: ops/runbooks/OstrakaSweepHalted.md
       - alert: OstrakaHistorySpaceLow
-        expr: max by (job) (ostraka_health_problems{problem=~"history_fills_drives|history_fills_metadata|history_near_limit"}) > 0
+        expr: max by (job) (ostraka_health_problems{problem=~"history_fills_drives|history_fills_metadata|history_at_limit|history_near_limit"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -10,6 +10,7 @@ from ops.admin.status_details import bucket_history_text
 from ops.health.assess import assess
 from ops.health.inputs import EtcdMember, HealthInputs, LocalMetadata, ObservedEtcdState
 from ops.health.keeper_findings import KeeperFindings, keeper_findings_of
+from ops.health.text import headline_of
 from ops.keeper.job_status import BucketHistoryStatus, JobStatuses, RetainedAmount
 from ops.monitoring.history_metrics import history_metric_families
 from tests.support.doubles.health_inputs import cluster, machine
@@ -80,3 +81,9 @@ def test_status_and_metrics_name_the_largest_histories():
 def test_history_with_future_dates_is_reported():
     keeper = findings(future_seconds={"photos": 86400})
     assert codes(machine("uuuuuu", keeper=keeper)) == ["history_in_future"]
+
+
+@pytest.mark.parametrize(("percent", "headline"), [(99, "writes work"), (100, "Writes fail")])
+def test_the_headline_says_when_an_account_cannot_write(percent, headline):
+    keeper = findings(limit_percents={"123456789012": percent})
+    assert headline in headline_of(assess(machine("uuuuuu", keeper=keeper)))
