@@ -3,6 +3,9 @@
 `bucket_history_v1.txt` has a key and a value in hex on each line. In a versioned bucket, "k" was
 written, the snapshot "before" was created, a delete marker was added, and the version was deleted.
 The keeper had numbered all but the last change.
+
+In `deleted_bucket_v1.txt`, "honest" wrote "a". Then "thief" tagged the bucket, wrote "a" and "b" and
+deleted both, and the bucket was deleted.
 """
 
 import asyncio
@@ -14,21 +17,26 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.history_format.history_records import ChangeKind
+from gateway.metadata.limit_records import StoreSettings
 from gateway.metadata.records import BucketRecord, decode, encode
+from ops.admin.bucket_history.deleted_buckets import DeletedBucketService
 from ops.store.map_store import MapStore
+from ops.store.time.rules import ForwardStep, StoreTime
 from placement.balance import balance_map
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.metastore.interface import Put, Txn
 from placement.schemes import Scheme
 from tests.support.doubles.metadata_doubles import Rig
+from tests.unit.ops.keeper.bucket_history.test_rewind import Store, in_event_loop
 
-STORED = {
-    bytes.fromhex(key): bytes.fromhex(value.strip("-"))
-    for key, value in map(
-        str.split, Path(__file__).with_name("bucket_history_v1.txt").read_text().splitlines()
-    )
-}
+
+def read_stored(name: str) -> dict[bytes, bytes]:
+    lines = map(str.split, Path(__file__).with_name(name).read_text().splitlines())
+    return {bytes.fromhex(key): bytes.fromhex(value.strip("-")) for key, value in lines}
+
+
+STORED, DELETED = read_stored("bucket_history_v1.txt"), read_stored("deleted_bucket_v1.txt")
 RELEASED_RECORD_VERSION, RELEASED_MAP_VERSION_MAX = 1, 3
 """The first bytes that commit 5d71307a accepts in a record and in a cluster map."""
 
@@ -60,6 +68,30 @@ def test_stored_history_is_readable() -> None:
         }
 
     asyncio.run(main())
+
+
+@in_event_loop
+async def test_a_stored_deleted_bucket_comes_back_without_the_thiefs_changes():
+    store = Store()
+    await store.memory.txn(Txn((), tuple(Put(*item) for item in DELETED.items())))
+    await store.settle(600)
+    service = DeletedBucketService(store.metadata, store.clock)
+    (deleted,) = (await service.buckets()).buckets
+    await service.undelete(deleted.id, "", 1_700_000_040_004_000, "thief", with_settings=True)
+    while await store.rewinder().work():
+        pass
+    store.entry = await store.metadata.buckets.read_unchecked("bucket")
+    etags = {key: record.etag.hex() for key, record in (await store.objects()).items()}
+    assert etags == {"a": "603d71d409e7a54d87bdc1f70442027a"}
+    assert store.entry.record.has_default_history
+    assert not store.entry.record.tags
+    assert decode(StoreSettings, DELETED[keys.STORE_SETTINGS]).default_keep_seconds == 86400
+
+
+def test_the_stored_time_is_readable() -> None:
+    state = decode(StoreTime, DELETED[keys.STORE_TIME])
+    assert (state.uptime_ns, state.time_ns, state.unconfirmed_ns, state.jump_ns) == (1, 2, 5, 8)
+    assert state.steps == (ForwardStep(start_ns=13, end_ns=14, size_ns=15),)
 
 
 def test_only_a_bucket_with_history_is_closed_to_earlier_releases() -> None:
