@@ -35,6 +35,10 @@ class Clock(Protocol):
     def confirmed_ms(self) -> int:
         return self.confirmed_ns() // 1_000_000
 
+    def lock_start_ms(self, date_ms: int) -> int:
+        """Return when a new retention starts. During a jump, the later time cannot unlock early."""
+        return max(date_ms, self.machine_ms())
+
     def latest_date_ms(self, date_ms: int) -> int:
         """Return the time from which a date's age counts. It is later if the clock was behind."""
         return date_ms

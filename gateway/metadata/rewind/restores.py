@@ -97,9 +97,7 @@ class Restorer:
         """Return a transaction, its items and those that did not fit. Add the others to `done`."""
         running = key_unchanged_condition(self._running.key, self._running.mod_revision)
         batch = RestoreBatch((entry.unchanged_for(_CAUSE), running))
-        builder = RestoreBuilder(
-            entry, self._clock.now_ns(), self._randomness, self._has_reduced_width
-        )
+        builder = RestoreBuilder(entry, self._clock, self._randomness, self._has_reduced_width)
         included: list[tuple[ItemState, RestoreAction]] = []
         waiting: list[RestoreItem] = []
         for each in found:

@@ -34,7 +34,7 @@ from placement.metastore.interface import (
     absent,
     key_unchanged_condition,
 )
-from placement.runtime.clock import Randomness
+from placement.runtime.clock import Clock, Randomness
 
 _COMPARES_MAX: Final = 120
 """The limit on a transaction's conditions, including the one per key that recording it adds."""
@@ -69,13 +69,16 @@ class RestoreBuilder:
     def __init__(
         self,
         entry: BucketEntry,
-        now_ns: int,
+        clock: Clock,
         randomness: Randomness,
         has_reduced_width: Callable[[ObjectRecord], bool],
     ) -> None:
         self._entry = entry
-        self._now_ns = now_ns
-        self._now_ms = now_ns // 1_000_000
+        self._now_ns = clock.now_ns()
+        self._now_ms = self._now_ns // 1_000_000
+        self._retention = default_retention(
+            entry.record.lock_default, clock.lock_start_ms(self._now_ms)
+        )
         self._randomness = randomness
         self._has_reduced_width = has_reduced_width
 
@@ -198,7 +201,7 @@ class RestoreBuilder:
         """Return a record with the bucket's default lock in place of its own, as in a copy."""
         return msgspec.structs.replace(
             record,
-            retention=default_retention(self._entry.record.lock_default, self._now_ms),
+            retention=self._retention,
             legal_hold=False,
             hold_lifted=False,
             imported=None,

@@ -59,8 +59,7 @@ def resolve_version_lock(bucket: BucketRecord, requested: ObjectLock, clock: Clo
 
 
 def _default_retention(bucket: BucketRecord, clock: Clock) -> Retention | None:
-    # During a jump either time may be the right one, and the later one cannot unlock early.
-    return default_retention(bucket.lock_default, max(clock.now_ms(), clock.machine_ms()))
+    return default_retention(bucket.lock_default, clock.lock_start_ms(clock.now_ms()))
 
 
 def without_expired_retention(lock: ObjectLock, now_ms: int) -> ObjectLock:

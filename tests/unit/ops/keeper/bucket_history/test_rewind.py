@@ -380,19 +380,21 @@ async def test_deleted_versions_return_under_their_ids_with_their_locks():
     ]
 
 
+@pytest.mark.parametrize("machine_ms", [0, 1 << 41])
 @in_event_loop
-async def test_locks_are_never_weakened_and_new_versions_get_the_default():
+async def test_locks_are_never_weakened_and_new_versions_get_the_default(monkeypatch, machine_ms):
     store = await Store().open(ENABLED, object_lock=True, lock_default=(COMPLIANCE, 1, "Days"))
     await store.write("a")
     await store.write("b")
     then = store.now_us()
     await store.update("a", legal_hold=True, tags=(("t", "1"),))
     locked = await store.write("b", legal_hold=True)
+    monkeypatch.setattr(store.clock, "machine_ms", lambda: machine_ms)
     await store.rewind(time_us=then)
     (a,), (restored, kept, _) = await versions_of(store, "a"), await versions_of(store, "b")
     assert (a.legal_hold, a.tags) == (True, ())
     assert (kept.version_id, kept.legal_hold) == (locked.version_id, True)
-    assert restored.retention == (COMPLIANCE, restored.modified_ms + DAY * 1000)
+    assert restored.retention == (COMPLIANCE, max(restored.modified_ms, machine_ms) + DAY * 1000)
 
 
 @in_event_loop
