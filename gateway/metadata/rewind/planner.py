@@ -259,7 +259,8 @@ class RestorePlanner:
         if deleted is None:
             return None
         is_damaged = isinstance(deleted.record, UnreadableRecord)
-        if by and deleted.record.changed_by not in by and not is_damaged:
+        is_undone = not by or requesters.DELETES in by or deleted.record.changed_by in by
+        if not is_undone and not is_damaged:
             return None
         places = {}
         for order in _possible_orders(item):

@@ -29,7 +29,7 @@ class KeyReplay:
     def __init__(self, state: ObjectEntry | None, by: Collection[str]) -> None:
         self.state = state
         self.original = state
-        """The same as `state`, unless a rewind has copied this version to make that one."""
+        """The version of which `state` is an earlier rewind's copy, or else `state` itself."""
         self.has_diverged = False
         """Whether a change was left out, and nobody else has replaced or deleted the object since."""
         self._by = by
@@ -40,7 +40,9 @@ class KeyReplay:
         previous = self.state
         if before is not None and isinstance(before.record, UnreadableRecord):
             self.state, self.has_diverged = before, True  # the requester is unknown
-        elif requester in self._by:
+        elif requester in self._by or (
+            requesters.DELETES in self._by and _is_delete(before, after)
+        ):
             self.has_diverged = True
         elif requester == requesters.REWIND and _content_of(after) in self._intended:
             self.state, self.has_diverged = self._intended[_content_of(after)], True
@@ -86,6 +88,11 @@ def _order_of(state: ObjectEntry | None) -> int:
     return -1 if state is None else state.record.order
 
 
+def _is_delete(before: ObjectEntry | None, after: ObjectEntry | None) -> bool:
+    """Return whether a change removed the current version, or covered it with a marker."""
+    return after is None or after.record.delete_marker or _order_of(after) < _order_of(before)
+
+
 def _content_of(state: ObjectEntry | None) -> Hashable:
     if state is None or state.record.delete_marker:
         return None
@@ -104,7 +111,7 @@ class SettingsReplay:
         self.touched: set[str] = set()
         self.overwritten: set[str] = set()
         self._by = by
-        self._intended: dict[int, BucketRecord] = {}
+        self._intended: OrderedDict[int, BucketRecord] = OrderedDict()
         """Maps the hash of each value that the requesters set to the settings that should replace it."""
 
     def apply(self, before: BucketRecord, after: BucketRecord, requester: str) -> None:
@@ -113,6 +120,8 @@ class SettingsReplay:
             if requester in self._by:
                 self.touched.add(name)
                 self._intended[value] = self.state
+                if len(self._intended) > _REMEMBERED_STATES_MAX:
+                    self._intended.popitem(last=False)
             elif requester == requesters.REWIND:  # it may have brought back what they did
                 self.state = with_settings_of(self.state, self._intended.get(value, after), (name,))
             else:

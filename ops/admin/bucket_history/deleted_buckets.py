@@ -27,13 +27,10 @@ from gateway.metadata.rewind.settings import plan_settings, without_name_bound_s
 from gateway.metadata.store import Metadata
 from gateway.s3.addressing import is_bucket_name, parse_regional_bucket_name
 from ops.admin.bucket_history.errors import as_admin_errors, invalid_input
-from ops.admin.bucket_history.final_deletes import (
-    PAUSE_US_MAX,
-    count_other_deletes,
-    find_final_deletes,
-)
+from ops.admin.bucket_history.final_deletes import PAUSE_US_MAX, find_final_deletes
 from ops.admin.bucket_history.models import RewindRequest, datetime_of
 from ops.admin.errors import AdminError
+from ops.keeper.bucket_history.expiry_rules import has_future_dates
 from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
@@ -98,7 +95,7 @@ class UndeletedBucket:
     settings: tuple[str, ...]
     dropped_settings: tuple[str, ...]
     other_deletes: int = 0
-    """The number of deletes that are not undone, from an hour before a time that the store chose."""
+    """The number of deletes in the hour before a time that the store chose. They are not undone."""
 
 
 class DeletedBucketService:
@@ -188,11 +185,8 @@ class DeletedBucketService:
         if found is None:
             return RewindRequest(), head.first_number > 0, 0
         time_us = max(found.start_us - 1, history.started_us, head.expired_us)
-        request = RewindRequest(time_us=time_us, by=" ".join(found.by))
-        others = await count_other_deletes(
-            self._metadata.bucket_changes, entry, head.first_number, found
-        )
-        return request, found.start_us - head.expired_us <= PAUSE_US_MAX, others
+        request = RewindRequest(time_us=time_us, by=requesters.DELETES if found.has_writes else "")
+        return request, found.start_us - head.expired_us <= PAUSE_US_MAX, found.earlier
 
     async def _commit(
         self, entry: BucketEntry, name: str, request: RewindRequest, now_us: int
@@ -263,7 +257,11 @@ class DeletedBucketService:
                 with_settings=request.with_settings,
             )
             rewind = RewindRecord(
-                scope=scope, created_us=now_us, generation=old.generation + 1, settings=plan.outcome
+                scope=scope,
+                created_us=now_us,
+                generation=old.generation + 1,
+                settings=plan.outcome,
+                has_future_dates=has_future_dates(decode_head(head), old, now_us),
             )
             writes += (*recorded, *running_rewind_writes(rewind))
         writes += bucket_record_writes(name, record)

@@ -1,5 +1,6 @@
 """Finds the deletes that emptied a bucket, by reading its changes backward."""
 
+from collections import Counter
 from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 
@@ -8,67 +9,69 @@ from gateway.metadata.entries import BucketEntry
 from gateway.metadata.history_format.history_records import Change, ChangeKind
 
 PAUSE_US_MAX: Final = 3600 * 1_000_000
-"""A longer pause between two deletes separates them into two runs."""
+"""How far to look for more deletes before the earliest one that was found."""
+MARGIN_US: Final = 60 * 1_000_000
+"""Deletes this shortly before the emptying belong to it, even if as many writes followed them."""
 CHANGES_PER_STEP = 1000
 
 
-def is_part_of_delete(change: Change, previous: Change | None) -> bool:
-    """Return whether a change is a delete, or the older version that a delete made current."""
-    if change.kind in (ChangeKind.DELETE, ChangeKind.DELETE_VERSION):
-        return True
-    return (
-        previous is not None
-        and previous.kind is ChangeKind.DELETE_VERSION
-        and (previous.key, previous.instant) == (change.key, change.instant)
-        and change.order < previous.order
-    )
-
-
 class FinalDeletes(NamedTuple):
-    """When the requester of the last delete joined the final run of deletes.
+    """When the emptying of a bucket began, and whether anything was written after that.
 
-    If others wrote during the run, no moment had all the objects. `by` then names the requesters
-    whose changes to undo.
+    `earlier` is the number of deletes in the `PAUSE_US_MAX` before.
     """
 
     start_us: int
-    by: frozenset[str] = frozenset()
+    has_writes: bool
+    earlier: int = 0
 
 
 async def find_final_deletes(
     changes: BucketChanges, entry: BucketEntry, first_number: int
 ) -> FinalDeletes | None:
-    """Follow the deletes back to a pause, or to a write by the requester of the last one."""
-    found, requester, earliest_us = None, "", 0
-    deleters, writers = set[str](), set[str]()
+    """Follow the changes back for as long as some requester deleted more than it created.
+
+    A few writes between the deletes therefore do not end the search, and a client that keeps
+    creating and deleting temporary objects does not prolong it.
+    """
+    found, has_writes, began_us = None, False, 0
+    created = Counter[str]()  # each requester's later objects that no earlier delete has balanced
     async for change, previous in _iter_backward(changes, entry, first_number):
-        if not change.key:  # purged, or a change of settings
+        if not change.key or _is_uncovered(change, previous):
             continue
-        if found is None:
-            requester, earliest_us = change.requester, change.time_us
-        is_delete, is_own = is_part_of_delete(change, previous), change.requester == requester
-        if earliest_us - change.time_us > PAUSE_US_MAX or (is_own and not is_delete):
+        if found is not None and found.start_us - change.time_us > PAUSE_US_MAX:
             break
-        (deleters if is_delete else writers).add(change.requester)
-        if is_own:
-            earliest_us = min(earliest_us, change.time_us)
-            found = FinalDeletes(earliest_us, frozenset(deleters - writers if writers else ()))
+        if change.kind not in (ChangeKind.DELETE, ChangeKind.DELETE_VERSION):
+            has_writes = True
+            created[change.requester] += _adds_object(change)
+            continue
+        if not created[change.requester]:
+            began_us = change.time_us
+        elif change.kind is ChangeKind.DELETE or not change.is_delete_marker:
+            created[change.requester] -= 1
+        if found is None:
+            found, began_us = FinalDeletes(change.time_us, has_writes), change.time_us
+        elif began_us - change.time_us <= MARGIN_US:
+            found = FinalDeletes(min(found.start_us, change.time_us), has_writes)
+        else:
+            found = found._replace(earlier=found.earlier + 1)
     return found
 
 
-async def count_other_deletes(
-    changes: BucketChanges, entry: BucketEntry, first_number: int, final: FinalDeletes
-) -> int:
-    """Count the deletes that undoing `final` leaves, from `PAUSE_US_MAX` before it on."""
-    count = 0
-    async for change, _ in _iter_backward(changes, entry, first_number):
-        if change.time_us < final.start_us - PAUSE_US_MAX:
-            break
-        is_undone = change.time_us >= final.start_us and (
-            not final.by or change.requester in final.by
-        )
-        count += bool(change.key) and change.kind is ChangeKind.DELETE and not is_undone
-    return count
+def _adds_object(change: Change) -> bool:
+    return change.kind is ChangeKind.PUT and (
+        change.retained_bytes is None or bool(change.version_id)
+    )
+
+
+def _is_uncovered(change: Change, previous: Change | None) -> bool:
+    """Return whether a change only shows what became current when `previous` deleted a version."""
+    return (
+        previous is not None
+        and previous.kind is ChangeKind.DELETE_VERSION
+        and (previous.key, previous.instant) == (change.key, change.instant)
+        and (change.kind is ChangeKind.DELETE or change.order < previous.order)
+    )
 
 
 async def _iter_backward(

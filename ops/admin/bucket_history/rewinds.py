@@ -50,7 +50,7 @@ from ops.admin.bucket_history.models import (
 )
 from ops.admin.errors import AdminError, invalid_cursor
 from ops.keeper.batches import chunks
-from ops.keeper.bucket_history.expiry_rules import CLOCK_ERROR_US_MAX, latest_date_us
+from ops.keeper.bucket_history import expiry_rules
 from ops.keeper.bucket_history.rewind import count_restores, iter_ended_rewinds
 from ops.keeper.bucket_history.rewind_walk import RewindWalk
 from placement.metastore.interface import Compare, Txn, absent, key_unchanged_condition
@@ -204,9 +204,8 @@ class RewindService:
                 for key, kv in pins.items()
             ),
         )
-        has_future_dates = not request.snapshot and (
-            latest_date_us(decode_head(head), source.recorded_history)
-            > self._clock.now_ns() // 1000 + CLOCK_ERROR_US_MAX
+        has_future_dates = not request.snapshot and expiry_rules.has_future_dates(
+            decode_head(head), source.recorded_history, self._clock.now_ns() // 1000
         )
         return _Target(scope, source, destination, compares, settings, has_future_dates)
 

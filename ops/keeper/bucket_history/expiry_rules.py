@@ -47,6 +47,12 @@ def latest_date_us(head: HistoryHead, settings: BucketHistorySettings | None) ->
     )
 
 
+def has_future_dates(
+    head: HistoryHead, settings: BucketHistorySettings | None, now_us: int
+) -> bool:
+    return latest_date_us(head, settings) > now_us + CLOCK_ERROR_US_MAX
+
+
 def is_discarded(page: ChangePage, start: Instant) -> bool:
     """Return whether all of a page's changes precede `start`, when history was last turned on."""
     return bool(page.changes) and all(

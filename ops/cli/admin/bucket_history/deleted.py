@@ -5,6 +5,7 @@ from typing import Annotated, Final
 
 import typer
 
+from gateway.domain import requesters
 from ops.admin.bucket_history.deleted_buckets import (
     DeletedBucketPage,
     DeletedBucketView,
@@ -20,6 +21,7 @@ from ops.cli.admin.bucket_history.prompts import (
     confirm_loss,
     join_requesters,
     local_time_text,
+    rewind_command,
 )
 from ops.cli.admin.bucket_history.rewind import follow_rewind, print_rewind_result
 from ops.cli.admin.options import AdminOptions, path_with_query
@@ -92,6 +94,7 @@ def undelete_bucket(
         print_json({"undeleted": undeleted, "rewind": rewind})
     elif rewind is not None:
         print_rewind_result(options, rewind)
+    _warn_of_earlier_deletes(options, undeleted)
     if rewind is not None and not rewind.is_complete:
         raise typer.Exit(1)
 
@@ -181,12 +184,17 @@ def _print_undeleted(
     else:
         reason = "" if is_time_given else ", just before the deletes that emptied it"
         print_message(f"rewind to {local_time_text(undeleted.time_us)}{reason}")
+
+
+def _warn_of_earlier_deletes(options: AdminOptions, undeleted: UndeletedBucket) -> None:
     if undeleted.other_deletes:
         print_message(
-            "warning: deletes that are not undone, from an hour before that time on:"
-            f" {undeleted.other_deletes:,}. To undo them too, find them with"
-            f" `ostraka admin bucket changes {undeleted.bucket} --summary`, and rewind",
+            "warning: deletes in the hour before that time are not undone:"
+            f" {undeleted.other_deletes:,}. To undo them too, find their time with"
+            f" `ostraka admin bucket changes {undeleted.bucket} --summary`, and run:",
             err=True,
         )
+        arguments = ("--to", "TIME", "--by", requesters.DELETES)
+        typer.echo(f"  {rewind_command(options, undeleted.bucket, *arguments)}", err=True)
     if undeleted.may_be_incomplete:
         print_message("warning: any objects that were deleted earlier have expired", err=True)

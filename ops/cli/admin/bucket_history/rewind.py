@@ -120,8 +120,6 @@ def rewind_bucket(
         rewind = options.request(RewindView, "POST", path, _given_fields(request))
     if not options.as_json:
         print_message(f"rewind of {_describe(bucket, rewind, rewind.time_us)}")
-    if rewind.has_future_dates:
-        print_message(_FUTURE_DATES, err=True)
     rewind = follow_rewind(options, rewind)
     print_rewind_result(options, rewind)
     if not cancel and not rewind.is_complete:
@@ -216,6 +214,8 @@ def _print_preview(options: AdminOptions, bucket: str, request: RewindRequest) -
 
 def follow_rewind(options: AdminOptions, rewind: RewindView) -> RewindView:
     """Wait for a rewind to end. Show its progress on one line of a terminal, or else as a log."""
+    if rewind.has_future_dates:
+        print_message(_FUTURE_DATES, err=True)
     following = _FollowingOptions(url=options.url, directory=options.directory)
     path = f"{bucket_path(rewind.bucket, 'rewinds')}/{rewind.id}"
     is_terminal, pause = sys.stderr.isatty(), _POLL_SECONDS_FIRST

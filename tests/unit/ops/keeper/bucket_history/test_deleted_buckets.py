@@ -22,7 +22,15 @@ from placement.metastore.interface import Put, Txn
 from tests.support.doubles.history_keeper import HISTORY_FAMILIES
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.replicated_bucket import RULE
-from tests.support.doubles.versioned_bucket import ENABLED, delete, delete_version, put, set_state
+from tests.support.doubles.versioned_bucket import (
+    ENABLED,
+    SUSPENDED,
+    delete,
+    delete_version,
+    put,
+    set_state,
+    versions_of,
+)
 from tests.unit.ops.keeper.bucket_history.test_rewind import DAY, Store, in_event_loop
 from tests.unit.ops.keeper.bucket_history.test_rewind_by_requester import Client, etags, settings_of
 
@@ -127,7 +135,7 @@ async def test_only_the_deletes_that_emptied_the_bucket_are_undone(monkeypatch):
         await store.remove()
     await put(store, "f")
     await store.run_rewinds()
-    assert await store.names() == "cdef"
+    assert await store.names() == "bcdef"
 
 
 @in_event_loop
@@ -314,12 +322,32 @@ async def test_a_bucket_can_be_closed_but_not_opened_at_the_limit():
         await store.change(public_access_block=None)
 
 
+@pytest.mark.parametrize("versioning", ["", ENABLED, SUSPENDED])
+@pytest.mark.parametrize(
+    ("steps", "restored", "others"),
+    [
+        ("+a +b -a -b .. +c -c", "abc", 0),
+        ("+a +b +c -a +b -b -c", "abc", 0),
+        ("+a +b +c -A -B .. -c", "abc", 0),
+        ("+a -a .. +B +C +D -b -c -d", "abcd", 0),
+        ("+a +x -x +y -y .. +z -z -a", "az", 2),
+    ],
+)
 @in_event_loop
-async def test_deletes_before_a_late_write_are_counted():
-    store = await DefaultStore().create()
-    await store.fill("ab")
-    for name in "ab":
-        await delete(store, name)
-    await store.fill("c")
-    await store.remove("c")
-    assert ((await store.undelete()).other_deletes, await store.names()) == (2, "c")
+async def test_writes_and_other_deleters_do_not_hide_deletes(versioning, steps, restored, others):
+    """A capital letter stands for a second client's change, and dots for a pause."""
+    store, written = await DefaultStore().create(versioning), {}
+    for sign, name in steps.split():
+        client, key = Client(store, "second" if name.isupper() else "first"), name.lower()
+        if sign == ".":
+            await store.settle(600)
+        elif sign == "+":
+            written[key] = (await client.put(key)).etag
+        else:
+            await client.delete(key)
+    for key in written:
+        for version in await versions_of(store, key):
+            await client.delete_version(key, version)
+    await store.remove()
+    assert (await store.undelete()).other_deletes == others
+    assert await etags(store) == {key: written[key] for key in restored}
