@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 
+from gateway.domain.notifications import EventCause
 from gateway.metadata import keys
 from gateway.metadata.store import Metadata
 from ops.keeper.batches import run_concurrently
@@ -27,6 +28,7 @@ from tests.support.doubles.metadata_doubles import OWNER, SEALING_KEY, Rig, stor
 from tests.support.etcd_process import EtcdCluster
 
 CHANGES = 20 * PAGE_CHANGES
+CAUSE = EventCause("", requester="A" * 20)
 
 
 async def used_bytes(metastore: Metastore) -> int:
@@ -52,7 +54,12 @@ async def measure(metastore: Metastore, cpu_seconds: Callable[[], float]) -> lis
         key, record = f"photos/2031/05/17/{number * 7919 % CHANGES:018}.jpg", records.record()
         entry, previous = await metadata.lookup("bucket", key, OWNER)
         await metadata.commits.commit(
-            entry, entry.object_key(key), record, stored=stored(record), previous=previous
+            entry,
+            entry.object_key(key),
+            record,
+            stored=stored(record),
+            previous=previous,
+            cause=CAUSE,
         )
 
     async def may_delete() -> bool:
