@@ -202,6 +202,32 @@ class ChangeFeed:
             await self._clock.sleep(seconds)
         return await self._read(cursor, limit)
 
+    async def scan_back(self, cursor: Cursor | None, oldest: int) -> FeedScan:
+        """Examine up to `CHANGES_MAX` changes before a cursor, or else the newest changes.
+
+        The result has the cursor before them. `more` is false once that reaches the number `oldest`.
+        """
+        cursor = cursor or (await self.scan(None, 1)).cursor
+        self._check_origin(cursor, await self._read_incarnation())
+        number = first = max(cursor.number - CHANGES_MAX, oldest)
+        matching: list[Change] = []
+        revision = 0
+        while number < cursor.number:
+            try:
+                batch = await self._changes.after(self._entry, number, cursor.number - number)
+            except BucketHistoryExpired:
+                oldest = await self._changes.start(self._entry)
+                if oldest <= number:
+                    raise
+                number = oldest  # Expiry has advanced since the caller chose `oldest`.
+                continue
+            if not batch.changes:
+                raise CursorExpired("the store's metadata was restored")
+            matching += filter(self._wanted.matches, batch.changes)
+            number, revision = batch.next_number, batch.revision
+        cursor = cursor._replace(number=first, previous_us=0)
+        return FeedScan(matching, cursor, first > oldest, revision)
+
     async def _read(self, cursor: Cursor | None, limit: int) -> FeedScan:
         incarnation = await self._read_incarnation()
         if cursor is None:

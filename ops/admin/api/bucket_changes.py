@@ -41,6 +41,13 @@ async def get_bucket_activity(
     wanted: _Filter,
     cursor: str | None = None,
     slot_seconds: Annotated[int, Query(ge=1, le=KEEP_SECONDS_MAX)] = 60,
+    newest_first: bool = False,
 ) -> ActivityPage:
-    """Return a page of the numbers of changes by requester and time slot."""
-    return await backend.bucket_changes.activity(name, wanted, cursor, slot_seconds)
+    """Return a page of the numbers of changes by requester and time slot.
+
+    With `newest_first`, each page has earlier changes than the previous page. Within a page, the
+    oldest slot is always first.
+    """
+    return await backend.bucket_changes.activity(
+        name, wanted, cursor, slot_seconds, newest_first=newest_first
+    )

@@ -44,16 +44,29 @@ class ChangeService:
         return page
 
     async def activity(
-        self, bucket: str, wanted: ChangeFilter, cursor: str | None, slot_seconds: int
+        self,
+        bucket: str,
+        wanted: ChangeFilter,
+        cursor: str | None,
+        slot_seconds: int,
+        *,
+        newest_first: bool = False,
     ) -> ActivityPage:
-        """Add up the next changes, by default from the start of the history."""
+        """Add up the next changes, from the start of the period or backwards from the present."""
         slots: dict[tuple[int, str], Burst] = {}
         deadline = self._clock.monotonic() + ACTIVITY_SECONDS
         wanted = wanted._replace(since_us=wanted.since_us or 0)
         with as_admin_errors():
-            feed, position = await self._open(bucket, wanted, cursor)
+            feed, position = await self._open(bucket, wanted, None if newest_first else cursor)
+            oldest = position.number if position else 0
+            if newest_first:
+                position = None if cursor is None else parse_cursor(cursor)
             while True:
-                changes, position, more, _ = await feed.scan(position, CHANGES_MAX)
+                changes, position, more, _ = await (
+                    feed.scan_back(position, oldest)
+                    if newest_first
+                    else feed.scan(position, CHANGES_MAX)
+                )
                 count_changes(slots, changes, slot_seconds * 1_000_000)
                 if not more or len(slots) >= _SLOTS_MAX or self._clock.monotonic() >= deadline:
                     following = format_cursor(position) if more else None

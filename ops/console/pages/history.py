@@ -180,6 +180,7 @@ class HistoryPages:
             changes=changes[:PREVIEW_ROWS_MAX],
             by=by,
             requester=by or query.get("requester", ""),
+            may_be_cut="may_be_cut" in query,
             with_settings=with_settings,
             failed_actions=_FAILED_ACTIONS,
         )

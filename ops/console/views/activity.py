@@ -27,7 +27,7 @@ class BurstRow(NamedTuple):
 
 
 class Activity(NamedTuple):
-    """The changes in a period, or in a part of it. `next` is the cursor of the following part.
+    """The changes in a period, or in a part of it. `next` is the cursor of the part before it.
 
     `first_us` and `last_us` are the times of the first and the last change that were counted.
     """
@@ -46,16 +46,15 @@ async def read_activity(
 ) -> Activity:
     """Read one page of a period's activity, which takes a bounded time for any history."""
     since_us = max(history.now_us - (SPAN_SECONDS[span] or history.keep_seconds) * 1_000_000, 0)
-    query = {"prefix": prefix, "since_us": str(since_us)} | ({"cursor": cursor} if cursor else {})
+    query = {"prefix": prefix, "since_us": str(since_us), "newest_first": "true"}
+    query |= {"cursor": cursor} if cursor else {}
     path = f"v1/buckets/{history.bucket}/activity"
     found = await store.admin_request("GET", path, query=tuple(query.items()))
     page = msgspec.convert(found, ActivityPage)
-    return summarize_activity(page, since_us, history.now_us, is_continued=bool(cursor))
+    return summarize_activity(page, since_us, history.now_us)
 
 
-def summarize_activity(
-    page: ActivityPage, since_us: int, now_us: int, *, is_continued: bool
-) -> Activity:
+def summarize_activity(page: ActivityPage, since_us: int, now_us: int) -> Activity:
     def column_of(time_us: int) -> int:
         return min(max((time_us - since_us) * COLUMNS // (now_us - since_us), 0), COLUMNS - 1)
 
@@ -64,7 +63,7 @@ def summarize_activity(
         deleted[column_of(slot.first_us)] += slot.deleted + slot.deleted_versions
         overwritten[column_of(slot.first_us)] += slot.overwritten
     first_us = min((slot.first_us for slot in page.slots), default=since_us)
-    cut_us = (first_us if is_continued else since_us) + PAUSE_US
+    cut_us = (first_us if page.next else since_us) + PAUSE_US
     bursts = find_bursts(page.slots)
     rows = [
         BurstRow(each, column_of(each.first_us), column_of(each.last_us), each.first_us <= cut_us)

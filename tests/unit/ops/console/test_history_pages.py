@@ -44,12 +44,20 @@ def test_activity_names_requesters_and_warns_when_it_is_partial(cursor):
         assert expected in text
     assert f"at={time_label(NOW_US - 1)}" in text
     assert ("only a part" in text) == ("token=more" in text) == bool(cursor)
+    assert ("or earlier" in text) == ("may_be_cut=on" in text) == bool(cursor)
+
+
+def test_preview_warns_if_the_burst_may_have_begun_earlier():
+    responses = {"rewind-preview": RewindPreview(NOW_US, (), RewindTotals(), None)}
+    text = page("/history/preview?bucket=b&at=s&requester=app&may_be_cut=on", responses)
+    assert "may have begun earlier" in text
+    assert text.count("may_be_cut=on") == 4, "each option keeps the warning"
 
 
 def test_largest_bursts_and_changed_settings_are_listed():
     slots = [Burst("quiet", 1, 1, settings=("policy",))]
     slots += [Burst(str(n), HOUR_US, HOUR_US, deleted=100 - n) for n in range(BURSTS_MAX + 3)]
-    activity = summarize_activity(ActivityPage(slots, None), 0, HOUR_US, is_continued=False)
+    activity = summarize_activity(ActivityPage(slots, None), 0, HOUR_US)
     listed = {row.burst.requester: row.may_be_cut for row in activity.rows}
     assert listed == {"quiet": True, **{str(n): False for n in range(BURSTS_MAX)}}
     assert activity.omitted_bursts == 3
