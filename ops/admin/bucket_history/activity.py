@@ -15,7 +15,8 @@ class Burst:
     """Changes that one requester made from `first_us` to `last_us`.
 
     `requester` is empty if an earlier release recorded them. `updated` counts changes to tags, ACLs
-    and locks, and `settings` names the bucket's settings that changed.
+    and locks, and `settings` names the bucket's settings that changed. `first_loss_us` is the time
+    of the first delete or overwrite.
     """
 
     requester: str
@@ -27,6 +28,7 @@ class Burst:
     deleted_versions: int = 0
     updated: int = 0
     settings: tuple[str, ...] = ()
+    first_loss_us: int | None = None
 
     @property
     def losses(self) -> int:
@@ -40,6 +42,8 @@ class Burst:
         self.deleted += other.deleted
         self.deleted_versions += other.deleted_versions
         self.updated += other.updated
+        if other.first_loss_us is not None:
+            self.first_loss_us = min(self.first_loss_us or other.first_loss_us, other.first_loss_us)
         if other.settings:
             self.settings = tuple(sorted({*self.settings, *other.settings}))
 
@@ -72,6 +76,8 @@ def count_changes(
                 counted.deleted_versions = 1
             case _:
                 counted.updated = 0 if change.settings else 1
+        if counted.losses:
+            counted.first_loss_us = change.time_us
         slot = slots.setdefault((change.time_us // slot_us, change.requester), counted)
         if slot is not counted:
             slot.add(counted)

@@ -15,6 +15,8 @@ SPAN_SECONDS: Final = {"hour": 3600, "day": 86_400, "week": 604_800, "all": None
 COLUMNS: Final = 60
 BURSTS_MAX: Final = 20
 """The page lists this many of the largest bursts, and as many of the latest that changed settings."""
+LATEST_BURSTS: Final = 5
+"""The page also lists this many of the latest bursts that deleted or overwrote anything."""
 
 
 class BurstRow(NamedTuple):
@@ -58,9 +60,10 @@ def summarize_activity(page: ActivityPage, since_us: int, now_us: int) -> Activi
     def column_of(time_us: int) -> int:
         return min(max((time_us - since_us) * COLUMNS // (now_us - since_us), 0), COLUMNS - 1)
 
-    deleted, overwritten = [0] * COLUMNS, [0] * COLUMNS
+    deleted, overwritten, versions = [0] * COLUMNS, [0] * COLUMNS, [0] * COLUMNS
     for slot in page.slots:
-        deleted[column_of(slot.first_us)] += slot.deleted + slot.deleted_versions
+        deleted[column_of(slot.first_us)] += slot.deleted
+        versions[column_of(slot.first_us)] += slot.deleted_versions
         overwritten[column_of(slot.first_us)] += slot.overwritten
     first_us = min((slot.first_us for slot in page.slots), default=since_us)
     cut_us = (first_us if page.next else since_us) + PAUSE_US
@@ -70,7 +73,7 @@ def summarize_activity(page: ActivityPage, since_us: int, now_us: int) -> Activi
         for each in _select_bursts(bursts)
     ]
     return Activity(
-        graph=_draw(deleted, overwritten),
+        graph=_draw(deleted, overwritten, versions),
         column_seconds=(now_us - since_us) / COLUMNS / 1_000_000,
         rows=rows,
         omitted_bursts=len(bursts) - len(rows),
@@ -85,12 +88,16 @@ def _select_bursts(bursts: Sequence[Burst]) -> list[Burst]:
     by_size = sorted(bursts, key=lambda burst: (burst.losses + burst.updated, burst.created))
     selected = by_size[-BURSTS_MAX:]
     selected += [each for each in bursts if each.settings and each not in selected][-BURSTS_MAX:]
+    latest = [each for each in bursts if each.losses][-LATEST_BURSTS:]
+    selected += [each for each in latest if each not in selected]
     return sorted(selected, key=lambda burst: -burst.first_us)
 
 
-def _draw(deleted: list[int], overwritten: list[int]) -> Graph:
+def _draw(deleted: list[int], overwritten: list[int], versions: list[int]) -> Graph:
     """Draw the chart, with totals in its legend instead of the latest values."""
     named = {translate("activity.deleted"): deleted, translate("activity.overwritten"): overwritten}
+    if any(versions):
+        named[translate("activity.deleted_versions")] = versions
     graph = draw_graph(translate("activity.chart"), COUNT, named)
     series = tuple(each._replace(now=number_text(sum(named[each.name]))) for each in graph.series)
     return graph._replace(series=series)

@@ -47,3 +47,14 @@ async def test_newest_first_counts_each_change_once_and_ends_at_expired_changes(
     assert await read(cursor) == ([(1, 0)], None)
     await store.settle(2 * DAY)
     assert await read(cursor) == ([], None)
+
+
+@in_event_loop
+async def test_burst_has_the_time_of_its_first_loss():
+    store = await DefaultStore().create()
+    for change in (put, delete, put, put):
+        await change(store, "a")
+        await store.settle(2)
+    service = changes.ChangeService(store.metadata, store.clock)
+    slots = (await service.activity("bucket", ChangeFilter(), None, 1)).slots
+    assert [burst.first_loss_us for burst in find_bursts(slots)] == [slots[1].first_us]

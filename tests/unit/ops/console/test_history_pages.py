@@ -18,7 +18,7 @@ from ops.admin.bucket_history.models import (
     SkippedKey,
 )
 from ops.console.pages.history import PREVIEW_ROWS_MAX
-from ops.console.views.activity import BURSTS_MAX, summarize_activity
+from ops.console.views.activity import BURSTS_MAX, LATEST_BURSTS, summarize_activity
 from ops.text.language import has_translation
 from tests.unit.ops.console.test_drive_pages import render_page
 
@@ -34,12 +34,16 @@ def page(address, responses):
     return render_page(address, msgspec.to_builtins(by_path))
 
 
+def history_page(slots, cursor=None, rewinds=()):
+    history = BucketHistoryView("b", 86_400, 1, NOW_US, 0, 0, 0, is_being_deleted=False)
+    responses = {"history": history, "activity": ActivityPage(slots, cursor)}
+    return page("/history?bucket=b", {**responses, "snapshots": [], "rewinds": rewinds})
+
+
 @pytest.mark.parametrize("cursor", [None, "more"])
 def test_activity_names_requesters_and_warns_when_it_is_partial(cursor):
     slots = [Burst(name, NOW_US, NOW_US, deleted=2) for name in ("", "ostraka/anonymous", "admin")]
-    history = BucketHistoryView("b", 86_400, 1, NOW_US, 0, 0, 0, is_being_deleted=False)
-    responses = {"history": history, "activity": ActivityPage(slots, cursor)}
-    text = page("/history?bucket=b", {**responses, "snapshots": [], "rewinds": []})
+    text = history_page(slots, cursor)
     for expected in ("Deleted 6", "Unknown", "Anonymous requests", "admin 2 deleted"):
         assert expected in text
     assert f"at={time_label(NOW_US - 1)}" in text
@@ -54,12 +58,14 @@ def test_preview_warns_if_the_burst_may_have_begun_earlier():
     assert text.count("may_be_cut=on") == 4, "each option keeps the warning"
 
 
-def test_largest_bursts_and_changed_settings_are_listed():
+def test_largest_and_latest_bursts_and_changed_settings_are_listed():
     slots = [Burst("quiet", 1, 1, settings=("policy",))]
     slots += [Burst(str(n), HOUR_US, HOUR_US, deleted=100 - n) for n in range(BURSTS_MAX + 3)]
+    latest = {f"latest-{n}": False for n in range(LATEST_BURSTS)}
+    slots += [Burst(name, HOUR_US, HOUR_US, deleted=1) for name in latest]
     activity = summarize_activity(ActivityPage(slots, None), 0, HOUR_US)
     listed = {row.burst.requester: row.may_be_cut for row in activity.rows}
-    assert listed == {"quiet": True, **{str(n): False for n in range(BURSTS_MAX)}}
+    assert listed == {"quiet": True, **{str(n): False for n in range(BURSTS_MAX)}, **latest}
     assert activity.omitted_bursts == 3
 
 
@@ -98,3 +104,16 @@ def test_rewind_of_settings_alone_can_be_started():
 
 def test_every_recorded_setting_has_a_title():
     assert [name for name in SETTINGS if not has_translation(f"recorded_settings.{name}")] == []
+
+
+def test_burst_that_began_with_uploads_offers_the_moment_before_its_first_loss():
+    text = history_page([Burst("app", NOW_US - 9, NOW_US, 5, deleted=1, first_loss_us=NOW_US)])
+    assert f"at={time_label(NOW_US - 10)}" in text
+    (chart_link,) = (link for link in text.split("<a ") if "data-height" in link)
+    assert f"at={time_label(NOW_US - 1)}" in chart_link
+
+
+def test_chart_does_not_count_a_delete_again_for_its_version():
+    text = history_page([Burst("app", NOW_US, NOW_US, deleted=1, deleted_versions=1)])
+    assert "Deleted 1" in text
+    assert "Versions deleted 1" in text
