@@ -207,6 +207,7 @@ class HistoryPages:
             "rewind",
             **moment_context(bucket, rewind.prefix, at),
             rewind=rewind,
+            state=_rewind_state(request, rewind),
             failed_actions=_FAILED_ACTIONS,
             undelete_notes=_undelete_notes(request),
         )
@@ -292,6 +293,19 @@ def _rewind_request(at: str, prefix: str, by: str, *, with_settings: bool) -> di
     }
 
 
+def _rewind_state(request: Request, rewind: RewindView) -> str:
+    """Return the state to show. It is "done" only if nothing suggests that objects are missing."""
+    query = request.query_params
+    if rewind.state != "done":
+        return rewind.state
+    if not rewind.is_complete:
+        return "incomplete"
+    if query.get("undeleted") == "partly" or query.get("other_deletes", "0") != "0":
+        return "uncertain"
+    is_empty = not (rewind.totals.restored or rewind.totals.versions)
+    return "empty" if "undeleted" in query and is_empty else "done"
+
+
 def _undelete_notes(request: Request) -> list[tuple[str, str]]:
     """Return the tones and texts of the results that an undelete has put in the page's URL."""
     query = request.query_params
@@ -304,7 +318,7 @@ def _undelete_notes(request: Request) -> list[tuple[str, str]]:
         else ("info", translate("undelete.back"))
     ]
     if others := parse_digits(query.get("other_deletes", "0"), 10):
-        notes.append(("warn", translate("undelete.other_deletes", number=others)))
+        notes.append(("warn", translate("undelete.other_deletes", count=others)))
     for kind in ("applied", "dropped"):
         names = describe_settings(name for name in query.getlist(kind) if name in SETTINGS)
         if names:

@@ -117,3 +117,25 @@ def test_chart_does_not_count_a_delete_again_for_its_version():
     text = history_page([Burst("app", NOW_US, NOW_US, deleted=1, deleted_versions=1)])
     assert "Deleted 1" in text
     assert "Versions deleted 1" in text
+
+
+@pytest.mark.parametrize(
+    ("query", "restored", "warning"),
+    [
+        ("fully&other_deletes=1200", 1, "did not undo 1,200 other deletes"),
+        ("partly", 1, "may have expired"),
+        ("fully", 0, "restored no objects"),
+    ],
+)
+def test_undelete_that_may_lack_objects_does_not_report_success(query, restored, warning):
+    responses = {"rewinds/1": replace(DONE, totals=RewindTotals(restored=restored))}
+    text = page(f"/history/rewind?bucket=b&id=1&undeleted={query}", responses)
+    assert warning in text
+    assert "The rewind has finished." not in text
+    assert "span=all" in text
+
+
+def test_history_page_links_to_the_results_of_rewinds():
+    text = history_page([], rewinds=[replace(DONE, totals=RewindTotals(over_quota=1))])
+    assert "/history/rewind?bucket=b&amp;id=1" in text
+    assert "is incomplete" in text
