@@ -22,6 +22,7 @@ from ops.text.language import translate
 
 UNDO_COOKIE: Final = "ostraka-console-undo"
 _COOKIE_LENGTH_MAX: Final = 3800
+_PROBED_CHANGES: Final = 8
 
 
 class Deletion(NamedTuple):
@@ -80,6 +81,22 @@ def read_undo_offer(request: Request, bucket: str) -> str:
     """Return the encoded `Deletion` that a page of this bucket should offer to undo, or ""."""
     text = request.cookies.get(UNDO_COOKIE, "")
     return text if Deletion.parse(text).bucket == bucket else ""
+
+
+async def is_undo_denied(store: StoreClient, offer: str) -> bool:
+    """Return whether the user may read none of the first objects of an encoded `Deletion`."""
+    try:
+        sources, _ = await find_deleted(store, Deletion.parse(offer), "", _PROBED_CHANGES)
+    except ConsoleError as error:
+        return error.status == 403
+    for key, bucket in sources.items():
+        try:
+            await store.head_object(bucket, key, "")
+        except ConsoleError as error:
+            if error.status == 403:
+                continue
+        return False
+    return bool(sources)
 
 
 async def find_deleted(

@@ -9,6 +9,7 @@ from tests.functional.history_fixtures import set_policy, statement
 from tests.functional.test_console_objects import signed_in
 from tests.functional.test_history_model import FAST_KEEPER, SHORT_DAYS
 from tests.functional.test_stolen_key import assert_restored, bodies, honest_client, misuse, prepare
+from tests.support.iam_clients import User, client_of, policy
 from tests.support.store_process import served
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(300)]
@@ -109,3 +110,18 @@ def test_default_is_set_and_deleted_buckets_are_renamed_and_discarded(store, con
     window.fill("#confirm input", "second")
     window.confirm()
     window.wait_for_text("No deleted buckets")
+
+
+def test_undo_is_offered_only_to_users_who_can_read_the_deleted_objects(store, console):
+    s3, iam = store.client(), client_of(store, "iam", *store.credentials)
+    store.admin("settings", "set", "--default-keep", "1d")
+    s3.create_bucket(Bucket="photos")
+    usual = ["s3:List*", "s3:*Object", "s3:ReadBucketChanges"]
+    for name, extra in (("denied", []), ("allowed", ["s3:ReadObjectHistory"])):
+        s3.put_object(Bucket="photos", Key=name)
+        user, document = User(store, iam, name), policy("Allow", usual + extra)
+        iam.put_user_policy(UserName=name, PolicyName="own", PolicyDocument=document)
+        with signed_in(console, user.key, user.secret) as (client, _):
+            text = client.post("/objects/delete", data={"bucket": "photos", "key": name}).text
+        assert f"Deleted {name}." in text
+        assert ("/objects/undo" in text) == bool(extra)

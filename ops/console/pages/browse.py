@@ -41,6 +41,7 @@ from ops.console.store import PAGE_KEYS, ConsoleError, StoreClient
 from ops.console.undo import (
     UNDO_COOKIE,
     digest_selection,
+    is_undo_denied,
     offer_undo,
     read_feed_cursor,
     read_undo_offer,
@@ -142,7 +143,7 @@ class BrowsePages:
             thumbnail_size_max=THUMBNAIL_SIZE_BYTES_MAX,
             versioning=versioning,
             delete_effect=describe_deletion(versioning, keep_seconds),
-            deletion=deletion,
+            deletion="" if deletion and await is_undo_denied(store, deletion) else deletion,
             can_see_deleted=sees_deleted,
             has_history=not is_part
             and await can_open_history(store, self._clock, view.bucket, here),
