@@ -106,6 +106,10 @@ def test_default_is_set_and_deleted_buckets_are_renamed_and_discarded(store, con
     s3.delete_bucket(Bucket="second")
     window.open(console)
     window.click("Deleted buckets")
+    window.wait_for_text("second")
+    window.size(390, 800)
+    assert window.run("return document.querySelector('td time').getClientRects().length") <= 2
+    window.size(1100, 800)
     window.click("Discard second")
     window.fill("#confirm input", "second")
     window.confirm()
