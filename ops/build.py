@@ -30,6 +30,7 @@ class Feature(IntEnum):
     BUCKET_HISTORY = 1
     POSTGRESQL = 1
     DEFAULT_HISTORY = 2
+    RECORDED_REQUESTERS = 2
 
 
 @cache

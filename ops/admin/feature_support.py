@@ -33,6 +33,12 @@ async def require_support(clients: Clients, feature: Feature, title: str) -> Non
     check_builds(builds, expected, feature, title)
 
 
+async def refuse_earlier_releases(clients: Clients, feature: Feature, title: str) -> None:
+    """Raise AdminError if a running process lacks a feature. Those that are offline do not count."""
+    if clients.member is not None:
+        check_builds((await NodeSurveyor(clients).survey()).versions, (), feature, title)
+
+
 def check_builds(
     builds: Mapping[str, str], expected: Collection[str], feature: Feature, title: str
 ) -> None:

@@ -43,6 +43,13 @@ def etcd_leader_last(machines: list[Machine]) -> Iterator[Machine]:
 def test_a_rolling_upgrade_fails_no_request_and_loses_no_object(machines):
     objects = Objects(machines[0])
     objects.await_ok(machines[0])
+    s3 = machines[0].client(objects.credentials)
+    s3.create_bucket(Bucket="kept")
+    machines[0].admin("bucket", "history", "kept", "--keep", "1d")
+    s3.put_object(Bucket="kept", Key="a", Body=b"good")
+    machines[0].admin("bucket", "snapshot", "create", "kept", "good")
+    s3.put_object(Bucket="kept", Key="a", Body=b"bad")
+    rewind = ("bucket", "rewind", "kept", "--to", "good")
     with under_load(objects.credentials, [machine.url for machine in machines]):
         for upgraded, machine in enumerate(etcd_leader_last(machines)):
             machine.stop()
@@ -52,8 +59,15 @@ def test_a_rolling_upgrade_fails_no_request_and_loses_no_object(machines):
             objects.await_ok(machine)
             if not upgraded:
                 objects.oracle(machine).check(lambda now: now.has("mixed_versions"), seconds=120)
+                with pytest.raises(AssertionError, match="UpgradeIncomplete"):
+                    machine.admin(*rewind, "--by", "thief")
             for gateway in machines:
                 objects.read_all(gateway)
     objects.oracle(machines[0]).check(lambda now: not now.has("mixed_versions"), seconds=120)
     objects.check(machines)
+    with pytest.raises(AssertionError, match='"action": "unattributed"'):
+        machines[0].admin(*rewind, "--by", "thief")
+    machines[0].admin(*rewind)
+    restored = machines[0].client(objects.credentials).get_object(Bucket="kept", Key="a")
+    assert restored["Body"].read() == b"good"
     assert not any("Traceback" in machine.output for machine in machines)

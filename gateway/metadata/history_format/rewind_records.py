@@ -118,6 +118,8 @@ class RewindCounts(Record, frozen=True, kw_only=True):
     over_quota: int = 0
     damaged: int = 0
     conflicts: int = 0
+    unattributed: int = 0
+    """What a rewind by requester skipped, because it is unknown who changed it."""
 
 
 class SettingsOutcome(Record, frozen=True, kw_only=True):

@@ -18,7 +18,7 @@ from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.history_format.rewind_records import RewindPass, RewindScope
 from gateway.metadata.objects.damaged_versions import place_damaged_version
 from gateway.metadata.objects.versions import KeyState
-from gateway.metadata.records import ObjectRecord, UnreadableRecord
+from gateway.metadata.records import ObjectRecord
 from gateway.metadata.rewind.replay import KeyReplay
 from gateway.metadata.rewind.rules import (
     WRITING_ACTIONS,
@@ -78,6 +78,14 @@ class ItemState(NamedTuple):
         return Restore(self.item.key, action, None if subject is None else subject.record)
 
 
+class _PastState(NamedTuple):
+    """Whether an item may need restoring, and the record that its key should have."""
+
+    is_relevant: bool
+    record: ObjectEntry | None
+    is_unattributed: bool = False
+
+
 class RestorePlanner:
     """Compares keys with their state at a rewind's instant.
 
@@ -90,6 +98,7 @@ class RestorePlanner:
         self._scope = scope
         self._generation = generation if scope.is_in_place else 0
         self._after_instant = scope.point.instant.encode() + b"\x00"
+        self._selects_deleters = bool(scope.by) and requesters.DELETES not in scope.by
         self._replayed: tuple[object, KeyReplay] | None = None
         """The last replay. Consecutive items are often deleted versions of the same key."""
 
@@ -176,12 +185,14 @@ class RestorePlanner:
         found = []
         for at, item in enumerate(items):
             state = await self._read_key_state(entry, targets[at], records)
-            is_relevant, past = await self._past_state(
+            is_relevant, past, is_unattributed = await self._past_state(
                 item, results[at], state, records.get(sources[at])
             )
             deleted = self._deleted_version(entry, item, state, records)
             if not is_relevant or (item.deleted_version and deleted is None):
                 continue
+            if deleted is not None and self._selects_deleters:
+                is_unattributed = not deleted.entry.record.changed_by
             later = results[len(items) + at].kvs if self._generation else ()
             has_null_version = keys.null_version_pointer_key(targets[at]) in records or (
                 state.present is not None
@@ -193,6 +204,7 @@ class RestorePlanner:
                 has_null_version,
                 was_written=bool(later),
                 replica_order=await self._find_replica_order(entry, targets[at], past, deleted),
+                is_unattributed=is_unattributed,
             )
             found.append(ItemState(item, context, deleted, any(map(self._is_own_change, later))))
         return found
@@ -209,23 +221,25 @@ class RestorePlanner:
 
     async def _past_state(
         self, item: RestoreItem, first: RangeResult, state: KeyState, current: KeyValue | None
-    ) -> tuple[bool, ObjectEntry | None]:
-        """Return whether an item may need restoring, and the record that its key should have."""
+    ) -> _PastState:
         if not first.kvs:
             if self._scope.is_in_place:
-                return bool(item.deleted_version), state.present
-            return True, None if current is None else entry_or_placeholder(current.key, current)
+                return _PastState(bool(item.deleted_version), state.present)
+            return _PastState(
+                True, None if current is None else entry_or_placeholder(current.key, current)
+            )
         change = first.kvs[0]
         if item.instant is not None and not change.key.endswith(item.instant.encode()):
-            return False, None
+            return _PastState(False, None)
         if not self._scope.by:
-            return change.value != PURGED, decode_retained(change)
+            return _PastState(change.value != PURGED, decode_retained(change))
         if not item.deleted_version or self._replayed is None or self._replayed[0] != item.key:
             self._replayed = item.key, await self._replay(first, state)
         replay = self._replayed[1]
         if item.deleted_version:
-            return True, replay.original
-        return replay.has_diverged, replay.state
+            return _PastState(True, replay.original)
+        is_relevant = replay.has_diverged or replay.is_unattributed
+        return _PastState(is_relevant, replay.state, replay.is_unattributed)
 
     async def _replay(self, page: RangeResult, state: KeyState) -> KeyReplay:
         """Replay a key's changes from the first one in `page` until this rewind changed it."""
@@ -258,9 +272,7 @@ class RestorePlanner:
         deleted = None if retained is None else decode_retained(retained)
         if deleted is None:
             return None
-        is_damaged = isinstance(deleted.record, UnreadableRecord)
-        is_undone = not by or requesters.DELETES in by or deleted.record.changed_by in by
-        if not is_undone and not is_damaged:
+        if self._selects_deleters and deleted.record.changed_by not in ("", *by):
             return None
         places = {}
         for order in _possible_orders(item):

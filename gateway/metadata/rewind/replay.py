@@ -32,12 +32,17 @@ class KeyReplay:
         """The version of which `state` is an earlier rewind's copy, or else `state` itself."""
         self.has_diverged = False
         """Whether a change was left out, and nobody else has replaced or deleted the object since."""
+        self.is_unattributed = False
+        """Whether `state` depends on a change whose requester may or may not be among `by`."""
         self._by = by
         self._intended: OrderedDict[Hashable, ObjectEntry | None] = OrderedDict()
         """Maps the order and the content of each damaged state to the state that should replace it."""
 
     def apply(self, before: ObjectEntry | None, after: ObjectEntry | None, requester: str) -> None:
         previous = self.state
+        is_update = before and after and is_same_write(before.record, after.record)
+        if not requester and set(self._by) != {requesters.DELETES}:
+            self.is_unattributed = True
         if before is not None and isinstance(before.record, UnreadableRecord):
             self.state, self.has_diverged = before, True  # the requester is unknown
         elif requester in self._by or (
@@ -50,10 +55,12 @@ class KeyReplay:
             pass  # The deleted version was current only because they had deleted a newer one.
         elif self._uncovers_damage(before, after):
             self.state, self.has_diverged = self._intended[_order_of(after)], True
-        elif self.has_diverged and before and after and is_same_write(before.record, after.record):
+        elif self.has_diverged and before and after and is_update:
             self._apply_update(before, after)
         else:
             self.state, self.has_diverged = after, False
+            if requester and not is_update:
+                self.is_unattributed = False
         is_copy = _content_of(self.state) == _content_of(self.original)
         if self.state is not previous and not (requester == requesters.REWIND and is_copy):
             self.original = self.state

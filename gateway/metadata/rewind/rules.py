@@ -30,6 +30,8 @@ class RestoreAction(StrEnum):
     DAMAGED = "damaged"
     CONFLICT = "conflict"
     """Skip a deleted version, because other versions have taken both of its possible places."""
+    UNATTRIBUTED = "unattributed"
+    """Skip an item in a rewind by requester, because it is unknown who changed it."""
 
 
 WRITING_ACTIONS: Final = (
@@ -87,6 +89,7 @@ class KeyContext(NamedTuple):
     has_null_version: bool = False
     was_written: bool = False
     replica_order: int = -1
+    is_unattributed: bool = False
 
     @property
     def past_object(self) -> ObjectRecord | None:
@@ -110,6 +113,8 @@ class KeyContext(NamedTuple):
 def decide_in_place(context: KeyContext) -> RestoreAction:
     """Decide how to give a key its past state in its own bucket."""
     action = _compare_with_past(context)
+    if context.is_unattributed and action is not RestoreAction.DAMAGED:
+        return RestoreAction.UNATTRIBUTED
     return (
         RestoreAction.KEEP if context.was_written and action is not RestoreAction.NONE else action
     )
@@ -162,6 +167,8 @@ def decide_version(context: KeyContext, version: DeletedVersion) -> RestoreActio
         return RestoreAction.DAMAGED
     if context.past is None or deleted.order > context.past.record.order or version.is_back:
         return RestoreAction.NONE
+    if context.is_unattributed:
+        return RestoreAction.UNATTRIBUTED
     keeps_id = context.is_id_free(deleted) and version.free_order == deleted.order
     if deleted.order == context.past.record.order and (
         context.can_be_current_again or not keeps_id

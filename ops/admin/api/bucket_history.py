@@ -15,6 +15,8 @@ from ops.admin.bucket_history.models import (
     RewindRequest,
     RewindView,
 )
+from ops.admin.feature_support import refuse_earlier_releases
+from ops.build import Feature
 
 router = signed_router("bucket history")
 
@@ -116,6 +118,9 @@ async def preview_rewind(
 @router.post("/buckets/{name}/rewinds", status_code=202)
 async def start_rewind(backend: Backend, name: str, new: StartRewindRequest) -> RewindView:
     """Start a rewind, which the keeper runs. A bucket has at most one running rewind."""
+    if new.by or new.with_settings:
+        title = "rewinds by requester or with settings"
+        await refuse_earlier_releases(backend.clients, Feature.RECORDED_REQUESTERS, title)
     return await backend.rewinds.start(name, RewindRequest(**new.model_dump()))
 
 

@@ -91,6 +91,12 @@ class RewindTotals:
     over_quota: int = 0
     damaged: int = 0
     conflicts: int = 0
+    unattributed: int = 0
+    """What a rewind by requester skipped, because it is unknown who changed it."""
+
+    @property
+    def failed(self) -> int:
+        return self.over_quota + self.damaged + self.conflicts + self.unattributed
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +114,7 @@ class RewindSettings:
 
 @dataclass(frozen=True, slots=True)
 class SkippedKey:
-    """A key that a rewind did not restore. `action` is keep, over_quota, damaged or conflict."""
+    """A key that a rewind skipped. `action` is keep, over_quota, damaged, conflict or unattributed."""
 
     key: str
     action: str
@@ -155,9 +161,7 @@ class RewindView:
         """Whether everything was restored, apart from what the rewind is meant to leave alone."""
         totals = self.totals
         return self.state == "done" and not (
-            totals.over_quota
-            or totals.damaged
-            or totals.conflicts
+            totals.failed
             or self.has_future_dates
             or (self.by and totals.kept)
             or (self.with_settings and self.settings.different)

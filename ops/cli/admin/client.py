@@ -242,7 +242,9 @@ def _response_error(status: int, content: bytes) -> AdminRequestError:
         case {"code": code, "message": message} if "detail" not in response:
             return AdminRequestError(f"{code}: {message}", str(response.get("reason", "")))
     if status in (307, 404):
-        return AdminRequestError("nothing with that name exists")
+        return AdminRequestError(
+            "nothing with that name exists, or the store runs an earlier release without this command"
+        )
     return AdminRequestError(f"the admin port responded with status {status}")
 
 

@@ -43,7 +43,7 @@ from placement.runtime.clock import Clock
 KEEP_DAYS: Final = (7, 1, 30, 90)
 """The lengths of history that the console offers. The first is the default."""
 PREVIEW_ROWS_MAX: Final = 200
-_FAILED_ACTIONS: Final = ("over_quota", "damaged", "conflict")
+_FAILED_ACTIONS: Final = ("over_quota", "damaged", "conflict", "unattributed")
 
 T = TypeVar("T")
 

@@ -68,6 +68,7 @@ _COUNTERS: Final = {
     RestoreAction.OVER_QUOTA: "over_quota",
     RestoreAction.DAMAGED: "damaged",
     RestoreAction.CONFLICT: "conflicts",
+    RestoreAction.UNATTRIBUTED: "unattributed",
 }
 
 log = logging.getLogger("ostraka.keeper.rewind")

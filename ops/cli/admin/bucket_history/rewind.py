@@ -55,6 +55,8 @@ class _FollowingOptions(AdminOptions):
 
     def explain_error(self, error: AdminRequestError, body: Any) -> str:
         reason = str(error).removesuffix(".")
+        if error.code == "no_such_rewind":
+            return f"{reason}. It has stopped before its end; start it again"
         return f"{reason}. The rewind continues; run the command with only the bucket to follow it"
 
 
@@ -257,7 +259,7 @@ def _totals_text(totals: RewindTotals) -> str:
     ]
     if totals.versions:
         parts.append(f"{_count_text(totals.versions, 'deleted version')} put back")
-    if skipped := totals.kept + totals.over_quota + totals.damaged + totals.conflicts:
+    if skipped := totals.kept + totals.failed:
         parts.append(f"{skipped:,} skipped")
     return ", ".join(parts)
 
@@ -304,6 +306,7 @@ def _print_skipped(rewind: RewindView) -> None:
         ("keep", totals.kept, "key", f" that {kept}"),
         ("damaged", totals.damaged, "damaged record", ""),
         ("conflict", totals.conflicts, "deleted version", " whose place others have taken"),
+        ("unattributed", totals.unattributed, "key", " with changes by an unknown requester"),
         ("over_quota", totals.over_quota, "object", ", because a quota was reached"),
     ):
         if not count:

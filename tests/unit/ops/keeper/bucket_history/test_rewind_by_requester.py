@@ -251,3 +251,23 @@ async def test_a_deleted_version_returns_although_its_owner_deleted_the_older_on
     await honest.delete_version("a", old)
     await store.rewind(time_us=then, by="thief")
     assert await etags(store) == {"a": new.etag}
+
+
+@in_event_loop
+async def test_changes_without_a_requester_are_named_instead_of_taken_for_honest():
+    store, honest, thief = await open_store(ENABLED)
+    earlier_release, version = Client(store, ""), await honest.put("d")
+    await honest.put("d")
+    then = store.now_us()
+    for key in "abc":
+        await earlier_release.put(key)
+    await earlier_release.delete_version("d", version)
+    await honest.update("a", tags=(("seen", "yes"),))
+    await thief.put("b")
+    good = await honest.put("c")
+    await thief.put("c")
+    done = await store.rewind(time_us=then, by="thief")
+    assert (done.is_complete, done.totals.unattributed) == (False, 3)
+    assert sorted(each.key for each in done.skipped) == ["a", "b", "d"]
+    assert (await etags(store))["c"] == good.etag
+    assert (await store.rewind(time_us=then, by="ostraka/deletes")).is_complete
