@@ -13,12 +13,13 @@ PAUSE_US_MAX: Final = 3600 * 1_000_000
 MARGIN_US: Final = 60 * 1_000_000
 """Deletes this shortly before the emptying belong to it, even if as many writes followed them."""
 CHANGES_PER_STEP = 1000
+_REMEMBERED_KEYS_MAX: Final = 100_000
 
 
 class FinalDeletes(NamedTuple):
     """When the emptying of a bucket began, and whether anything was written after that.
 
-    `earlier` is the number of deletes in the `PAUSE_US_MAX` before.
+    `earlier` is the number of deletes in the `PAUSE_US_MAX` before, unless their keys were written again.
     """
 
     start_us: int
@@ -36,6 +37,7 @@ async def find_final_deletes(
     """
     found, has_writes, began_us = None, False, 0
     created = Counter[str]()  # each requester's later objects that no earlier delete has balanced
+    rewritten = set[int]()
     async for change, previous in _iter_backward(changes, entry, first_number):
         if not change.key or _is_uncovered(change, previous):
             continue
@@ -44,6 +46,8 @@ async def find_final_deletes(
         if change.kind not in (ChangeKind.DELETE, ChangeKind.DELETE_VERSION):
             has_writes = True
             created[change.requester] += _adds_object(change)
+            if change.kind is ChangeKind.PUT and len(rewritten) < _REMEMBERED_KEYS_MAX:
+                rewritten.add(hash(change.key))
             continue
         if not created[change.requester]:
             began_us = change.time_us
@@ -53,7 +57,7 @@ async def find_final_deletes(
             found, began_us = FinalDeletes(change.time_us, has_writes), change.time_us
         elif began_us - change.time_us <= MARGIN_US:
             found = FinalDeletes(min(found.start_us, change.time_us), has_writes)
-        else:
+        elif hash(change.key) not in rewritten:
             found = found._replace(earlier=found.earlier + 1)
     return found
 

@@ -331,6 +331,7 @@ async def test_a_bucket_can_be_closed_but_not_opened_at_the_limit():
         ("+a +b +c -A -B .. -c", "abc", 0),
         ("+a -a .. +B +C +D -b -c -d", "abcd", 0),
         ("+a +x -x +y -y .. +z -z -a", "az", 2),
+        ("+a -a +a .. -a", "a", 0),
     ],
 )
 @in_event_loop
