@@ -217,7 +217,9 @@ def _retain(key: bytes, version: ObjectEntry | None, requester: str) -> tuple[Pu
 def _describe(change: DerivedChange, instant: Instant, requester: str) -> Change:
     kind, record, retained = change.kind, change.described, change.retained
     key = keys.s3_key_of_record_key(change.object_key)
-    retained_bytes = None if retained is None else retained.record.size_bytes
+    retained_bytes = (
+        None if retained is None or retained.record.delete_marker else retained.record.size_bytes
+    )
     generation, time_us = instant
     if record is None:
         return Change(

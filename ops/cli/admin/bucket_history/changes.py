@@ -104,17 +104,17 @@ def _print_summary(options: AdminOptions, bucket: str, bursts: list[Burst]) -> N
         return
     print_table(
         ("after", "by", "seconds", "created", "overwritten", "deleted", "other"),
-        map(_burst_row, bursts),
+        (row for burst in bursts for row in _burst_rows(burst)),
         optional=("seconds", "created"),
     )
     print_message("to undo what one key did after one of these times:")
     typer.echo(f"  {rewind_command(options, bucket, '--to', 'TIME', '--by', 'KEY', '--settings')}")
 
 
-def _burst_row(burst: Burst) -> tuple[object, ...]:
+def _burst_rows(burst: Burst) -> Iterator[tuple[object, ...]]:
     counts = {"updated": burst.updated, "deleted by version ID": burst.deleted_versions}
     other = [*(f"{count} {label}" for label, count in counts.items() if count), *burst.settings]
-    return (
+    yield (
         exact_time_text(burst.first_us - 1),
         burst.requester or "unknown",
         (burst.last_us - burst.first_us) // 1_000_000,
@@ -123,6 +123,8 @@ def _burst_row(burst: Burst) -> tuple[object, ...]:
         burst.deleted,
         ", ".join(other),
     )
+    if burst.first_loss_us is not None and burst.first_loss_us > burst.first_us:
+        yield (exact_time_text(burst.first_loss_us - 1), *[""] * 5, "its first loss")
 
 
 def _print_changes(

@@ -8,8 +8,12 @@ from msgspec.structs import replace
 from gateway.domain.notifications import EventCause
 from gateway.metadata import keys
 from gateway.metadata.records import VERSION
+from ops.admin.bucket_history.activity import Burst, count_changes
 from ops.admin.bucket_history.models import RewindRequest, RewindSettings, RewindTotals
 from ops.admin.errors import AdminError
+from ops.cli.admin.bucket_history.changes import _print_summary
+from ops.cli.admin.options import AdminOptions
+from ops.config.past_times import parse_past_time_us
 from tests.support.doubles.history_keeper import KEEP_SECONDS
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.versioned_bucket import ENABLED, SUSPENDED, delete, put, versions_of
@@ -271,3 +275,19 @@ async def test_changes_without_a_requester_are_named_instead_of_taken_for_honest
     assert sorted(each.key for each in done.skipped) == ["a", "b", "d"]
     assert (await etags(store))["c"] == good.etag
     assert (await store.rewind(time_us=then, by="ostraka/deletes")).is_complete
+
+
+@in_event_loop
+async def test_the_summary_offers_a_time_that_keeps_earlier_uploads(capsys):
+    store, client, _ = await open_store(ENABLED)
+    first = await client.put("a")
+    await client.delete("a")
+    await client.put("a")
+    slots: dict[tuple[int, str], Burst] = {}
+    count_changes(slots, await store.feed(), 1 << 62)
+    (burst,) = slots.values()
+    assert (burst.created, burst.overwritten, burst.deleted) == (2, 0, 1)
+    _print_summary(AdminOptions(), "bucket", [burst])
+    (line,) = [line for line in capsys.readouterr().out.splitlines() if "first loss" in line]
+    await store.rewind(time_us=parse_past_time_us(line.split()[0], store.now_us()), by="honest")
+    assert await etags(store) == {"a": first.etag}
