@@ -146,13 +146,14 @@ class StoreClock(Clock):
             raise PeerUnavailable("the clocks of most machines cannot be read: start their nodes")
         return jump_ns
 
-    async def _measure_jump_ns(self) -> int | None:
+    async def _measure_jump_ns(self, expected_ns: int = 0) -> int | None:
         """Return how far the wall clock is ahead, or None unless most machines respond."""
         if self._machine_nodes is None:
             return self._wall_ns() - self.state.time_ns
         nodes = self._machine_nodes()[:MACHINES_MAX]
         offsets = await asyncio.gather(*map(self._measure_node_ns, nodes))
-        return rules.majority_offset_ns([each for each in offsets if each is not None], len(nodes))
+        known = [each for each in offsets if each is not None]
+        return rules.majority_offset_ns(known, len(nodes), expected_ns)
 
     async def _measure_node_ns(self, node: NodeInterface) -> int | None:
         try:
@@ -191,7 +192,8 @@ class StoreClock(Clock):
         if saved.boot_id == own.boot_id and saved.uptime_ns <= own.uptime_ns:
             return saved
         if self._read_at_ns is None:
-            return rules.resume(saved, own, own.time_ns + (await self._measure_jump_ns() or 0))
+            jump_ns = await self._measure_jump_ns(expected_ns=saved.time_ns - own.time_ns)
+            return rules.resume(saved, own, own.time_ns + (jump_ns or 0))
         return rules.adopt(saved, own, self._wall_ns(), own.uptime_ns - self._read_at_ns)
 
     async def _save(self, old: StoreTime, new: StoreTime, revision: int) -> bool:

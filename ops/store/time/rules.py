@@ -185,12 +185,13 @@ def earliest_date_ns(steps: tuple[ForwardStep, ...], time_ns: int) -> int:
     return min(earlier, default=time_ns)
 
 
-def majority_offset_ns(offsets_ns: list[int], machines: int) -> int | None:
+def majority_offset_ns(offsets_ns: list[int], machines: int, expected_ns: int = 0) -> int | None:
     """Return the median of some clocks' offsets, or None unless most of the `machines` gave one.
 
-    Of two middle values, the one that is nearer to zero counts, so a tie moves nothing.
+    Of two middle values, the one that is nearer to `expected_ns` counts, so a tie moves nothing.
     """
     if 2 * len(offsets_ns) <= machines:
         return None
     ordered = sorted(offsets_ns)
-    return min(ordered[(len(ordered) - 1) // 2], ordered[len(ordered) // 2], key=abs)
+    middle = ordered[(len(ordered) - 1) // 2], ordered[len(ordered) // 2]
+    return min(middle, key=lambda offset_ns: abs(offset_ns - expected_ns))

@@ -241,3 +241,12 @@ def test_first_stored_form_stays_readable():
         confirming_ns=6, confirmation_wait_ns=7, jump_ns=8, jump_wait_ns=9, boot_grace_ns=10,
         ended_jump_ns=11, jump_ended_at_ns=12, steps=(rules.ForwardStep(13, 14, 15),),
     )  # fmt: skip
+
+
+@booted
+async def test_of_two_clocks_a_starting_machine_follows_the_one_nearer_to_the_store(store):
+    await store.run(MINUTE)
+    for error_seconds in (YEAR, -YEAR):
+        wrong = Machine(store.clock, error_seconds)
+        gateway = await wrong.start_process(store.faulty, [wrong, store.machine])
+        assert store.errors(gateway)[0] == 0
