@@ -119,7 +119,7 @@ class RewindCounts(Record, frozen=True, kw_only=True):
     damaged: int = 0
     conflicts: int = 0
     unattributed: int = 0
-    """What a rewind by requester skipped, because it is unknown who changed it."""
+    """The number of items that were skipped because it is unknown who changed them."""
 
 
 class SettingsOutcome(Record, frozen=True, kw_only=True):

@@ -92,7 +92,7 @@ class RewindTotals:
     damaged: int = 0
     conflicts: int = 0
     unattributed: int = 0
-    """What a rewind by requester skipped, because it is unknown who changed it."""
+    """The number of items that were skipped because it is unknown who changed them."""
 
     @property
     def failed(self) -> int:

@@ -84,6 +84,6 @@ def test_history_with_future_dates_is_reported():
 
 
 @pytest.mark.parametrize(("percent", "headline"), [(99, "writes work"), (100, "Writes fail")])
-def test_the_headline_says_when_an_account_cannot_write(percent, headline):
+def test_the_headline_reports_that_an_account_cannot_write(percent, headline):
     keeper = findings(limit_percents={"123456789012": percent})
     assert headline in headline_of(assess(machine("uuuuuu", keeper=keeper)))
