@@ -145,6 +145,14 @@ class HistoryHead(Record, frozen=True, kw_only=True):
     size_bytes: int = 0
     deleted_snapshots: int = 0
     released_snapshots: int = 0
+    latest_date: tuple[int, int] = (0, 0)
+    """The latest time of a change in any generation, and the number at which its page ends."""
+
+    @property
+    def latest_date_us(self) -> int:
+        """The time in `latest_date`, or 0 once its page has expired."""
+        time_us, end_number = self.latest_date
+        return time_us if end_number > self.first_number else 0
 
 
 class BucketSnapshotRecord(Record, frozen=True, kw_only=True):

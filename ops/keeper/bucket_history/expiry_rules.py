@@ -42,6 +42,8 @@ def latest_date_us(head: HistoryHead, settings: BucketHistorySettings | None) ->
     """Return the latest date in a history. Only a wrong clock puts it in the future."""
     return max(
         head.expired_us,
+        head.latest_date_us,
+        # Earlier releases store only the time of the last generation.
         head.latest[1] if head.first_number < head.next_number else 0,
         0 if settings is None else settings.generation_started_us,
     )

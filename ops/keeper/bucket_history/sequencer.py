@@ -181,6 +181,8 @@ class Sequencer:
         page = ChangePage(latest=latest, sequenced_us=self._clock.now_ns() // 1000, changes=changes)
         end = writer.head.next_number + len(changes)
         head = msgspec.structs.replace(writer.head, next_number=end, latest=latest)
+        if (date_us := max(each.time_us for each in changes)) >= head.latest_date_us:
+            head = msgspec.structs.replace(head, latest_date=(date_us, end))
         head = with_changes_counted(head, changes, 1)
         put = Put(history_keys.page_key(writer.bucket_id, end), encode(page))
         deletes, compares = read.range_deletes(pending)

@@ -314,6 +314,9 @@ def test_future_dates_are_reported_until_the_history_is_restarted(misdated):
             await rig.history.delete_snapshot(rig.entry, "s")
         else:
             await put(rig, metadata=rig.skewed_gateway(YEAR))
+            await rig.snapshot("next-generation")
+            await rig.history.delete_snapshot(rig.entry, "next-generation")
+            await put(rig, "other")
         await rig.settle()
         assert rig.job.status().future_seconds == {"bucket": pytest.approx(YEAR, abs=DAY)}
         for keep_seconds in (0, KEEP_SECONDS):
