@@ -79,8 +79,8 @@ class ChangeService:
         entry = await metadata.buckets.read_unchecked(bucket)
         if wanted.since_us is not None:
             # Older changes may be about to expire, or belong to a history that was turned off.
-            history, now_us = require_history(entry), self._clock.now_ns() // 1000
-            earliest_us = max(history.started_us, now_us - history.keep_seconds * 1_000_000)
+            history = require_history(entry)
+            earliest_us = max(history.started_us, self._clock.cutoff_us(history.keep_seconds))
             wanted = wanted._replace(since_us=max(wanted.since_us, earliest_us))
         feed = ChangeFeed(metadata.metastore, metadata.bucket_changes, self._clock, entry, wanted)
         if cursor is not None:

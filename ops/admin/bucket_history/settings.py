@@ -46,7 +46,7 @@ class BucketHistoryService:
         settings, now_us = entry.recorded_history, self._clients.clock.now_ns() // 1000
         earliest_us = None
         if settings is not None:
-            window_start_us = now_us - settings.keep_seconds * 1_000_000
+            window_start_us = self._clients.clock.cutoff_us(settings.keep_seconds)
             earliest_us = max(settings.started_us, head.expired_us, window_start_us)
         return BucketHistoryView(
             bucket=entry.name,
@@ -180,7 +180,8 @@ class BucketHistoryService:
 def _describe_shortening(before: BucketHistoryView, keep_seconds: int) -> str:
     """Say which part of the history a new time would delete, or return "" if none."""
     earliest_us = before.now_us - keep_seconds * 1_000_000
-    if before.earliest_us is None or earliest_us <= before.earliest_us:
+    is_shorter = keep_seconds < before.keep_seconds
+    if not is_shorter or before.earliest_us is None or earliest_us <= before.earliest_us:
         return ""
     start, end = (
         f"{datetime_of(us):%Y-%m-%d %H:%M:%S}" for us in (before.earliest_us, earliest_us)

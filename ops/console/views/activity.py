@@ -48,6 +48,8 @@ async def read_activity(
 ) -> Activity:
     """Read one page of a period's activity, which takes a bounded time for any history."""
     since_us = max(history.now_us - (SPAN_SECONDS[span] or history.keep_seconds) * 1_000_000, 0)
+    if SPAN_SECONDS[span] is None:  # After a shutdown, history reaches back beyond its keep time.
+        since_us = min(since_us, history.earliest_us or since_us)
     query = {"prefix": prefix, "since_us": str(since_us), "newest_first": "true"}
     query |= {"cursor": cursor} if cursor else {}
     path = f"v1/buckets/{history.bucket}/activity"

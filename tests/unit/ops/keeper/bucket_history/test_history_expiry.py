@@ -3,12 +3,13 @@
 import asyncio
 import contextlib
 import random
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from gateway.domain.storage.garbage_backlog import ENTRIES_BEFORE_SLOWDOWN
 from gateway.metadata import keys
+from gateway.metadata.bucket_history.change_feed import ChangeFilter
 from gateway.metadata.errors import BucketHistoryExpired
 from gateway.metadata.history_format.instants import PointInTime
 from gateway.metadata.history_format.rewind_records import (
@@ -19,6 +20,8 @@ from gateway.metadata.history_format.rewind_records import (
 from gateway.metadata.limit_records import GarbageCountRecord
 from gateway.metadata.records import RecordError, encode
 from gateway.metadata.snapshots import MetadataRebuiltRecord
+from ops.admin.bucket_history.changes import ChangeService
+from ops.admin.bucket_history.settings import BucketHistoryService
 from ops.keeper.bucket_history import bucket_expiry, sequencer
 from ops.keeper.bucket_history.job import BucketHistoryJob
 from placement.errors import OutcomeUnknown
@@ -297,6 +300,12 @@ async def test_history_expires_by_the_confirmed_time(rig):
     for is_kept in (True, False):
         await BucketHistoryJob(rig.metadata, clock, AsyncMock(return_value=True)).work()
         assert bool(await rig.stored(*keys.RETAINED)) == is_kept
+        view = await BucketHistoryService(Mock(metadata=rig.metadata, clock=clock)).history(
+            "bucket"
+        )
+        assert (view.earliest_us == rig.entry.record.history.started_us) == is_kept
+        page = await ChangeService(rig.metadata, clock).activity("bucket", ChangeFilter(), None, 60)
+        assert bool(page.slots) == is_kept
         await clock.confirm()
 
 
