@@ -39,6 +39,7 @@ from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.blob_groups import blobs_of
 from ops.keeper.batches import chunks, run_concurrently
 from ops.keeper.bucket_history.rewind_walk import RewindWalk
+from placement.errors import MetastoreFull
 from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
@@ -140,9 +141,10 @@ class Rewinder:
             rewind = await self._run_step(running, rewind)
         except RewindSuperseded:
             return False
-        except (ChangesNotNumbered, GarbageBacklogged, TooMuchContention) as error:
+        except (ChangesNotNumbered, GarbageBacklogged, MetastoreFull, TooMuchContention) as error:
             waiting = msgspec.structs.replace(rewind, error=str(error))
-            await save_rewind(self._metadata.metastore, running, waiting)
+            if waiting != rewind:
+                await save_rewind(self._metadata.metastore, running, waiting)
             return False
         except (
             NoSuchBucket,

@@ -50,9 +50,17 @@ def headroom_bytes(members: Iterable[MemberStatus]) -> int | None:
     )
 
 
-def adds_data(txn: Txn, prefixes: tuple[bytes, ...]) -> bool:
-    """Return whether a transaction puts keys under the prefixes and deletes no key under them."""
-    changes = [change for change in _changes(txn) if change.key.startswith(prefixes)]
+def adds_data(txn: Txn, prefixes: tuple[bytes, ...], *, lends_reserve: bool = True) -> bool:
+    """Return whether a transaction puts keys under the prefixes and deletes no key under them.
+
+    A transaction asks to use the reserve by deleting a prefix itself, which is never a stored key.
+    That counts as a delete only if `lends_reserve`.
+    """
+    changes = [
+        change
+        for change in _changes(txn)
+        if change.key.startswith(prefixes) and (lends_reserve or change.key not in prefixes)
+    ]
     return bool(changes) and all(isinstance(change, Put) for change in changes)
 
 
@@ -69,6 +77,7 @@ class WriteLimit:
 
     def __init__(self, maintenance: Maintenance, prefixes: tuple[bytes, ...], clock: Clock) -> None:
         self.reached = False
+        self._has_half_reserve = True
         self._maintenance = maintenance
         self._prefixes = prefixes
         self._clock = clock
@@ -83,7 +92,7 @@ class WriteLimit:
             and self._clock.monotonic() >= self._next_check
         ):
             self._checking = asyncio.ensure_future(self._poll_until_below_limit())
-        if self.reached and adds_data(txn, self._prefixes):
+        if self.reached and adds_data(txn, self._prefixes, lends_reserve=self._has_half_reserve):
             raise MetastoreFull(
                 "etcd is nearly at its quota: the remaining space is reserved for deletes"
             )
@@ -123,4 +132,10 @@ class WriteLimit:
         elif self.reached and not reached:
             _log.warning("etcd has room for new objects again")
         self.reached = reached
+        self._has_half_reserve = all(
+            2 * (member.quota_bytes - member.in_use_bytes)
+            > bytes_reserved_for_deletes(member.quota_bytes)
+            for member in members
+            if member.quota_bytes
+        )
         return headroom

@@ -1,5 +1,7 @@
 """A rewind restores everything that it can, and reports exactly the rest."""
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 from msgspec.structs import replace
 
@@ -13,9 +15,10 @@ from ops.admin.bucket_history import rewinds
 from ops.admin.bucket_history.models import RewindRequest, RewindTotals, SkippedKey
 from ops.keeper.bucket_history import rewind_walk
 from ops.keeper.bucket_history.purge import purge_key
-from placement.metastore.etcd.write_limit import adds_data
+from placement.metastore.etcd.write_limit import WriteLimit, adds_data
 from placement.metastore.interface import Put, Txn
 from placement.metastore.sqlite.reserve import may_free_space
+from placement.runtime.clock import SystemClock
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.replicated_bucket import RULE
 from tests.support.doubles.versioned_bucket import (
@@ -165,3 +168,30 @@ async def test_a_copy_into_another_bucket_passes_newer_keys_in_bounded_steps(mon
     assert await store.rewinder().work(), "one step must not read them all"
     await store.finish(started)
     assert list(await store.objects("other")) == ["z"]
+
+
+@in_event_loop
+async def test_a_rewind_leaves_half_of_etcds_reserve_to_deletes(monkeypatch):
+    store = await Store().open()
+    await store.write("a")
+    then = store.now_us()
+    await delete(store, "a")
+    member = Mock(quota_bytes=1000, in_use_bytes=900)
+    maintenance = Mock(statuses=AsyncMock(return_value=[member]))
+    limit = WriteLimit(maintenance, (keys.OBJECTS, keys.PARTS), SystemClock())
+    send = store.faulty.txn
+
+    async def send_if_admitted(txn):
+        await limit._refresh_headroom()
+        limit.admit(txn)
+        return await send(txn)
+
+    monkeypatch.setattr(store.faulty, "txn", send_if_admitted)
+    started = await store.service.start("bucket", RewindRequest(time_us=then))
+    await store.rewinder().work()
+    assert "quota" in (await store.service.rewind("bucket", started.id)).error
+    member.in_use_bytes = 800
+    assert (await store.finish(started)).totals.restored == 1
+    member.in_use_bytes = 900
+    await delete(store, "a")
+    await limit.close()
