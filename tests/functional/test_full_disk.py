@@ -3,6 +3,7 @@
 import itertools
 import os
 import shutil
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,7 +12,7 @@ from botocore.exceptions import ClientError
 
 from tests.support.health_oracle import check_health
 from tests.support.small_disks import DISK_SIZE_BYTES, fill, run
-from tests.support.store_process import StoreProcess, served
+from tests.support.store_process import StoreProcess, processes_of, served
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -113,7 +114,13 @@ def test_the_delete_that_first_finds_the_disk_full_succeeds(disk: Path) -> None:
         s3, target = store.client(), {"Bucket": BUCKET, "Key": "k"}
         s3.create_bucket(Bucket=BUCKET)
         uploads = [s3.create_multipart_upload(**target)["UploadId"] for _ in range(20)]
-        fill(disk)
+        # A background write could release the reserve early, and `fill` would take that space too.
+        (storage,) = processes_of(store, "storage")
+        os.kill(storage, signal.SIGSTOP)
+        try:
+            fill(disk)
+        finally:
+            os.kill(storage, signal.SIGCONT)
         for upload in uploads:
             s3.abort_multipart_upload(**target, UploadId=upload)
         assert "Uploads" not in s3.list_multipart_uploads(Bucket=BUCKET)
