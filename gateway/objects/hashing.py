@@ -3,12 +3,8 @@
 import asyncio
 import threading
 from collections import deque
-from collections.abc import Sequence
 from concurrent.futures import Executor, Future
-from dataclasses import dataclass, field
 from typing import Protocol
-
-from gateway.s3.checksums import Md5Lane
 
 INLINE_SIZE_BYTES_MAX = 256 << 10
 """Bodies up to this size are hashed and encoded on the event loop, which is cheaper than a thread
@@ -27,10 +23,6 @@ class Hashing(Protocol):
         """Add the bytes to all other digests."""
         ...
 
-    def md5_lane(self) -> Md5Lane | None:
-        """Return a lane that can be updated instead of calling `update_md5`, if there is one."""
-        ...
-
 
 class NoHashing:
     """A `Hashing` that does nothing, for data whose digests are known or computed elsewhere."""
@@ -39,104 +31,45 @@ class NoHashing:
 
     def update_rest(self, buffer: memoryview) -> None: ...
 
-    def md5_lane(self) -> Md5Lane | None:
-        return None
 
-
-@dataclass(slots=True, eq=False)
 class Md5Queue:
-    """The buffers of one body that wait for `update_md5` or are being hashed, in order."""
+    """Computes the MD5 of one body's buffers in a thread, in the order of their arrival.
 
-    digests: Hashing
-    lane: Md5Lane | None = field(init=False)
-    work: deque[tuple[memoryview, Future[None]]] = field(default_factory=deque)
-
-    def __post_init__(self) -> None:
-        self.lane = self.digests.md5_lane()
-
-
-class Md5Scheduler:
-    """Computes the MD5 of a process's large bodies in threads, in pairs where possible."""
-
-    def __init__(self, threads: Executor) -> None:
-        self._unpaired = _Md5Group(threads, 1)
-        self._paired = {has_sha256: _Md5Group(threads, 2) for has_sha256 in (False, True)}
-
-    def submit(self, queue: Md5Queue, buffer: memoryview) -> Future[None]:
-        """Queue a buffer. The returned future is done when no thread reads the buffer any more."""
-        group = self._unpaired if queue.lane is None else self._paired[queue.lane.has_sha256]
-        return group.submit(queue, buffer)
-
-
-class _Md5Group:
-    """Hashes bodies of one kind, with one thread for every `width` bodies that have work.
-
-    With a width of two, a second body waits for the buffer that is being hashed, and then shares
-    the thread. MD5 limits the rate of an upload, so a thread goes from one buffer to the next
-    without waiting for the event loop.
+    MD5 limits the rate of an upload, so the thread goes from one buffer to the next without
+    waiting for the event loop.
     """
 
-    def __init__(self, threads: Executor, width: int) -> None:
+    def __init__(self, digests: Hashing, threads: Executor) -> None:
+        self._digests = digests
         self._threads = threads
-        self._width = width
         self._lock = threading.Lock()
-        self._waiting: deque[Md5Queue] = deque()
-        self._bodies = 0
-        """The number of bodies that are waiting or being hashed."""
-        self._running = 0
+        self._work: deque[tuple[memoryview, Future[None]]] = deque()
+        """The buffer that is being hashed, followed by those that wait."""
 
-    def submit(self, queue: Md5Queue, buffer: memoryview) -> Future[None]:
+    def submit(self, buffer: memoryview) -> Future[None]:
+        """Queue a buffer. The returned future is done when no thread reads the buffer any more."""
         future: Future[None] = Future()
         future.set_running_or_notify_cancel()  # a digest must not skip any bytes
         with self._lock:
-            if not queue.work:
-                self._waiting.append(queue)
-                self._bodies += 1
-            queue.work.append((buffer, future))
-            needs_thread = self._running * self._width < self._bodies
-            self._running += needs_thread
+            needs_thread = not self._work
+            self._work.append((buffer, future))
         if needs_thread:
-            self._threads.submit(self._run)
+            self._threads.submit(self._hash_queued_buffers)
         return future
 
-    def _run(self) -> None:
-        queues: list[Md5Queue] = []
-        while queues := self._exchange(queues):
-            for queue, error in zip(queues, _hash_first_buffers(queues), strict=True):
-                _, future = queue.work[0]
-                if error is None:
-                    future.set_result(None)
-                else:
-                    future.set_exception(error)
-
-    def _exchange(self, finished: list[Md5Queue]) -> list[Md5Queue]:
-        """Remove the buffers that a thread has hashed, and return its next bodies, or none to exit."""
-        with self._lock:
-            for queue in finished:
-                queue.work.popleft()
-                if queue.work:
-                    self._waiting.append(queue)
-                else:
-                    self._bodies -= 1
-            if (self._running - 1) * self._width >= self._bodies:
-                self._running -= 1
-                return []
-            assert self._waiting, "the other threads cannot be holding all bodies"
-            return [self._waiting.popleft() for _ in range(min(self._width, len(self._waiting)))]
-
-
-def _hash_first_buffers(queues: list[Md5Queue]) -> Sequence[Exception | None]:
-    """Hash the first buffer of one or two bodies, and return the error of each, if any."""
-    first, second = queues[0], queues[-1]
-    try:
-        if first is second:
-            first.digests.update_md5(first.work[0][0])
-            return [None]
-        assert first.lane is not None
-        assert second.lane is not None
-        return first.lane.update_with(first.work[0][0], second.lane, second.work[0][0])
-    except Exception as error:  # delivered through the futures
-        return [error] * len(queues)
+    def _hash_queued_buffers(self) -> None:
+        has_work = True
+        while has_work:
+            buffer, future = self._work[0]
+            try:
+                self._digests.update_md5(buffer)
+            except Exception as error:  # delivered through the future
+                future.set_exception(error)
+            else:
+                future.set_result(None)
+            with self._lock:
+                self._work.popleft()
+                has_work = bool(self._work)
 
 
 async def hash_in_memory_body(

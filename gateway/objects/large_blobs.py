@@ -17,7 +17,7 @@ import msgspec
 from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES
 from gateway.objects.buffers import BatchLayout, WriteBuffers
 from gateway.objects.errors import NotEnoughDrives, StoreFull
-from gateway.objects.hashing import Hashing, Md5Queue, Md5Scheduler
+from gateway.objects.hashing import Hashing, Md5Queue
 from gateway.objects.staging import StagedFiles, geometry_of
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import DecodedBody
@@ -47,14 +47,12 @@ LANES_MAX = 2
 """Maximum number of batches of one body that are being encoded or written at once."""
 
 
-class WriterThreads:
+class WriterThreads(msgspec.Struct, frozen=True):
     """The thread pools that the large writes of a process share."""
 
-    def __init__(self, coding: Executor, disks: Executor) -> None:
-        self.coding = coding
-        self.md5 = Md5Scheduler(coding)
-        self.disks = disks
-        """Threads that only wait for disk I/O."""
+    coding: Executor
+    disks: Executor
+    """Threads that only wait for disk I/O."""
 
 
 class _Batch(msgspec.Struct):
@@ -107,7 +105,7 @@ class LargeWriter:
         self._staged = staged
         self._may_end_early = may_end_early
         self._digests = digests
-        self._md5 = Md5Queue(digests)
+        self._md5 = Md5Queue(digests, threads.coding)
         self._last_md5: list[Future[None]] = []
         """The MD5 work of the batch that was received last."""
         self._memory = memory
@@ -160,10 +158,7 @@ class LargeWriter:
                 stripe += len(batch.sizes)
                 encoding = buffer
                 received_bytes += sum(batch.sizes)
-                self._last_md5 = [
-                    self._threads.md5.submit(self._md5, view)
-                    for view in self._received_views(batch)
-                ]
+                self._last_md5 = [self._md5.submit(view) for view in self._received_views(batch)]
                 await self._finish_encoding()
                 if batch.ended:
                     self._set_final_blob_size(received_bytes)

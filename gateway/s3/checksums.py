@@ -5,7 +5,7 @@ import hashlib
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import StrEnum
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 import xxhash
 from awscrt import checksums as crt
@@ -15,7 +15,7 @@ from gateway.s3.chunked import PendingChunks
 from gateway.s3.errors import ErrorCode, S3Error
 
 try:
-    from gateway.s3.native_md5 import HAS_SHA256, Hasher, update_pair
+    from gateway.s3.native_md5 import HAS_SHA256, Hasher
 except ImportError:  # the module is built only if a C compiler is available
     HAS_NATIVE_MD5 = HAS_NATIVE_SHA256 = False
 else:
@@ -126,34 +126,6 @@ def encode_base64(value: bytes) -> str:
     return b64encode(value).decode("ascii")
 
 
-class Md5Lane(NamedTuple):
-    """The native MD5 of one body, which can share a loop with another lane of the same kind."""
-
-    hasher: "Hasher"
-    has_sha256: bool
-    chunks: PendingChunks | None
-
-    def update_with(
-        self, buffer: memoryview, other: "Md5Lane", other_buffer: memoryview
-    ) -> list[S3Error | None]:
-        """Do the work of `update_md5` for two bodies, and return the error of each, if any."""
-        own, others = update_pair(*_arguments(self, buffer), *_arguments(other, other_buffer))
-        return [_chunk_error(self.chunks, own), _chunk_error(other.chunks, others)]
-
-
-def _arguments(lane: Md5Lane, buffer: memoryview) -> tuple["Hasher", memoryview, tuple[int, ...]]:
-    return lane.hasher, buffer, () if lane.chunks is None else lane.chunks.advance(len(buffer))
-
-
-def _chunk_error(chunks: PendingChunks | None, chunk_digests: bytes) -> S3Error | None:
-    try:
-        if chunks is not None:
-            chunks.verify(chunk_digests)
-    except S3Error as error:
-        return error
-    return None
-
-
 class Digests:
     """The running digests of one body, in two groups that two threads may update concurrently.
 
@@ -216,12 +188,6 @@ class Digests:
             self._chunks.verify(self._native.update(buffer, self._chunks.advance(len(buffer))))
         elif self._md5 is not None:
             self._md5.update(buffer)
-
-    def md5_lane(self) -> Md5Lane | None:
-        """Return the lane that `update_md5` updates, or None if there is no native MD5."""
-        if not HAS_NATIVE_MD5 or not isinstance(self._md5, Hasher):
-            return None
-        return Md5Lane(self._md5, self._native is not None, self._chunks)
 
     def update_rest(self, buffer: memoryview | bytes) -> None:
         """Update the digests that `update_md5` does not."""

@@ -1,10 +1,8 @@
-/* MD5 (RFC 1321) that shares one core with other hashing. See decision 0074.
+/* MD5 (RFC 1321) that shares one core with SHA-256. See decision 0074.
  *
  * Each step of MD5 needs the result of the previous step, so a single MD5 leaves most of a core's
- * execution units idle. This module fills them in two ways:
- *
- * - If the CPU has the x86 SHA extensions, the same loop computes the body's SHA-256 (FIPS 180-4).
- * - `update_pair` hashes the buffers of two bodies in one loop.
+ * execution units idle. If the CPU has the x86 SHA extensions, the same loop uses them to compute
+ * the body's SHA-256 (FIPS 180-4).
  *
  * The module is optional. native_md5.pyi describes its interface.
  */
@@ -27,18 +25,16 @@ static void absorb(Hash *hash, Kernel *kernel, const uint8_t *data, size_t size)
 {
     while (size) {
         const size_t held = hash->size_bytes % BLOCK_BYTES;
-        Lane lane = {hash->words, hash->words, data};
         size_t taken;
 
         if (held == 0 && size >= BLOCK_BYTES) {
             taken = size - size % BLOCK_BYTES;
-            kernel(&lane, &lane, taken / BLOCK_BYTES);
+            kernel(hash->words, data, taken / BLOCK_BYTES);
         } else {
             taken = Py_MIN(size, BLOCK_BYTES - held);
             memcpy(hash->tail + held, data, taken);
-            lane.data = hash->tail;
             if (held + taken == BLOCK_BYTES)
-                kernel(&lane, &lane, 1);
+                kernel(hash->words, hash->tail, 1);
         }
         hash->size_bytes += taken;
         data += taken;
@@ -57,13 +53,13 @@ static void pad(Hash *hash, Kernel *kernel, uint64_t size_field)
 
 static void write_md5_digest(Hash hash, char *digest)
 {
-    pad(&hash, md5_one, hash.size_bytes * 8);
+    pad(&hash, md5_blocks, hash.size_bytes * 8);
     memcpy(digest, hash.words, MD5_BYTES);
 }
 
 static void write_sha256_digest(Hash hash, char *digest)
 {
-    pad(&hash, sha256_one, __builtin_bswap64(hash.size_bytes * 8));
+    pad(&hash, sha256_blocks, __builtin_bswap64(hash.size_bytes * 8));
     for (int i = 0; i < 8; i++)
         hash.words[i] = __builtin_bswap32(hash.words[i]);
     memcpy(digest, hash.words, SHA256_BYTES);
@@ -76,82 +72,48 @@ typedef struct {
     bool is_updating; /* protected by the GIL */
 } Hasher;
 
-static PyTypeObject *hasher_type;
-
-/* A buffer that is being added to a hasher. */
-typedef struct {
-    Hasher *hasher;
-    Py_buffer buffer;
-    PyObject *offsets;          /* the tuple of chunk ends, or NULL */
-    PyObject *digests;          /* the bytes that receive the digests of the chunks */
-    const uint8_t **chunk_ends; /* the addresses at which SHA-256 restarts, followed by NULL */
-    const uint8_t *end;
-    /* The progress: */
-    Lane lane;
-    size_t blocks; /* whole blocks at lane.data that a kernel can hash; 0 when the job is done */
-    const uint8_t **next_end;
-    char *next_digest;
-} Job;
-
-/* Counts `blocks` as hashed, and then hashes whatever precedes the next run of whole blocks. */
-static void advance(Job *job, size_t blocks)
+/* Adds bytes to both hashes, in one loop where possible. This does not need the GIL. */
+static void absorb_both(Hash *md5, Hash *sha256, const uint8_t *data, size_t size)
 {
-    Hash *md5 = &job->hasher->md5, *sha256 = &job->hasher->sha256;
-    const bool has_sha256 = job->hasher->has_sha256;
-
-    job->lane.data += blocks * BLOCK_BYTES;
-    md5->size_bytes += blocks * BLOCK_BYTES;
-    sha256->size_bytes += blocks * BLOCK_BYTES;
-    for (;;) {
-        const uint8_t *stop = *job->next_end ? *job->next_end : job->end;
+    while (size) {
         const size_t held = md5->size_bytes % BLOCK_BYTES;
-        size_t size = stop - job->lane.data;
-
         /* After a chunk of an odd size, the blocks of the two hashes begin at different bytes. */
-        if (!has_sha256 || sha256->size_bytes % BLOCK_BYTES == held) {
-            if (held == 0 && size >= BLOCK_BYTES) {
-                job->blocks = size / BLOCK_BYTES;
-                return;
-            }
-            size = Py_MIN(size, BLOCK_BYTES - held);
+        const bool is_in_step = sha256->size_bytes % BLOCK_BYTES == held;
+        size_t taken;
+
+        if (is_in_step && held == 0 && size >= BLOCK_BYTES) {
+            taken = size - size % BLOCK_BYTES;
+            both_blocks(md5->words, sha256->words, data, taken / BLOCK_BYTES);
+            md5->size_bytes += taken;
+            sha256->size_bytes += taken;
+        } else {
+            taken = is_in_step ? Py_MIN(size, BLOCK_BYTES - held) : size;
+            absorb(md5, md5_blocks, data, taken);
+            absorb(sha256, sha256_blocks, data, taken);
         }
-        absorb(md5, md5_one, job->lane.data, size);
-        if (has_sha256)
-            absorb(sha256, sha256_one, job->lane.data, size);
-        job->lane.data += size;
-        if (job->lane.data < stop)
-            continue;
-        if (!*job->next_end) {
-            job->blocks = 0;
-            return;
-        }
-        write_sha256_digest(*sha256, job->next_digest);
-        *sha256 = SHA256_START;
-        job->next_digest += SHA256_BYTES;
-        job->next_end++;
+        data += taken;
+        size -= taken;
     }
 }
 
-/* Hashes one or two buffers to their ends. This does not need the GIL. */
-static void run_jobs(Job *jobs, int count)
+/* Hashes a buffer. At each offset in `ends`, which ends with 0, SHA-256 restarts after its digest
+ * is appended to `digests`. This does not need the GIL. */
+static void hash_buffer(Hasher *self, const Py_buffer *buffer, const Py_ssize_t *ends,
+                        char *digests)
 {
-    const bool has_sha256 = jobs[0].hasher->has_sha256;
+    const uint8_t *data = buffer->buf;
+    Py_ssize_t start = 0;
 
-    for (int i = 0; i < count; i++)
-        advance(&jobs[i], 0);
-    while (count == 2 && jobs[0].blocks && jobs[1].blocks) {
-        const size_t blocks = Py_MIN(jobs[0].blocks, jobs[1].blocks);
-
-        (has_sha256 ? both_two : md5_two)(&jobs[0].lane, &jobs[1].lane, blocks);
-        advance(&jobs[0], blocks);
-        advance(&jobs[1], blocks);
+    if (!self->has_sha256) {
+        absorb(&self->md5, md5_blocks, data, buffer->len);
+        return;
     }
-    for (Job *job = jobs; job < jobs + count; job++) {
-        while (job->blocks) {
-            (has_sha256 ? both_one : md5_one)(&job->lane, &job->lane, job->blocks);
-            advance(job, job->blocks);
-        }
+    for (; *ends; start = *ends++, digests += SHA256_BYTES) {
+        absorb_both(&self->md5, &self->sha256, data + start, *ends - start);
+        write_sha256_digest(self->sha256, digests);
+        self->sha256 = SHA256_START;
     }
+    absorb_both(&self->md5, &self->sha256, data + start, buffer->len - start);
 }
 
 /* The Python interface */
@@ -163,7 +125,7 @@ static PyObject *hasher_new(PyTypeObject *type, PyObject *args, PyObject *keywor
 
     if (!PyArg_ParseTupleAndKeywords(args, keywords, "p", names, &has_sha256))
         return NULL;
-    if (has_sha256 && !sha256_one)
+    if (has_sha256 && !sha256_blocks)
         return PyErr_Format(PyExc_ValueError, "this CPU has no SHA extensions");
     Hasher *self = (Hasher *)PyType_GenericAlloc(type, 0);
     if (self) {
@@ -185,88 +147,48 @@ static bool require_usable(const Hasher *self, bool needs_sha256)
     return false;
 }
 
-/* Completes a job whose hasher, buffer and offsets are set. Returns false after raising. */
-static bool prepare_job(Job *job)
+/* Copies `count` offsets from a tuple to `ends`. Returns false after raising. */
+static bool parse_chunk_ends(PyObject *offsets, Py_ssize_t count, Py_ssize_t size, Py_ssize_t *ends)
 {
-    const Py_ssize_t count = job->offsets ? PyTuple_Size(job->offsets) : 0;
-    const uint8_t *data = job->buffer.buf;
-
-    job->next_end = job->chunk_ends = PyMem_Calloc(count + 1, sizeof *job->chunk_ends);
-    job->digests = job->chunk_ends ? PyBytes_FromStringAndSize(NULL, count * SHA256_BYTES)
-                                   : PyErr_NoMemory();
-    if (!job->digests)
-        return false;
-    for (Py_ssize_t i = 0, previous = 0; i < count; i++) {
-        const Py_ssize_t offset = PyLong_AsSsize_t(PyTuple_GetItem(job->offsets, i));
-
-        if (offset <= previous || offset > job->buffer.len) {
+    for (Py_ssize_t i = 0, previous = 0; i < count; previous = ends[i++]) {
+        ends[i] = PyLong_AsSsize_t(PyTuple_GetItem(offsets, i));
+        if (ends[i] <= previous || ends[i] > size) {
             if (!PyErr_Occurred())
                 PyErr_SetString(PyExc_ValueError, "chunk ends must ascend within the buffer");
             return false;
         }
-        job->chunk_ends[i] = data + offset;
-        previous = offset;
     }
-    job->lane = (Lane){job->hasher->md5.words, job->hasher->sha256.words, data};
-    job->end = data + job->buffer.len;
-    job->next_digest = PyBytes_AsString(job->digests);
-    return require_usable(job->hasher, count > 0);
-}
-
-static void release_job(Job *job)
-{
-    Py_XDECREF(job->digests);
-    PyMem_Free(job->chunk_ends);
-    PyBuffer_Release(&job->buffer);
-}
-
-/* Runs prepared jobs, without the GIL unless they are small. */
-static void update_hashers(Job *jobs, int count)
-{
-    Job *first = &jobs[0], *last = &jobs[count - 1];
-    const bool is_large = Py_MAX(first->buffer.len, last->buffer.len) >= RELEASE_GIL_BYTES_MIN;
-
-    first->hasher->is_updating = last->hasher->is_updating = true;
-    PyThreadState *thread = is_large ? PyEval_SaveThread() : NULL;
-    run_jobs(jobs, count);
-    if (thread)
-        PyEval_RestoreThread(thread);
-    first->hasher->is_updating = last->hasher->is_updating = false;
+    return true;
 }
 
 static PyObject *hasher_update(Hasher *self, PyObject *args)
 {
-    Job job = {.hasher = self};
-    PyObject *result = NULL;
+    Py_buffer buffer;
+    PyObject *offsets = NULL;
 
-    if (!PyArg_ParseTuple(args, "y*|O!", &job.buffer, &PyTuple_Type, &job.offsets))
+    if (!PyArg_ParseTuple(args, "y*|O!", &buffer, &PyTuple_Type, &offsets))
         return NULL;
-    if (prepare_job(&job)) {
-        update_hashers(&job, 1);
-        result = Py_NewRef(job.digests);
-    }
-    release_job(&job);
-    return result;
-}
+    const Py_ssize_t count = offsets ? PyTuple_Size(offsets) : 0;
+    Py_ssize_t *ends = PyMem_Calloc(count + 1, sizeof *ends);
+    PyObject *digests = ends ? PyBytes_FromStringAndSize(NULL, count * SHA256_BYTES)
+                             : PyErr_NoMemory();
 
-static PyObject *update_pair(PyObject *Py_UNUSED(module), PyObject *args)
-{
-    Job jobs[2] = {{0}, {0}}, *x = &jobs[0], *y = &jobs[1];
-    PyObject *result = NULL;
+    if (digests && parse_chunk_ends(offsets, count, buffer.len, ends)
+        && require_usable(self, count > 0)) {
+        char *target = PyBytes_AsString(digests);
 
-    if (!PyArg_ParseTuple(args, "O!y*O!O!y*O!",
-                          hasher_type, &x->hasher, &x->buffer, &PyTuple_Type, &x->offsets,
-                          hasher_type, &y->hasher, &y->buffer, &PyTuple_Type, &y->offsets))
-        return NULL;
-    if (x->hasher == y->hasher || x->hasher->has_sha256 != y->hasher->has_sha256) {
-        PyErr_SetString(PyExc_ValueError, "a pair needs two hashers of the same kind");
-    } else if (prepare_job(x) && prepare_job(y)) {
-        update_hashers(jobs, 2);
-        result = PyTuple_Pack(2, x->digests, y->digests);
+        self->is_updating = true;
+        PyThreadState *thread = buffer.len >= RELEASE_GIL_BYTES_MIN ? PyEval_SaveThread() : NULL;
+        hash_buffer(self, &buffer, ends, target);
+        if (thread)
+            PyEval_RestoreThread(thread);
+        self->is_updating = false;
+    } else {
+        Py_CLEAR(digests);
     }
-    release_job(x);
-    release_job(y);
-    return result;
+    PyMem_Free(ends);
+    PyBuffer_Release(&buffer);
+    return digests;
 }
 
 static PyObject *hasher_digest(Hasher *self, PyObject *Py_UNUSED(args))
@@ -306,24 +228,20 @@ static PyType_Spec hasher_spec = {
     .flags = Py_TPFLAGS_DEFAULT,
     .slots = hasher_slots,
 };
-static PyMethodDef module_methods[] = {
-    {"update_pair", update_pair, METH_VARARGS, NULL},
-    {0},
-};
 static PyModuleDef module_definition = {
     PyModuleDef_HEAD_INIT,
     .m_name = "gateway.s3.native_md5",
     .m_size = -1,
-    .m_methods = module_methods,
 };
 
 PyMODINIT_FUNC PyInit_native_md5(void)
 {
     select_sha256_kernels();
     PyObject *module = PyModule_Create(&module_definition);
-    hasher_type = module ? (PyTypeObject *)PyType_FromSpec(&hasher_spec) : NULL;
+    PyTypeObject *hasher_type = module ? (PyTypeObject *)PyType_FromSpec(&hasher_spec) : NULL;
     if (!hasher_type || PyModule_AddType(module, hasher_type)
-        || PyModule_AddObjectRef(module, "HAS_SHA256", sha256_one ? Py_True : Py_False))
+        || PyModule_AddObjectRef(module, "HAS_SHA256", sha256_blocks ? Py_True : Py_False))
         Py_CLEAR(module);
+    Py_XDECREF((PyObject *)hasher_type);
     return module;
 }

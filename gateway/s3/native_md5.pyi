@@ -22,14 +22,3 @@ class Hasher:
 
     def sha256_digest(self) -> bytes:
         """Return the SHA-256 of the bytes since the last chunk ended."""
-
-def update_pair(
-    first: Hasher,
-    first_data: memoryview | bytes,
-    first_chunk_ends: tuple[int, ...],
-    second: Hasher,
-    second_data: memoryview | bytes,
-    second_chunk_ends: tuple[int, ...],
-    /,
-) -> tuple[bytes, bytes]:
-    """Call `update` on two hashers in one loop. Both or neither must compute SHA-256."""

@@ -1,4 +1,4 @@
-/* The block functions of native_md5.c: MD5 of one or two buffers, with or without SHA-256. */
+/* The block functions of native_md5.c: MD5, with or without SHA-256. */
 
 #include <stdint.h>
 #include <string.h>
@@ -24,15 +24,8 @@ typedef struct {
     uint8_t tail[BLOCK_BYTES]; /* the last size_bytes % BLOCK_BYTES bytes */
 } Hash;
 
-/* A position in a buffer, and the hashes that consume the buffer. */
-typedef struct {
-    uint32_t *md5;
-    uint32_t *sha256;
-    const uint8_t *data;
-} Lane;
-
-/* Hashes `blocks` blocks of one or two lanes, without advancing them. */
-typedef void Kernel(const Lane *first, const Lane *second, size_t blocks);
+/* Adds `blocks` blocks at `data` to the state of one hash. */
+typedef void Kernel(uint32_t *state, const uint8_t *data, size_t blocks);
 
 /* MD5 */
 
@@ -81,13 +74,10 @@ INLINE void md5_step(uint32_t v[4], const uint8_t *block, int step)
 #define REPEAT_4(F, n) F(n) F(n + 1) F(n + 2) F(n + 3)
 #define REPEAT_16(F) REPEAT_4(F, 0) REPEAT_4(F, 4) REPEAT_4(F, 8) REPEAT_4(F, 12)
 
-/* Runs four steps in each lane. */
-INLINE void md5_steps(uint32_t v[2][4], const uint8_t *const data[2], int lanes, int group)
+/* Runs four of the 64 steps. */
+INLINE void md5_steps(uint32_t v[4], const uint8_t *block, int group)
 {
-#define STEP(step)                  \
-    md5_step(v[0], data[0], step);  \
-    if (lanes == 2)                 \
-        md5_step(v[1], data[1], step);
+#define STEP(step) md5_step(v, block, step);
     REPEAT_4(STEP, 4 * group)
 #undef STEP
 }
@@ -100,30 +90,16 @@ INLINE void md5_end_block(uint32_t v[4], volatile uint32_t *state)
 #undef WORD
 }
 
-INLINE void md5_blocks(const Lane *first, const Lane *second, size_t blocks, int lanes)
+static void md5_blocks(uint32_t *state, const uint8_t *data, size_t blocks)
 {
-    const uint8_t *data[2] = {first->data, second->data};
-    const uint32_t *x = first->md5, *y = second->md5;
-    uint32_t v[2][4] = {{x[0], x[1], x[2], x[3]}, {y[0], y[1], y[2], y[3]}};
+    uint32_t v[4] = {state[0], state[1], state[2], state[3]};
 
-    for (; blocks; blocks--, data[0] += BLOCK_BYTES, data[1] += BLOCK_BYTES) {
-#define GROUP(group) md5_steps(v, data, lanes, group);
+    for (; blocks; blocks--, data += BLOCK_BYTES) {
+#define GROUP(group) md5_steps(v, data, group);
         REPEAT_16(GROUP)
 #undef GROUP
-        md5_end_block(v[0], first->md5);
-        if (lanes == 2)
-            md5_end_block(v[1], second->md5);
+        md5_end_block(v, state);
     }
-}
-
-static void md5_one(const Lane *first, const Lane *second, size_t blocks)
-{
-    md5_blocks(first, second, blocks, 1);
-}
-
-static void md5_two(const Lane *first, const Lane *second, size_t blocks)
-{
-    md5_blocks(first, second, blocks, 2);
 }
 
 /* SHA-256 */
@@ -134,7 +110,8 @@ static const Hash SHA256_START = {
 };
 
 /* These stay NULL if the CPU has no SHA extensions. */
-static Kernel *sha256_one, *both_one, *both_two;
+static Kernel *sha256_blocks;
+static void (*both_blocks)(uint32_t *md5, uint32_t *sha256, const uint8_t *data, size_t blocks);
 
 #ifdef __x86_64__
 #define WITH_SHA __attribute__((target("sha,sse4.1,bmi")))
@@ -193,61 +170,40 @@ WITH_SHA INLINE void sha256_end_block(Sha256Registers *r, const Sha256Registers 
     r->cdgh = _mm_add_epi32(r->cdgh, before->cdgh);
 }
 
-WITH_SHA static void sha256_one_x86(const Lane *lane, const Lane *second, size_t blocks)
+WITH_SHA static void sha256_blocks_x86(uint32_t *state, const uint8_t *data, size_t blocks)
 {
     Sha256Registers r = {0};
 
-    (void)second;
-    sha256_load(&r, lane->sha256);
-    for (const uint8_t *data = lane->data; blocks; blocks--, data += BLOCK_BYTES) {
+    sha256_load(&r, state);
+    for (; blocks; blocks--, data += BLOCK_BYTES) {
         const Sha256Registers before = r;
 #define GROUP(group) sha256_rounds(&r, data, group);
         REPEAT_16(GROUP)
 #undef GROUP
         sha256_end_block(&r, &before);
     }
-    sha256_store(&r, lane->sha256);
+    sha256_store(&r, state);
 }
 
 /* Alternates between the hashes so often that the CPU always sees independent instructions. */
-WITH_SHA INLINE void both_blocks(const Lane *first, const Lane *second, size_t blocks, int lanes)
+WITH_SHA static void both_blocks_x86(uint32_t *md5, uint32_t *sha256, const uint8_t *data,
+                                     size_t blocks)
 {
-    const uint8_t *data[2] = {first->data, second->data};
-    const uint32_t *x = first->md5, *y = second->md5;
-    uint32_t v[2][4] = {{x[0], x[1], x[2], x[3]}, {y[0], y[1], y[2], y[3]}};
-    Sha256Registers r = {0}, s = {0};
+    uint32_t v[4] = {md5[0], md5[1], md5[2], md5[3]};
+    Sha256Registers r = {0};
 
-    sha256_load(&r, first->sha256);
-    sha256_load(&s, second->sha256);
-    for (; blocks; blocks--, data[0] += BLOCK_BYTES, data[1] += BLOCK_BYTES) {
-        const Sha256Registers r_before = r, s_before = s;
-#define GROUP(group)                        \
-    sha256_rounds(&r, data[0], group);      \
-    if (lanes == 2)                         \
-        sha256_rounds(&s, data[1], group);  \
-    md5_steps(v, data, lanes, group);
+    sha256_load(&r, sha256);
+    for (; blocks; blocks--, data += BLOCK_BYTES) {
+        const Sha256Registers before = r;
+#define GROUP(group)                \
+    sha256_rounds(&r, data, group); \
+    md5_steps(v, data, group);
         REPEAT_16(GROUP)
 #undef GROUP
-        md5_end_block(v[0], first->md5);
-        sha256_end_block(&r, &r_before);
-        if (lanes == 2) {
-            md5_end_block(v[1], second->md5);
-            sha256_end_block(&s, &s_before);
-        }
+        md5_end_block(v, md5);
+        sha256_end_block(&r, &before);
     }
-    sha256_store(&r, first->sha256);
-    if (lanes == 2)
-        sha256_store(&s, second->sha256);
-}
-
-WITH_SHA static void both_one_x86(const Lane *first, const Lane *second, size_t blocks)
-{
-    both_blocks(first, second, blocks, 1);
-}
-
-WITH_SHA static void both_two_x86(const Lane *first, const Lane *second, size_t blocks)
-{
-    both_blocks(first, second, blocks, 2);
+    sha256_store(&r, sha256);
 }
 
 static void select_sha256_kernels(void)
@@ -258,9 +214,8 @@ static void select_sha256_kernels(void)
         return;
     if (!__get_cpuid_count(7, 0, &a, &b, &c, &d) || !(b & bit_SHA) || !(b & bit_BMI))
         return;
-    sha256_one = sha256_one_x86;
-    both_one = both_one_x86;
-    both_two = both_two_x86;
+    sha256_blocks = sha256_blocks_x86;
+    both_blocks = both_blocks_x86;
 }
 #else
 static void select_sha256_kernels(void) {}

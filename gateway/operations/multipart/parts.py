@@ -27,7 +27,7 @@ from gateway.operations.objects.encryption import (
     part_customer_key,
     unwrap_data_key,
 )
-from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, Digests, Md5Lane
+from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, Digests
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import DecodedBody, Principal, S3Request
 from placement.ids import GroupId, UploadId
@@ -169,9 +169,6 @@ class PartDigests:
 
     def update_md5(self, buffer: memoryview) -> None:
         self._request_digests.update_md5(buffer)
-
-    def md5_lane(self) -> Md5Lane | None:
-        return self._request_digests.md5_lane()
 
     def update_rest(self, buffer: memoryview) -> None:
         """Update the digests that `update_md5` does not."""

@@ -17,7 +17,7 @@ from tests.support.doubles.chunked_bodies import encode, payload_of
 from tests.support.skips import MachineLimit
 
 if HAS_NATIVE_MD5:
-    from gateway.s3.native_md5 import Hasher, update_pair
+    from gateway.s3.native_md5 import Hasher
 
 needs_md5 = pytest.mark.skipif(
     not HAS_NATIVE_MD5, reason="the native module is not built; `pip install -v -e .` shows why"
@@ -78,20 +78,9 @@ def test_digests_match_hashlib(sha256: bool) -> None:
     for seed in range(500):
         rng, size_max = random.Random(seed), 100_000 if seed % 25 == 0 else 400
         first, second = CheckedHasher(rng, sha256=sha256), CheckedHasher(rng, sha256=sha256)
-        for _ in range(3):
-            results = update_pair(*first.next_update(size_max), *second.next_update(size_max))
-            assert first.matches(results[0]), seed
-            assert second.matches(results[1]), seed
-            hasher, piece, ends = first.next_update(size_max)
-            assert first.matches(hasher.update(piece, ends)), seed
-
-
-@needs_sha256
-def test_pair_needs_two_hashers_of_the_same_kind() -> None:
-    hasher = Hasher(True)
-    for other in (hasher, Hasher(False)):
-        with pytest.raises(ValueError, match="same kind"):
-            update_pair(hasher, b"x", (), other, b"y", ())
+        for checked in (first, second, first) * 3:
+            hasher, piece, ends = checked.next_update(size_max)
+            assert checked.matches(hasher.update(piece, ends)), seed
 
 
 @needs_sha256
