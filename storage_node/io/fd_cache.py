@@ -14,15 +14,11 @@ T = TypeVar("T")
 class FdCache:
     """An LRU cache of read-only file descriptors, keyed by path. Not thread-safe."""
 
-    def __init__(
-        self, files: FileLayer, count_max: int, close: Callable[[int], None] | None = None
-    ) -> None:
-        """Create a cache that closes evicted descriptors with `close`, or synchronously by
-        default.
-        """
+    def __init__(self, files: FileLayer, count_max: int, close: Callable[[int], None]) -> None:
+        """Create a cache that closes evicted descriptors with `close`, which must not block."""
         self._files = files
         self._count_max = count_max
-        self._close = files.close if close is None else close
+        self._close = close
         self._fds: dict[str, int] = {}
         self._drop_count = 0
         """The number of `drop` calls. A descriptor opened before a drop must not be cached."""
@@ -99,11 +95,11 @@ class FdCache:
         if fd >= 0:
             self._close(fd)
 
-    def take_deleted(self) -> list[int]:
-        """Evict the descriptors of deleted files for the caller to close. Raises OSError."""
-        fds = self._fds
-        deleted = [path for path, fd in fds.items() if not self._files.fstat(fd).st_nlink]
-        return [fds.pop(path) for path in deleted]
+    def drop_deleted(self) -> None:
+        """Close the descriptors of deleted files, which frees their space. Raises OSError."""
+        for path, fd in list(self._fds.items()):
+            if not self._files.fstat(fd).st_nlink:
+                self.drop(path)
 
     def close(self) -> None:
         """Close all descriptors, including those that running reads return later."""

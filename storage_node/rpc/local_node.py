@@ -10,12 +10,12 @@ must verify all data, as with any read.
 import asyncio
 import os
 import sqlite3
+import threading
 from collections import OrderedDict
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from time import monotonic
-from typing import Any
 
 import msgspec
 
@@ -59,8 +59,6 @@ CACHED_LOCATIONS_MAX = 4096
 """The most shard locations cached per drive, which take about 2 MiB."""
 READ_THREADS = 256
 """The most read threads per process. One drive occupies at most `CALLS_MAX` of them."""
-READ_BATCH_SIZE = 64
-"""The most reads from one drive that a thread performs in one batch."""
 READ_TIMEOUT_SECONDS = 20.0
 """The timeout of a direct read, after which the client falls back to RPC."""
 _FIND = "SELECT entry FROM shards WHERE key = ?"
@@ -75,8 +73,8 @@ class DirectReadStats:
     read_bytes: int = 0
     seconds: float = 0.0
 
-    def add(self, reads: int, read_bytes: int, seconds: float) -> None:
-        self.reads += reads
+    def add(self, read_bytes: int, seconds: float) -> None:
+        self.reads += 1
         self.read_bytes += read_bytes
         self.seconds += seconds
 
@@ -103,9 +101,9 @@ class _LocalDrive:
     ) -> None:
         self.root = root
         self.counts = counts
-        self.calls = calls
+        self._calls = calls
         self._files = files
-        self._fds = FdCache(files, DRIVE_FILES_MAX)
+        self._fds = FdCache(files, DRIVE_FILES_MAX, self._close_descriptor)
         self._locations: OrderedDict[bytes, _RecordLocation] = OrderedDict()
         self._paths: dict[int, str] = {}
         self._index: sqlite3.Connection | None = open_reader(
@@ -146,57 +144,33 @@ class _LocalDrive:
         path = self._segment_path(segment) if segment else shard_file_path(self.root, shard)
         return locate_span(path, shard, entry, offset, length)
 
-    def _find_plausible_span(self, read: GetShardRequest) -> ShardSpan | None:
-        """Return a read's file span, or None if its index entry is missing or implausible."""
-        entry = self._find_entry(shard_key(read.shard.blob, read.shard.index))
-        if entry is None:
-            return None
-        try:
-            return self._locate(read.shard, entry, read.offset, read.length)
-        except ShardMismatch:
-            return None
-
-    async def read_from_disk(self, reads: Sequence[GetShardRequest]) -> list[Buffer | None]:
-        """Perform reads in a thread. Those with the result None must go through the node.
+    async def read_from_disk(self, read: GetShardRequest) -> Buffer | None:
+        """Perform a read in a thread, or return None if it must go through the node.
 
         Raises OSError and sqlite3.Error.
         """
-        spans = [self._find_plausible_span(read) for read in reads]
+        entry = self._find_entry(shard_key(read.shard.blob, read.shard.index))
+        if entry is None or not entry.is_plausible:
+            return None
+        span = self._locate(read.shard, entry, read.offset, read.length)
         # Allocate on the loop's thread: each worker thread has its own malloc arena, which would
         # retain the freed memory.
-        targets = [span and (span, allocate_buffer(span.read_bytes)) for span in spans]
-        if len(targets) > 1 or (target := targets[0]) is None or target[0].skip:
-            return await self.calls(
-                "a read", lambda: [one and self._open_and_read(*one) for one in targets]
-            )
-        read = partial(self._read_span, *target)
-        try:
-            return [
-                await self._fds.read_in_thread(self.calls, target[0].path, read, is_sequential=True)
-            ]
-        except FileNotFoundError:
-            return [None]
+        buffer = allocate_buffer(span.read_bytes)
 
-    def _open_and_read(self, span: ShardSpan, buffer: bytearray | memoryview) -> Buffer | None:
-        try:
-            fd = self._files.open(span.path, os.O_RDONLY)
-        except FileNotFoundError:  # deleted, compacted, or the drive is missing
-            return None
-        try:
-            return self._read_span(span, buffer, fd)
-        finally:
-            self._files.close(fd)
+        def read_span(fd: int) -> Buffer | None:
+            def pread(length: int, at: int) -> Buffer:
+                if at != span.offset or length != len(buffer):
+                    return self._files.pread(fd, length, at)
+                return memoryview(buffer)[: self._files.pread_into(fd, buffer, at)]
 
-    def _read_span(self, span: ShardSpan, buffer: bytearray | memoryview, fd: int) -> Buffer | None:
-        def pread(length: int, at: int) -> Buffer:
-            if at != span.offset or length != len(buffer):
-                return self._files.pread(fd, length, at)
-            return memoryview(buffer)[: self._files.pread_into(fd, buffer, at)]
-
-        try:
             return span.read(pread)
-        except ShardMismatch:
-            return None
+
+        try:
+            return await self._fds.read_in_thread(
+                self._calls, span.path, read_span, is_sequential=not entry.segment
+            )
+        except (FileNotFoundError, ShardMismatch):
+            return None  # deleted, compacted, damaged or offline: the node knows which
 
     def _read_record(self, location: _RecordLocation, offset: int, length: int) -> Buffer | None:
         """Read part of a shard in a segment, or return None if it is not there or not cached.
@@ -252,13 +226,17 @@ class _LocalDrive:
         return path
 
     def close_deleted_files(self) -> None:
-        """Close the cached descriptors of deleted files. Raises OSError.
+        self._fds.drop_deleted()
 
-        They are closed in a thread, because the last close of a file blocks until its space is
-        freed.
-        """
-        for fd in self._fds.take_deleted():
-            self.calls.run_detached(partial(self._files.close, fd))
+    def _close_descriptor(self, fd: int) -> None:
+        """Close a file, in a thread if it is deleted: the last close waits until its space is free."""
+        is_linked = False
+        with suppress(OSError):  # the disk has failed, so closing may block too
+            is_linked = self._files.fstat(fd).st_nlink > 0
+        if is_linked:
+            self._files.close(fd)
+        else:
+            threading.Thread(target=self._files.close, args=(fd,), daemon=True).start()
 
     def close(self) -> None:
         self._fds.close()
@@ -298,34 +276,13 @@ class LocalNodeClient(NodeClient):
             return await super().get(reads)
         if self._needs_refresh:
             await self.reports()
-        if len(reads) == 1 and reads[0].length <= DIRECT_READ_SIZE_BYTES_MAX:
-            (data,) = await self._read_in_thread(reads[0].drive, reads)
-            return await super().get(reads) if data is None else (data,)
-        by_drive: dict[DriveId, list[int]] = {}
-        for position, read in enumerate(reads):
-            if read.length <= DIRECT_READ_SIZE_BYTES_MAX and read.drive in self._drives:
-                by_drive.setdefault(read.drive, []).append(position)
-        batches = [
-            (drive_id, positions[start : start + READ_BATCH_SIZE])
-            for drive_id, positions in by_drive.items()
-            for start in range(0, len(positions), READ_BATCH_SIZE)
-        ]
-        batch_results = await asyncio.gather(
-            *[
-                self._read_in_thread(drive_id, [reads[p] for p in batch])
-                for drive_id, batch in batches
-            ]
-        )
-        results: list[Any] = [None] * len(reads)
-        for (_, batch), batch_result in zip(batches, batch_results, strict=True):
-            for position, data in zip(batch, batch_result, strict=True):
-                results[position] = data
-        remaining = [position for position, result in enumerate(results) if result is None]
-        if remaining:
-            responses = await super().get([reads[position] for position in remaining])
-            for position, response in zip(remaining, responses, strict=True):
-                results[position] = response
-        return tuple(results)
+        if len(reads) == 1:  # saves creating a task
+            found = [await self._read_in_thread(reads[0])]
+        else:
+            found = await asyncio.gather(*map(self._read_in_thread, reads))
+        missed = [read for read, data in zip(reads, found, strict=True) if data is None]
+        from_node = iter(await super().get(missed))
+        return tuple([next(from_node) if data is None else data for data in found])
 
     def _try_direct_read(self, read: GetShardRequest) -> Buffer | None:
         drive = self._drives.get(read.drive)
@@ -341,29 +298,24 @@ class LocalNodeClient(NodeClient):
             self._disable_direct_reads(read.drive, drive)
             return None
         if data is not None:
-            drive.counts.add(1, len(data), monotonic() - began)
+            drive.counts.add(len(data), monotonic() - began)
         return data
 
-    async def _read_in_thread(
-        self, drive_id: DriveId, reads: Sequence[GetShardRequest]
-    ) -> Sequence[Buffer | None]:
-        """Perform one drive's reads in a thread. A result of None means that the node must be
-        asked.
-        """
-        drive = self._drives.get(drive_id)
-        if drive is None:  # direct reads were disabled in the meantime
-            return [None] * len(reads)
+    async def _read_in_thread(self, read: GetShardRequest) -> Buffer | None:
+        drive = self._drives.get(read.drive)
+        if drive is None or read.length > DIRECT_READ_SIZE_BYTES_MAX:
+            return None
         if not self.is_probe:
-            self._notices.record_disk_read(drive_id)
+            self._notices.record_disk_read(read.drive)
         began = monotonic()
         try:
-            results = await drive.read_from_disk(reads)
+            data = await drive.read_from_disk(read)
         except _LOCAL_READ_ERRORS:
-            self._disable_direct_reads(drive_id, drive)
-            return [None] * len(reads)
-        sizes = [len(data) for data in results if data is not None]
-        drive.counts.add(len(sizes), sum(sizes), monotonic() - began)
-        return results
+            self._disable_direct_reads(read.drive, drive)
+            return None
+        if data is not None:
+            drive.counts.add(len(data), monotonic() - began)
+        return data
 
     def _disable_direct_reads(self, drive_id: DriveId, drive: _LocalDrive) -> None:
         """Send this drive's reads through the node until the next drive report."""

@@ -59,7 +59,7 @@ async def local_read(node: Node, drive: DriveId, shard: ShardId, length: int) ->
     blocking_calls = BlockingCallRunner(ThreadBlockingExecutor(1, waits=False), lambda _: None, 5.0)
     local = _LocalDrive(node._drives[drive].root, OsFileLayer(), DirectReadStats(), blocking_calls)
     try:
-        (data,) = await local.read_from_disk([GetShardRequest(drive, shard, 0, length)])
+        data = await local.read_from_disk(GetShardRequest(drive, shard, 0, length))
         return None if data is None else bytes(data)
     finally:
         local.close()

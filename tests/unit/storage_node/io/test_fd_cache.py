@@ -31,7 +31,7 @@ class Reads:
     def __init__(self, path):
         path.write_bytes(b"old")
         self.files = CountedFiles()
-        self.cache = FdCache(self.files, 4)
+        self.cache = FdCache(self.files, 4, self.files.close)
         self.calls = BlockingCallRunner(ThreadBlockingExecutor(8), lambda _: None, 60)
         self.start = partial(self.cache.read_in_thread, self.calls, str(path), is_sequential=True)
         self.has_started, self.may_end = threading.Event(), threading.Event()
