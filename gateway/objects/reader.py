@@ -158,9 +158,9 @@ class BlobReader:
         await asyncio.sleep(0)
 
     def _lacks_data_shards(self, step: ReadStep, fragments: Mapping[int, memoryview]) -> bool:
-        if self._ref.k == 1 or self._plan.prefers_parity:
-            return False
-        return any(index not in fragments for index in step.indices)
+        """Return whether data must be decoded because of an unhealthy drive, and not by choice."""
+        unhealthy = self._plan.unhealthy_indices
+        return self._ref.k > 1 and any(i in unhealthy and i not in fragments for i in step.indices)
 
     def record_failure(self, location: ShardSource, outcome: ShardOutcome) -> None:
         """Record that a shard is missing or damaged at a location, or that its drive failed."""

@@ -1,7 +1,7 @@
 """Estimates the load on drives, to choose which ones to read from.
 
 A drive's wait is the expected duration of its next read: its average latency for each operation in
-flight, plus transfer time. A drive is loaded when its wait is far above the average latency of all
+flight, plus transfer time. A drive is loaded when its wait is far above the average wait of all
 drives. The threshold for leaving that state is much lower, so that it does not flap. While no drive
 is loaded, reads prefer data shards, which need no decoding, and the first copy, which is the one in
 the caches.
@@ -68,17 +68,18 @@ class DriveLoads:
         state = self._drives.get(drive)
         if state is None or not state.outstanding:
             return  # the drive was removed during the read
-        if completed or seconds > state.seconds:
+        is_sample = completed or seconds > state.seconds
+        if is_sample:
             state.samples += 1
             state.seconds += (seconds - state.seconds) * _DRIVE_WEIGHT
-            if drive not in self.loaded:
-                # Cap the sample, so that a slow drive does not raise the average before it is
-                # detected.
-                seconds = min(seconds, _OUTLIER_FACTOR * self._usual_seconds)
-                self._usual_seconds += (seconds - self._usual_seconds) * _OVERALL_WEIGHT
             self._update_loaded_flag(drive, state)
         state.outstanding -= 1
         state.outstanding_bytes -= size_bytes
+        # The average leaves out the loaded drives, unless they are no longer the exception.
+        if is_sample and (drive not in self.loaded or 2 * len(self.loaded) > len(self._drives)):
+            # The cap keeps a slow drive from raising the average before it is detected.
+            wait = min(_expected_read_seconds(state), _OUTLIER_FACTOR * self._usual_seconds)
+            self._usual_seconds += (wait - self._usual_seconds) * _OVERALL_WEIGHT
 
     def record_operations_in_flight(self, drive: DriveId, busy: float) -> None:
         """Record a drive's average number of operations in flight, as reported by its node."""

@@ -6,8 +6,8 @@ more strongly, unhealthy ones. Each failure brings in the next spare. When all e
 are exhausted, the plan calls for a search of the nodes (`needs_search_of_all_nodes`). A location
 that failed is retried only if a later step's search finds it.
 
-Decoding a fragment costs less than fetching it from another host. While all drives are in order, a
-read of whole stripes therefore takes the parity shards of this host in place of remote data shards.
+Decoding a fragment costs less than fetching it from another host. A read of whole stripes
+therefore takes the parity shards of this host in place of remote data shards.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -65,13 +65,13 @@ class ReadPlan:
         self._reserves = [tier for tier in (busy, unhealthy) if any(tier)]
         self._first = first if k == 1 else 0
         self._local = local
-        self.prefers_parity = (
+        self.unhealthy_indices = {index for index, found in enumerate(unhealthy) if found}
+        """The indices of the shards that are expected on unhealthy drives."""
+        self._prefers_parity = (
             k > 1
-            and not self._reserves
             and any(index >= k for index in local)
             and any(index not in local for index in range(k))
         )
-        """Whether whole stripes are decoded by choice, which does not make the read degraded."""
         self._fallback_only: set[int] = set()
         """The shard indices that are available only from loaded or unhealthy drives."""
         self._searched = False
@@ -117,7 +117,7 @@ class ReadPlan:
         pending = {location.index for location in self._outstanding if location not in self._late}
         reachable = [i for i in range(self._width) if i in pending or self._candidates[i]]
         fallback_only = self._fallback_only
-        uses_local = self.prefers_parity and len(self._wanted) == self._k
+        uses_local = self._prefers_parity and len(self._wanted) == self._k
         if (self._k > 1 and not uses_local) and all(
             i in self._good or (i in reachable and i not in fallback_only) for i in self._wanted
         ):

@@ -64,6 +64,21 @@ async def test_local_parity_replaces_remote_data_and_is_not_a_degraded_read(
         assert f.store.counts.degraded_reads == 0
 
 
+async def test_a_busy_remote_drive_adds_no_transfers_and_no_degraded_reads(
+    cluster: Fixture,
+) -> None:
+    async with running(cluster) as f:
+        for _ in range(20):
+            stored = await f.write(LONG)
+            busy = next(drive for drive in drives_of(f, stored.ref) if drive.node != LOCAL)
+            f.topology.loads.loaded = frozenset({busy.drive_id})
+            before = memory_drive(f, busy).gets
+            assert await f.read(stored) == LONG
+            assert memory_drive(f, busy).gets == before
+            assert sum(take_remote_reads(f)) == 2
+        assert f.store.counts.degraded_reads == 0
+
+
 @pytest.mark.parametrize("data", [SMALL, LONG], ids=["small", "long"])
 async def test_any_one_damaged_shard_is_tolerated(cluster: Fixture, data: bytes) -> None:
     async with running(cluster) as f:

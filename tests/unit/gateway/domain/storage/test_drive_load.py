@@ -51,6 +51,17 @@ def test_no_drive_is_loaded_when_all_are_equally_slow() -> None:
     assert not loads.loaded
 
 
+def test_a_sudden_load_on_all_drives_leaves_only_a_slower_one_marked() -> None:
+    loads = DriveLoads()
+    for drive in DRIVES * 3:
+        loads.record_read_start(drive, 1 << 20)
+    busy_minute(loads, 0.03)
+    assert not loads.loaded
+    for drive in DRIVES * 200:
+        read(loads, drive, 1.0 if drive == DRIVES[2] else 0.03)
+    assert loads.loaded == {DRIVES[2]}
+
+
 def test_avoided_drive_is_retried_after_a_while() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.002)
