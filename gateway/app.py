@@ -33,7 +33,7 @@ from gateway.metrics import RequestCounts
 from gateway.minio_admin.service import MINIO_BUCKET, MinioAdmin, is_admin_request
 from gateway.minio_health import MinioHealth, is_health_probe
 from gateway.minio_replication import MINIO_REPLICATION_HEADER, translate_request
-from gateway.operation import AnyOperation, ResourceKind
+from gateway.operation import Operation, ResourceKind
 from gateway.operations.buckets.cors import PREFLIGHT, cors_response_headers, handle_preflight
 from gateway.operations.history.history_buckets import get_history_handler, read_only_error
 from gateway.operations.history.past_objects import find_source_bucket
@@ -77,7 +77,7 @@ class Gateway:
     def __init__(
         self,
         context: Context,
-        operations: Sequence[AnyOperation],
+        operations: Sequence[Operation],
         *,
         domains: Sequence[str],
         counts: RequestCounts,
@@ -185,7 +185,7 @@ class Gateway:
         request.principal, secret = identity
         return claim.verify(secret, self._context.clock.machine_ns() / _NANOSECONDS)
 
-    def _route(self, request: S3Request, http: HttpRequest) -> AnyOperation:
+    def _route(self, request: S3Request, http: HttpRequest) -> Operation:
         if MINIO_REPLICATION_HEADER in request.headers:
             translate_request(request)
         operation = self._router.resolve(
@@ -196,7 +196,7 @@ class Gateway:
 
     async def _authorize_and_execute(
         self,
-        operation: AnyOperation,
+        operation: Operation,
         request: S3Request,
         http: HttpRequest,
         verified: VerifiedSignature | None,
@@ -228,7 +228,7 @@ class Gateway:
 
     async def _read_history_bucket(
         self,
-        operation: AnyOperation,
+        operation: Operation,
         request: S3Request,
         http: HttpRequest,
         name: HistoryBucketName,
@@ -244,13 +244,13 @@ class Gateway:
             context, request, request.principal, operation.permission
         )
         try:
-            return operation.encode(await handle(context, operation.decode(request)))
+            return await handle(context, request)
         finally:
             request.principal = None  # break the reference cycle through the authorizer
 
     async def _execute(
         self,
-        operation: AnyOperation,
+        operation: Operation,
         request: S3Request,
         http: HttpRequest,
         verified: VerifiedSignature | None,
@@ -262,9 +262,7 @@ class Gateway:
             or has_body_headers(request.headers, verified)
         ):
             await _attach_body(operation, request, http.body, verified)
-        decoded = operation.decode(request)
-        await next_stage()
-        response = operation.encode(await operation.handle(self._context, decoded))
+        response = await operation.handle(self._context, request)
         if isinstance(response.body, KeepaliveStream):
             response.body.error_response = partial(self._error_response, http)
         if response.deletes:
@@ -289,7 +287,7 @@ class Gateway:
 
     async def _execute_form_upload(
         self,
-        operation: AnyOperation,
+        operation: Operation,
         request: S3Request,
         http: HttpRequest,
         verified: VerifiedSignature | None,
@@ -302,9 +300,8 @@ class Gateway:
         reject_unsupported_headers(operation.name, request.headers, request.query)
         raw = await buffer_unsized_body(http.body)
         request.body = make_payload(request.headers, raw, _UNSIGNED_FORM, body_checksums=False)
-        decoded = operation.decode(request)
         try:
-            return operation.encode(await operation.handle(self._context, decoded))
+            return await operation.handle(self._context, request)
         finally:
             if request.principal is not None:
                 http.access_key = request.principal.access_key
@@ -360,7 +357,7 @@ class Gateway:
 
 
 async def _attach_body(
-    operation: AnyOperation, request: S3Request, raw: UndecodedBody, verified: VerifiedSignature
+    operation: Operation, request: S3Request, raw: UndecodedBody, verified: VerifiedSignature
 ) -> None:
     """Validate the headers that describe the body and give the request its payload or document."""
     payload = request.body

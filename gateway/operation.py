@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from gateway.domain.imports import IMPORT_HEADER, ImportRequest, parse_import_header
 from gateway.domain.notifications import EventCause
@@ -14,8 +14,8 @@ from gateway.s3.message import Principal, S3Request, S3Response
 if TYPE_CHECKING:
     from gateway.context import Context
 
-In = TypeVar("In")
-Out = TypeVar("Out")
+
+Handler = Callable[["Context", S3Request], Awaitable[S3Response]]
 
 
 class ResourceKind(StrEnum):
@@ -47,7 +47,7 @@ class RouteMatch:
 
 
 @dataclass(frozen=True, slots=True)
-class Operation(Generic[In, Out]):
+class Operation:
     """An entry in the registry of S3 operations.
 
     The pipeline attaches an authorizer (`gateway.authorization`) to the principal unless the
@@ -60,11 +60,13 @@ class Operation(Generic[In, Out]):
     match: RouteMatch
     permission: str
     """The policy action that the operation requires."""
-    decode: Callable[[S3Request], In]
-    handle: Callable[["Context", In], Awaitable[Out]]
-    encode: Callable[[Out], S3Response]
+    handle: Handler
+    """Validates the request before it reads any metadata, does the work and builds the response.
+
+    Work that outlives the handler must keep the principal, which is then removed from the request.
+    """
     document_limit_bytes: int = 0
-    """If positive, the whole body is read and verified before `decode` runs."""
+    """If positive, the whole body is read and verified before `handle` runs."""
     authorize_after_body: bool = False
     """Whether to read a signed request's body before authorization, so policies can test it."""
     length_required: bool = False
@@ -82,8 +84,23 @@ class Operation(Generic[In, Out]):
     Their handlers call `require_task` themselves. All other handlers are started in a task.
     """
 
+    def decode(self, request: S3Request) -> S3Request:
+        return request
 
-AnyOperation = Operation[Any, Any]
+    def encode(self, response: S3Response) -> S3Response:
+        return response
+
+
+def get_bucket_name(request: S3Request) -> str:
+    """Return the bucket's name in a request that was routed to a bucket or an object."""
+    assert request.bucket is not None
+    return request.bucket
+
+
+def get_object_key(request: S3Request) -> str:
+    """Return the key in a request that was routed to an object."""
+    assert request.key is not None
+    return request.key
 
 
 def get_principal(request: S3Request) -> Principal:

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from gateway.operation import AnyOperation, ResourceKind, RouteMatch
+from gateway.operation import Operation, ResourceKind, RouteMatch
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.unsupported_operations import UNSUPPORTED, UnsupportedOperation
 
@@ -53,7 +53,7 @@ class _Route(NamedTuple):
     headers: tuple[tuple[str, str | None], ...]
     absent_headers: frozenset[str]
     name: str
-    operation: AnyOperation | None
+    operation: Operation | None
     """The operation to run, or None if Ostraka does not support it."""
 
     def matches(self, query: Mapping[str, str], headers: Mapping[str, str]) -> bool:
@@ -89,7 +89,7 @@ def _matches_prefix(actual: str, value: str) -> bool:
     return value.endswith("*") and actual.startswith(value[:-1])
 
 
-def _build_route(match: RouteMatch, name: str, operation: AnyOperation | None) -> _Route:
+def _build_route(match: RouteMatch, name: str, operation: Operation | None) -> _Route:
     return _Route(
         rank=(len(match.query), len(match.headers)),
         query=tuple(_parse_requirement(text) for text in match.query),
@@ -110,7 +110,7 @@ class Router:
 
     def __init__(
         self,
-        operations: Iterable[AnyOperation],
+        operations: Iterable[Operation],
         unsupported: Iterable[UnsupportedOperation] = UNSUPPORTED,
     ) -> None:
         groups: dict[tuple[str, ResourceKind], list[_Route]] = {}
@@ -160,7 +160,7 @@ class Router:
         key: str | None,
         query: Mapping[str, str],
         headers: Mapping[str, str],
-    ) -> AnyOperation:
+    ) -> Operation:
         """Return the operation that matches a request.
 
         Raises NotImplemented, MethodNotAllowed, or InvalidArgument for conflicting subresources.
@@ -184,7 +184,7 @@ class Router:
         return best.operation
 
     def _reject_subresources(
-        self, operation: AnyOperation, query: Mapping[str, str], headers: Mapping[str, str]
+        self, operation: Operation, query: Mapping[str, str], headers: Mapping[str, str]
     ) -> None:
         """Raise NotImplemented if the query may name a subresource other than the operation's own.
 

@@ -4,7 +4,6 @@ They use the same tags as bucket tagging. All other requests of S3 Control are r
 """
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -17,13 +16,8 @@ from gateway.failures import convert_failure_to_s3_error
 from gateway.http.message import HttpRequest
 from gateway.metadata.errors import NoSuchBucket
 from gateway.metadata.records import BucketRecord
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
-from gateway.operations.bucket_settings import (
-    BucketTarget,
-    decode_bucket_target,
-    find_bucket,
-    update_bucket_record,
-)
+from gateway.operation import Operation, ResourceKind, RouteMatch
+from gateway.operations.bucket_settings import find_bucket, update_bucket_record
 from gateway.s3.control import (
     ACCOUNT_HEADER,
     parse_removed_tag_keys,
@@ -36,55 +30,47 @@ from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
 
 
-@dataclass(frozen=True, slots=True)
-class TagChange:
-    """Input of TagResource and UntagResource. Tags with other keys are kept."""
-
-    target: BucketTarget
-    added: Tags = ()
-    removed_keys: tuple[str, ...] = ()
-
-
-def _decode_tag(request: S3Request) -> TagChange:
+async def _tag(context: Context, request: S3Request) -> S3Response:
     tags = check_tags(parse_tag_resource(request.document), count_max=BUCKET_TAGS_MAX)
-    return TagChange(decode_bucket_target(request), added=tags)
+    return await _change_tags(context, request, added=tags)
 
 
-def _decode_untag(request: S3Request) -> TagChange:
+async def _untag(context: Context, request: S3Request) -> S3Response:
     keys = parse_removed_tag_keys(request)
     check_tags([(key, "") for key in set(keys)], count_max=BUCKET_TAGS_MAX)
-    return TagChange(decode_bucket_target(request), removed_keys=keys)
+    return await _change_tags(context, request, removed_keys=keys)
 
 
-async def _change_tags(context: Context, params: TagChange) -> None:
+async def _change_tags(
+    context: Context, request: S3Request, *, added: Tags = (), removed_keys: tuple[str, ...] = ()
+) -> S3Response:
+    """Add and remove tags of the bucket. Tags with other keys are kept."""
+
     def change(record: BucketRecord) -> BucketRecord:
-        kept = {key: value for key, value in record.tags if key not in params.removed_keys}
-        tags = list((kept | dict(params.added)).items())
+        kept = {key: value for key, value in record.tags if key not in removed_keys}
+        tags = list((kept | dict(added)).items())
         return msgspec.structs.replace(record, tags=check_tags(tags, count_max=BUCKET_TAGS_MAX))
 
-    await update_bucket_record(context, params.target, change)
+    await update_bucket_record(context, request, change)
+    return S3Response(204)
 
 
-async def _list_tags(context: Context, target: BucketTarget) -> Tags:
-    return (await find_bucket(context, target)).record.tags
+async def _list_tags(context: Context, request: S3Request) -> S3Response:
+    return render_resource_tags((await find_bucket(context, request)).record.tags)
 
 
-_OPERATIONS: Final[tuple[AnyOperation, ...]] = (
+_OPERATIONS: Final[tuple[Operation, ...]] = (
     Operation(
         name="ListTagsForResource",
         match=RouteMatch("GET", ResourceKind.BUCKET),
         permission="s3:ListTagsForResource",
-        decode=decode_bucket_target,
         handle=_list_tags,
-        encode=render_resource_tags,
     ),
     Operation(
         name="TagResource",
         match=RouteMatch("POST", ResourceKind.BUCKET),
         permission="s3:TagResource",
-        decode=_decode_tag,
-        handle=_change_tags,
-        encode=lambda _: S3Response(204),
+        handle=_tag,
         document_limit_bytes=TAGGING_DOCUMENT_LIMIT_BYTES,
         authorize_after_body=True,
     ),
@@ -92,14 +78,12 @@ _OPERATIONS: Final[tuple[AnyOperation, ...]] = (
         name="UntagResource",
         match=RouteMatch("DELETE", ResourceKind.BUCKET),
         permission="s3:UntagResource",
-        decode=_decode_untag,
-        handle=_change_tags,
-        encode=lambda _: S3Response(204),
+        handle=_untag,
     ),
 )
 
 
-def route_control_request(request: S3Request) -> AnyOperation:
+def route_control_request(request: S3Request) -> Operation:
     """Return the request's operation, and address the request to the bucket in its ARN.
 
     Raises NotImplemented or InvalidURI.
@@ -118,7 +102,7 @@ def route_control_request(request: S3Request) -> AnyOperation:
 async def execute_control_request(
     context: Context,
     request: S3Request,
-    operation: AnyOperation,
+    operation: Operation,
     execute: Callable[[], Awaitable[S3Response]],
 ) -> S3Response:
     """Add S3 Control's access rules to `execute`, which authorizes and runs the operation."""

@@ -158,9 +158,10 @@ class WebsiteEndpoint:
         request.principal = attach_authorizer(
             self._context, request, ANONYMOUS, operation.permission, name=operation.name
         )
-        decoded = operation.decode(request)
-        request.principal = None  # break the reference cycle through the authorizer
-        return operation.encode(await operation.handle(self._context, decoded))
+        try:
+            return await operation.handle(self._context, request)
+        finally:
+            request.principal = None  # break the reference cycle through the authorizer
 
 
 def _object_redirect(response: S3Response) -> S3Response | None:

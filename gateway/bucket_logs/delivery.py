@@ -22,7 +22,7 @@ from gateway.kms.interface import KeyServiceError
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import MetadataError, NoSuchBucket
 from gateway.objects.errors import ObjectsError
-from gateway.operation import AnyOperation
+from gateway.operation import Operation
 from gateway.operations.buckets.cors import PREFLIGHT
 from gateway.operations.history.past_objects import cached_source_bucket
 from gateway.operations.objects.copy_object import COPY_SOURCE, parse_copy_source
@@ -62,7 +62,7 @@ class _LogBuffer(msgspec.Struct):
 class BucketLogs:
     """Buffers and delivers the server access logs of one worker process."""
 
-    def __init__(self, context: Context, operations: Sequence[AnyOperation]) -> None:
+    def __init__(self, context: Context, operations: Sequence[Operation]) -> None:
         self.lost_total = 0
         """The number of lines that were dropped or could not be stored."""
         self._context = context

@@ -11,7 +11,7 @@ from typing import Final
 from urllib.parse import quote, quote_plus, unquote
 
 from gateway.http.message import HttpRequest
-from gateway.operation import AnyOperation, ResourceKind
+from gateway.operation import Operation, ResourceKind
 from gateway.s3.message import ObjectAccessLogRecord
 
 _TEXT_LENGTH_MAX: Final = 2048
@@ -28,7 +28,7 @@ _RESOURCE_TYPES: Final = {
 """The resource type to log for query parameters whose name differs from it."""
 
 
-def operation_log_name(operation: AnyOperation) -> str:
+def operation_log_name(operation: Operation) -> str:
     """Return an operation's name in access logs, such as REST.PUT.OBJECT or REST.GET.VERSIONING."""
     match = operation.match
     if "x-amz-copy-source" in match.headers:

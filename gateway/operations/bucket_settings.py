@@ -1,33 +1,24 @@
 """Builds the operations on a bucket's settings, and reads or updates the bucket for them."""
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from gateway.context import Context
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
+from gateway.operation import (
+    Handler,
+    Operation,
+    ResourceKind,
+    RouteMatch,
+    get_bucket_name,
+    get_principal,
+)
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import Principal, S3Request, S3Response
-
-T = TypeVar("T")
-
-
-@dataclass(frozen=True, slots=True)
-class BucketTarget:
-    """The bucket that a request addresses, and the caller."""
-
-    bucket: str
-    principal: Principal
-
-
-def decode_bucket_target(request: S3Request) -> BucketTarget:
-    assert request.bucket is not None
-    return BucketTarget(request.bucket, get_principal(request))
+from gateway.s3.message import S3Request, S3Response
 
 
 def required_document(request: S3Request) -> bytes:
@@ -37,25 +28,27 @@ def required_document(request: S3Request) -> bytes:
     return request.document
 
 
-async def find_bucket(context: Context, target: BucketTarget) -> BucketEntry:
+async def find_bucket(context: Context, request: S3Request) -> BucketEntry:
     """Read the bucket's current entry. Raises NoSuchBucket, NotBucketOwner or AccessDenied."""
-    return await context.metadata.bucket(target.bucket, target.principal)
+    return await context.metadata.bucket(get_bucket_name(request), get_principal(request))
 
 
 async def update_bucket_record(
-    context: Context, target: BucketTarget, change: Callable[[BucketRecord], BucketRecord]
+    context: Context, request: S3Request, change: Callable[[BucketRecord], BucketRecord]
 ) -> BucketEntry:
     """Apply `change` to the bucket's record and return the updated entry.
 
     Raises BucketBusy, or an error from `change` or `find_bucket`.
     """
-    return await context.metadata.change_bucket(target.bucket, target.principal, change)
+    return await context.metadata.change_bucket(
+        get_bucket_name(request), get_principal(request), change
+    )
 
 
-async def set_bucket_fields(context: Context, target: BucketTarget, **fields: Any) -> None:
+async def set_bucket_fields(context: Context, request: S3Request, **fields: Any) -> None:
     """Set fields of the bucket's record. Raises the same errors as `update_bucket_record`."""
     await update_bucket_record(
-        context, target, lambda record: msgspec.structs.replace(record, **fields)
+        context, request, lambda record: msgspec.structs.replace(record, **fields)
     )
 
 
@@ -68,46 +61,47 @@ class BucketSetting:
         self._query = (subresource,)
         self._document_limit_bytes = document_limit_bytes
 
+    def operation(self, method: str, name: str, permission: str, handle: Handler) -> Operation:
+        """Return an operation on the subresource. Only a PUT has a document."""
+        return Operation(
+            name=name,
+            match=RouteMatch(method, ResourceKind.BUCKET, self._query),
+            permission=permission,
+            handle=handle,
+            document_limit_bytes=self._document_limit_bytes if method == "PUT" else 0,
+        )
+
     def put(
         self,
         name: str,
         permission: str,
-        parse: Callable[[S3Request], T],
-        store: Callable[[Context, BucketTarget, T], Awaitable[None]],
+        store: Callable[[Context, S3Request], Awaitable[None]],
         *,
         status: int = 200,
-    ) -> AnyOperation:
-        """Return the operation that passes what `parse` finds in a request to `store`."""
-        return Operation(
-            name=name,
-            match=RouteMatch("PUT", ResourceKind.BUCKET, self._query),
-            permission=permission,
-            decode=lambda request: (decode_bucket_target(request), parse(request)),
-            handle=lambda context, params: store(context, *params),
-            encode=lambda _: S3Response(status),
-            document_limit_bytes=self._document_limit_bytes,
-        )
+    ) -> Operation:
+        """Return the operation that calls `store` and sends an empty response."""
+
+        async def handle(context: Context, request: S3Request) -> S3Response:
+            await store(context, request)
+            return S3Response(status)
+
+        return self.operation("PUT", name, permission, handle)
 
     def get(
         self, name: str, permission: str, render: Callable[[BucketEntry], S3Response]
-    ) -> AnyOperation:
+    ) -> Operation:
         """Return the operation that reads the bucket. `render` may raise if the setting is unset."""
-        return Operation(
-            name=name,
-            match=RouteMatch("GET", ResourceKind.BUCKET, self._query),
-            permission=permission,
-            decode=decode_bucket_target,
-            handle=find_bucket,
-            encode=render,
-        )
 
-    def delete(self, name: str, permission: str, **unset: Any) -> AnyOperation:
+        async def handle(context: Context, request: S3Request) -> S3Response:
+            return render(await find_bucket(context, request))
+
+        return self.operation("GET", name, permission, handle)
+
+    def delete(self, name: str, permission: str, **unset: Any) -> Operation:
         """Return the operation that gives fields of the bucket's record their `unset` values."""
-        return Operation(
-            name=name,
-            match=RouteMatch("DELETE", ResourceKind.BUCKET, self._query),
-            permission=permission,
-            decode=decode_bucket_target,
-            handle=lambda context, target: set_bucket_fields(context, target, **unset),
-            encode=lambda _: S3Response(204),
-        )
+
+        async def handle(context: Context, request: S3Request) -> S3Response:
+            await set_bucket_fields(context, request, **unset)
+            return S3Response(204)
+
+        return self.operation("DELETE", name, permission, handle)

@@ -6,12 +6,13 @@ CompleteMultipartUpload.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from typing import Any, Final, TypeVar
 
 from gateway.context import Context
+from gateway.operation import Handler
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import UNSIZED, S3Response
+from gateway.s3.message import UNSIZED, S3Request, S3Response
 from gateway.s3.xml import DECLARATION, XML_HEADERS
 from placement.buffer import Buffer
 
@@ -21,7 +22,6 @@ _PADDING: Final = b" " * 64
 """Keep-alive whitespace. It is long because curl rounds its transfer rate down."""
 
 In = TypeVar("In")
-Out = TypeVar("Out")
 Headers = list[tuple[str, str]]
 AnnounceHeaders = Callable[[Headers], None]
 """A callback through which a handler provides its response headers before it starts slow work.
@@ -30,26 +30,23 @@ The headers common to all XML responses are added separately.
 """
 
 
-class PendingResult(NamedTuple):
-    """The response headers and the running task of an operation that has not finished yet."""
-
-    headers: Headers
-    result: "asyncio.Task[Any]"
-
-
 def with_keepalive(
-    handle: Callable[[Context, In, AnnounceHeaders], Coroutine[Any, Any, Out]],
-) -> Callable[[Context, In], Awaitable[Out | PendingResult]]:
-    """Wrap a handler so that it returns `PendingResult` if slow, letting the response start."""
+    decode: Callable[[S3Request], In],
+    handle: Callable[[Context, In, AnnounceHeaders], Coroutine[Any, Any, S3Response]],
+) -> Handler:
+    """Return a handler that starts its response early if `handle` is slow.
 
-    async def run(context: Context, params: In) -> Out | PendingResult:
+    `handle` can outlive the handler, so `decode` must take all that it needs from the request.
+    """
+
+    async def run(context: Context, request: S3Request) -> S3Response:
         head: asyncio.Future[Headers] = asyncio.get_running_loop().create_future()
 
         def announce(headers: Headers) -> None:
             if not head.done():
                 head.set_result(headers)
 
-        work = asyncio.ensure_future(handle(context, params, announce))
+        work = asyncio.ensure_future(handle(context, decode(request), announce))
         await _wait_for_first_or_timeout(work, timeout_seconds=KEEPALIVE_SECONDS)
         if not work.done():
             await _wait_for_first_or_timeout(work, head)
@@ -57,21 +54,7 @@ def with_keepalive(
             return work.result()
         # Retrieve the exception, since the result is never read if the client disconnects.
         work.add_done_callback(lambda done: done.cancelled() or done.exception())
-        return PendingResult(head.result(), work)
-
-    return run
-
-
-def encode_with_keepalive(
-    encode: Callable[[Out], S3Response],
-) -> Callable[[Out | PendingResult], S3Response]:
-    """Wrap an operation's encoder so that it streams spaces for a `PendingResult`."""
-
-    def run(result: Out | PendingResult) -> S3Response:
-        if isinstance(result, PendingResult):
-            headers = [*XML_HEADERS, *result.headers]
-            return S3Response(200, headers, KeepaliveStream(result, encode))
-        return encode(result)
+        return S3Response(200, [*XML_HEADERS, *head.result()], KeepaliveStream(head.result(), work))
 
     return run
 
@@ -84,14 +67,14 @@ class KeepaliveStream:
 
     error_response: Callable[[Exception], S3Response]
 
-    def __init__(self, pending: PendingResult, encode: Callable[[Any], S3Response]) -> None:
+    def __init__(self, headers: Headers, work: "asyncio.Task[S3Response]") -> None:
         self.size_bytes = UNSIZED
-        self._pending = pending
-        self._encode = encode
+        self._headers = headers
+        self._work = work
 
     async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
         """Yield the XML declaration, which must come first, then spaces, then the result."""
-        declaration, work = DECLARATION.encode(), self._pending.result
+        declaration, work = DECLARATION.encode(), self._work
         try:
             yield [declaration]
             while not work.done():
@@ -107,8 +90,8 @@ class KeepaliveStream:
 
     def _final_response(self) -> S3Response:
         try:
-            response = self._encode(self._pending.result.result())
-            if not set(self._pending.headers) <= set(response.headers):
+            response = self._work.result()
+            if not set(self._headers) <= set(response.headers):
                 # A concurrent write changed the version ID that the headers announced.
                 raise S3Error(ErrorCode.SERVICE_UNAVAILABLE)
         except Exception as error:

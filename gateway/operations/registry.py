@@ -1,6 +1,6 @@
 """All supported S3 operations."""
 
-from gateway.operation import AnyOperation
+from gateway.operation import Operation
 from gateway.operations.buckets import (
     acceleration,
     access_logging,
@@ -38,7 +38,7 @@ from gateway.operations.objects import (
     tagging,
 )
 
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     *buckets.OPERATIONS,
     *acl.OPERATIONS,
     *policy.OPERATIONS,

@@ -185,7 +185,7 @@ class S3Request(msgspec.Struct):
 
     `query` maps each decoded name to its first decoded value, or to "" if it has none. `raw_path`
     and `raw_query` are the received bytes, for signatures. `document` is the whole body of an
-    operation that takes an XML document, and is read before `decode` runs.
+    operation that takes an XML document, and is read before its handler runs.
     """
 
     method: str

@@ -54,6 +54,8 @@ def document(root: str, children: Iterable[str]) -> bytes:
     return f'{DECLARATION}<{root} xmlns="{NAMESPACE}">{body}</{root}>'.encode()
 
 
-def xml_response(root: str, children: Iterable[str]) -> S3Response:
+def xml_response(
+    root: str, children: Iterable[str], headers: Iterable[tuple[str, str]] = ()
+) -> S3Response:
     """Return a 200 response whose body is an XML document with these rendered child elements."""
-    return S3Response(200, list(XML_HEADERS), document(root, children))
+    return S3Response(200, [*XML_HEADERS, *headers], document(root, children))

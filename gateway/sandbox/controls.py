@@ -15,7 +15,7 @@ from gateway.authorization import access_denied
 from gateway.context import Context
 from gateway.http.message import Application
 from gateway.metrics import RequestCounts
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
+from gateway.operation import Operation, ResourceKind, RouteMatch, get_principal
 from gateway.s3.errors import invalid_value
 from gateway.s3.message import S3Request, S3Response
 from gateway.sandbox.faults import FaultInjector, FaultRule
@@ -41,7 +41,7 @@ class _Controls:
         self._resets = resets
         self._resetting = asyncio.Lock()
 
-    def operations(self) -> list[AnyOperation]:
+    def operations(self) -> list[Operation]:
         resets = self._resets
         return [
             _control("add-fault", FaultRule, self._add_fault),
@@ -81,32 +81,30 @@ class _Controls:
 
 def _control(
     name: str, kind: type[_Arguments], handle: Callable[[_Arguments], Awaitable[Any]]
-) -> AnyOperation:
-    def decode(request: S3Request) -> _Arguments:
+) -> Operation:
+    async def respond(_: Context, request: S3Request) -> S3Response:
         principal = get_principal(request)
         if not principal.is_root or principal.session is not None:
             raise access_denied()
         try:
-            return msgspec.json.decode(request.document or b"{}", type=kind)
+            arguments = msgspec.json.decode(request.document or b"{}", type=kind)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise invalid_value(f"The body of {name} is not valid: {error}") from None
+        body = msgspec.json.encode(await handle(arguments))
+        return S3Response(200, [("Content-Type", "application/json")], body)
 
     return Operation(
         name="Sandbox" + name.title().replace("-", ""),
         match=RouteMatch("PUT", ResourceKind.SERVICE, (f"sandbox={name}",)),
         permission="ostraka:ControlSandbox",
-        decode=decode,
-        handle=lambda _, arguments: handle(arguments),
-        encode=lambda value: S3Response(
-            200, [("Content-Type", "application/json")], msgspec.json.encode(value)
-        ),
+        handle=respond,
         document_limit_bytes=_BODY_SIZE_BYTES_MAX,
     )
 
 
 def build_sandbox_application(
     context: Context,
-    operations: Sequence[AnyOperation],
+    operations: Sequence[Operation],
     *,
     domains: Sequence[str],
     counts: RequestCounts,

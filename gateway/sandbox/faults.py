@@ -11,7 +11,7 @@ import msgspec
 
 from gateway.http.message import Application, HttpRequest
 from gateway.minio_admin.service import MINIO_BUCKET
-from gateway.operation import AnyOperation
+from gateway.operation import Operation
 from gateway.router import Router
 from gateway.s3.addressing import parse_address, parse_query, split_path_and_query
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error, invalid_value
@@ -62,7 +62,7 @@ class Fault:
 class FaultInjector:
     """The active faults of a sandbox. The oldest one that matches a request fires."""
 
-    def __init__(self, operations: Sequence[AnyOperation], domains: Sequence[str]) -> None:
+    def __init__(self, operations: Sequence[Operation], domains: Sequence[str]) -> None:
         self._names = {operation.name for operation in operations}
         self._router = Router(operations)
         self._domains = tuple(domain.lower() for domain in domains)

@@ -10,34 +10,25 @@ from gateway.delivery_permissions import LOGGING_SERVICE, require_delivery_permi
 from gateway.domain.bucket_logging import LoggingTarget
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import NoSuchBucket
-from gateway.operation import AnyOperation
-from gateway.operations.bucket_settings import (
-    BucketSetting,
-    BucketTarget,
-    find_bucket,
-    set_bucket_fields,
-)
+from gateway.operation import Operation, get_principal
+from gateway.operations.bucket_settings import BucketSetting, find_bucket, set_bucket_fields
 from gateway.s3.documents.logging import logging_elements, parse_logging
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import xml_response
 
 
-def _parse(request: S3Request) -> LoggingTarget | None:
-    """Return where the logs go, or None if the request disables logging."""
-    fields = parse_logging(request.document)
-    return None if fields is None else LoggingTarget(**fields)
-
-
-async def _put(context: Context, target: BucketTarget, destination: LoggingTarget | None) -> None:
-    entry = await find_bucket(context, target)
+async def _put(context: Context, request: S3Request) -> None:
+    fields = parse_logging(request.document)  # None disables logging
+    destination = None if fields is None else LoggingTarget(**fields)
+    entry = await find_bucket(context, request)
     if destination is not None:
         target_entry = await _read_target_bucket(context, entry.record.owner, destination.bucket)
         require_delivery_permission(
-            target.principal, LOGGING_SERVICE, entry, target_entry, destination.prefix
+            get_principal(request), LOGGING_SERVICE, entry, target_entry, destination.prefix
         )
 
-    await set_bucket_fields(context, target, logging=destination)
+    await set_bucket_fields(context, request, logging=destination)
 
 
 async def _read_target_bucket(context: Context, owner: str, bucket: str) -> BucketEntry:
@@ -69,7 +60,7 @@ def _render(entry: BucketEntry) -> S3Response:
 
 
 _LOGGING = BucketSetting("logging")
-OPERATIONS: tuple[AnyOperation, ...] = (
-    _LOGGING.put("PutBucketLogging", "s3:PutBucketLogging", _parse, _put),
+OPERATIONS: tuple[Operation, ...] = (
+    _LOGGING.put("PutBucketLogging", "s3:PutBucketLogging", _put),
     _LOGGING.get("GetBucketLogging", "s3:GetBucketLogging", _render),
 )

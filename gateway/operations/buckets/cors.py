@@ -7,7 +7,6 @@ import msgspec
 from gateway.context import Context
 from gateway.domain.cors import (
     CorsRule,
-    CorsRules,
     find_cors_rule,
     headers_for_rule,
     requested_headers,
@@ -15,13 +14,8 @@ from gateway.domain.cors import (
 from gateway.metadata.buckets.cors import pack_cors
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import MetadataError, NoSuchBucket
-from gateway.operation import AnyOperation
-from gateway.operations.bucket_settings import (
-    BucketSetting,
-    BucketTarget,
-    required_document,
-    set_bucket_fields,
-)
+from gateway.operation import Operation
+from gateway.operations.bucket_settings import BucketSetting, required_document, set_bucket_fields
 from gateway.s3.documents.cors import (
     CORS_DOCUMENT_LIMIT_BYTES,
     HEADER_NAME,
@@ -41,12 +35,9 @@ _REQUESTED_METHOD: Final = "access-control-request-method"
 _REQUESTED_HEADERS: Final = "access-control-request-headers"
 
 
-def _parse(request: S3Request) -> CorsRules:
-    return tuple(CorsRule(**rule._asdict()) for rule in parse_cors(required_document(request)))
-
-
-async def _put(context: Context, target: BucketTarget, rules: CorsRules) -> None:
-    await set_bucket_fields(context, target, cors=pack_cors(rules) if rules else b"")
+async def _put(context: Context, request: S3Request) -> None:
+    rules = tuple(CorsRule(**rule._asdict()) for rule in parse_cors(required_document(request)))
+    await set_bucket_fields(context, request, cors=pack_cors(rules) if rules else b"")
 
 
 def _render(entry: BucketEntry) -> S3Response:
@@ -127,8 +118,8 @@ async def cors_response_headers(
 
 
 _CORS = BucketSetting("cors", CORS_DOCUMENT_LIMIT_BYTES)
-OPERATIONS: tuple[AnyOperation, ...] = (
-    _CORS.put("PutBucketCors", "s3:PutBucketCORS", _parse, _put),
+OPERATIONS: tuple[Operation, ...] = (
+    _CORS.put("PutBucketCors", "s3:PutBucketCORS", _put),
     _CORS.get("GetBucketCors", "s3:GetBucketCORS", _render),
     _CORS.delete("DeleteBucketCors", "s3:PutBucketCORS", cors=b""),
 )

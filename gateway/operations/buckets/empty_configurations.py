@@ -4,13 +4,13 @@ Writes are not supported (`gateway.unsupported_operations`). Source: S3 API Refe
 ListBucketMetricsConfigurations and related operations.
 """
 
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, NoReturn
 
 from gateway.context import Context
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
-from gateway.operations.bucket_settings import BucketTarget, decode_bucket_target, find_bucket
+from gateway.operation import Operation, ResourceKind, RouteMatch
+from gateway.operations.bucket_settings import BucketSetting, find_bucket
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import S3Response
+from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import element, xml_response
 
 
@@ -37,45 +37,35 @@ _CONFIGURATION_KINDS: Final = (
 )
 
 
-async def _raise_not_found(context: Context, params: BucketTarget) -> None:
-    await find_bucket(context, params)
+async def _raise_not_found(context: Context, request: S3Request) -> NoReturn:
+    await find_bucket(context, request)
     raise S3Error(ErrorCode.NO_SUCH_CONFIGURATION)
 
 
-def _build_operations(kind: _ConfigurationKind) -> tuple[AnyOperation, ...]:
+def _build_operations(kind: _ConfigurationKind) -> tuple[Operation, ...]:
     name, argument, page = kind
+    setting = BucketSetting(argument)
 
-    def encode_page(_: object) -> S3Response:
+    def render_page(_: object) -> S3Response:
         return xml_response(page, [element("IsTruncated", "false")])
 
     return (
-        Operation(
-            name=f"ListBucket{name}Configurations",
-            match=RouteMatch("GET", ResourceKind.BUCKET, (argument,)),
-            permission=f"s3:Get{name}Configuration",
-            decode=decode_bucket_target,
-            handle=find_bucket,
-            encode=encode_page,
-        ),
+        setting.get(f"ListBucket{name}Configurations", f"s3:Get{name}Configuration", render_page),
         Operation(
             name=f"GetBucket{name}Configuration",
             match=RouteMatch("GET", ResourceKind.BUCKET, (argument, "id")),
             permission=f"s3:Get{name}Configuration",
-            decode=decode_bucket_target,
             handle=_raise_not_found,
-            encode=encode_page,
         ),
         Operation(
             name=f"DeleteBucket{name}Configuration",
             match=RouteMatch("DELETE", ResourceKind.BUCKET, (argument,)),
             permission=f"s3:Put{name}Configuration",
-            decode=decode_bucket_target,
             handle=_raise_not_found,
-            encode=encode_page,
         ),
     )
 
 
-OPERATIONS: tuple[AnyOperation, ...] = tuple(
+OPERATIONS: tuple[Operation, ...] = tuple(
     operation for kind in _CONFIGURATION_KINDS for operation in _build_operations(kind)
 )

@@ -3,27 +3,18 @@
 from gateway.context import Context
 from gateway.domain.encryption import parse_default_encryption
 from gateway.metadata.records import BucketEncryption
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
-from gateway.operations.bucket_settings import (
-    BucketSetting,
-    BucketTarget,
-    decode_bucket_target,
-    find_bucket,
-    set_bucket_fields,
-)
+from gateway.operation import Operation
+from gateway.operations.bucket_settings import BucketSetting, find_bucket, set_bucket_fields
 from gateway.operations.objects.encryption import effective_encryption_rule
-from gateway.s3.documents.encryption import EncryptionRuleDocument, parse_encryption
+from gateway.s3.documents.encryption import parse_encryption
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import boolean_element, element, xml_response
 
 
-def _parse(request: S3Request) -> EncryptionRuleDocument:
-    return parse_encryption(request.document)
-
-
-async def _put(context: Context, target: BucketTarget, document: EncryptionRuleDocument) -> None:
-    await find_bucket(context, target)
+async def _put(context: Context, request: S3Request) -> None:
+    document = parse_encryption(request.document)
+    await find_bucket(context, request)
     rule = parse_default_encryption(*document)
     stored = BucketEncryption(
         algorithm=rule.algorithm,
@@ -31,18 +22,14 @@ async def _put(context: Context, target: BucketTarget, document: EncryptionRuleD
         bucket_key=rule.bucket_key,
         blocked=rule.blocked,
     )
-    await set_bucket_fields(context, target, encryption=stored)
+    await set_bucket_fields(context, request, encryption=stored)
 
 
-async def _get(context: Context, params: BucketTarget) -> BucketEncryption:
-    entry = await find_bucket(context, params)
+async def _get(context: Context, request: S3Request) -> S3Response:
+    entry = await find_bucket(context, request)
     rule = effective_encryption_rule(context, entry.record.encryption)
     if rule is None:
-        raise S3Error(ErrorCode.NO_SUCH_ENCRYPTION, details={"BucketName": params.bucket})
-    return rule
-
-
-def _encode(rule: BucketEncryption) -> S3Response:
+        raise S3Error(ErrorCode.NO_SUCH_ENCRYPTION, details={"BucketName": entry.name})
     children = []
     if rule.algorithm:
         key = element("KMSMasterKeyID", rule.key_id) if rule.key_id else ""
@@ -59,15 +46,8 @@ def _encode(rule: BucketEncryption) -> S3Response:
 
 
 _ENCRYPTION = BucketSetting("encryption")
-OPERATIONS: tuple[AnyOperation, ...] = (
-    _ENCRYPTION.put("PutBucketEncryption", "s3:PutEncryptionConfiguration", _parse, _put),
-    Operation(
-        name="GetBucketEncryption",
-        match=RouteMatch("GET", ResourceKind.BUCKET, query=("encryption",)),
-        permission="s3:GetEncryptionConfiguration",
-        decode=decode_bucket_target,
-        handle=_get,
-        encode=_encode,
-    ),
+OPERATIONS: tuple[Operation, ...] = (
+    _ENCRYPTION.put("PutBucketEncryption", "s3:PutEncryptionConfiguration", _put),
+    _ENCRYPTION.operation("GET", "GetBucketEncryption", "s3:GetEncryptionConfiguration", _get),
     _ENCRYPTION.delete("DeleteBucketEncryption", "s3:PutEncryptionConfiguration", encryption=None),
 )

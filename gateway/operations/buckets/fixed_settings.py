@@ -2,8 +2,8 @@
 
 from gateway.context import Context
 from gateway.metadata.entries import BucketEntry
-from gateway.operation import AnyOperation
-from gateway.operations.bucket_settings import BucketSetting, BucketTarget, find_bucket
+from gateway.operation import Operation
+from gateway.operations.bucket_settings import BucketSetting, find_bucket
 from gateway.s3.documents.fixed import BUCKET_OWNER, DISABLED, enables_abac, enables_requester_pays
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
@@ -18,26 +18,29 @@ def _render_abac(_: BucketEntry) -> S3Response:
     return xml_response("AbacStatus", [element("Status", DISABLED)])
 
 
-def _parse_payer(request: S3Request) -> str:
-    return "Requester Pays" if enables_requester_pays(request.document) else ""
+async def _put_payer(context: Context, request: S3Request) -> None:
+    await _put(
+        context, request, "Requester Pays" if enables_requester_pays(request.document) else ""
+    )
 
 
-def _parse_abac(request: S3Request) -> str:
-    return "Attribute-based access control" if enables_abac(request.document) else ""
+async def _put_abac(context: Context, request: S3Request) -> None:
+    feature = "Attribute-based access control" if enables_abac(request.document) else ""
+    await _put(context, request, feature)
 
 
-async def _put(context: Context, target: BucketTarget, feature: str) -> None:
+async def _put(context: Context, request: S3Request, feature: str) -> None:
     """Raise NotImplemented if the request enables a `feature`."""
-    await find_bucket(context, target)
+    await find_bucket(context, request)
     if feature:
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, f"{feature} is not implemented by this server.")
 
 
 _PAYMENT = BucketSetting("requestPayment")
 _ABAC = BucketSetting("abac")
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     _PAYMENT.get("GetBucketRequestPayment", "s3:GetBucketRequestPayment", _render_request_payment),
-    _PAYMENT.put("PutBucketRequestPayment", "s3:PutBucketRequestPayment", _parse_payer, _put),
+    _PAYMENT.put("PutBucketRequestPayment", "s3:PutBucketRequestPayment", _put_payer),
     _ABAC.get("GetBucketAbac", "s3:GetBucketAbac", _render_abac),
-    _ABAC.put("PutBucketAbac", "s3:PutBucketAbac", _parse_abac, _put),
+    _ABAC.put("PutBucketAbac", "s3:PutBucketAbac", _put_abac),
 )

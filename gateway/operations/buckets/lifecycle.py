@@ -1,7 +1,5 @@
 """Lifecycle configurations: put, get and delete. The keeper applies them."""
 
-from dataclasses import dataclass
-
 import msgspec
 
 from gateway.context import Context
@@ -10,14 +8,8 @@ from gateway.domain.storage_classes import TRANSITION_ORDER, unsupported_reason
 from gateway.domain.transitions import ALL_CLASSES, MINIMUMS, find_transition_error
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.metadata.entries import BucketEntry
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
-from gateway.operations.bucket_settings import (
-    BucketSetting,
-    BucketTarget,
-    decode_bucket_target,
-    required_document,
-    set_bucket_fields,
-)
+from gateway.operation import Operation
+from gateway.operations.bucket_settings import BucketSetting, required_document, set_bucket_fields
 from gateway.s3.documents.lifecycle import (
     LIFECYCLE_DOCUMENT_LIMIT_BYTES,
     LifecycleFields,
@@ -38,25 +30,6 @@ limits a request to 1.5 MiB.
 _ID_SIZE_BYTES = 16
 _MINIMUM_SIZE_HEADER = "x-amz-transition-default-minimum-object-size"
 _TRANSITION_FIELDS = ("transitions", "noncurrent_transitions")
-
-
-@dataclass(frozen=True, slots=True)
-class PutLifecycleInput:
-    """Input of PutBucketLifecycleConfiguration."""
-
-    target: BucketTarget
-    rules: list[LifecycleFields]
-    minimum: str
-
-
-def _decode_put(request: S3Request) -> PutLifecycleInput:
-    document = required_document(request)
-    minimum = request.headers.get(_MINIMUM_SIZE_HEADER, "")
-    if minimum and minimum not in MINIMUMS:
-        raise invalid_argument(
-            _MINIMUM_SIZE_HEADER, minimum, "The default minimum object size is not valid."
-        )
-    return PutLifecycleInput(decode_bucket_target(request), parse_lifecycle(document), minimum)
 
 
 def build_lifecycle_rule(fields: LifecycleFields) -> LifecycleRule:
@@ -103,17 +76,21 @@ def _check_storage_class(context: Context, name: str) -> None:
         )
 
 
-async def _put(context: Context, params: PutLifecycleInput) -> str:
-    packed = b""
-    if params.rules:
-        packed = pack_lifecycle(
-            tuple(_build_rule(context, fields, params.minimum) for fields in params.rules)
+async def _put(context: Context, request: S3Request) -> S3Response:
+    document = required_document(request)
+    minimum = request.headers.get(_MINIMUM_SIZE_HEADER, "")
+    if minimum and minimum not in MINIMUMS:
+        raise invalid_argument(
+            _MINIMUM_SIZE_HEADER, minimum, "The default minimum object size is not valid."
         )
+    rules = tuple(_build_rule(context, fields, minimum) for fields in parse_lifecycle(document))
+    packed = pack_lifecycle(rules)
     if len(packed) > PACKED_SIZE_BYTES_MAX:
         raise S3Error(ErrorCode.INVALID_REQUEST, "The lifecycle configuration is too large.")
 
-    await set_bucket_fields(context, params.target, lifecycle=packed)
-    return params.minimum
+    await set_bucket_fields(context, request, lifecycle=packed)
+    # Terraform checks the default minimum transition size in the response.
+    return S3Response(200, [(_MINIMUM_SIZE_HEADER, minimum or ALL_CLASSES)])
 
 
 def _render(entry: BucketEntry) -> S3Response:
@@ -126,21 +103,10 @@ def _render(entry: BucketEntry) -> S3Response:
     return response
 
 
-def _encode_put(minimum: str) -> S3Response:
-    """Encode the PUT response, with the default minimum transition size that Terraform checks."""
-    return S3Response(200, [(_MINIMUM_SIZE_HEADER, minimum or ALL_CLASSES)])
-
-
-_LIFECYCLE = BucketSetting("lifecycle")
-OPERATIONS: tuple[AnyOperation, ...] = (
-    Operation(
-        name="PutBucketLifecycleConfiguration",
-        match=RouteMatch("PUT", ResourceKind.BUCKET, ("lifecycle",)),
-        permission="s3:PutLifecycleConfiguration",
-        decode=_decode_put,
-        handle=_put,
-        encode=_encode_put,
-        document_limit_bytes=LIFECYCLE_DOCUMENT_LIMIT_BYTES,
+_LIFECYCLE = BucketSetting("lifecycle", LIFECYCLE_DOCUMENT_LIMIT_BYTES)
+OPERATIONS: tuple[Operation, ...] = (
+    _LIFECYCLE.operation(
+        "PUT", "PutBucketLifecycleConfiguration", "s3:PutLifecycleConfiguration", _put
     ),
     _LIFECYCLE.get("GetBucketLifecycleConfiguration", "s3:GetLifecycleConfiguration", _render),
     _LIFECYCLE.delete("DeleteBucketLifecycle", "s3:PutLifecycleConfiguration", lifecycle=b""),

@@ -22,7 +22,7 @@ from gateway.metadata.entries import BucketEntry, etag_text
 from gateway.metadata.errors import MetadataError
 from gateway.metadata.objects.object_changes import ObjectChange, TooManyChangeStreams
 from gateway.metadata.records import BucketRecord, decode
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
+from gateway.operation import Operation, ResourceKind, RouteMatch, get_principal
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import format_iso8601, parse_digits
 from gateway.s3.message import ENDLESS, Principal, S3Request, S3Response
@@ -233,27 +233,25 @@ def _object_fields(change: ObjectChange) -> dict[str, Any]:
     return {**fields, "sequencer": f"{change.revision:016X}"}
 
 
-async def _listen(context: Context, params: ListenInput) -> EventStream:
-    entry = None
+async def _listen(context: Context, request: S3Request) -> S3Response:
+    params, entry = _decode(request), None
     if params.bucket is not None:
         entry = await context.metadata.bucket(params.bucket, params.principal)
     if context.metadata.object_changes.is_full:
         raise S3Error(ErrorCode.SLOW_DOWN)
-    return EventStream(context, params, entry)
+    return S3Response(200, list(_HEADERS), EventStream(context, params, entry))
 
 
-def _build_listen_operation(name: str, resource: ResourceKind) -> AnyOperation:
+def _build_listen_operation(name: str, resource: ResourceKind) -> Operation:
     return Operation(
         name=name,
         match=RouteMatch("GET", resource, ("events=s3:*",)),
         permission=f"s3:{name}",
-        decode=_decode,
         handle=_listen,
-        encode=lambda stream: S3Response(200, list(_HEADERS), stream),
     )
 
 
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     _build_listen_operation("ListenNotification", ResourceKind.SERVICE),
     _build_listen_operation("ListenBucketNotification", ResourceKind.BUCKET),
 )

@@ -2,10 +2,9 @@
 
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from time import gmtime, strftime
-from typing import Protocol
 from urllib.parse import quote
 
 from gateway.authorization import ANONYMOUS_ACCOUNT_ID
@@ -24,7 +23,7 @@ from gateway.domain.listing import (
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import ListedChecksum, ListedObject
 from gateway.metadata.unreadable import decode_objects_for_listing, record_or_placeholder
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
+from gateway.operation import Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.acl_grants import owner_elements
 from gateway.operations.buckets.listed_metadata import MetadataRenderer, wants_metadata
 from gateway.operations.continuation_tokens import invalid_token_error
@@ -62,9 +61,8 @@ class ListObjectsInput:
 
 @dataclass(frozen=True, slots=True)
 class ListObjectsResult:
-    """A page of objects and the input that produced it. `owners` is empty if none are shown."""
+    """A page of objects. `owners` is empty if none are shown."""
 
-    params: ListObjectsInput
     listing: KeyListing
     records: Sequence[ListedObject]
     owners: dict[str, str]
@@ -72,16 +70,10 @@ class ListObjectsResult:
     """The rendered metadata and tags of each object, if they were requested."""
 
 
+ReadPage = Callable[[Context, ListObjectsInput], Awaitable[ListObjectsResult]]
+
+
 # Decoding
-
-
-class ListingInput(Protocol):
-    """The input of a listing operation, as far as it determines how keys are encoded."""
-
-    @property
-    def url_encoded(self) -> bool:
-        """Whether keys are URL-encoded in the response."""
-        ...
 
 
 def parse_encoding_type(request: S3Request) -> bool:
@@ -155,18 +147,6 @@ def parse_max_keys(text: str | None) -> int:
     return min(number, KEYS_MAX)
 
 
-def _decode_v1(request: S3Request) -> ListObjectsInput:
-    kind = request.query.get("list-type", "")
-    if kind not in ("", "1"):
-        raise invalid_argument("list-type", kind, "Invalid List Type specified in Request")
-    return _decode(request, "marker")
-
-
-def _decode_v2(request: S3Request) -> ListObjectsInput:
-    token = request.query.get("continuation-token")
-    return _decode(request, "start-after", token=token)
-
-
 def encode_continuation_token(position: ListingPosition) -> str:
     """Encode a listing position as a continuation token that survives restarts and deletes."""
     raw = bytes((_TOKEN_VERSION, _TOKEN_ORIGINS[position.origin])) + position.key
@@ -211,7 +191,7 @@ async def list_objects(
     # S3 does not reveal owners to anonymous callers.
     if params.fetch_owner and params.principal.account_id != ANONYMOUS_ACCOUNT_ID:
         owners = await owner_elements(context, entry, records, params.principal)
-    return ListObjectsResult(params, listing, records, owners)
+    return ListObjectsResult(listing, records, owners)
 
 
 # Encoding
@@ -222,19 +202,19 @@ def _escape_url(text: str) -> str:
     return quote(text, safe=_URL_SAFE)
 
 
-def key_escaper(params: ListingInput) -> Callable[[str], str]:
+def key_escaper(url_encoded: bool) -> Callable[[str], str]:
     """Return the function that escapes a key for this listing's response."""
-    return _escape_url if params.url_encoded else escape
+    return _escape_url if url_encoded else escape
 
 
-def escape_keys(keys: list[bytes], params: ListingInput) -> list[str]:
+def escape_keys(keys: list[bytes], url_encoded: bool) -> list[str]:
     """Escape all keys for a listing response in one pass, which is much faster than one by one."""
     joined = b"\n".join(keys).decode()
-    escaped = quote(joined, safe=_URL_SAFE + "\n") if params.url_encoded else escape(joined)
+    escaped = quote(joined, safe=_URL_SAFE + "\n") if url_encoded else escape(joined)
     names = escaped.split("\n")
     if len(names) == len(keys):
         return names
-    text = key_escaper(params)  # a key contains a line break
+    text = key_escaper(url_encoded)  # a key contains a line break
     return [text(key.decode()) for key in keys]
 
 
@@ -248,9 +228,9 @@ def render_checksum_elements(checksum: ListedChecksum | None) -> str:
     )
 
 
-def _contents_elements(output: ListObjectsResult) -> list[str]:
+def _contents_elements(output: ListObjectsResult, url_encoded: bool) -> list[str]:
     """Render one `<Contents>` element per key. This is the hot loop of a listing."""
-    names = escape_keys(output.listing.keys, output.params)
+    names = escape_keys(output.listing.keys, url_encoded)
     owners = output.owners
     owner, summary, second, stamp = "", "", -1, ""
     previous_checksum: ListedChecksum | None = None
@@ -282,89 +262,90 @@ def _contents_elements(output: ListObjectsResult) -> list[str]:
     return lines
 
 
-def prefix_elements(prefixes: Sequence[bytes], params: ListingInput) -> list[str]:
-    text = key_escaper(params)
+def prefix_elements(prefixes: Sequence[bytes], url_encoded: bool) -> list[str]:
+    text = key_escaper(url_encoded)
     return [
         f"<CommonPrefixes><Prefix>{text(prefix.decode())}</Prefix></CommonPrefixes>"
         for prefix in prefixes
     ]
 
 
-def key_element(name: str, text: str, params: ListingInput) -> str:
+def key_element(name: str, text: str, url_encoded: bool) -> str:
     """Render an element that holds a key, prefix or delimiter, in the listing's encoding."""
-    return f"<{name}>{key_escaper(params)(text)}</{name}>"
+    return f"<{name}>{key_escaper(url_encoded)(text)}</{name}>"
 
 
-def _page_elements(output: ListObjectsResult) -> list[str]:
+def page_elements(
+    keys_max: int, delimiter: str, url_encoded: bool, *, is_truncated: bool
+) -> list[str]:
     """Render the MaxKeys, Delimiter, EncodingType and IsTruncated elements."""
-    params = output.params
-    tail = [element("MaxKeys", str(params.question.keys_max))]
-    if params.delimiter:
-        tail.append(key_element("Delimiter", params.delimiter, params))
-    if params.url_encoded:
+    tail = [element("MaxKeys", str(keys_max))]
+    if delimiter:
+        tail.append(key_element("Delimiter", delimiter, url_encoded))
+    if url_encoded:
         tail.append("<EncodingType>url</EncodingType>")
-    tail.append(boolean_element("IsTruncated", output.listing.next is not None))
+    tail.append(boolean_element("IsTruncated", is_truncated))
     return tail
 
 
-def _encode_v1(output: ListObjectsResult) -> S3Response:
-    params, position = output.params, output.listing.next
-    head = [
+def _encode(params: ListObjectsInput, output: ListObjectsResult, markers: list[str]) -> S3Response:
+    """Build a listing's response. `markers` are the elements in which V1 and V2 differ."""
+    url_encoded, is_truncated = params.url_encoded, output.listing.next is not None
+    children = [
         element("Name", params.bucket),
-        key_element("Prefix", params.prefix, params),
-        key_element("Marker", params.marker, params),
+        key_element("Prefix", params.prefix, url_encoded),
+        *markers,
+        *page_elements(
+            params.question.keys_max, params.delimiter, url_encoded, is_truncated=is_truncated
+        ),
+        *_contents_elements(output, url_encoded),
+        *prefix_elements(output.listing.prefixes, url_encoded),
     ]
+    return xml_response("ListBucketResult", children)
+
+
+async def list_objects_v1(
+    context: Context, request: S3Request, read: ReadPage = _list
+) -> S3Response:
+    kind = request.query.get("list-type", "")
+    if kind not in ("", "1"):
+        raise invalid_argument("list-type", kind, "Invalid List Type specified in Request")
+    params = _decode(request, "marker")
+    output = await read(context, params)
+    position = output.listing.next
+    markers = [key_element("Marker", params.marker, params.url_encoded)]
     if position is not None and (params.delimiter or not output.listing.keys):
-        head.append(key_element("NextMarker", position.key.decode(), params))
-    contents = _contents_elements(output)
-    return xml_response(
-        "ListBucketResult",
-        [
-            *head,
-            *_page_elements(output),
-            *contents,
-            *prefix_elements(output.listing.prefixes, params),
-        ],
-    )
+        markers.append(key_element("NextMarker", position.key.decode(), params.url_encoded))
+    return _encode(params, output, markers)
 
 
-def _encode_v2(output: ListObjectsResult) -> S3Response:
-    params, listing = output.params, output.listing
-    head = [element("Name", params.bucket), key_element("Prefix", params.prefix, params)]
+async def list_objects_v2(
+    context: Context, request: S3Request, read: ReadPage = _list
+) -> S3Response:
+    params = _decode(request, "start-after", token=request.query.get("continuation-token"))
+    output = await read(context, params)
+    listing, markers = output.listing, []
     if params.token is not None:
-        head.append(element("ContinuationToken", params.token))
+        markers.append(element("ContinuationToken", params.token))
     if listing.next is not None:
-        head.append(element("NextContinuationToken", encode_continuation_token(listing.next)))
+        markers.append(element("NextContinuationToken", encode_continuation_token(listing.next)))
     if params.marker:
-        head.append(key_element("StartAfter", params.marker, params))
-    head.append(element("KeyCount", str(len(listing.keys) + len(listing.prefixes))))
-    contents = _contents_elements(output)
-    return xml_response(
-        "ListBucketResult",
-        [
-            *head,
-            *_page_elements(output),
-            *contents,
-            *prefix_elements(output.listing.prefixes, params),
-        ],
-    )
+        markers.append(key_element("StartAfter", params.marker, params.url_encoded))
+    markers.append(element("KeyCount", str(len(listing.keys) + len(listing.prefixes))))
+    return _encode(params, output, markers)
 
 
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="ListObjects",
         match=RouteMatch("GET", ResourceKind.BUCKET),
         permission="s3:ListBucket",
-        decode=_decode_v1,
-        handle=_list,
-        encode=_encode_v1,
+        handle=list_objects_v1,
     ),
     Operation(
         name="ListObjectsV2",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("list-type=2",)),
         permission="s3:ListBucket",
-        decode=_decode_v2,
-        handle=_list,
-        encode=_encode_v2,
+        handle=list_objects_v2,
     ),
 )

@@ -3,14 +3,12 @@
 Source: S3 API Reference, PutBucketNotificationConfiguration.
 """
 
-from dataclasses import dataclass
 from typing import Final
 
 import msgspec
 
 from gateway.context import Context
 from gateway.domain.notifications import (
-    EventCause,
     NotificationRule,
     NotificationRules,
     allowed_events_for_arn,
@@ -21,10 +19,9 @@ from gateway.metadata.buckets.notifications import pack_notifications
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.objects.event_queue import TEST_EVENT, queue_test_event
 from gateway.metadata.records import BucketRecord
-from gateway.operation import AnyOperation, build_event_cause
+from gateway.operation import Operation, build_event_cause
 from gateway.operations.bucket_settings import (
     BucketSetting,
-    BucketTarget,
     find_bucket,
     required_document,
     update_bucket_record,
@@ -45,23 +42,6 @@ PACKED_SIZE_BYTES_MAX: Final = 64 * 1024
 _ID_SIZE_BYTES: Final = 16
 _UNIQUE_SIZE_BYTES: Final = 8
 _SKIP: Final = "x-amz-skip-destination-validation"
-
-
-@dataclass(frozen=True, slots=True)
-class PutNotificationsInput:
-    """Input of PutBucketNotificationConfiguration. With `skip_test_event`, no test event is sent."""
-
-    rules: list[NotificationFields]
-    skip_test_event: bool
-    cause: EventCause
-
-
-def _parse(request: S3Request) -> PutNotificationsInput:
-    return PutNotificationsInput(
-        parse_notifications(required_document(request)),
-        request.headers.get(_SKIP, "").lower() == "true",
-        build_event_cause(request, TEST_EVENT),
-    )
 
 
 def _build_rule(context: Context, fields: NotificationFields) -> NotificationRule:
@@ -87,9 +67,11 @@ async def _check_destinations(context: Context, rules: NotificationRules) -> Non
             )
 
 
-async def _put(context: Context, target: BucketTarget, params: PutNotificationsInput) -> None:
-    await find_bucket(context, target)
-    rules = tuple(_build_rule(context, fields) for fields in params.rules)
+async def _put(context: Context, request: S3Request) -> None:
+    parsed = parse_notifications(required_document(request))
+    cause = build_event_cause(request, TEST_EVENT)
+    await find_bucket(context, request)
+    rules = tuple(_build_rule(context, fields) for fields in parsed)
     if has_overlapping_rules(rules):
         raise S3Error(
             ErrorCode.INVALID_ARGUMENT,
@@ -105,14 +87,14 @@ async def _put(context: Context, target: BucketTarget, params: PutNotificationsI
     def change(record: BucketRecord) -> BucketRecord:
         return msgspec.structs.replace(record, notifications=packed)
 
-    entry = await update_bucket_record(context, target, change)
-    if not params.skip_test_event:
+    entry = await update_bucket_record(context, request, change)
+    if request.headers.get(_SKIP, "").lower() != "true":
         now_ms = context.metadata.now_ms()
         tests = [
             put
             for rule in entry.notifications
             for put in queue_test_event(
-                entry, rule, params.cause, now_ms, context.randomness.token(_UNIQUE_SIZE_BYTES)
+                entry, rule, cause, now_ms, context.randomness.token(_UNIQUE_SIZE_BYTES)
             )
         ]
         if tests:
@@ -125,9 +107,7 @@ def _render(entry: BucketEntry) -> S3Response:
 
 
 _NOTIFICATIONS = BucketSetting("notification", NOTIFICATION_DOCUMENT_LIMIT_BYTES)
-OPERATIONS: tuple[AnyOperation, ...] = (
-    _NOTIFICATIONS.put(
-        "PutBucketNotificationConfiguration", "s3:PutBucketNotification", _parse, _put
-    ),
+OPERATIONS: tuple[Operation, ...] = (
+    _NOTIFICATIONS.put("PutBucketNotificationConfiguration", "s3:PutBucketNotification", _put),
     _NOTIFICATIONS.get("GetBucketNotificationConfiguration", "s3:GetBucketNotification", _render),
 )

@@ -7,32 +7,25 @@ from gateway.domain import acl
 from gateway.domain.access import ENFORCED, OWNERSHIPS
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord
-from gateway.operation import AnyOperation
-from gateway.operations.bucket_settings import (
-    BucketSetting,
-    BucketTarget,
-    update_bucket_record,
-)
+from gateway.operation import Operation
+from gateway.operations.bucket_settings import BucketSetting, update_bucket_record
 from gateway.s3.documents.access import parse_ownership
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import element, xml_response
 
 
-def _parse(request: S3Request) -> str:
+async def _put(context: Context, request: S3Request) -> None:
     ownership = parse_ownership(request.document)
     if ownership not in OWNERSHIPS:
         raise S3Error(ErrorCode.MALFORMED_XML)
-    return ownership
 
-
-async def _put(context: Context, target: BucketTarget, ownership: str) -> None:
     def change(record: BucketRecord) -> BucketRecord:
         if ownership == ENFORCED and not acl.is_private(record.acl, record.owner):
             raise S3Error(ErrorCode.INVALID_BUCKET_ACL_WITH_OWNERSHIP)
         return msgspec.structs.replace(record, ownership=ownership)
 
-    await update_bucket_record(context, target, change)
+    await update_bucket_record(context, request, change)
 
 
 def _render(entry: BucketEntry) -> S3Response:
@@ -43,8 +36,8 @@ def _render(entry: BucketEntry) -> S3Response:
 
 
 _OWNERSHIP = BucketSetting("ownershipControls")
-OPERATIONS: tuple[AnyOperation, ...] = (
-    _OWNERSHIP.put("PutBucketOwnershipControls", "s3:PutBucketOwnershipControls", _parse, _put),
+OPERATIONS: tuple[Operation, ...] = (
+    _OWNERSHIP.put("PutBucketOwnershipControls", "s3:PutBucketOwnershipControls", _put),
     _OWNERSHIP.get("GetBucketOwnershipControls", "s3:GetBucketOwnershipControls", _render),
     _OWNERSHIP.delete(
         "DeleteBucketOwnershipControls", "s3:PutBucketOwnershipControls", ownership=""

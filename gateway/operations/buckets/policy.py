@@ -1,25 +1,21 @@
 """Bucket policies: put, get, delete and status."""
 
-from dataclasses import dataclass
-
 import msgspec
 
 from gateway.authorization import access_denied
 from gateway.context import Context
 from gateway.domain import acl
 from gateway.domain.access import ENFORCED
-from gateway.domain.policy.document import BUCKET_POLICY_SIZE_BYTES_MAX, Policy
+from gateway.domain.policy.document import BUCKET_POLICY_SIZE_BYTES_MAX
 from gateway.domain.policy.public_access import is_public
 from gateway.domain.policy.validation import validate_bucket_policy
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.identities.policies import pack_policy, unpack_policy
 from gateway.metadata.policy_principals import bind_principals, policy_with_current_arns
 from gateway.metadata.records import BucketRecord
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
+from gateway.operation import Operation, get_bucket_name, get_principal
 from gateway.operations.bucket_settings import (
     BucketSetting,
-    BucketTarget,
-    decode_bucket_target,
     find_bucket,
     set_bucket_fields,
     update_bucket_record,
@@ -29,68 +25,54 @@ from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import boolean_element, xml_response
 
 
-@dataclass(frozen=True, slots=True)
-class PutPolicyInput:
-    """Input of PutBucketPolicy. `text` is the policy document exactly as received."""
-
-    text: bytes
-    policy: Policy
-
-
-def _parse(request: S3Request) -> PutPolicyInput:
-    assert request.bucket is not None
-    return PutPolicyInput(
-        request.document, validate_bucket_policy(request.document, request.bucket)
-    )
-
-
-def _require_owner_account(record: BucketRecord, params: BucketTarget) -> None:
+def _require_owner_account(record: BucketRecord, request: S3Request) -> None:
     """Raise MethodNotAllowed unless the caller belongs to the account that owns the bucket.
 
     Other accounts cannot read or change a bucket policy, whatever it allows. Source: S3 API
     Reference, PutBucketPolicy, GetBucketPolicy and DeleteBucketPolicy.
     """
-    if params.principal.account_id != record.owner:
+    if get_principal(request).account_id != record.owner:
         raise S3Error(ErrorCode.METHOD_NOT_ALLOWED)
 
 
-async def _put(context: Context, target: BucketTarget, params: PutPolicyInput) -> None:
-    public = is_public(params.policy)
-    packed = pack_policy(params.text)
+async def _put(context: Context, request: S3Request) -> None:
+    policy = validate_bucket_policy(request.document, get_bucket_name(request))
+    public = is_public(policy)
+    packed = pack_policy(request.document)
     metadata = context.metadata
-    entry = await find_bucket(context, target)
-    _require_owner_account(entry.record, target)  # before revealing which principals exist
-    principals = await bind_principals(metadata.identities, metadata.accounts, params.policy)
+    entry = await find_bucket(context, request)
+    _require_owner_account(entry.record, request)  # before revealing which principals exist
+    principals = await bind_principals(metadata.identities, metadata.accounts, policy)
 
     def change(record: BucketRecord) -> BucketRecord:
-        _require_owner_account(record, target)
+        _require_owner_account(record, request)
         block = record.public_access_block
         if public and block is not None and block[2]:
             raise access_denied()
         return msgspec.structs.replace(record, policy=packed, policy_principals=principals)
 
-    await update_bucket_record(context, target, change)
+    await update_bucket_record(context, request, change)
 
 
-async def _get_policy(context: Context, params: BucketTarget) -> bytes:
-    entry = await find_bucket(context, params)
-    _require_owner_account(entry.record, params)
+async def _get_policy(context: Context, request: S3Request) -> S3Response:
+    entry = await find_bucket(context, request)
+    _require_owner_account(entry.record, request)
     if not entry.record.policy:
-        raise S3Error(ErrorCode.NO_SUCH_BUCKET_POLICY, details={"BucketName": params.bucket})
-    return await policy_with_current_arns(
+        raise S3Error(ErrorCode.NO_SUCH_BUCKET_POLICY, details={"BucketName": entry.name})
+    text = await policy_with_current_arns(
         context.metadata.identities,
         unpack_policy(entry.record.policy),
         entry.record.policy_principals,
     )
+    return S3Response(200, [("Content-Type", "application/json")], text)
 
 
-async def _delete(context: Context, params: BucketTarget) -> None:
-    entry = await find_bucket(context, params)
-    _require_owner_account(entry.record, params)
-    if not entry.record.policy:
-        return
-
-    await set_bucket_fields(context, params, policy=b"", policy_principals=())
+async def _delete(context: Context, request: S3Request) -> S3Response:
+    entry = await find_bucket(context, request)
+    _require_owner_account(entry.record, request)
+    if entry.record.policy:
+        await set_bucket_fields(context, request, policy=b"", policy_principals=())
+    return S3Response(204)
 
 
 def is_public_bucket(entry: BucketEntry) -> bool:
@@ -108,24 +90,10 @@ def _render_status(entry: BucketEntry) -> S3Response:
 
 # The limit is larger than a policy's, so that an oversized policy gets AWS's error.
 _POLICY = BucketSetting("policy", 4 * BUCKET_POLICY_SIZE_BYTES_MAX)
-OPERATIONS: tuple[AnyOperation, ...] = (
-    _POLICY.put("PutBucketPolicy", "s3:PutBucketPolicy", _parse, _put, status=204),
-    Operation(
-        name="GetBucketPolicy",
-        match=RouteMatch("GET", ResourceKind.BUCKET, ("policy",)),
-        permission="s3:GetBucketPolicy",
-        decode=decode_bucket_target,
-        handle=_get_policy,
-        encode=lambda text: S3Response(200, [("Content-Type", "application/json")], text),
-    ),
-    Operation(
-        name="DeleteBucketPolicy",
-        match=RouteMatch("DELETE", ResourceKind.BUCKET, ("policy",)),
-        permission="s3:DeleteBucketPolicy",
-        decode=decode_bucket_target,
-        handle=_delete,
-        encode=lambda _: S3Response(204),
-    ),
+OPERATIONS: tuple[Operation, ...] = (
+    _POLICY.put("PutBucketPolicy", "s3:PutBucketPolicy", _put, status=204),
+    _POLICY.operation("GET", "GetBucketPolicy", "s3:GetBucketPolicy", _get_policy),
+    _POLICY.operation("DELETE", "DeleteBucketPolicy", "s3:DeleteBucketPolicy", _delete),
     BucketSetting("policyStatus").get(
         "GetBucketPolicyStatus", "s3:GetBucketPolicyStatus", _render_status
     ),

@@ -2,26 +2,17 @@
 
 from gateway.context import Context
 from gateway.metadata.entries import BucketEntry
-from gateway.operation import AnyOperation
-from gateway.operations.bucket_settings import (
-    BucketSetting,
-    BucketTarget,
-    set_bucket_fields,
-)
+from gateway.operation import Operation
+from gateway.operations.bucket_settings import BucketSetting, set_bucket_fields
 from gateway.s3.documents.access import parse_public_access_block, public_access_block_elements
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import xml_response
 
-BlockSettings = tuple[bool, bool, bool, bool]
 
-
-def _parse(request: S3Request) -> BlockSettings:
-    return parse_public_access_block(request.document)
-
-
-async def _put(context: Context, target: BucketTarget, block: BlockSettings) -> None:
-    await set_bucket_fields(context, target, public_access_block=block)
+async def _put(context: Context, request: S3Request) -> None:
+    block = parse_public_access_block(request.document)
+    await set_bucket_fields(context, request, public_access_block=block)
 
 
 def _render(entry: BucketEntry) -> S3Response:
@@ -31,8 +22,8 @@ def _render(entry: BucketEntry) -> S3Response:
 
 
 _BLOCK = BucketSetting("publicAccessBlock")
-OPERATIONS: tuple[AnyOperation, ...] = (
-    _BLOCK.put("PutPublicAccessBlock", "s3:PutBucketPublicAccessBlock", _parse, _put),
+OPERATIONS: tuple[Operation, ...] = (
+    _BLOCK.put("PutPublicAccessBlock", "s3:PutBucketPublicAccessBlock", _put),
     _BLOCK.get("GetPublicAccessBlock", "s3:GetBucketPublicAccessBlock", _render),
     _BLOCK.delete(
         "DeletePublicAccessBlock", "s3:PutBucketPublicAccessBlock", public_access_block=None

@@ -3,7 +3,6 @@
 Source: S3 API Reference, PutBucketReplication.
 """
 
-from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -24,10 +23,9 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.replication import BackfillRecord, pack_replication
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord, encode
-from gateway.operation import AnyOperation
+from gateway.operation import Operation
 from gateway.operations.bucket_settings import (
     BucketSetting,
-    BucketTarget,
     find_bucket,
     required_document,
     update_bucket_record,
@@ -47,18 +45,6 @@ from placement.metastore.interface import Put, Txn
 PACKED_SIZE_BYTES_MAX: Final = 64 * 1024
 """Maximum stored size of the configuration, which is loaded with every read of the bucket."""
 _ID_SIZE_BYTES: Final = 16
-
-
-@dataclass(frozen=True, slots=True)
-class PutReplicationInput:
-    """Input of PutBucketReplication."""
-
-    role: str
-    rules: list[ReplicationFields]
-
-
-def _parse(request: S3Request) -> PutReplicationInput:
-    return PutReplicationInput(*parse_replication(required_document(request)))
 
 
 def _build_rule(context: Context, fields: ReplicationFields) -> ReplicationRule:
@@ -113,12 +99,13 @@ def _parse_destination(arn: str) -> ReplicationTarget:
     return target
 
 
-async def _put(context: Context, target: BucketTarget, params: PutReplicationInput) -> None:
-    current = await find_bucket(context, target)
-    rules = tuple(_build_rule(context, fields) for fields in params.rules)
+async def _put(context: Context, request: S3Request) -> None:
+    role, parsed = parse_replication(required_document(request))
+    current = await find_bucket(context, request)
+    rules = tuple(_build_rule(context, fields) for fields in parsed)
     await _check_destinations(context, current.record.owner, rules)
     earlier = "" if current.replication is None else current.replication.legacy_destination
-    packed = pack_replication(Replication(role=params.role, rules=rules, earlier=earlier))
+    packed = pack_replication(Replication(role=role, rules=rules, earlier=earlier))
     if len(packed) > PACKED_SIZE_BYTES_MAX:
         raise S3Error(ErrorCode.INVALID_REQUEST, "The replication configuration is too large.")
 
@@ -130,7 +117,7 @@ async def _put(context: Context, target: BucketTarget, params: PutReplicationInp
             )
         return msgspec.structs.replace(record, replication=packed)
 
-    entry = await update_bucket_record(context, target, change)
+    entry = await update_bucket_record(context, request, change)
     destinations = {rule.destination for rule in rules if rule.existing and rule.is_enabled}
     queues = [
         keys.replication_queue_prefix(entry.bucket_id, destination_id(each))
@@ -150,8 +137,8 @@ def _render(entry: BucketEntry) -> S3Response:
 
 
 _REPLICATION = BucketSetting("replication", REPLICATION_DOCUMENT_LIMIT_BYTES)
-OPERATIONS: tuple[AnyOperation, ...] = (
-    _REPLICATION.put("PutBucketReplication", "s3:PutReplicationConfiguration", _parse, _put),
+OPERATIONS: tuple[Operation, ...] = (
+    _REPLICATION.put("PutBucketReplication", "s3:PutReplicationConfiguration", _put),
     _REPLICATION.get("GetBucketReplication", "s3:GetReplicationConfiguration", _render),
     _REPLICATION.delete(
         "DeleteBucketReplication", "s3:PutReplicationConfiguration", replication=b""

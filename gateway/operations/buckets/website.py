@@ -6,13 +6,8 @@ from gateway.context import Context
 from gateway.domain.website import Redirect, RoutingRule, Website
 from gateway.metadata.buckets.website import pack_website, unpack_website
 from gateway.metadata.entries import BucketEntry
-from gateway.operation import AnyOperation
-from gateway.operations.bucket_settings import (
-    BucketSetting,
-    BucketTarget,
-    required_document,
-    set_bucket_fields,
-)
+from gateway.operation import Operation
+from gateway.operations.bucket_settings import BucketSetting, required_document, set_bucket_fields
 from gateway.s3.documents.website import (
     WEBSITE_DOCUMENT_LIMIT_BYTES,
     WebsiteFields,
@@ -22,10 +17,6 @@ from gateway.s3.documents.website import (
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import xml_response
-
-
-def _parse(request: S3Request) -> Website:
-    return build_website(parse_website(required_document(request)))
 
 
 def build_website(fields: WebsiteFields) -> Website:
@@ -53,8 +44,9 @@ def website_to_fields(website: Website) -> WebsiteFields:
     return fields
 
 
-async def _put(context: Context, target: BucketTarget, website: Website) -> None:
-    await set_bucket_fields(context, target, website=pack_website(website))
+async def _put(context: Context, request: S3Request) -> None:
+    website = build_website(parse_website(required_document(request)))
+    await set_bucket_fields(context, request, website=pack_website(website))
 
 
 def _render(entry: BucketEntry) -> S3Response:
@@ -65,8 +57,8 @@ def _render(entry: BucketEntry) -> S3Response:
 
 
 _WEBSITE = BucketSetting("website", WEBSITE_DOCUMENT_LIMIT_BYTES)
-OPERATIONS: tuple[AnyOperation, ...] = (
-    _WEBSITE.put("PutBucketWebsite", "s3:PutBucketWebsite", _parse, _put),
+OPERATIONS: tuple[Operation, ...] = (
+    _WEBSITE.put("PutBucketWebsite", "s3:PutBucketWebsite", _put),
     _WEBSITE.get("GetBucketWebsite", "s3:GetBucketWebsite", _render),
     _WEBSITE.delete("DeleteBucketWebsite", "s3:DeleteBucketWebsite", website=b""),
 )

@@ -42,7 +42,7 @@ from gateway.minio_replication import with_source_version
 from gateway.objects.commit import commit_blob
 from gateway.objects.errors import ObjectsError
 from gateway.objects.manifest import encode_parts
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, build_event_cause
+from gateway.operation import Operation, ResourceKind, RouteMatch, build_event_cause
 from gateway.operations.multipart.parts import (
     UploadTarget,
     decode_upload_target,
@@ -57,7 +57,7 @@ from gateway.operations.objects.encryption import (
     encryption_headers,
     parse_encryption_headers,
 )
-from gateway.operations.objects.expiration import expiration_headers, format_expiration
+from gateway.operations.objects.expiration import expiration_headers
 from gateway.operations.objects.headers import (
     checksum_elements,
     parse_write_conditions,
@@ -112,16 +112,6 @@ class CompleteUploadInput:
     location: str
     encryption: RequestedEncryption | None
     cause: EventCause
-
-
-@dataclass(frozen=True, slots=True)
-class CompleteUploadResult:
-    """Result of CompleteMultipartUpload: the committed record, version ID and expiration header."""
-
-    params: CompleteUploadInput
-    record: ObjectRecord
-    version: str
-    expiration: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -338,7 +328,8 @@ def _check_part_checksums(
 # Handling
 
 
-async def _complete_upload(context: Context, params: CompleteUploadInput) -> CompleteUploadResult:
+async def _complete_upload(context: Context, request: S3Request) -> S3Response:
+    params = _decode(request)
     attempts = Attempts(TooMuchContention("the upload was modified concurrently too many times"))
     while await attempts.next():
         bucket, upload, previous = await _find_upload(context, params.target)
@@ -359,7 +350,7 @@ async def _complete_upload(context: Context, params: CompleteUploadInput) -> Com
             was_deleted = previous is None and not attempts.number
             if not is_same_request or result is None or was_deleted:
                 raise no_such_upload(params.target)
-            return _build_result(params, bucket, result)
+            return _encode(params, bucket, result)
         if attempts.number and state == COMPLETING and not is_same_request:
             raise S3Error(ErrorCode.OPERATION_ABORTED)  # another completion took over
         parts = await uploads.read_parts(context.metadata.metastore, upload.upload_id)
@@ -380,14 +371,7 @@ async def _complete_upload(context: Context, params: CompleteUploadInput) -> Com
             context, params, bucket, frozen, previous, assembly
         )
         if committed is not None:
-            return _build_result(params, bucket, committed)
-
-
-def _build_result(
-    params: CompleteUploadInput, bucket: BucketEntry, record: ObjectRecord
-) -> CompleteUploadResult:
-    expiration = format_expiration(bucket, params.target.key, record) if bucket.lifecycle else ""
-    return CompleteUploadResult(params, record, written_version_id(record), expiration)
+            return _encode(params, bucket, committed)
 
 
 async def _find_upload(
@@ -514,9 +498,11 @@ async def _finish(
 # Encoding
 
 
-def _encode(completed: CompleteUploadResult) -> S3Response:
-    params, record = completed.params, completed.record
-    response = xml_response(
+def _encode(params: CompleteUploadInput, bucket: BucketEntry, record: ObjectRecord) -> S3Response:
+    headers = version_headers(written_version_id(record))
+    headers += expiration_headers(bucket, params.target.key, record)
+    headers += encryption_headers(record.encryption)
+    return xml_response(
         "CompleteMultipartUploadResult",
         [
             element("Location", params.location),
@@ -525,22 +511,16 @@ def _encode(completed: CompleteUploadResult) -> S3Response:
             element("ETag", quoted_etag(record)),
             checksum_elements(record.checksum),
         ],
+        headers,
     )
-    response.headers.extend(version_headers(completed.version))
-    response.headers.extend(expiration_headers(completed.expiration))
-    if record.encryption:
-        response.headers.extend(encryption_headers(record.encryption))
-    return response
 
 
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="CompleteMultipartUpload",
         match=RouteMatch("POST", ResourceKind.OBJECT, query=("uploadId",)),
         permission="s3:PutObject",
-        decode=_decode,
         handle=_complete_upload,
-        encode=_encode,
         document_limit_bytes=COMPLETE_DOCUMENT_LIMIT_BYTES,
         body_checksums=False,
     ),

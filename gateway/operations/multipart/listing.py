@@ -1,44 +1,38 @@
 """ListParts and ListMultipartUploads."""
 
-from dataclasses import dataclass
-
 from gateway.context import Context
 from gateway.domain.imports import ImportRequest
 from gateway.domain.multipart_listing import (
     UPLOADS_MAX,
     PositionAfterPrefix,
     PositionAfterUpload,
-    UploadListing,
     UploadQuery,
     list_uploads,
     position_after_markers,
 )
 from gateway.metadata.multipart import uploads
-from gateway.metadata.multipart.uploads import PartList
 from gateway.metadata.records import UploadRecord
 from gateway.operation import (
-    AnyOperation,
     Operation,
     ResourceKind,
     RouteMatch,
     decode_import_request,
     get_principal,
 )
-from gateway.operations.acl_grants import AccountDisplay, account_element, look_up_accounts
+from gateway.operations.acl_grants import account_element, look_up_accounts
+from gateway.operations.bucket_settings import find_bucket
 from gateway.operations.buckets.listing import key_element, parse_encoding_type, prefix_elements
 from gateway.operations.multipart.parts import (
-    UploadTarget,
     decode_upload_target,
     find_unfinished_upload,
     no_such_upload,
     part_response_checksum,
 )
 from gateway.operations.objects.expiration import lifecycle_abort_headers
-from gateway.operations.objects.headers import Headers
 from gateway.s3.checksums import encode_base64
 from gateway.s3.errors import invalid_argument
 from gateway.s3.headers import format_modified_time, parse_digits, quote_etag
-from gateway.s3.message import Principal, S3Request, S3Response
+from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import boolean_element, element, xml_response
 
 PARTS_MAX = 1000
@@ -69,70 +63,32 @@ def _checksum_elements(upload: UploadRecord) -> str:
 # ListParts
 
 
-@dataclass(frozen=True, slots=True)
-class ListPartsInput:
-    """Input of ListParts. The listing starts after the part number `marker`."""
+async def _list_parts(context: Context, request: S3Request) -> S3Response:
+    target, marker = decode_upload_target(request), _parse_integer(request, "part-number-marker", 0)
+    parts_max = min(_parse_integer(request, "max-parts", PARTS_MAX), PARTS_MAX)
+    url_encoded = parse_encoding_type(request)
 
-    target: UploadTarget
-    marker: int
-    parts_max: int
-    url_encoded: bool
-
-
-@dataclass(frozen=True, slots=True)
-class ListPartsResult:
-    """A page of parts and the ListParts input that produced it."""
-
-    params: ListPartsInput
-    upload: UploadRecord
-    parts: PartList
-    accounts: dict[str, AccountDisplay]
-    abort_headers: Headers
-
-
-def _decode_parts(request: S3Request) -> ListPartsInput:
-    return ListPartsInput(
-        decode_upload_target(request),
-        _parse_integer(request, "part-number-marker", 0),
-        min(_parse_integer(request, "max-parts", PARTS_MAX), PARTS_MAX),
-        parse_encoding_type(request),
-    )
-
-
-async def _list_parts(context: Context, params: ListPartsInput) -> ListPartsResult:
-    bucket, upload = await find_unfinished_upload(context, params.target)
+    bucket, entry = await find_unfinished_upload(context, target)
     parts = await uploads.page_of_parts(
-        context.metadata, bucket, upload, after=params.marker, limit=params.parts_max
+        context.metadata, bucket, entry, after=marker, limit=parts_max
     )
     if parts is None:  # the upload was completed or aborted concurrently
-        raise no_such_upload(params.target)
-    record = upload.record
-    accounts = await look_up_accounts(
-        context, (record.owner, record.initiator), params.target.principal
-    )
-    lifecycle_headers = (
-        lifecycle_abort_headers(bucket, params.target.key, record.created_ms)
-        if bucket.lifecycle
-        else []
-    )
-    return ListPartsResult(params, record, parts, accounts, lifecycle_headers)
+        raise no_such_upload(target)
+    upload = entry.record
+    accounts = await look_up_accounts(context, (upload.owner, upload.initiator), target.principal)
 
-
-def _encode_parts(listed: ListPartsResult) -> S3Response:
-    params, upload, parts = listed.params, listed.upload, listed.parts
-    target = params.target
     last = parts.entries[-1].number if parts.entries else 0
     lines = [
         element("Bucket", target.bucket),
-        key_element("Key", target.key, params),
+        key_element("Key", target.key, url_encoded),
         element("UploadId", target.upload_id),
-        account_element("Initiator", listed.accounts[upload.initiator]),
-        account_element("Owner", listed.accounts[upload.owner]),
+        account_element("Initiator", accounts[upload.initiator]),
+        account_element("Owner", accounts[upload.owner]),
         element("StorageClass", upload.storage_class or "STANDARD"),
-        element("PartNumberMarker", str(params.marker)),
+        element("PartNumberMarker", str(marker)),
         element("NextPartNumberMarker", str(last)),
-        element("MaxParts", str(params.parts_max)),
-        "<EncodingType>url</EncodingType>" if params.url_encoded else "",
+        element("MaxParts", str(parts_max)),
+        "<EncodingType>url</EncodingType>" if url_encoded else "",
         boolean_element("IsTruncated", parts.more),
         _checksum_elements(upload),
     ]
@@ -145,40 +101,21 @@ def _encode_parts(listed: ListPartsResult) -> S3Response:
             f"<Size>{part.size_bytes}</Size>"
             f"{element(algorithm.element, encode_base64(value))}</Part>"
         )
-    response = xml_response("ListPartsResult", lines)
-    response.headers.extend(listed.abort_headers)
-    return response
+    headers = lifecycle_abort_headers(bucket, target.key, upload.created_ms)
+    return xml_response("ListPartsResult", lines, headers)
 
 
 # ListMultipartUploads
 
 
-@dataclass(frozen=True, slots=True)
-class ListUploadsInput:
-    """Input of ListMultipartUploads. The markers are as the client sent them."""
-
-    bucket: str
-    principal: Principal
-    prefix: str
-    delimiter: str
-    key_marker: str
-    upload_id_marker: str
-    question: UploadQuery
-    url_encoded: bool
-    imported: ImportRequest | None
+def _import_element(upload: UploadRecord, imported: ImportRequest | None) -> str:
+    """Render the digest by which an import recognizes an upload that it started."""
+    if imported is None or not upload.imported.startswith(imported.source):
+        return ""
+    return element("Import", upload.imported.removeprefix(imported.source).hex())
 
 
-@dataclass(frozen=True, slots=True)
-class ListUploadsResult:
-    """A page of uploads and the ListMultipartUploads input that produced it."""
-
-    params: ListUploadsInput
-    listing: UploadListing[UploadRecord]
-    accounts: dict[str, AccountDisplay]
-
-
-def _decode_uploads(request: S3Request) -> ListUploadsInput:
-    assert request.bucket is not None
+async def _list_uploads(context: Context, request: S3Request) -> S3Response:
     query = request.query
     prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
     key_marker, id_marker = query.get("key-marker", ""), query.get("upload-id-marker", "")
@@ -189,97 +126,70 @@ def _decode_uploads(request: S3Request) -> ListUploadsInput:
         key_marker.encode(), upload_id or b"", prefix.encode(), delimiter.encode()
     )
     uploads_max = min(_parse_integer(request, "max-uploads", UPLOADS_MAX), UPLOADS_MAX)
-    return ListUploadsInput(
-        bucket=request.bucket,
-        principal=get_principal(request),
-        prefix=prefix,
-        delimiter=delimiter,
-        key_marker=key_marker,
-        upload_id_marker=id_marker,
-        question=UploadQuery(prefix.encode(), delimiter.encode(), after, uploads_max),
-        url_encoded=parse_encoding_type(request),
-        imported=decode_import_request(request),
-    )
+    question = UploadQuery(prefix.encode(), delimiter.encode(), after, uploads_max)
+    url_encoded, imported = parse_encoding_type(request), decode_import_request(request)
 
-
-async def _list_uploads(context: Context, params: ListUploadsInput) -> ListUploadsResult:
-    bucket = await context.metadata.bucket(params.bucket, params.principal)
+    bucket = await find_bucket(context, request)
     source = uploads.UploadListingSource(context.metadata, bucket)
-    listing = await list_uploads(source, params.question)
+    listing = await list_uploads(source, question)
     records = [item.value for item in listing.items if item.value is not None]
     ids = {record.owner for record in records} | {record.initiator for record in records}
-    return ListUploadsResult(
-        params, listing, await look_up_accounts(context, ids, params.principal)
-    )
+    accounts = await look_up_accounts(context, ids, get_principal(request))
 
-
-def _import_element(upload: UploadRecord, imported: ImportRequest | None) -> str:
-    """Render the digest by which an import recognizes an upload that it started."""
-    if imported is None or not upload.imported.startswith(imported.source):
-        return ""
-    return element("Import", upload.imported.removeprefix(imported.source).hex())
-
-
-def _encode_uploads(listed: ListUploadsResult) -> S3Response:
-    params, listing = listed.params, listed.listing
     next_key, next_id = "", ""
     match listing.next:
-        case PositionAfterUpload(key, upload_id):
-            next_key, next_id = key.decode(), upload_id.hex()
-        case PositionAfterPrefix(prefix):
-            next_key = prefix.decode()
+        case PositionAfterUpload() as last:
+            next_key, next_id = last.key.decode(), last.upload_id.hex()
+        case PositionAfterPrefix(common_prefix):
+            next_key = common_prefix.decode()
         case None if listing.items:
             # S3 returns the next markers even on the last page.
             next_key, next_id = listing.items[-1].key.decode(), listing.items[-1].upload_id.hex()
         case None:
             pass
     lines = [
-        element("Bucket", params.bucket),
-        key_element("KeyMarker", params.key_marker, params),
-        element("UploadIdMarker", params.upload_id_marker),
-        key_element("NextKeyMarker", next_key, params),
+        element("Bucket", bucket.name),
+        key_element("KeyMarker", key_marker, url_encoded),
+        element("UploadIdMarker", id_marker),
+        key_element("NextKeyMarker", next_key, url_encoded),
         element("NextUploadIdMarker", next_id),
     ]
-    if params.prefix:
-        lines.append(key_element("Prefix", params.prefix, params))
-    if params.delimiter:
-        lines.append(key_element("Delimiter", params.delimiter, params))
-    lines.append(element("MaxUploads", str(params.question.uploads_max)))
-    if params.url_encoded:
+    if prefix:
+        lines.append(key_element("Prefix", prefix, url_encoded))
+    if delimiter:
+        lines.append(key_element("Delimiter", delimiter, url_encoded))
+    lines.append(element("MaxUploads", str(uploads_max)))
+    if url_encoded:
         lines.append("<EncodingType>url</EncodingType>")
     lines.append(boolean_element("IsTruncated", listing.next is not None))
     for item in listing.items:
         record = item.value
         assert record is not None
-        account_elements = account_element("Initiator", listed.accounts[record.initiator])
-        account_elements += account_element("Owner", listed.accounts[record.owner])
+        account_elements = account_element("Initiator", accounts[record.initiator])
+        account_elements += account_element("Owner", accounts[record.owner])
         lines.append(
-            f"<Upload>{key_element('Key', item.key.decode(), params)}"
+            f"<Upload>{key_element('Key', item.key.decode(), url_encoded)}"
             f"<UploadId>{item.upload_id.hex()}</UploadId>{account_elements}"
             f"{element('StorageClass', record.storage_class or 'STANDARD')}"
             f"<Initiated>{format_modified_time(record.created_ms)}</Initiated>"
-            f"{_checksum_elements(record)}{_import_element(record, params.imported)}</Upload>"
+            f"{_checksum_elements(record)}{_import_element(record, imported)}</Upload>"
         )
     return xml_response(
-        "ListMultipartUploadsResult", [*lines, *prefix_elements(listing.prefixes, params)]
+        "ListMultipartUploadsResult", [*lines, *prefix_elements(listing.prefixes, url_encoded)]
     )
 
 
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="ListParts",
         match=RouteMatch("GET", ResourceKind.OBJECT, query=("uploadId",)),
         permission="s3:ListMultipartUploadParts",
-        decode=_decode_parts,
         handle=_list_parts,
-        encode=_encode_parts,
     ),
     Operation(
         name="ListMultipartUploads",
         match=RouteMatch("GET", ResourceKind.BUCKET, query=("uploads",)),
         permission="s3:ListBucketMultipartUploads",
-        decode=_decode_uploads,
         handle=_list_uploads,
-        encode=_encode_uploads,
     ),
 )

@@ -1,22 +1,16 @@
 """UploadPartCopy: reads a range of an object and stores it as a part."""
 
 from dataclasses import dataclass
-from typing import NamedTuple
 
 from gateway.context import Context
 from gateway.domain.multipart import PART_SIZE_BYTES_MAX
 from gateway.metadata.entries import ObjectEntry
+from gateway.metadata.records import PartRecord, UploadRecord
 from gateway.objects.bodies import StreamBody
 from gateway.objects.errors import BlobDamaged
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
-from gateway.operations.keepalive_responses import (
-    AnnounceHeaders,
-    Headers,
-    encode_with_keepalive,
-    with_keepalive,
-)
+from gateway.operation import Operation, ResourceKind, RouteMatch
+from gateway.operations.keepalive_responses import AnnounceHeaders, Headers, with_keepalive
 from gateway.operations.multipart.parts import (
-    StoredPart,
     UploadTarget,
     decode_upload_target,
     find_open_upload,
@@ -97,18 +91,10 @@ def _source_range(params: CopyPartInput, source: ObjectEntry) -> tuple[int, int]
     return offset, length
 
 
-class CopyPartResult(NamedTuple):
-    """Result of UploadPartCopy: the new part and the source's version ID."""
-
-    part: StoredPart
-    source_version: str
-
-
-async def _copy(
-    context: Context, params: CopyPartInput, announce: AnnounceHeaders
-) -> CopyPartResult:
+async def _copy(context: Context, params: CopyPartInput, announce: AnnounceHeaders) -> S3Response:
     bucket_and_upload = await find_open_upload(context, params.target)
-    data_key = await part_data_key(context, bucket_and_upload[1].record, params.encryption)
+    upload = bucket_and_upload[1].record
+    data_key = await part_data_key(context, upload, params.encryption)
     attempts = Attempts(S3Error(ErrorCode.OPERATION_ABORTED), limit=3)
     while await attempts.next():
         _, source = await find_copy_source(context, params.source, params.target.principal)
@@ -117,8 +103,9 @@ async def _copy(
             context, source.record.encryption, params.encryption
         )
         version = written_version_id(source.record)
-        announce(_build_response_headers(bucket_and_upload[1].record.encryption, version))
-        digests = Digests(upload_checksum_algorithm(bucket_and_upload[1].record))
+        headers = _build_response_headers(upload.encryption, version)
+        announce(headers)
+        digests = Digests(upload_checksum_algorithm(upload))
         try:
             body = StreamBody(
                 await stream_range(context, source.record, offset, length, decryption_key)
@@ -133,7 +120,7 @@ async def _copy(
                 _skip_verification,
                 data_key,
             )
-            return CopyPartResult(part, version)
+            return _encode(upload, part, headers)
         except BlobDamaged:
             # Retry if the source was replaced concurrently. Otherwise its data is unreadable.
             _, reread = await find_copy_source(context, params.source, params.target.principal)
@@ -152,33 +139,29 @@ def _build_response_headers(encryption: bytes, source_version: str) -> Headers:
     return headers
 
 
-def _encode(copied: CopyPartResult) -> S3Response:
-    part = copied.part
+def _encode(upload: UploadRecord, part: PartRecord, headers: Headers) -> S3Response:
     checksum = ""
-    if part.upload.checksum_algorithm:  # S3 returns a checksum only if the upload requested one.
-        algorithm, value = part_response_checksum(part.upload, part.record)
+    if upload.checksum_algorithm:  # S3 returns a checksum only if the upload requested one.
+        algorithm, value = part_response_checksum(upload, part)
         checksum = element(algorithm.element, encode_base64(value))
-    response = xml_response(
+    return xml_response(
         "CopyPartResult",
         (
-            element("LastModified", format_modified_time(part.record.modified_ms)),
-            element("ETag", quote_etag(part.record.etag.hex())),
+            element("LastModified", format_modified_time(part.modified_ms)),
+            element("ETag", quote_etag(part.etag.hex())),
             checksum,
         ),
+        headers,
     )
-    response.headers += _build_response_headers(part.record.encryption, copied.source_version)
-    return response
 
 
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="UploadPartCopy",
         match=RouteMatch(
             "PUT", ResourceKind.OBJECT, query=("partNumber", "uploadId"), headers=(COPY_SOURCE,)
         ),
         permission="s3:PutObject",
-        decode=_decode,
-        handle=with_keepalive(_copy),
-        encode=encode_with_keepalive(_encode),
+        handle=with_keepalive(_decode, _copy),
     ),
 )

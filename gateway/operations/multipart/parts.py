@@ -48,14 +48,6 @@ class UploadTarget:
     principal: Principal
 
 
-@dataclass(frozen=True, slots=True)
-class StoredPart:
-    """A newly stored part and the record of its upload."""
-
-    record: PartRecord
-    upload: UploadRecord
-
-
 def decode_upload_target(request: S3Request) -> UploadTarget:
     assert request.bucket is not None
     assert request.key is not None
@@ -228,7 +220,7 @@ async def store_part(
     request_digests: Digests,
     verify: Callable[[], None],
     data_key: bytes | None,
-) -> StoredPart:
+) -> PartRecord:
     """Receive a part, call `verify`, store the part durably and commit it to the upload.
 
     `data_key` is the result of `part_data_key`.
@@ -288,13 +280,12 @@ async def store_part(
         return part
 
     try:
-        part = await commit_blob(context.objects, staged, upload.key, build, publish)
+        return await commit_blob(context.objects, staged, upload.key, build, publish)
     except CommitPreconditionFailed as error:
         if error.key != upload.key:
             raise
         await find_open_upload(context, target)  # raises NoSuchUpload if the upload has ended
         raise S3Error(ErrorCode.OPERATION_ABORTED) from error
-    return StoredPart(part, upload.record)
 
 
 def _part_etag(

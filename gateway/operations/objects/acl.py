@@ -8,10 +8,9 @@ from gateway.authorization import access_denied
 from gateway.context import Context
 from gateway.domain import acl
 from gateway.domain.access import ENFORCED
-from gateway.domain.notifications import EventCause
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, build_event_cause
+from gateway.operation import Operation, ResourceKind, RouteMatch, build_event_cause, get_principal
 from gateway.operations.acl_grants import (
     CANNED_HEADER,
     RequestedAcl,
@@ -21,20 +20,12 @@ from gateway.operations.acl_grants import (
     reject_blocked_public_acl,
     resolve_acl,
 )
-from gateway.operations.bucket_settings import (
-    BucketSetting,
-    BucketTarget,
-    decode_bucket_target,
-    find_bucket,
-    update_bucket_record,
-)
+from gateway.operations.bucket_settings import BucketSetting, find_bucket, update_bucket_record
 from gateway.operations.objects.metadata_update import update_version_record
 from gateway.operations.objects.versions import (
-    ObjectTarget,
     decode_object_target,
     find_version,
-    requested_version_id,
-    version_headers,
+    requested_version_headers,
 )
 from gateway.s3.documents.access import ACCESS_DOCUMENT_LIMIT_BYTES, parse_acl
 from gateway.s3.errors import ErrorCode, S3Error
@@ -48,23 +39,6 @@ class AclUpdate:
 
     requested: RequestedAcl
     owner: str | None
-
-
-@dataclass(frozen=True, slots=True)
-class PutObjectAclInput:
-    """Input of PutObjectAcl."""
-
-    target: ObjectTarget
-    new: AclUpdate
-    cause: EventCause
-
-
-@dataclass(frozen=True, slots=True)
-class GetObjectAclResult:
-    """Result of GetObjectAcl: the rendered elements and the version ID for the response."""
-
-    children: list[str]
-    version_id: str
 
 
 def _parse_acl_update(request: S3Request) -> AclUpdate:
@@ -88,11 +62,6 @@ def _parse_acl_update(request: S3Request) -> AclUpdate:
     return AclUpdate(RequestedAcl(None, document.grants), document.owner)
 
 
-def _decode_put_object(request: S3Request) -> PutObjectAclInput:
-    cause = build_event_cause(request, "ObjectAcl:Put")
-    return PutObjectAclInput(decode_object_target(request), _parse_acl_update(request), cause)
-
-
 async def _resolve_acl_grants(
     context: Context, entry: BucketEntry, new: AclUpdate, owner: str, *, of_bucket: bool
 ) -> acl.Grants | None:
@@ -113,8 +82,9 @@ async def _resolve_acl_grants(
     return grants
 
 
-async def _put_bucket_acl(context: Context, target: BucketTarget, new: AclUpdate) -> None:
-    entry = await find_bucket(context, target)
+async def _put_bucket_acl(context: Context, request: S3Request) -> None:
+    new = _parse_acl_update(request)
+    entry = await find_bucket(context, request)
     grants = await _resolve_acl_grants(context, entry, new, entry.record.owner, of_bucket=True)
 
     def change(record: BucketRecord) -> BucketRecord:
@@ -122,41 +92,42 @@ async def _put_bucket_acl(context: Context, target: BucketTarget, new: AclUpdate
             raise S3Error(ErrorCode.ACL_NOT_SUPPORTED)
         return msgspec.structs.replace(record, acl=grants)
 
-    await update_bucket_record(context, target, change)
+    await update_bucket_record(context, request, change)
 
 
-async def _put_object_acl(context: Context, params: PutObjectAclInput) -> str:
-    """Set an object's ACL and return the version ID for the response."""
-    target = params.target
+async def _put_object_acl(context: Context, request: S3Request) -> S3Response:
+    cause = build_event_cause(request, "ObjectAcl:Put")
+    target, new = decode_object_target(request), _parse_acl_update(request)
     entry, current = await find_version(
         context, target.bucket, target.key, target.principal, target.version, changing="PUT"
     )
     owner = current.record.owner
-    grants = await _resolve_acl_grants(context, entry, params.new, owner, of_bucket=False)
+    grants = await _resolve_acl_grants(context, entry, new, owner, of_bucket=False)
 
     def change(record: ObjectRecord) -> ObjectRecord:
         if record.owner != owner:  # another account overwrote the object
             raise S3Error(ErrorCode.OPERATION_ABORTED)
         return msgspec.structs.replace(record, acl=grants)
 
-    entry, record = await update_version_record(context, target, change, cause=params.cause)
-    return requested_version_id(entry, record, target.version)
+    entry, record = await update_version_record(context, target, change, cause=cause)
+    return S3Response(200, requested_version_headers(entry, record, target))
 
 
-async def _get_bucket_acl(context: Context, params: BucketTarget) -> list[str]:
-    entry = await find_bucket(context, params)
-    return await _render_acl(context, entry, entry.record.owner, entry.record.acl, params.principal)
+async def _get_bucket_acl(context: Context, request: S3Request) -> S3Response:
+    entry, principal = await find_bucket(context, request), get_principal(request)
+    children = await _render_acl(context, entry, entry.record.owner, entry.record.acl, principal)
+    return xml_response("AccessControlPolicy", children)
 
 
-async def _get_object_acl(context: Context, params: ObjectTarget) -> GetObjectAclResult:
+async def _get_object_acl(context: Context, request: S3Request) -> S3Response:
+    target = decode_object_target(request)
     entry, current = await find_version(
-        context, params.bucket, params.key, params.principal, params.version
+        context, target.bucket, target.key, target.principal, target.version
     )
     record = current.record
-    return GetObjectAclResult(
-        await _render_acl(context, entry, record.owner, record.acl, params.principal),
-        requested_version_id(entry, record, params.version),
-    )
+    children = await _render_acl(context, entry, record.owner, record.acl, target.principal)
+    headers = requested_version_headers(entry, record, target)
+    return xml_response("AccessControlPolicy", children, headers)
 
 
 async def _render_acl(
@@ -175,46 +146,21 @@ async def _render_acl(
     )
 
 
-def _encode_acl(children: list[str]) -> S3Response:
-    return xml_response("AccessControlPolicy", children)
-
-
-def _encode_object_acl(result: GetObjectAclResult) -> S3Response:
-    response = _encode_acl(result.children)
-    response.headers.extend(version_headers(result.version_id))
-    return response
-
-
-def _encode_put_object(version_id: str) -> S3Response:
-    return S3Response(200, headers=version_headers(version_id))
-
-
 _BUCKET_ACL = BucketSetting("acl", ACCESS_DOCUMENT_LIMIT_BYTES)
-OPERATIONS: tuple[AnyOperation, ...] = (
-    Operation(
-        name="GetBucketAcl",
-        match=RouteMatch("GET", ResourceKind.BUCKET, ("acl",)),
-        permission="s3:GetBucketAcl",
-        decode=decode_bucket_target,
-        handle=_get_bucket_acl,
-        encode=_encode_acl,
-    ),
-    _BUCKET_ACL.put("PutBucketAcl", "s3:PutBucketAcl", _parse_acl_update, _put_bucket_acl),
+OPERATIONS: tuple[Operation, ...] = (
+    _BUCKET_ACL.operation("GET", "GetBucketAcl", "s3:GetBucketAcl", _get_bucket_acl),
+    _BUCKET_ACL.put("PutBucketAcl", "s3:PutBucketAcl", _put_bucket_acl),
     Operation(
         name="GetObjectAcl",
         match=RouteMatch("GET", ResourceKind.OBJECT, ("acl",)),
         permission="s3:GetObjectAcl",
-        decode=decode_object_target,
         handle=_get_object_acl,
-        encode=_encode_object_acl,
     ),
     Operation(
         name="PutObjectAcl",
         match=RouteMatch("PUT", ResourceKind.OBJECT, ("acl",)),
         permission="s3:PutObjectAcl",
-        decode=_decode_put_object,
         handle=_put_object_acl,
-        encode=_encode_put_object,
         document_limit_bytes=ACCESS_DOCUMENT_LIMIT_BYTES,
     ),
 )

@@ -1,7 +1,6 @@
 """GetObjectAttributes."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 import msgspec
 
@@ -10,11 +9,17 @@ from gateway.context import Context
 from gateway.domain.versions import format_version_id
 from gateway.metadata.entries import etag_text
 from gateway.metadata.record_authorization import check_object_access
-from gateway.metadata.records import ObjectRecord, PartRef
+from gateway.metadata.records import Checksum, PartRef
 from gateway.objects.manifest import visible_parts
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
+from gateway.operation import (
+    Operation,
+    ResourceKind,
+    RouteMatch,
+    get_bucket_name,
+    get_object_key,
+    get_principal,
+)
 from gateway.operations.objects.encryption import (
-    RequestedEncryption,
     check_customer_key_for_read,
     parse_encryption_headers,
 )
@@ -28,40 +33,14 @@ from gateway.operations.objects.versions import (
 from gateway.s3.checksums import ChecksumAlgorithm, encode_base64
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import parse_digits
-from gateway.s3.message import Principal, S3Request, S3Response
+from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import boolean_element, document, element
 
 PARTS_DEFAULT = 1000
 _ATTRIBUTES = frozenset({"ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"})
 
 
-@dataclass(frozen=True, slots=True)
-class GetAttributesInput:
-    """Input of GetObjectAttributes. At most `parts_max` parts after `marker` are returned."""
-
-    bucket: str
-    key: str
-    principal: Principal
-    attributes: frozenset[str]
-    marker: int
-    parts_max: int
-    version: bytes | None
-    encryption: RequestedEncryption | None
-
-
-@dataclass(frozen=True, slots=True)
-class GetAttributesResult:
-    """The object found by GetObjectAttributes, and the input that selects its attributes."""
-
-    params: GetAttributesInput
-    record: ObjectRecord
-    parts: Sequence[PartRef]
-    version: str
-
-
-def _decode(request: S3Request) -> GetAttributesInput:
-    assert request.bucket is not None
-    assert request.key is not None
+def _parse_attributes(request: S3Request) -> frozenset[str]:
     header = "x-amz-object-attributes"
     text = request.headers.get(header, "")
     attributes = frozenset(name.strip() for name in text.split(",") if name.strip())
@@ -74,16 +53,7 @@ def _decode(request: S3Request) -> GetAttributesInput:
         )
     if not attributes <= _ATTRIBUTES:
         raise invalid_argument(header, text, "Invalid attribute name specified.")
-    return GetAttributesInput(
-        request.bucket,
-        request.key,
-        get_principal(request),
-        attributes,
-        _parse_integer(request, "x-amz-part-number-marker", 0),
-        _parse_max_parts(request),
-        parse_version_parameter(request),
-        parse_encryption_headers(request),
-    )
+    return attributes
 
 
 def _parse_max_parts(request: S3Request) -> int:
@@ -105,29 +75,21 @@ def _parse_integer(request: S3Request, header: str, default: int) -> int:
 
 
 async def get_object_attributes(
-    context: Context, params: GetAttributesInput, find: FindObject = find_version
-) -> GetAttributesResult:
-    entry, current = await find(
-        context, params.bucket, params.key, params.principal, params.version
-    )
-    authorizer = get_authorizer(params.principal)
+    context: Context, request: S3Request, find: FindObject = find_version
+) -> S3Response:
+    requested = _parse_attributes(request)
+    marker = _parse_integer(request, "x-amz-part-number-marker", 0)
+    key, principal = get_object_key(request), get_principal(request)
+    version = parse_version_parameter(request)
+    entry, current = await find(context, get_bucket_name(request), key, principal, version)
+    authorizer = get_authorizer(principal)
     if authorizer is not None:
-        version_id = None if params.version is None else format_version_id(params.version)
-        reader = authorizer.for_key(params.key, "s3:GetObject", version_id)
+        version_id = None if version is None else format_version_id(version)
+        reader = authorizer.for_key(key, "s3:GetObject", version_id)
         check_object_access(entry, current, reader)
-    encryption = current.record.encryption
-    if encryption or params.encryption is not None:
-        check_customer_key_for_read(context, encryption, params.encryption)
-    parts: Sequence[PartRef] = ()
-    if "ObjectParts" in params.attributes:
-        parts = await visible_parts(current.record, context.objects)
-    return GetAttributesResult(
-        params, current.record, parts, response_version_id(entry, current.record)
-    )
+    record = current.record
+    check_customer_key_for_read(context, record.encryption, parse_encryption_headers(request))
 
-
-def _encode(result: GetAttributesResult) -> S3Response:
-    record, requested = result.record, result.params.attributes
     children: list[str] = []
     if "ETag" in requested:
         children.append(element("ETag", etag_text(record)))
@@ -135,8 +97,8 @@ def _encode(result: GetAttributesResult) -> S3Response:
         # In this response only, S3 omits the part count from a composite checksum.
         checksum = msgspec.structs.replace(record.checksum, parts=0)
         children.append(f"<Checksum>{checksum_elements(checksum)}</Checksum>")
-    if result.parts:
-        children.append(_parts_element(result))
+    if "ObjectParts" in requested and (parts := await visible_parts(record, context.objects)):
+        children.append(_parts_element(parts, record.checksum, marker, _parse_max_parts(request)))
     if "StorageClass" in requested:
         children.append(element("StorageClass", record.storage_class or "STANDARD"))
     if "ObjectSize" in requested:
@@ -144,17 +106,18 @@ def _encode(result: GetAttributesResult) -> S3Response:
     headers = [
         ("Last-Modified", http_date(record.modified_ms // 1000)),
         ("Content-Type", "application/xml"),
-        *version_headers(result.version),
+        *version_headers(response_version_id(entry, record)),
     ]
     return S3Response(200, headers, document("GetObjectAttributesResponse", children))
 
 
-def _parts_element(result: GetAttributesResult) -> str:
-    params = result.params
-    after = [part for part in result.parts if part.number > params.marker]
-    page = after[: params.parts_max]
+def _parts_element(
+    parts: Sequence[PartRef], checksum: Checksum | None, marker: int, parts_max: int
+) -> str:
+    """Render at most `parts_max` parts after the part number `marker`."""
+    after = [part for part in parts if part.number > marker]
+    page = after[:parts_max]
     last = page[-1].number if page else 0
-    checksum = result.record.checksum
     name = None if checksum is None else ChecksumAlgorithm(checksum.algorithm).element
     rows = []
     for part in page:
@@ -167,20 +130,18 @@ def _parts_element(result: GetAttributesResult) -> str:
         )
     return (
         f"<ObjectParts>{boolean_element('IsTruncated', len(after) > len(page))}"
-        f"<MaxParts>{params.parts_max}</MaxParts>"
+        f"<MaxParts>{parts_max}</MaxParts>"
         f"<NextPartNumberMarker>{last}</NextPartNumberMarker>{''.join(rows)}"
-        f"<PartNumberMarker>{params.marker}</PartNumberMarker>"
-        f"<PartsCount>{len(result.parts)}</PartsCount></ObjectParts>"
+        f"<PartNumberMarker>{marker}</PartNumberMarker>"
+        f"<PartsCount>{len(parts)}</PartsCount></ObjectParts>"
     )
 
 
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="GetObjectAttributes",
         match=RouteMatch("GET", ResourceKind.OBJECT, query=("attributes",)),
         permission="s3:GetObjectAttributes",
-        decode=_decode,
         handle=get_object_attributes,
-        encode=_encode,
     ),
 )

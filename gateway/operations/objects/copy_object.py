@@ -6,7 +6,6 @@ the encryption or the scheme differs.
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import NamedTuple
 
 import msgspec
 
@@ -30,7 +29,6 @@ from gateway.metadata.transactions.blob_groups import group_owner_of_copy
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.manifest import body_blobs
 from gateway.operation import (
-    AnyOperation,
     Operation,
     ResourceKind,
     RouteMatch,
@@ -39,12 +37,7 @@ from gateway.operation import (
 )
 from gateway.operations.acl_grants import RequestedAcl, new_object_ownership, parse_acl_headers
 from gateway.operations.history.past_objects import find_past_object, with_last_tags_and_acls
-from gateway.operations.keepalive_responses import (
-    AnnounceHeaders,
-    Headers,
-    encode_with_keepalive,
-    with_keepalive,
-)
+from gateway.operations.keepalive_responses import AnnounceHeaders, Headers, with_keepalive
 from gateway.operations.objects.copy_digests import compute_copy_digests
 from gateway.operations.objects.copy_encryption import (
     CopyDestination,
@@ -58,7 +51,7 @@ from gateway.operations.objects.encryption import (
     encryption_headers,
     parse_encryption_headers,
 )
-from gateway.operations.objects.expiration import expiration_headers, format_expiration
+from gateway.operations.objects.expiration import expiration_headers
 from gateway.operations.objects.headers import (
     WEBSITE_REDIRECT,
     ObjectHeaders,
@@ -235,18 +228,9 @@ def _decode(request: S3Request) -> CopyObjectInput:
     )
 
 
-class CopyObjectResult(NamedTuple):
-    """Result of CopyObject: the new record, both version IDs and the expiration header."""
-
-    record: ObjectRecord
-    version: str
-    source_version: str
-    expiration: str
-
-
 async def _copy_object(
     context: Context, copy: CopyObjectInput, announce: AnnounceHeaders
-) -> CopyObjectResult:
+) -> S3Response:
     attempts = Attempts(S3Error(ErrorCode.OPERATION_ABORTED), limit=5)
     while await attempts.next():
         entry, previous = await context.metadata.lookup(copy.bucket, copy.key, copy.principal)
@@ -258,7 +242,7 @@ async def _copy_object(
         storage = resolve_storage(context, entry, copy.storage_class)
         plan = await plan_copy(context, copy.encryption, source.record, entry, storage)
         record = await _build_record(context, copy, source, entry, previous, plan, storage)
-        announce(_build_response_headers(_build_result(copy, entry, source, record)))
+        announce(_build_response_headers(copy, entry, source, record))
         try:
             if plan.rewrites:
                 committed = await copy_by_rewriting_data(
@@ -293,19 +277,7 @@ async def _copy_object(
             if isinstance(error, BlobDamaged) and reread.mod_revision == source.mod_revision:
                 raise
             continue
-        return _build_result(copy, entry, source, committed)
-
-
-def _build_result(
-    copy: CopyObjectInput, entry: BucketEntry, source: ObjectEntry, record: ObjectRecord
-) -> CopyObjectResult:
-    return CopyObjectResult(
-        record,
-        # Unlike PutObject, CopyObject reports the null version in a suspended bucket.
-        response_version_id(entry, record),
-        written_version_id(source.record),  # S3 omits a null source version
-        format_expiration(entry, copy.key, record) if entry.lifecycle else "",
-    )
+        return _encode(committed, _build_response_headers(copy, entry, source, committed))
 
 
 async def _authorize_tag_copy(
@@ -400,37 +372,35 @@ async def _build_record(
     )
 
 
-def _encode(copied: CopyObjectResult) -> S3Response:
-    record = copied.record
-    response = xml_response(
+def _encode(record: ObjectRecord, headers: Headers) -> S3Response:
+    return xml_response(
         "CopyObjectResult",
         (
             element("LastModified", format_modified_time(record.modified_ms)),
             element("ETag", quoted_etag(record)),
             checksum_elements(record.checksum),
         ),
+        headers,
     )
-    response.headers += _build_response_headers(copied)
-    return response
 
 
-def _build_response_headers(copied: CopyObjectResult) -> Headers:
-    headers = version_headers(copied.version)
-    if copied.record.encryption:
-        headers += encryption_headers(copied.record.encryption, created=True)
-    headers += expiration_headers(copied.expiration)
-    if copied.source_version:
-        headers.append((SOURCE_VERSION, copied.source_version))
+def _build_response_headers(
+    copy: CopyObjectInput, entry: BucketEntry, source: ObjectEntry, record: ObjectRecord
+) -> Headers:
+    # Unlike PutObject, CopyObject reports the null version in a suspended bucket.
+    headers = version_headers(response_version_id(entry, record))
+    headers += encryption_headers(record.encryption, created=True)
+    headers += expiration_headers(entry, copy.key, record)
+    if source_version := written_version_id(source.record):  # S3 omits a null source version
+        headers.append((SOURCE_VERSION, source_version))
     return headers
 
 
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="CopyObject",
         match=RouteMatch("PUT", ResourceKind.OBJECT, headers=(COPY_SOURCE,)),
         permission="s3:PutObject",
-        decode=_decode,
-        handle=with_keepalive(_copy_object),
-        encode=encode_with_keepalive(_encode),
+        handle=with_keepalive(_decode, _copy_object),
     ),
 )

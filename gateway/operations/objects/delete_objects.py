@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from itertools import groupby
 from typing import NamedTuple
 
@@ -18,13 +17,13 @@ from gateway.metadata.objects.commits import DeleteRequest
 from gateway.metadata.objects.version_deletes import VersionDelete
 from gateway.metadata.record_authorization import check_object_access
 from gateway.operation import (
-    AnyOperation,
     Operation,
     ResourceKind,
     RouteMatch,
     build_event_cause,
     get_principal,
 )
+from gateway.operations.bucket_settings import find_bucket
 from gateway.operations.error_map import to_s3_error
 from gateway.operations.objects.headers import parse_version_id, parse_version_parameter
 from gateway.operations.objects.lock_headers import bypasses_governance
@@ -32,6 +31,7 @@ from gateway.operations.objects.versions import DELETE_MARKER, version_headers
 from gateway.s3.addressing import check_key_length
 from gateway.s3.documents.requests import (
     DELETE_DOCUMENT_LIMIT_BYTES,
+    DeleteDocument,
     ObjectIdentifier,
     parse_delete_objects_body,
 )
@@ -67,28 +67,6 @@ class DeleteItem(NamedTuple):
     bypass: bool
 
 
-@dataclass(frozen=True, slots=True)
-class DeleteObjectInput:
-    """Input of DeleteObject."""
-
-    bucket: str
-    principal: Principal
-    cause: EventCause
-    item: DeleteItem
-
-
-@dataclass(frozen=True, slots=True)
-class DeleteObjectsInput:
-    """Input of DeleteObjects."""
-
-    bucket: str
-    principal: Principal
-    cause: EventCause
-    objects: tuple[ObjectIdentifier, ...]
-    quiet: bool
-    bypass: bool
-
-
 class DeleteItemResult(NamedTuple):
     """The result of deleting one key or version.
 
@@ -102,15 +80,7 @@ class DeleteItemResult(NamedTuple):
     existed: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class DeleteObjectsResult:
-    """Result of DeleteObjects: a result or an error for each key in the request."""
-
-    params: DeleteObjectsInput
-    outcomes: tuple[DeleteItemResult | S3Error, ...]
-
-
-def _decode_delete_object(request: S3Request) -> DeleteObjectInput:
+async def _handle_delete_object(context: Context, request: S3Request) -> S3Response:
     assert request.bucket is not None
     assert request.key is not None
     item = DeleteItem(
@@ -119,9 +89,12 @@ def _decode_delete_object(request: S3Request) -> DeleteObjectInput:
         _parse_conditions(request.headers),
         bypasses_governance(request.headers),
     )
-    return DeleteObjectInput(
-        request.bucket, get_principal(request), build_event_cause(request, REMOVED_EVENT), item
-    )
+    cause = build_event_cause(request, REMOVED_EVENT)
+    result = await _delete_object(context, request.bucket, get_principal(request), item, cause)
+    headers = version_headers(result.version)
+    if result.marker:
+        headers.append((DELETE_MARKER, "true"))
+    return S3Response(204, headers)
 
 
 def _parse_conditions(headers: Mapping[str, str]) -> DeleteConditions | None:
@@ -142,17 +115,18 @@ def _parse_conditions(headers: Mapping[str, str]) -> DeleteConditions | None:
     )
 
 
-async def _handle_delete_object(context: Context, delete: DeleteObjectInput) -> DeleteItemResult:
-    item, cause = delete.item, delete.cause
-    entry, current = await context.metadata.lookup(delete.bucket, item.key, delete.principal)
+async def _delete_object(
+    context: Context, bucket: str, principal: Principal, item: DeleteItem, cause: EventCause
+) -> DeleteItemResult:
+    entry, current = await context.metadata.lookup(bucket, item.key, principal)
     if item.version is not None:
-        _authorize_governance_bypass(entry, delete.principal, item)
+        _authorize_governance_bypass(entry, principal, item)
         result = await _delete_version(context, entry, item, current, cause._replace(replica=None))
         if cause.replica is None or result.existed or not entry.record.versioning:
             return result
         # MinIO sends the same request to create a delete marker as to remove one.
         if not all(
-            is_action_allowed(delete.principal, entry, each, item.key) for each in _REPLICA_ACTIONS
+            is_action_allowed(principal, entry, each, item.key) for each in _REPLICA_ACTIONS
         ):
             raise S3Error(ErrorCode.ACCESS_DENIED)
     deleted = await context.metadata.commits.delete(
@@ -203,15 +177,7 @@ async def _delete_version(
     return _result_of_version_delete(item.version, deleted)
 
 
-def _encode_delete_object(result: DeleteItemResult) -> S3Response:
-    headers = version_headers(result.version)
-    if result.marker:
-        headers.append((DELETE_MARKER, "true"))
-    return S3Response(204, headers)
-
-
-def _decode_delete_objects(request: S3Request) -> DeleteObjectsInput:
-    assert request.bucket is not None
+async def _handle_delete_objects(context: Context, request: S3Request) -> S3Response:
     assert isinstance(request.body, Payload)
     if not request.body.has_md5_or_checksum:
         raise S3Error(
@@ -220,36 +186,26 @@ def _decode_delete_objects(request: S3Request) -> DeleteObjectsInput:
         )
     if IMPORT_HEADER in request.headers:
         raise not_implemented_header(IMPORT_HEADER)
-    parsed = parse_delete_objects_body(request.document)
-    return DeleteObjectsInput(
-        request.bucket,
-        get_principal(request),
-        build_event_cause(request, REMOVED_EVENT),
-        parsed.objects,
-        parsed.quiet,
-        bypasses_governance(request.headers),
-    )
+    document = parse_delete_objects_body(request.document)
+    principal, cause = get_principal(request), build_event_cause(request, REMOVED_EVENT)
+    bypass = bypasses_governance(request.headers)
 
-
-async def _handle_delete_objects(
-    context: Context, delete: DeleteObjectsInput
-) -> DeleteObjectsResult:
-    entry = await context.metadata.bucket(delete.bucket, delete.principal)
-    outcomes: list[DeleteItemResult | S3Error] = [DeleteItemResult()] * len(delete.objects)
+    entry = await find_bucket(context, request)
+    outcomes: list[DeleteItemResult | S3Error] = [DeleteItemResult()] * len(document.objects)
     items: list[tuple[int, DeleteItem]] = []
     lookups: _Lookups = {}
-    for position, each in enumerate(delete.objects):
+    for position, each in enumerate(document.objects):
         try:
-            item = _parse_item(each, bypass=delete.bypass)
-            await _authorize_item(context, entry, delete.principal, item, lookups)
+            item = _parse_item(each, bypass=bypass)
+            await _authorize_item(context, entry, principal, item, lookups)
             items.append((position, item))
         except S3Error as error:
             outcomes[position] = error
     if entry.record.versioning:
-        await _delete_versioned(context, entry, items, outcomes, delete.cause)
+        await _delete_versioned(context, entry, items, outcomes, cause)
     else:
-        await _delete_unversioned(context, entry, items, outcomes, delete.cause)
-    return DeleteObjectsResult(delete, tuple(outcomes))
+        await _delete_unversioned(context, entry, items, outcomes, cause)
+    return _encode_delete_objects(document, outcomes)
 
 
 async def _authorize_item(
@@ -406,9 +362,11 @@ def _access_log_record(
     return ObjectAccessLogRecord(each.key, each.version_id or "", 204)
 
 
-def _encode_delete_objects(deleted: DeleteObjectsResult) -> S3Response:
+def _encode_delete_objects(
+    document: DeleteDocument, outcomes: Sequence[DeleteItemResult | S3Error]
+) -> S3Response:
     parts: list[str] = []
-    for each, outcome in zip(deleted.params.objects, deleted.outcomes, strict=True):
+    for each, outcome in zip(document.objects, outcomes, strict=True):
         key, version = escape(replace_forbidden_characters(each.key)), ""
         if each.version_id is not None:
             version = f"<VersionId>{escape(each.version_id)}</VersionId>"
@@ -417,7 +375,7 @@ def _encode_delete_objects(deleted: DeleteObjectsResult) -> S3Response:
                 f"<Error><Key>{key}</Key>{version}<Code>{outcome.code.code}</Code>"
                 f"<Message>{escape(outcome.message)}</Message></Error>"
             )
-        elif not deleted.params.quiet:
+        elif not document.quiet:
             marker = ""
             if outcome.marker:
                 marker = (
@@ -426,26 +384,22 @@ def _encode_delete_objects(deleted: DeleteObjectsResult) -> S3Response:
                 )
             parts.append(f"<Deleted><Key>{key}</Key>{version}{marker}</Deleted>")
     response = xml_response("DeleteResult", parts)
-    response.deletes = list(map(_access_log_record, deleted.params.objects, deleted.outcomes))
+    response.deletes = list(map(_access_log_record, document.objects, outcomes))
     return response
 
 
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="DeleteObject",
         match=RouteMatch("DELETE", ResourceKind.OBJECT),
         permission=_PERMISSION,
-        decode=_decode_delete_object,
         handle=_handle_delete_object,
-        encode=_encode_delete_object,
     ),
     Operation(
         name="DeleteObjects",
         match=RouteMatch("POST", ResourceKind.BUCKET, query=("delete",)),
         permission=_PERMISSION,
-        decode=_decode_delete_objects,
         handle=_handle_delete_objects,
-        encode=_encode_delete_objects,
         document_limit_bytes=DELETE_DOCUMENT_LIMIT_BYTES,
     ),
 )

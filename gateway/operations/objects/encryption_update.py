@@ -3,8 +3,6 @@
 Source: S3 API Reference, UpdateObjectEncryption.
 """
 
-from dataclasses import dataclass
-
 import msgspec
 
 from gateway.context import Context
@@ -15,33 +13,19 @@ from gateway.domain.encryption import (
 )
 from gateway.domain.object_lock import ObjectLock, is_locked
 from gateway.metadata.records import EncryptionEnvelope, ObjectRecord, encode
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
+from gateway.operation import Operation, ResourceKind, RouteMatch
 from gateway.operations.objects.encryption import decode_envelope, unwrap_data_key
 from gateway.operations.objects.metadata_update import update_version_record
-from gateway.operations.objects.versions import ObjectTarget, decode_object_target, find_version
+from gateway.operations.objects.versions import decode_object_target, find_version
 from gateway.s3.documents.encryption import parse_encryption_update
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
 
 
-@dataclass(frozen=True, slots=True)
-class UpdateEncryptionInput:
-    """Input of UpdateObjectEncryption."""
-
-    target: ObjectTarget
-    settings: EncryptionSpec
-
-
-def _decode(request: S3Request) -> UpdateEncryptionInput:
-    return UpdateEncryptionInput(
-        decode_object_target(request),
-        validate_encryption_update(*parse_encryption_update(request.document)),
-    )
-
-
-async def _update_object_encryption(context: Context, params: UpdateEncryptionInput) -> None:
-    target = params.target
+async def _update_object_encryption(context: Context, request: S3Request) -> S3Response:
+    target = decode_object_target(request)
+    settings = validate_encryption_update(*parse_encryption_update(request.document))
     _, current = await find_version(
         context, target.bucket, target.key, target.principal, target.version, changing="PUT"
     )
@@ -49,7 +33,7 @@ async def _update_object_encryption(context: Context, params: UpdateEncryptionIn
     envelope = decode_envelope(before)
     require_updatable_encryption(None if envelope is None else envelope.kind)
     assert envelope is not None
-    after = encode(await _rewrap_data_key(context, envelope, params.settings))
+    after = encode(await _rewrap_data_key(context, envelope, settings))
 
     def change(record: ObjectRecord) -> ObjectRecord:
         _require_unlocked(context, record)
@@ -58,6 +42,7 @@ async def _update_object_encryption(context: Context, params: UpdateEncryptionIn
         return msgspec.structs.replace(record, encryption=after)
 
     await update_version_record(context, target, change)
+    return S3Response(200)
 
 
 async def _rewrap_data_key(
@@ -89,14 +74,12 @@ def _require_unlocked(context: Context, record: ObjectRecord) -> None:
         )
 
 
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="UpdateObjectEncryption",
         match=RouteMatch("PUT", ResourceKind.OBJECT, ("encryption",)),
         permission="s3:UpdateObjectEncryption",
-        decode=_decode,
         handle=_update_object_encryption,
-        encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
         authorize_after_body=True,
     ),

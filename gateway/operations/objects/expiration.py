@@ -17,11 +17,8 @@ from gateway.operations.objects.headers import Headers, http_date
 _PRINTABLE: Final = string.digits + string.ascii_letters + string.punctuation + " "
 
 
-def format_expiration(entry: BucketEntry, key: str, record: ObjectRecord) -> str:
-    """Return the x-amz-expiration value for a current object, or "" if no rule expires it.
-
-    Call this only if the bucket has lifecycle rules.
-    """
+def expiration_headers(entry: BucketEntry, key: str, record: ObjectRecord) -> Headers:
+    """Return the x-amz-expiration header of a current object, or none if no rule expires it."""
     due = current_expiry(
         entry.lifecycle,
         key,
@@ -30,13 +27,9 @@ def format_expiration(entry: BucketEntry, key: str, record: ObjectRecord) -> str
         modified_ms=record.modified_ms,
     )
     if due is None:
-        return ""
+        return []
     date = http_date(due.at_ms // 1000)
-    return f'expiry-date="{date}", rule-id="{quote(due.rule_id, safe="")}"'
-
-
-def expiration_headers(expiration: str) -> Headers:
-    return [("x-amz-expiration", expiration)] if expiration else []
+    return [("x-amz-expiration", f'expiry-date="{date}", rule-id="{quote(due.rule_id, safe="")}"')]
 
 
 def lifecycle_abort_headers(entry: BucketEntry, key: str, initiated_ms: int) -> Headers:

@@ -9,7 +9,7 @@ from gateway.metadata.errors import PreconditionFailed
 from gateway.metadata.records import Checksum, ObjectRecord, PartRef
 from gateway.objects.errors import BlobDamaged, BlobUnavailable
 from gateway.objects.manifest import visible_parts
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
+from gateway.operation import Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.objects.encryption import (
     RequestedEncryption,
     check_customer_key_for_read,
@@ -17,7 +17,7 @@ from gateway.operations.objects.encryption import (
     encryption_headers,
     parse_encryption_headers,
 )
-from gateway.operations.objects.expiration import expiration_headers, format_expiration
+from gateway.operations.objects.expiration import expiration_headers
 from gateway.operations.objects.headers import (
     Headers,
     checksum_headers,
@@ -73,21 +73,6 @@ class ResponseRange(msgspec.Struct, frozen=True, gc=False):
     parts_count: int = 0
 
 
-class ReadObjectResult(msgspec.Struct, frozen=True, gc=False):
-    """Result of GetObject and HeadObject.
-
-    `window` is the byte range to send, or None for 304 Not Modified. `version` is the version ID,
-    or "" in an unversioned bucket. `expiration` is the x-amz-expiration value.
-    """
-
-    record: ObjectRecord
-    params: ReadObjectInput
-    window: ResponseRange | None
-    version: str
-    body: bytes | ResponseStream = b""
-    expiration: str = ""
-
-
 def _decode(request: S3Request) -> ReadObjectInput:
     assert request.bucket is not None
     assert request.key is not None
@@ -123,41 +108,45 @@ def _decode(request: S3Request) -> ReadObjectInput:
 
 
 async def head_object(
-    context: Context, params: ReadObjectInput, find: FindObject = find_version
-) -> ReadObjectResult:
+    context: Context, request: S3Request, find: FindObject = find_version
+) -> S3Response:
+    params = _decode(request)
+    await next_stage()
     entry, current = await find(
         context, params.bucket, params.key, params.principal, params.version
     )
     await next_stage()
-    record, version = current.record, response_version_id(entry, current.record)
+    record = current.record
     if record.encryption or params.encryption is not None:
         check_customer_key_for_read(context, record.encryption, params.encryption)
     if _is_not_modified(context, params, record):
-        return ReadObjectResult(record, params, None, version)
+        return _not_modified_response(params, entry, record)
     if params.part_number is None:
         window = _resolve_byte_range(params, record)
     else:
         window = await _resolve_part(context, params.part_number, record)
-    expiration = _expiration_header_value(entry, current, params) if entry.lifecycle else ""
-    return ReadObjectResult(record, params, window, version, expiration=expiration)
+    headers = _build_response_headers(params, entry, current, window)
+    return S3Response(206 if window.partial else 200, headers, b"", content_length=window.length)
 
 
 async def get_object(
-    context: Context, params: ReadObjectInput, find: FindObject = find_version
-) -> ReadObjectResult:
+    context: Context, request: S3Request, find: FindObject = find_version
+) -> S3Response:
+    params = _decode(request)
+    await next_stage()
     unreadable: ObjectEntry | None = None
     for _ in range(_ATTEMPTS_MAX):
         entry, current = await find(
             context, params.bucket, params.key, params.principal, params.version
         )
         await next_stage()
-        record, version = current.record, response_version_id(entry, current.record)
+        record = current.record
         data_key: bytes | None = None
         if record.encryption or params.encryption is not None:
             await require_task()
             data_key = await data_key_for_read(context, record.encryption, params.encryption)
         if _is_not_modified(context, params, record):
-            return ReadObjectResult(record, params, None, version)
+            return _not_modified_response(params, entry, record)
         try:
             if params.part_number is None:
                 window = _resolve_byte_range(params, record)
@@ -165,24 +154,14 @@ async def get_object(
                 window = await _resolve_part(context, params.part_number, record)
             body = await _read_body(context, params, record, window, data_key)
             await next_stage()
-            expiration = _expiration_header_value(entry, current, params) if entry.lifecycle else ""
-            return ReadObjectResult(record, params, window, version, body, expiration)
+            headers = _build_response_headers(params, entry, current, window)
+            return S3Response(206 if window.partial else 200, headers, body)
         except BlobDamaged:
             # The object may have been replaced or deleted while its shards were being read.
             if unreadable is not None and unreadable.record.group == current.record.group:
                 raise
             unreadable = current
     raise BlobUnavailable("the object is being replaced faster than it can be read")
-
-
-def _expiration_header_value(
-    entry: BucketEntry, current: ObjectEntry, params: ReadObjectInput
-) -> str:
-    """Return the x-amz-expiration value, which applies only to reads without a version ID."""
-    key = current.key
-    if params.version is not None or current.record_key != entry.object_key(key):
-        return ""
-    return format_expiration(entry, key, current.record)
 
 
 def _is_not_modified(context: Context, params: ReadObjectInput, record: ObjectRecord) -> bool:
@@ -256,19 +235,26 @@ async def _read_body(
     return await read_range(context, record, data_key, window.offset, window.length)
 
 
-def _build_response_headers(result: ReadObjectResult, window: ResponseRange) -> Headers:
-    record, params = result.record, result.params
+def _build_response_headers(
+    params: ReadObjectInput, entry: BucketEntry, current: ObjectEntry, window: ResponseRange
+) -> Headers:
+    record = current.record
     headers = object_response_headers(record, params.overrides)
     if window.partial:
         last = window.offset + window.length - 1
         headers.append(("Content-Range", f"bytes {window.offset}-{last}/{record.size_bytes}"))
-    if result.version:
-        headers.append((VERSION_ID, result.version))
+    if entry.record.versioning:
+        headers.append((VERSION_ID, response_version_id(entry, record)))
         headers += lock_headers(record)
     if record.encryption:
         headers += encryption_headers(record.encryption)
-    if result.expiration:
-        headers += expiration_headers(result.expiration)
+    # The expiration applies only to reads of the current object without a version ID.
+    if (
+        entry.lifecycle
+        and params.version is None
+        and current.record_key == entry.object_key(current.key)
+    ):
+        headers += expiration_headers(entry, current.key, record)
     if record.replication:
         headers.append(("x-amz-replication-status", record.replication))
     if record.tags:
@@ -291,46 +277,26 @@ def _range_checksum(checksum: Checksum, window: ResponseRange, size_bytes: int) 
     return checksum if window.length == size_bytes else None
 
 
-def _not_modified_response(result: ReadObjectResult) -> S3Response:
-    headers = not_modified_headers(result.record, result.params.overrides)
-    return S3Response(304, headers + version_headers(result.version))
+def _not_modified_response(
+    params: ReadObjectInput, entry: BucketEntry, record: ObjectRecord
+) -> S3Response:
+    headers = not_modified_headers(record, params.overrides)
+    return S3Response(304, headers + version_headers(response_version_id(entry, record)))
 
 
-def _encode_get(result: ReadObjectResult) -> S3Response:
-    window = result.window
-    if window is None:
-        return _not_modified_response(result)
-    status = 206 if window.partial else 200
-    return S3Response(status, _build_response_headers(result, window), result.body)
-
-
-def _encode_head(result: ReadObjectResult) -> S3Response:
-    window = result.window
-    if window is None:
-        return _not_modified_response(result)
-    status = 206 if window.partial else 200
-    return S3Response(
-        status, _build_response_headers(result, window), b"", content_length=window.length
-    )
-
-
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="GetObject",
         match=RouteMatch("GET", ResourceKind.OBJECT),
         permission="s3:GetObject",
-        decode=_decode,
         handle=get_object,
         is_object_read=True,
-        encode=_encode_get,
     ),
     Operation(
         name="HeadObject",
         match=RouteMatch("HEAD", ResourceKind.OBJECT),
         permission="s3:GetObject",
-        decode=_decode,
         handle=head_object,
         is_object_read=True,
-        encode=_encode_head,
     ),
 )

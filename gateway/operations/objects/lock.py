@@ -1,19 +1,16 @@
 """Object Lock operations: bucket configuration, and retention and legal holds of versions."""
 
-from dataclasses import dataclass
-
 import msgspec
 
 from gateway.authorization import is_action_allowed
 from gateway.context import Context
-from gateway.domain.object_lock import PERIOD_MAX, DefaultRetention, Retention, may_change_retention
+from gateway.domain.object_lock import PERIOD_MAX, may_change_retention
 from gateway.domain.versions import ENABLED
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
+from gateway.operation import Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketSetting,
-    BucketTarget,
     required_document,
     update_bucket_record,
 )
@@ -34,27 +31,22 @@ from gateway.s3.xml import element, xml_response
 # Bucket configuration
 
 
-def _parse_configuration(request: S3Request) -> DefaultRetention | None:
+async def _put_configuration(context: Context, request: S3Request) -> None:
     rule = parse_lock_configuration(required_document(request))
     if rule is not None and rule[1] < 1:
         raise S3Error(ErrorCode.INVALID_RETENTION_PERIOD)
     if rule is not None and rule[1] > PERIOD_MAX[rule[2]]:
         raise S3Error(ErrorCode.INVALID_RETENTION_PERIOD, "Default retention period too large.")
-    return rule
 
-
-async def _put_configuration(
-    context: Context, target: BucketTarget, default: DefaultRetention | None
-) -> None:
     def change(record: BucketRecord) -> BucketRecord:
         if record.versioning != ENABLED:
             raise S3Error(
                 ErrorCode.INVALID_BUCKET_STATE,
                 "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration",
             )
-        return msgspec.structs.replace(record, object_lock=True, lock_default=default)
+        return msgspec.structs.replace(record, object_lock=True, lock_default=rule)
 
-    await update_bucket_record(context, target, change)
+    await update_bucket_record(context, request, change)
 
 
 def _render_configuration(entry: BucketEntry) -> S3Response:
@@ -73,66 +65,36 @@ def _render_configuration(entry: BucketEntry) -> S3Response:
 # Retention and legal hold of a version
 
 
-@dataclass(frozen=True, slots=True)
-class PutRetentionInput:
-    """Input of PutObjectRetention. A `retention` of None removes the retention."""
-
-    target: ObjectTarget
-    retention: Retention | None
-    bypass: bool
-
-
-@dataclass(frozen=True, slots=True)
-class PutLegalHoldInput:
-    """Input of PutObjectLegalHold."""
-
-    target: ObjectTarget
-    hold: bool
-
-
-def _decode_retention(request: S3Request) -> PutRetentionInput:
-    return PutRetentionInput(
-        decode_object_target(request),
-        parse_retention(request.document),
-        bypasses_governance(request.headers),
-    )
-
-
-async def _set_retention(context: Context, params: PutRetentionInput) -> None:
-    target = params.target
+async def _set_retention(context: Context, request: S3Request) -> S3Response:
+    target, retention = decode_object_target(request), parse_retention(request.document)
     entry = await _require_object_lock(context, target)
-    bypass = params.bypass and is_action_allowed(
+    bypass = bypasses_governance(request.headers) and is_action_allowed(
         target.principal, entry, "s3:BypassGovernanceRetention", target.key
     )
     now_ms = context.clock.confirmed_ms()
-    if params.retention is not None and target.imported is None:
-        require_future_date(params.retention[1], context.clock.machine_ms())
+    if retention is not None and target.imported is None:
+        require_future_date(retention[1], context.clock.machine_ms())
 
     def change(record: ObjectRecord) -> ObjectRecord:
-        if not may_change_retention(
-            record.retention, params.retention, now_ms=now_ms, bypass=bypass
-        ):
+        if not may_change_retention(record.retention, retention, now_ms=now_ms, bypass=bypass):
             raise S3Error(
                 ErrorCode.ACCESS_DENIED, "Access Denied because object protected by object lock."
             )
-        return msgspec.structs.replace(record, retention=params.retention)
+        return msgspec.structs.replace(record, retention=retention)
 
     await update_version_record(context, target, change)
+    return S3Response(200)
 
 
-async def _set_legal_hold(context: Context, params: PutLegalHoldInput) -> None:
-    await _require_object_lock(context, params.target)
+async def _set_legal_hold(context: Context, request: S3Request) -> S3Response:
+    target, hold = decode_object_target(request), parse_legal_hold(request.document)
+    await _require_object_lock(context, target)
     await update_version_record(
         context,
-        params.target,
-        lambda record: msgspec.structs.replace(
-            record, legal_hold=params.hold, hold_lifted=not params.hold
-        ),
+        target,
+        lambda record: msgspec.structs.replace(record, legal_hold=hold, hold_lifted=not hold),
     )
-
-
-async def _find_record(context: Context, target: ObjectTarget) -> ObjectRecord:
-    return (await _find_lockable_version(context, target))[1].record
+    return S3Response(200)
 
 
 async def _require_object_lock(context: Context, target: ObjectTarget) -> BucketEntry:
@@ -151,27 +113,28 @@ async def _find_lockable_version(
     return entry, current
 
 
-def _encode_retention(record: ObjectRecord) -> S3Response:
-    if record.retention is None:
+async def _get_retention(context: Context, request: S3Request) -> S3Response:
+    _, current = await _find_lockable_version(context, decode_object_target(request))
+    if current.record.retention is None:
         raise S3Error(ErrorCode.NO_SUCH_VERSION_LOCK)
-    mode, until_ms = record.retention
+    mode, until_ms = current.record.retention
     return xml_response(
         "Retention", [element("Mode", mode), element("RetainUntilDate", format_iso8601(until_ms))]
     )
 
 
-def _encode_hold(record: ObjectRecord) -> S3Response:
-    if record.hold is None:
+async def _get_legal_hold(context: Context, request: S3Request) -> S3Response:
+    _, current = await _find_lockable_version(context, decode_object_target(request))
+    if current.record.hold is None:
         raise S3Error(ErrorCode.NO_SUCH_VERSION_LOCK)
-    return xml_response("LegalHold", [element("Status", format_legal_hold(record.hold))])
+    return xml_response("LegalHold", [element("Status", format_legal_hold(current.record.hold))])
 
 
 _CONFIGURATION = BucketSetting("object-lock")
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     _CONFIGURATION.put(
         "PutObjectLockConfiguration",
         "s3:PutBucketObjectLockConfiguration",
-        _parse_configuration,
         _put_configuration,
     ),
     _CONFIGURATION.get(
@@ -181,9 +144,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="PutObjectRetention",
         match=RouteMatch("PUT", ResourceKind.OBJECT, ("retention",)),
         permission="s3:PutObjectRetention",
-        decode=_decode_retention,
         handle=_set_retention,
-        encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
         authorize_after_body=True,
     ),
@@ -191,19 +152,13 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetObjectRetention",
         match=RouteMatch("GET", ResourceKind.OBJECT, ("retention",)),
         permission="s3:GetObjectRetention",
-        decode=decode_object_target,
-        handle=_find_record,
-        encode=_encode_retention,
+        handle=_get_retention,
     ),
     Operation(
         name="PutObjectLegalHold",
         match=RouteMatch("PUT", ResourceKind.OBJECT, ("legal-hold",)),
         permission="s3:PutObjectLegalHold",
-        decode=lambda request: PutLegalHoldInput(
-            decode_object_target(request), parse_legal_hold(request.document)
-        ),
         handle=_set_legal_hold,
-        encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
         authorize_after_body=True,
     ),
@@ -211,8 +166,6 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetObjectLegalHold",
         match=RouteMatch("GET", ResourceKind.OBJECT, ("legal-hold",)),
         permission="s3:GetObjectLegalHold",
-        decode=decode_object_target,
-        handle=_find_record,
-        encode=_encode_hold,
+        handle=_get_legal_hold,
     ),
 )

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -10,8 +9,15 @@ from gateway.authorization import ANONYMOUS, EXPECTED_OWNER, PUT_OBJECT, attach_
 from gateway.caller_identity import look_up_identity
 from gateway.context import Context
 from gateway.domain.tags import OBJECT_TAGS_MAX, Tags, check_tags
+from gateway.metadata.records import ObjectRecord
 from gateway.objects.encrypted import stage_encrypted_unsized_body
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, build_event_cause
+from gateway.operation import (
+    Operation,
+    ResourceKind,
+    RouteMatch,
+    build_event_cause,
+    get_bucket_name,
+)
 from gateway.operations.acl_grants import new_object_ownership, parse_acl_headers
 from gateway.operations.objects.encryption import (
     encryption_headers,
@@ -32,14 +38,13 @@ from gateway.operations.objects.lock_headers import (
 )
 from gateway.operations.objects.put_object import (
     OBJECT_SIZE_BYTES_MAX,
-    CommittedObject,
     ObjectWrite,
     check_write_conditions,
     commit_object,
     get_payload,
 )
 from gateway.operations.objects.tag_headers import TAGGING
-from gateway.operations.objects.versions import version_headers
+from gateway.operations.objects.versions import version_headers, written_version_id
 from gateway.operations.storage_class import parse_storage_class, resolve_storage
 from gateway.s3.addressing import check_key_length, object_url
 from gateway.s3.checksums import ChecksumAlgorithm, Digests
@@ -49,7 +54,6 @@ from gateway.s3.form import FormFile, is_form, parse_boundary, read_form
 from gateway.s3.headers import text_to_header_value
 from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.payload import (
-    Payload,
     declared_checksum,
     declared_md5,
     verify_body_checksum,
@@ -79,44 +83,15 @@ _STATUSES: Final = {"200": 200, "201": 201}
 _NANOSECONDS_PER_SECOND: Final = 1_000_000_000
 
 
-@dataclass(frozen=True, slots=True)
-class PostObjectInput:
-    """Input of PostObject. The form has not been read yet."""
-
-    request: S3Request
-    bucket: str
-    payload: Payload
-    boundary: bytes
-
-
-@dataclass(frozen=True, slots=True)
-class PostObjectResult:
-    """Result of PostObject: the new object, and the status or redirect that the form requested."""
-
-    published: CommittedObject
-    bucket: str
-    key: str
-    location: str
-    status: int
-    redirect: str
-
-
-def _decode(request: S3Request) -> PostObjectInput:
-    assert request.bucket is not None
+async def _post_object(context: Context, request: S3Request) -> S3Response:
+    bucket = get_bucket_name(request)
     content_type = request.headers.get("content-type", "")
     if not is_form(content_type):
         raise S3Error(
             ErrorCode.PRECONDITION_FAILED,
             details={"Condition": "Bucket POST must be of the enclosure-type multipart/form-data"},
         )
-    return PostObjectInput(
-        request, request.bucket, get_payload(request), parse_boundary(content_type)
-    )
-
-
-async def _post_object(context: Context, post: PostObjectInput) -> PostObjectResult:
-    request = post.request
-    parser, file = await read_form(post.payload, post.boundary)
+    parser, file = await read_form(get_payload(request), parse_boundary(content_type))
     fields = decode_form_fields(parser.fields, parser.file_name)
     principal, policy_text = await _authenticate(context, fields)
     request.principal = principal
@@ -125,7 +100,7 @@ async def _post_object(context: Context, post: PostObjectInput) -> PostObjectRes
     if policy_text is not None:
         policy = parse_policy(policy_text)
         now_ms = context.clock.machine_ms()
-        policy.check({**fields, BUCKET_FIELD: post.bucket}, now_ms)
+        policy.check({**fields, BUCKET_FIELD: bucket}, now_ms)
         size_range = policy.size_range
     key = _parse_key(fields)
     request.key = key
@@ -141,7 +116,7 @@ async def _post_object(context: Context, post: PostObjectInput) -> PostObjectRes
     minimum, maximum = size_range or (0, OBJECT_SIZE_BYTES_MAX)
     file.bounds = (minimum, min(maximum, OBJECT_SIZE_BYTES_MAX))
 
-    entry, previous = await context.metadata.lookup(post.bucket, key, principal)
+    entry, previous = await context.metadata.lookup(bucket, key, principal)
     upload = ObjectWrite(
         entry,
         previous,
@@ -160,15 +135,8 @@ async def _post_object(context: Context, post: PostObjectInput) -> PostObjectRes
     check_write_conditions(upload.conditions, key, previous)
     has_checksum = declared_md5(headers) is not None or declared_checksum(headers) is not None
     require_checksum_if_locked(upload.lock, "Put Object", has_checksum=has_checksum)
-    published = await _store_form_file(context, upload, file, headers)
-    return PostObjectResult(
-        published,
-        post.bucket,
-        key,
-        object_url(request),
-        _STATUSES.get(fields.get("success_action_status", ""), 204),
-        fields.get("success_action_redirect") or fields.get("redirect", ""),
-    )
+    record = await _store_form_file(context, upload, file, headers)
+    return _encode(upload, record, fields, object_url(request))
 
 
 def decode_form_fields(
@@ -251,7 +219,7 @@ def _parse_tags(fields: Mapping[str, str]) -> Tags:
 
 async def _store_form_file(
     context: Context, upload: ObjectWrite, file: FormFile, headers: Mapping[str, str]
-) -> CommittedObject:
+) -> ObjectRecord:
     """Receive the form's file, verify its checksums and commit it as the object."""
     md5 = declared_md5(headers)
     checksum = declared_checksum(headers)
@@ -305,28 +273,32 @@ def build_success_redirect_url(target: str, bucket: str, key: str, etag: str) ->
     return parts._replace(query=query).geturl()
 
 
-def _encode(result: PostObjectResult) -> S3Response:
-    record = result.published.record
+def _encode(
+    upload: ObjectWrite, record: ObjectRecord, fields: Mapping[str, str], location: str
+) -> S3Response:
+    """Build the response, with the status or redirect that the form's fields request."""
+    status = _STATUSES.get(fields.get("success_action_status", ""), 204)
+    target = fields.get("success_action_redirect") or fields.get("redirect", "")
     etag = quoted_etag(record)
     headers = [
         ("ETag", etag),
         *checksum_headers(record.checksum),
-        *version_headers(result.published.version),
-        *encryption_headers(result.published.record.encryption, created=True),
-        *expiration_headers(result.published.expiration),
+        *version_headers(written_version_id(record)),
+        *encryption_headers(record.encryption, created=True),
+        *expiration_headers(upload.entry, upload.key, record),
     ]
-    redirect = build_success_redirect_url(result.redirect, result.bucket, result.key, etag)
+    redirect = build_success_redirect_url(target, upload.entry.name, upload.key, etag)
     if redirect is not None:
         return S3Response(303, [*headers, ("Location", redirect)])
-    headers.append(("Location", result.location))
-    if result.status != 201:
-        return S3Response(result.status, headers)
+    headers.append(("Location", location))
+    if status != 201:
+        return S3Response(status, headers)
     body = "".join(
         element(name, text)
         for name, text in (
-            ("Location", result.location),
-            ("Bucket", result.bucket),
-            ("Key", result.key),
+            ("Location", location),
+            ("Bucket", upload.entry.name),
+            ("Key", upload.key),
             ("ETag", etag),
         )
     )
@@ -337,14 +309,12 @@ def _encode(result: PostObjectResult) -> S3Response:
     )
 
 
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name=_NAME,
         match=RouteMatch("POST", ResourceKind.BUCKET),
         permission="s3:PutObject",
-        decode=_decode,
         handle=_post_object,
-        encode=_encode,
         authenticates_itself=True,
     ),
 )

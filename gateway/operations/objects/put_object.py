@@ -30,7 +30,6 @@ from gateway.objects.commit import commit_blob
 from gateway.objects.encrypted import stage_body
 from gateway.objects.interface import StagedWrite
 from gateway.operation import (
-    AnyOperation,
     Operation,
     ResourceKind,
     RouteMatch,
@@ -52,7 +51,7 @@ from gateway.operations.objects.encryption import (
     parse_encryption_headers,
     plaintext_size,
 )
-from gateway.operations.objects.expiration import expiration_headers, format_expiration
+from gateway.operations.objects.expiration import expiration_headers
 from gateway.operations.objects.headers import (
     ObjectHeaders,
     checksum_headers,
@@ -139,22 +138,14 @@ class ObjectWrite(msgspec.Struct, frozen=True, gc=False):
     """
 
 
-class CommittedObject(msgspec.Struct, frozen=True, gc=False):
-    """A committed object, with its version ID ("" if unversioned) and its expiration header."""
-
-    record: ObjectRecord
-    version: str
-    expiration: str = ""
-
-
-def check_object_size(payload: Payload) -> None:
-    """Raise EntityTooLarge if the body exceeds 5 GiB."""
-    if payload.size_bytes > OBJECT_SIZE_BYTES_MAX:
+def check_object_size(payload: Payload, size_bytes_max: int = OBJECT_SIZE_BYTES_MAX) -> None:
+    """Raise EntityTooLarge if the body of an object or part exceeds its limit."""
+    if payload.size_bytes > size_bytes_max:
         raise S3Error(
             ErrorCode.ENTITY_TOO_LARGE,
             details={
                 "ProposedSize": str(payload.size_bytes),
-                "MaxSizeAllowed": str(OBJECT_SIZE_BYTES_MAX),
+                "MaxSizeAllowed": str(size_bytes_max),
             },
         )
 
@@ -235,7 +226,7 @@ def estimate_put_usage(
     return growth.minus(UsageAmount(previous.record.size_bytes, 1))
 
 
-async def put_object(context: Context, put: PutObjectInput) -> CommittedObject:
+async def put_object(context: Context, put: PutObjectInput) -> S3Response:
     entry = _bucket_for_optimistic_write(context, put)
     if entry is not None:
         data = await put.payload.read_all(OPTIMISTIC_SIZE_BYTES_MAX)
@@ -282,7 +273,7 @@ async def _write_object(
     previous: ObjectEntry | None,
     *,
     presumed: bool = False,
-) -> CommittedObject:
+) -> S3Response:
     check_write_conditions(put.conditions, put.key, previous)
     storage = resolve_storage(context, entry, put.storage_class)
     if context.metadata.quotas.active:
@@ -320,7 +311,7 @@ async def _write_object(
     except S3Error:
         await context.objects.discard(staged)
         raise
-    return await commit_object(
+    record = await commit_object(
         context,
         ObjectWrite(
             entry,
@@ -339,11 +330,19 @@ async def _write_object(
         staged,
         digests,
     )
+    headers = [("ETag", quoted_etag(record)), *checksum_headers(record.checksum)]
+    if record.encryption:
+        headers += encryption_headers(record.encryption, created=True)
+    if record.version_id:
+        headers.append((VERSION_ID, written_version_id(record)))
+    if entry.lifecycle:
+        headers += expiration_headers(entry, put.key, record)
+    return S3Response(200, headers)
 
 
 async def commit_object(
     context: Context, upload: ObjectWrite, staged: StagedWrite, digests: Digests
-) -> CommittedObject:
+) -> ObjectRecord:
     """Store a verified body durably and then commit its record. This consumes `staged`."""
     entry = upload.entry
     record_key = entry.object_key(upload.key)
@@ -396,33 +395,15 @@ async def commit_object(
             cause=upload.cause,
         )
 
-    committed = await commit_blob(
-        context.objects, staged, record_key, build, publish, use_carrier=True
-    )
-    expiration = format_expiration(entry, upload.key, committed) if entry.lifecycle else ""
-    return CommittedObject(committed, written_version_id(committed), expiration)
+    return await commit_blob(context.objects, staged, record_key, build, publish, use_carrier=True)
 
 
-def _encode(result: CommittedObject) -> S3Response:
-    record = result.record
-    headers = [("ETag", quoted_etag(record)), *checksum_headers(record.checksum)]
-    if record.encryption:
-        headers += encryption_headers(record.encryption, created=True)
-    if result.version:
-        headers.append((VERSION_ID, result.version))
-    if result.expiration:
-        headers += expiration_headers(result.expiration)
-    return S3Response(200, headers, b"")
-
-
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="PutObject",
         match=RouteMatch("PUT", ResourceKind.OBJECT),
         permission="s3:PutObject",
-        decode=decode_put_object,
-        handle=put_object,
-        encode=_encode,
+        handle=lambda context, request: put_object(context, decode_put_object(request)),
         length_required=True,
     ),
 )

@@ -26,9 +26,7 @@ from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import NoSuchKey, PreconditionFailed
 from gateway.metadata.objects.renames import RenameRequest
 from gateway.metadata.record_authorization import check_object_access
-from gateway.metadata.records import ObjectRecord
 from gateway.operation import (
-    AnyOperation,
     Operation,
     ResourceKind,
     RouteMatch,
@@ -116,7 +114,8 @@ def _parse_source(text: str | None) -> str:
     return key
 
 
-async def _rename_object(context: Context, params: RenameObjectInput) -> ObjectRecord:
+async def _rename_object(context: Context, request: S3Request) -> S3Response:
+    params = _decode(request)
     entry, _ = await context.metadata.lookup(params.bucket, params.key, params.principal)
     rename = RenameRequest(
         entry.object_key(params.source),
@@ -126,7 +125,8 @@ async def _rename_object(context: Context, params: RenameObjectInput) -> ObjectR
         lambda _, source, existing: _check_conditions(params, source, existing),
         params.cause,
     )
-    return await context.metadata.renames.run(entry, rename)
+    record = await context.metadata.renames.run(entry, rename)
+    return S3Response(200, version_headers(written_version_id(record)))
 
 
 def _rename_commit_id(context: Context, entry: BucketEntry, params: RenameObjectInput) -> bytes:
@@ -185,17 +185,11 @@ def _check_read_conditions(
         raise PreconditionFailed(f"{prefix}{outcome.header}")
 
 
-def _encode(record: ObjectRecord) -> S3Response:
-    return S3Response(200, version_headers(written_version_id(record)))
-
-
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="RenameObject",
         match=RouteMatch("PUT", ResourceKind.OBJECT, ("renameObject",)),
         permission="s3:PutObject",
-        decode=_decode,
         handle=_rename_object,
-        encode=_encode,
     ),
 )

@@ -8,14 +8,14 @@ anything.
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
-from typing import Final, NamedTuple
+from typing import Final
 
 from msgspec.structs import replace
 
 from gateway.authorization import PUT_OBJECT, attach_authorizer, get_authorizer
 from gateway.context import Context
 from gateway.metadata.record_authorization import check_object_access
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
+from gateway.operation import Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.error_map import to_s3_error
 from gateway.operations.objects.copy_object import COPY_SOURCE
 from gateway.operations.objects.held_bodies import hold_verified_body
@@ -30,10 +30,9 @@ from gateway.s3.archives import ArchiveEntry, read_entries
 from gateway.s3.decompression import open_decompressed
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.headers import STORE_HEADERS, quote_etag
-from gateway.s3.message import DecodedBody, Principal, S3Request, S3Response
+from gateway.s3.message import DecodedBody, S3Request, S3Response
 from gateway.s3.payload import BytesBody, Payload, UndecodedBody
 from gateway.s3.snowball import (
-    SnowballOptions,
     build_entry_headers,
     build_entry_key,
     parse_snowball_options,
@@ -52,21 +51,6 @@ _ERRORS_OF_THE_BUCKET: Final = (ErrorCode.NO_SUCH_BUCKET, ErrorCode.QUOTA_EXCEED
 """Errors that no single entry causes, so that they are never ignored."""
 
 
-class ExtractInput(NamedTuple):
-    """Input of PutObjectExtract. `principal` has no authorizer, since each entry gets its own."""
-
-    request: S3Request
-    principal: Principal
-    options: SnowballOptions
-
-
-class ExtractResult(NamedTuple):
-    """The archive's MD5, and the number of entries whose errors the client chose to ignore."""
-
-    md5: bytes
-    skipped: int
-
-
 class _EntryPayload(Payload):
     """The body of an entry, which the archive's checksum has already covered."""
 
@@ -81,38 +65,30 @@ class _EntryPayload(Payload):
         return self._archive.has_md5_or_checksum
 
 
-def _decode(request: S3Request) -> ExtractInput:
-    check_object_size(get_payload(request))
-    principal = get_principal(request)
-    if principal.access_key and "authorization" not in request.headers:
-        raise S3Error(
-            ErrorCode.NOT_IMPLEMENTED,
-            "A presigned URL is valid for one key, so it cannot upload a snowball archive.",
-        )
-    authorizer = get_authorizer(principal)
-    caller = principal if authorizer is None else authorizer.principal
-    return ExtractInput(request, caller, parse_snowball_options(request.headers))
-
-
 class _Extraction:
     """Validates and stores the entries of one archive."""
 
-    def __init__(self, context: Context, params: ExtractInput) -> None:
+    def __init__(self, context: Context, request: S3Request) -> None:
         self._context = context
-        self._params = params
-        self._archive = get_payload(params.request)
+        self._request = request
+        principal = get_principal(request)
+        authorizer = get_authorizer(principal)
+        self._principal = principal if authorizer is None else authorizer.principal
+        """The caller without an authorizer, since each entry gets its own."""
+        self._options = parse_snowball_options(request.headers)
+        self._archive = get_payload(request)
         self.skipped = 0
         self._first_error: S3Error | None = None
         self._has_stored = False
 
     async def authorize(self) -> None:
         """Raise AccessDenied unless the caller may write the prefix or the archive's own key."""
-        request = self._params.request
+        request = self._request
         assert request.bucket is not None
         assert request.key is not None
         bucket = await self._context.metadata.buckets.read_unchecked(request.bucket)
-        headers = dict(self._params.options.headers)
-        by_prefix = self._build_request(self._params.options.prefix, headers)
+        headers = dict(self._options.headers)
+        by_prefix = self._build_request(self._options.prefix, headers)
         try:
             check_object_access(bucket, None, get_principal(by_prefix))
         except S3Error:
@@ -160,16 +136,16 @@ class _Extraction:
 
     def _build_request(self, key: str, headers: dict[str, str]) -> S3Request:
         """Return the PutObject request for a key, with its own authorizer."""
-        request = replace(self._params.request, key=key, headers=headers, principal=None)
+        request = replace(self._request, key=key, headers=headers, principal=None)
         # The authorizer gets a copy without the principal, which avoids a reference cycle.
-        principal = attach_authorizer(self._context, request, self._params.principal, PUT_OBJECT)
+        principal = attach_authorizer(self._context, request, self._principal, PUT_OBJECT)
         return replace(request, principal=principal)
 
     def _decode_entry(self, entry: ArchiveEntry, body: UndecodedBody) -> PutObjectInput | None:
-        key = build_entry_key(entry, self._params.options)
+        key = build_entry_key(entry, self._options)
         if key is None:
             return None
-        request = self._build_request(key, build_entry_headers(entry, self._params.options))
+        request = self._build_request(key, build_entry_headers(entry, self._options))
         reject_unsupported_headers("PutObject", request.headers, {})
         request.body = _EntryPayload(body, entry.size_bytes, self._archive)
         return decode_put_object(request)
@@ -200,28 +176,31 @@ class _Extraction:
             printable = name[:1024].encode(errors="replace").decode()
             message = f"Archive entry {printable!r}: {error.message}"
             named = S3Error(error.code, message, details=error.details)
-            if not self._params.options.ignores_errors or error.code in _ERRORS_OF_THE_BUCKET:
+            if not self._options.ignores_errors or error.code in _ERRORS_OF_THE_BUCKET:
                 raise named from None
             self._first_error = self._first_error or named
             self.skipped += 1
 
 
-async def _extract(context: Context, params: ExtractInput) -> ExtractResult:
-    extraction, payload = _Extraction(context, params), get_payload(params.request)
+async def _extract(context: Context, request: S3Request) -> S3Response:
+    check_object_size(get_payload(request))
+    principal = get_principal(request)
+    if principal.access_key and "authorization" not in request.headers:
+        raise S3Error(
+            ErrorCode.NOT_IMPLEMENTED,
+            "A presigned URL is valid for one key, so it cannot upload a snowball archive.",
+        )
+    extraction, payload = _Extraction(context, request), get_payload(request)
     await extraction.authorize()
     digests, data_key = payload.digests(), context.randomness.token(_DATA_KEY_BYTES)
     async with hold_verified_body(context.objects, payload, digests, data_key) as open_archive:
         await extraction.validate(await open_archive())
         await extraction.store(await open_archive())
-    return ExtractResult(digests.md5, extraction.skipped)
+    etag, skipped = quote_etag(digests.md5.hex()), str(extraction.skipped)
+    return S3Response(200, [("ETag", etag), ("x-ostraka-skipped-entries", skipped)])
 
 
-def _encode(result: ExtractResult) -> S3Response:
-    etag = quote_etag(result.md5.hex())
-    return S3Response(200, [("ETag", etag), ("x-ostraka-skipped-entries", str(result.skipped))])
-
-
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="PutObjectExtract",
         match=RouteMatch(
@@ -231,9 +210,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
             absent_headers=(COPY_SOURCE, *STORE_HEADERS),
         ),
         permission="s3:PutObject",
-        decode=_decode,
         handle=_extract,
-        encode=_encode,
         length_required=True,
     ),
 )

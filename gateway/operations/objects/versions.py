@@ -131,12 +131,15 @@ def response_version_id(entry: BucketEntry, record: ObjectRecord) -> str:
     return format_version_id(record.public_version_id) if entry.record.versioning else ""
 
 
-def requested_version_id(entry: BucketEntry, record: ObjectRecord, requested: bytes | None) -> str:
-    """Return the version ID for a response, or "" for none.
+def requested_version_headers(
+    entry: BucketEntry, record: ObjectRecord, target: ObjectTarget
+) -> Headers:
+    """Return the version header for a request that reads or changes a version's settings.
 
     If the client requested the null version, "null" is returned even in an unversioned bucket.
     """
-    return response_version_id(entry, record) or ("" if requested is None else NULL_VERSION)
+    fallback = "" if target.version is None else NULL_VERSION
+    return version_headers(response_version_id(entry, record) or fallback)
 
 
 def written_version_id(record: ObjectRecord) -> str:

@@ -21,7 +21,7 @@ from gateway.metadata.records import (
 )
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
-from gateway.operation import AnyOperation
+from gateway.operation import Operation
 from gateway.operations.registry import OPERATIONS
 from gateway.s3.errors import S3Error
 from gateway.s3.message import S3Response
@@ -36,7 +36,7 @@ from tests.support.doubles.memory_node import ReadyMemoryNode
 from tests.support.doubles.metadata_doubles import OWNER, Rig
 from tests.support.doubles.s3_requests import request_of
 
-ROWS: dict[str, AnyOperation] = {row.name: row for row in OPERATIONS}
+ROWS: dict[str, Operation] = {row.name: row for row in OPERATIONS}
 STRIPE = 64 << 10
 T = TypeVar("T")
 
@@ -93,7 +93,7 @@ class Service:
         request.body = payload
         if row.document_limit_bytes:
             request.document = await payload.read_document(row.document_limit_bytes)
-        return row.encode(await row.handle(self.context, row.decode(request)))
+        return await row.handle(self.context, request)
 
     async def create(self, key: str = "key", /, **headers: str) -> str:
         response = await self.call("CreateMultipartUpload", "POST", f"{key}?uploads", **headers)

@@ -4,14 +4,14 @@ from typing import Any
 
 import pytest
 
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
+from gateway.operation import Operation, ResourceKind, RouteMatch
 from gateway.router import Router
 from gateway.s3.errors import ErrorCode, S3Error
 
 
 def operation(
     name: str, method: str, resource: ResourceKind, *query: str, headers: tuple[str, ...] = ()
-) -> AnyOperation:
+) -> Operation:
     def never(*_: Any) -> Any:
         raise AssertionError
 
@@ -19,9 +19,7 @@ def operation(
         name=name,
         match=RouteMatch(method, resource, query, headers),
         permission="s3:X",
-        decode=never,
         handle=never,
-        encode=never,
         is_object_read=name in ("GetObject", "HeadObject"),
     )
 

@@ -8,7 +8,7 @@ from lxml import etree
 
 from gateway.context import Context
 from gateway.metadata.store import Metadata
-from gateway.operation import AnyOperation
+from gateway.operation import Operation
 from gateway.operations.buckets import buckets, listing, versions
 from gateway.operations.error_map import to_s3_error
 from gateway.operations.objects import acl
@@ -16,7 +16,7 @@ from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 
-ROWS: dict[str, AnyOperation] = {
+ROWS: dict[str, Operation] = {
     row.name: row
     for row in (
         *buckets.OPERATIONS,
@@ -67,10 +67,10 @@ class Store:
             document=document,
         )
 
-        async def handle() -> Any:
-            return await row.handle(self.context, row.decode(request))
+        async def handle() -> S3Response:
+            return await row.handle(self.context, request)
 
-        return row.encode(asyncio.run(handle()))
+        return asyncio.run(handle())
 
     def xml(self, name: str, bucket: str | None = "bucket", **arguments: Any) -> Any:
         response = self.call(name, bucket, **arguments)

@@ -211,7 +211,7 @@ async def test_uploads_are_listed_by_key_and_initiation_until_they_are_done(
         row = ROWS["ListMultipartUploads"]
         request = request_of("GET", f"http://localhost:9000/bucket?uploads&{query}", {})
         request.principal = OWNER
-        return row.encode(await row.handle(service.context, row.decode(request)))
+        return await row.handle(service.context, request)
 
     listing = await listed()
     assert texts_of(listing, "Upload/Key") == ["a/1", "a/2", "b", "b", "c d"]
