@@ -15,9 +15,11 @@ from gateway.metadata.errors import NoSuchKey, PreconditionFailed
 
 
 def check_write_conditions(
-    conditions: WriteConditions, record_key: bytes, previous: ObjectEntry | None
+    conditions: WriteConditions | None, record_key: bytes, previous: ObjectEntry | None
 ) -> None:
     """Check a write's preconditions against `previous`. Raises PreconditionFailed or NoSuchKey."""
+    if conditions is None:
+        return
     etag = None if previous is None else etag_text(previous.record)
     _raise_if_failed(evaluate_write(conditions, etag), record_key)
 

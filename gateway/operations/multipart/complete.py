@@ -35,7 +35,8 @@ from gateway.metadata.errors import (
     TooMuchContention,
 )
 from gateway.metadata.multipart import upload_commits, uploads
-from gateway.metadata.multipart.uploads import COMPLETING, DONE, PartEntry, PartList, UploadEntry
+from gateway.metadata.multipart.uploads import COMPLETING, DONE, PartEntry, UploadEntry
+from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord, PartRef, UploadRecord, encode
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.minio_replication import with_source_version
@@ -64,7 +65,6 @@ from gateway.operations.objects.headers import (
     quoted_etag,
 )
 from gateway.operations.objects.lock_headers import resolve_imported_lock, resolve_upload_lock
-from gateway.operations.objects.put_object import check_write_conditions
 from gateway.operations.objects.versions import version_headers, written_version_id
 from gateway.s3.addressing import object_url
 from gateway.s3.checksums import (
@@ -363,8 +363,13 @@ async def _complete_upload(context: Context, request: S3Request) -> S3Response:
             continue  # another completion changed the upload while its parts were read
         frozen: UploadEntry | None = upload
         if state != COMPLETING or not is_same_request:
-            check_write_conditions(params.conditions, params.target.key, previous)
-            frozen = await _freeze_upload_parts(context, params, bucket, upload, parts)
+            check_write_conditions(
+                params.conditions, bucket.object_key(params.target.key), previous
+            )
+            now_ms = context.clock.now_ms()
+            frozen = await upload_commits.freeze(
+                context.metadata, bucket, upload, parts, token=params.token, now_ms=now_ms
+            )
         if frozen is None:
             continue
         committed = await _commit_or_reopen_upload(
@@ -381,19 +386,6 @@ async def _find_upload(
     if upload is None:
         raise no_such_upload(target)
     return bucket, upload, current
-
-
-async def _freeze_upload_parts(
-    context: Context,
-    params: CompleteUploadInput,
-    bucket: BucketEntry,
-    upload: UploadEntry,
-    parts: PartList,
-) -> UploadEntry | None:
-    now_ms = context.clock.now_ms()
-    return await upload_commits.freeze(
-        context.metadata, bucket, upload, parts, token=params.token, now_ms=now_ms
-    )
 
 
 async def _commit_or_reopen_upload(

@@ -86,18 +86,9 @@ async def plan_copy(
     shares = (
         is_too_large and storage.scheme is None and source.scheme is None
     ) or await source_uses_same_scheme(context, storage, source)
-    decryption_key: bytes | None = None
-    settings: EncryptionSpec | None = None
-    if (
-        requested is not None
-        or source.encryption
-        or entry.record.encryption is not None
-        or context.encrypts_everything
-    ):
-        decryption_key = await data_key_for_copy_source(context, source.encryption, requested)
-        settings = resolve_encryption(context, requested, entry)
-        shares = shares and has_same_encryption(decode_envelope(source.encryption), settings)
-    if shares:
+    decryption_key = await data_key_for_copy_source(context, source.encryption, requested)
+    settings = resolve_encryption(context, requested, entry)
+    if shares and has_same_encryption(decode_envelope(source.encryption), settings):
         return CopyPlan(decryption_key, None, rewrites=False)
     if is_too_large:
         raise S3Error(

@@ -24,6 +24,7 @@ from gateway.domain.tags import Tags
 from gateway.domain.versions import format_version_id
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import CommitPreconditionFailed, PreconditionFailed
+from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.metadata.transactions.blob_groups import group_owner_of_copy
 from gateway.objects.errors import BlobDamaged
@@ -64,7 +65,6 @@ from gateway.operations.objects.headers import (
     quoted_etag,
 )
 from gateway.operations.objects.lock_headers import parse_lock_headers, resolve_version_lock
-from gateway.operations.objects.put_object import check_write_conditions
 from gateway.operations.objects.tag_headers import parse_tags_for_copy
 from gateway.operations.objects.versions import (
     FindObject,
@@ -238,7 +238,7 @@ async def _copy_object(
         source_bucket, source = await find_copy_source(context, copy.source, copy.principal)
         if copy.tags is None and source.record.tags:
             await _authorize_tag_copy(context, copy, source_bucket, source, entry)
-        check_write_conditions(copy.conditions, copy.key, previous)
+        check_write_conditions(copy.conditions, entry.object_key(copy.key), previous)
         storage = resolve_storage(context, entry, copy.storage_class)
         plan = await plan_copy(context, copy.encryption, source.record, entry, storage)
         record = await _build_record(context, copy, source, entry, previous, plan, storage)

@@ -9,6 +9,7 @@ from gateway.authorization import ANONYMOUS, EXPECTED_OWNER, PUT_OBJECT, attach_
 from gateway.caller_identity import look_up_identity
 from gateway.context import Context
 from gateway.domain.tags import OBJECT_TAGS_MAX, Tags, check_tags
+from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.records import ObjectRecord
 from gateway.objects.encrypted import stage_encrypted_unsized_body
 from gateway.operation import (
@@ -39,7 +40,6 @@ from gateway.operations.objects.lock_headers import (
 from gateway.operations.objects.put_object import (
     OBJECT_SIZE_BYTES_MAX,
     ObjectWrite,
-    check_write_conditions,
     commit_object,
     get_payload,
 )
@@ -132,7 +132,7 @@ async def _post_object(context: Context, request: S3Request) -> S3Response:
         ),
         storage=resolve_storage(context, entry, parse_storage_class(headers)),
     )
-    check_write_conditions(upload.conditions, key, previous)
+    check_write_conditions(upload.conditions, entry.object_key(key), previous)
     has_checksum = declared_md5(headers) is not None or declared_checksum(headers) is not None
     require_checksum_if_locked(upload.lock, "Put Object", has_checksum=has_checksum)
     record = await _store_form_file(context, upload, file, headers)

@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from gateway.context import Context
-from gateway.domain.conditions import ConditionOutcome, WriteConditions, evaluate_write
+from gateway.domain.conditions import WriteConditions
 from gateway.domain.encryption import EncryptionError
 from gateway.domain.notifications import EventCause
 from gateway.domain.object_lock import UNLOCKED, ObjectLock
@@ -16,13 +16,12 @@ from gateway.domain.storage_classes import StorageChoice
 from gateway.domain.tags import Tags
 from gateway.domain.versions import ENABLED
 from gateway.kms.interface import KeyServiceError
-from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
+from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
     MetadataError,
     NewKeyPredictionFailed,
-    NoSuchKey,
-    PreconditionFailed,
 )
+from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.record_authorization import check_object_access
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord
 from gateway.metadata.transactions.stored_blob import StoredBlob
@@ -198,19 +197,6 @@ def build_checksum_record(digests: Digests) -> Checksum | None:
     return Checksum(algorithm=digests.algorithm.text, type=ChecksumType.FULL_OBJECT, value=value)
 
 
-def check_write_conditions(
-    conditions: WriteConditions | None, key: str, previous: ObjectEntry | None
-) -> None:
-    """Evaluate a write's conditions early, to fail before the body is received."""
-    if conditions is None:
-        return
-    outcome = evaluate_write(conditions, None if previous is None else etag_text(previous.record))
-    if outcome.outcome is ConditionOutcome.NO_SUCH_KEY:
-        raise NoSuchKey(key.encode())
-    if outcome.outcome is not ConditionOutcome.PROCEED:
-        raise PreconditionFailed(outcome.header)
-
-
 def estimate_put_usage(
     entry: BucketEntry, previous: ObjectEntry | None, payload: Payload
 ) -> UsageAmount:
@@ -274,7 +260,8 @@ async def _write_object(
     *,
     presumed: bool = False,
 ) -> S3Response:
-    check_write_conditions(put.conditions, put.key, previous)
+    if put.conditions is not None:  # fail before the body is received
+        check_write_conditions(put.conditions, entry.object_key(put.key), previous)
     storage = resolve_storage(context, entry, put.storage_class)
     if context.metadata.quotas.active:
         context.metadata.quotas.require_room(

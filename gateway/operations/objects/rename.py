@@ -24,6 +24,7 @@ from gateway.domain.conditions import (
 from gateway.domain.notifications import EventCause
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import NoSuchKey, PreconditionFailed
+from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.objects.renames import RenameRequest
 from gateway.metadata.record_authorization import check_object_access
 from gateway.operation import (
@@ -38,7 +39,6 @@ from gateway.operations.objects.headers import (
     parse_etag_conditions,
     parse_read_conditions,
 )
-from gateway.operations.objects.put_object import check_write_conditions
 from gateway.operations.objects.versions import version_headers, written_version_id
 from gateway.s3.errors import UNEXPECTED_BODY_MESSAGE, ErrorCode, S3Error, invalid_argument
 from gateway.s3.message import Principal, S3Request, S3Response
@@ -122,7 +122,7 @@ async def _rename_object(context: Context, request: S3Request) -> S3Response:
         entry.object_key(params.key),
         _rename_commit_id(context, entry, params),
         lambda *entries: _authorize(params, *entries),
-        lambda _, source, existing: _check_conditions(params, source, existing),
+        lambda *entries: _check_conditions(params, *entries),
         params.cause,
     )
     record = await context.metadata.renames.run(entry, rename)
@@ -159,13 +159,16 @@ def _authorize(
 
 
 def _check_conditions(
-    params: RenameObjectInput, source: ObjectEntry | None, existing: ObjectEntry | None
+    params: RenameObjectInput,
+    entry: BucketEntry,
+    source: ObjectEntry | None,
+    existing: ObjectEntry | None,
 ) -> None:
     """Evaluate the conditions on both keys of a rename. Raises NoSuchKey or PreconditionFailed."""
     if source is None:
         raise NoSuchKey(params.source.encode())
     _check_read_conditions(params.source_conditions, source, f"{RENAME_SOURCE}-")
-    check_write_conditions(params.existing, params.key, existing)
+    check_write_conditions(params.existing, entry.object_key(params.key), existing)
     if params.since is None:
         return
     if existing is not None:
