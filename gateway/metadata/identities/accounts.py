@@ -84,7 +84,7 @@ class CreatedAccount(msgspec.Struct, frozen=True):
     secret_key: str
 
     def __repr__(self) -> str:
-        return f"CreateAccountRequest({self.record.name!r}, {self.access_key!r})"
+        return f"CreatedAccount({self.record.name!r}, {self.access_key!r})"
 
 
 class Accounts:

@@ -286,7 +286,7 @@ class ImportedKey(NamedTuple):
     secret: str
 
     def __repr__(self) -> str:
-        return f"GivenKey({self.access_key!r})"
+        return f"ImportedKey({self.access_key!r})"
 
 
 class NewAccessKey(NamedTuple):

@@ -238,7 +238,7 @@ def _contents_elements(output: ListObjectsResult, url_encoded: bool) -> list[str
     for key, record in zip(names, output.records, strict=True):
         if owners:
             owner = owners[record.owner]
-        moment = record.modified_ms // 1000  # whole seconds: see `format_modified`
+        moment = record.modified_ms // 1000  # whole seconds: see `format_modified_time`
         if moment != second:
             second, stamp = moment, strftime("%Y-%m-%dT%H:%M:%S.000Z", gmtime(moment))
         etag = record.etag.hex()

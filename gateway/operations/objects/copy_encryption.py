@@ -40,7 +40,7 @@ from gateway.s3.errors import ErrorCode, S3Error
 class CopyPlan(NamedTuple):
     """The plan for copying an object's data.
 
-    `data_key_for_copy_source` decrypts an encrypted source. If `rewrites` is true, the data is stored again,
+    `source_key` decrypts an encrypted source. If `rewrites` is true, the data is stored again,
     encrypted with `encryption_key` unless that is None. Otherwise the copy shares the source's
     blobs.
     """

@@ -69,7 +69,7 @@ class ObjectEncryptionKey(NamedTuple):
     data_key: bytes
 
     def __repr__(self) -> str:
-        return f"Sealed({self.envelope.kind!r}, …)"
+        return f"ObjectEncryptionKey({self.envelope.kind!r}, …)"
 
     @property
     def has_md5_etag(self) -> bool:
