@@ -64,11 +64,10 @@ def delete_txn(
     There may be at most `DELETES_PER_TXN_MAX` targets. Their commit ids must differ, because an
     event's key contains the commit id.
     """
-    events = [
-        event
-        for each in targets
-        for event in queue_event(entry, cause, each.record_key, each.record, now_ms, kind=DELETED)
-    ]
+    events: list[Operation] = []
+    if entry.notifications:
+        for each in targets:
+            events += queue_event(entry, cause, each.record_key, each.record, now_ms, kind=DELETED)
     compares = (entry.unchanged_for(cause), *map(_unchanged, targets))
     return build_wide_txn(compares, versions.remove(targets, now_ms).operations(events))
 

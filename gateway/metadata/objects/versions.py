@@ -15,6 +15,7 @@ moves to another key therefore remembers the first key in `group_owner`, and add
 """
 
 from collections.abc import Iterable, Sequence
+from itertools import filterfalse, starmap
 
 import msgspec
 
@@ -125,15 +126,17 @@ class WriteSet:
         """Delete a key, unless the transaction also puts it."""
         self._deletes[key] = None
 
-    def operations(self, others: Iterable[Operation] = ()) -> tuple[Operation, ...]:
+    def operations(self, others: Sequence[Operation] = ()) -> tuple[Operation, ...]:
         """Return the collected writes followed by `others`, whose puts take precedence."""
-        others = tuple(others)
-        theirs = {each.key for each in others if isinstance(each, Put)}
-        return (
-            *(DeleteRange(k) for k in self._deletes if k not in self._puts and k not in theirs),
-            *(Put(key, value) for key, value in self._puts.items() if key not in theirs),
-            *others,
+        deletes = filterfalse(self._puts.__contains__, self._deletes)
+        writes: tuple[DeleteRange | Put, ...] = (
+            *map(DeleteRange, deletes),
+            *starmap(Put, self._puts.items()),
         )
+        if not others:
+            return writes
+        theirs = {each.key for each in others if isinstance(each, Put)}
+        return (*(each for each in writes if each.key not in theirs), *others)
 
 
 def make_current_writes(

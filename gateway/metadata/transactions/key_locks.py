@@ -10,6 +10,8 @@ from types import TracebackType
 from typing import Self
 from weakref import WeakValueDictionary
 
+import msgspec
+
 WAIT_SECONDS_MAX = 2.0
 """Longest wait for a key's lock. The metadata store may not be responding to the lock's holder."""
 
@@ -25,16 +27,13 @@ class KeyLocks:
         return KeyLock(self._locks, key)
 
 
-class KeyLock:
+class KeyLock(msgspec.Struct):
     """One write's handle on a key's lock. It is acquired after a lost race and released on exit."""
 
-    __slots__ = ("_held", "_key", "_locks", "_waited")
-
-    def __init__(self, locks: WeakValueDictionary[bytes, asyncio.Lock], key: bytes) -> None:
-        self._locks = locks
-        self._key = key
-        self._waited = False
-        self._held: asyncio.Lock | None = None
+    _locks: WeakValueDictionary[bytes, asyncio.Lock]
+    _key: bytes
+    _waited: bool = False
+    _held: asyncio.Lock | None = None
 
     async def wait(self) -> None:
         """Acquire the lock, or continue without it after a timeout. Later calls return at once."""

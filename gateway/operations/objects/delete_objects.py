@@ -3,7 +3,8 @@
 import asyncio
 from collections.abc import Mapping, Sequence
 from itertools import groupby
-from typing import NamedTuple
+
+import msgspec
 
 from gateway.authorization import get_authorizer, is_action_allowed
 from gateway.context import Context
@@ -54,7 +55,7 @@ _Lookups = dict[str, tuple[BucketEntry, ObjectEntry | None]]
 """The bucket and the current object of each key that a DeleteObjects request has looked up."""
 
 
-class DeleteItem(NamedTuple):
+class DeleteItem(msgspec.Struct, frozen=True):
     """One key or version to delete.
 
     `version` is None if unspecified and b"" for the null version. `bypass` is true if the request
@@ -67,7 +68,7 @@ class DeleteItem(NamedTuple):
     bypass: bool
 
 
-class DeleteItemResult(NamedTuple):
+class DeleteItemResult(msgspec.Struct, frozen=True):
     """The result of deleting one key or version.
 
     `version` is the requested version ID or that of the new delete marker, or "" if there is none.
@@ -85,7 +86,7 @@ async def _handle_delete_object(context: Context, request: S3Request) -> S3Respo
     assert request.key is not None
     item = DeleteItem(
         request.key,
-        parse_version_parameter(request),
+        parse_version_parameter(request) if request.query else None,
         _parse_conditions(request.headers),
         bypasses_governance(request.headers),
     )
