@@ -230,9 +230,7 @@ class Canary:
             principal=OWNER,
         )
         request.body = make_payload(headers, BytesBody(data), VerifiedSignature(UNSIGNED_PAYLOAD))
-        body = operation.encode(
-            await operation.handle(self._context, operation.decode(request))
-        ).body
+        body = (await operation.handle(self._context, request)).body
         if isinstance(body, bytes):
             return body
         return b"".join([b"".join(group) async for group in body.chunks()])

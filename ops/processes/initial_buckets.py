@@ -2,8 +2,9 @@
 
 import contextlib
 import json
-from dataclasses import replace
 from typing import Final
+
+from msgspec.structs import replace
 
 from gateway.app import NO_BODY
 from gateway.context import Context
@@ -77,8 +78,8 @@ async def _create_if_missing(context: Context, bucket: InitialBucket, root: Prin
     request = S3Request("PUT", bucket.name, None, {}, {}, b"", b"", NO_BODY, "", principal=root)
     create = operations["CreateBucket"]
     with contextlib.suppress(BucketAlreadyOwned):  # another worker has just created it
-        await create.handle(context, replace(create.decode(request), location=context.region))
+        # With `any_region`, the request needs no LocationConstraint.
+        await create.handle(replace(context, any_region=True), request)
     if bucket.access is not AnonymousAccess.NONE:
         request.document = build_anonymous_policy(bucket)
-        put_policy = operations["PutBucketPolicy"]
-        await put_policy.handle(context, put_policy.decode(request))
+        await operations["PutBucketPolicy"].handle(context, request)

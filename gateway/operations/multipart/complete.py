@@ -35,14 +35,15 @@ from gateway.metadata.errors import (
     TooMuchContention,
 )
 from gateway.metadata.multipart import upload_commits, uploads
-from gateway.metadata.multipart.uploads import COMPLETING, DONE, PartEntry, PartList, UploadEntry
+from gateway.metadata.multipart.uploads import COMPLETING, DONE, PartEntry, UploadEntry
+from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord, PartRef, UploadRecord, encode
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.minio_replication import with_source_version
 from gateway.objects.commit import commit_blob
 from gateway.objects.errors import ObjectsError
 from gateway.objects.manifest import encode_parts
-from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, build_event_cause
+from gateway.operation import Operation, ResourceKind, RouteMatch, build_event_cause
 from gateway.operations.multipart.parts import (
     UploadTarget,
     decode_upload_target,
@@ -57,14 +58,13 @@ from gateway.operations.objects.encryption import (
     encryption_headers,
     parse_encryption_headers,
 )
-from gateway.operations.objects.expiration import expiration_headers, format_expiration
+from gateway.operations.objects.expiration import expiration_headers
 from gateway.operations.objects.headers import (
     checksum_elements,
     parse_write_conditions,
     quoted_etag,
 )
 from gateway.operations.objects.lock_headers import resolve_imported_lock, resolve_upload_lock
-from gateway.operations.objects.put_object import check_write_conditions
 from gateway.operations.objects.versions import version_headers, written_version_id
 from gateway.s3.addressing import object_url
 from gateway.s3.checksums import (
@@ -112,16 +112,6 @@ class CompleteUploadInput:
     location: str
     encryption: RequestedEncryption | None
     cause: EventCause
-
-
-@dataclass(frozen=True, slots=True)
-class CompleteUploadResult:
-    """Result of CompleteMultipartUpload: the committed record, version ID and expiration header."""
-
-    params: CompleteUploadInput
-    record: ObjectRecord
-    version: str
-    expiration: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -338,7 +328,8 @@ def _check_part_checksums(
 # Handling
 
 
-async def _complete_upload(context: Context, params: CompleteUploadInput) -> CompleteUploadResult:
+async def _complete_upload(context: Context, request: S3Request) -> S3Response:
+    params = _decode(request)
     attempts = Attempts(TooMuchContention("the upload was modified concurrently too many times"))
     while await attempts.next():
         bucket, upload, previous = await _find_upload(context, params.target)
@@ -359,7 +350,7 @@ async def _complete_upload(context: Context, params: CompleteUploadInput) -> Com
             was_deleted = previous is None and not attempts.number
             if not is_same_request or result is None or was_deleted:
                 raise no_such_upload(params.target)
-            return _build_result(params, bucket, result)
+            return _encode(params, bucket, result)
         if attempts.number and state == COMPLETING and not is_same_request:
             raise S3Error(ErrorCode.OPERATION_ABORTED)  # another completion took over
         parts = await uploads.read_parts(context.metadata.metastore, upload.upload_id)
@@ -372,22 +363,20 @@ async def _complete_upload(context: Context, params: CompleteUploadInput) -> Com
             continue  # another completion changed the upload while its parts were read
         frozen: UploadEntry | None = upload
         if state != COMPLETING or not is_same_request:
-            check_write_conditions(params.conditions, params.target.key, previous)
-            frozen = await _freeze_upload_parts(context, params, bucket, upload, parts)
+            check_write_conditions(
+                params.conditions, bucket.object_key(params.target.key), previous
+            )
+            now_ms = context.clock.now_ms()
+            frozen = await upload_commits.freeze(
+                context.metadata, bucket, upload, parts, token=params.token, now_ms=now_ms
+            )
         if frozen is None:
             continue
         committed = await _commit_or_reopen_upload(
             context, params, bucket, frozen, previous, assembly
         )
         if committed is not None:
-            return _build_result(params, bucket, committed)
-
-
-def _build_result(
-    params: CompleteUploadInput, bucket: BucketEntry, record: ObjectRecord
-) -> CompleteUploadResult:
-    expiration = format_expiration(bucket, params.target.key, record) if bucket.lifecycle else ""
-    return CompleteUploadResult(params, record, written_version_id(record), expiration)
+            return _encode(params, bucket, committed)
 
 
 async def _find_upload(
@@ -397,19 +386,6 @@ async def _find_upload(
     if upload is None:
         raise no_such_upload(target)
     return bucket, upload, current
-
-
-async def _freeze_upload_parts(
-    context: Context,
-    params: CompleteUploadInput,
-    bucket: BucketEntry,
-    upload: UploadEntry,
-    parts: PartList,
-) -> UploadEntry | None:
-    now_ms = context.clock.now_ms()
-    return await upload_commits.freeze(
-        context.metadata, bucket, upload, parts, token=params.token, now_ms=now_ms
-    )
 
 
 async def _commit_or_reopen_upload(
@@ -514,9 +490,11 @@ async def _finish(
 # Encoding
 
 
-def _encode(completed: CompleteUploadResult) -> S3Response:
-    params, record = completed.params, completed.record
-    response = xml_response(
+def _encode(params: CompleteUploadInput, bucket: BucketEntry, record: ObjectRecord) -> S3Response:
+    headers = version_headers(written_version_id(record))
+    headers += expiration_headers(bucket, params.target.key, record)
+    headers += encryption_headers(record.encryption)
+    return xml_response(
         "CompleteMultipartUploadResult",
         [
             element("Location", params.location),
@@ -525,22 +503,16 @@ def _encode(completed: CompleteUploadResult) -> S3Response:
             element("ETag", quoted_etag(record)),
             checksum_elements(record.checksum),
         ],
+        headers,
     )
-    response.headers.extend(version_headers(completed.version))
-    response.headers.extend(expiration_headers(completed.expiration))
-    if record.encryption:
-        response.headers.extend(encryption_headers(record.encryption))
-    return response
 
 
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="CompleteMultipartUpload",
         match=RouteMatch("POST", ResourceKind.OBJECT, query=("uploadId",)),
         permission="s3:PutObject",
-        decode=_decode,
         handle=_complete_upload,
-        encode=_encode,
         document_limit_bytes=COMPLETE_DOCUMENT_LIMIT_BYTES,
         body_checksums=False,
     ),

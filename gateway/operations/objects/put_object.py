@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from gateway.context import Context
-from gateway.domain.conditions import ConditionOutcome, WriteConditions, evaluate_write
+from gateway.domain.conditions import WriteConditions
 from gateway.domain.encryption import EncryptionError
 from gateway.domain.notifications import EventCause
 from gateway.domain.object_lock import UNLOCKED, ObjectLock
@@ -16,13 +16,12 @@ from gateway.domain.storage_classes import StorageChoice
 from gateway.domain.tags import Tags
 from gateway.domain.versions import ENABLED
 from gateway.kms.interface import KeyServiceError
-from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
+from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
     MetadataError,
     NewKeyPredictionFailed,
-    NoSuchKey,
-    PreconditionFailed,
 )
+from gateway.metadata.objects.preconditions import check_write_conditions
 from gateway.metadata.record_authorization import check_object_access
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord
 from gateway.metadata.transactions.stored_blob import StoredBlob
@@ -30,7 +29,6 @@ from gateway.objects.commit import commit_blob
 from gateway.objects.encrypted import stage_body
 from gateway.objects.interface import StagedWrite
 from gateway.operation import (
-    AnyOperation,
     Operation,
     ResourceKind,
     RouteMatch,
@@ -52,7 +50,7 @@ from gateway.operations.objects.encryption import (
     parse_encryption_headers,
     plaintext_size,
 )
-from gateway.operations.objects.expiration import expiration_headers, format_expiration
+from gateway.operations.objects.expiration import expiration_headers
 from gateway.operations.objects.headers import (
     ObjectHeaders,
     checksum_headers,
@@ -139,22 +137,14 @@ class ObjectWrite(msgspec.Struct, frozen=True, gc=False):
     """
 
 
-class CommittedObject(msgspec.Struct, frozen=True, gc=False):
-    """A committed object, with its version ID ("" if unversioned) and its expiration header."""
-
-    record: ObjectRecord
-    version: str
-    expiration: str = ""
-
-
-def check_object_size(payload: Payload) -> None:
-    """Raise EntityTooLarge if the body exceeds 5 GiB."""
-    if payload.size_bytes > OBJECT_SIZE_BYTES_MAX:
+def check_object_size(payload: Payload, size_bytes_max: int = OBJECT_SIZE_BYTES_MAX) -> None:
+    """Raise EntityTooLarge if the body of an object or part exceeds its limit."""
+    if payload.size_bytes > size_bytes_max:
         raise S3Error(
             ErrorCode.ENTITY_TOO_LARGE,
             details={
                 "ProposedSize": str(payload.size_bytes),
-                "MaxSizeAllowed": str(OBJECT_SIZE_BYTES_MAX),
+                "MaxSizeAllowed": str(size_bytes_max),
             },
         )
 
@@ -207,19 +197,6 @@ def build_checksum_record(digests: Digests) -> Checksum | None:
     return Checksum(algorithm=digests.algorithm.text, type=ChecksumType.FULL_OBJECT, value=value)
 
 
-def check_write_conditions(
-    conditions: WriteConditions | None, key: str, previous: ObjectEntry | None
-) -> None:
-    """Evaluate a write's conditions early, to fail before the body is received."""
-    if conditions is None:
-        return
-    outcome = evaluate_write(conditions, None if previous is None else etag_text(previous.record))
-    if outcome.outcome is ConditionOutcome.NO_SUCH_KEY:
-        raise NoSuchKey(key.encode())
-    if outcome.outcome is not ConditionOutcome.PROCEED:
-        raise PreconditionFailed(outcome.header)
-
-
 def estimate_put_usage(
     entry: BucketEntry, previous: ObjectEntry | None, payload: Payload
 ) -> UsageAmount:
@@ -235,7 +212,7 @@ def estimate_put_usage(
     return growth.minus(UsageAmount(previous.record.size_bytes, 1))
 
 
-async def put_object(context: Context, put: PutObjectInput) -> CommittedObject:
+async def put_object(context: Context, put: PutObjectInput) -> S3Response:
     entry = _bucket_for_optimistic_write(context, put)
     if entry is not None:
         data = await put.payload.read_all(OPTIMISTIC_SIZE_BYTES_MAX)
@@ -282,8 +259,9 @@ async def _write_object(
     previous: ObjectEntry | None,
     *,
     presumed: bool = False,
-) -> CommittedObject:
-    check_write_conditions(put.conditions, put.key, previous)
+) -> S3Response:
+    if put.conditions is not None:  # fail before the body is received
+        check_write_conditions(put.conditions, entry.object_key(put.key), previous)
     storage = resolve_storage(context, entry, put.storage_class)
     if context.metadata.quotas.active:
         context.metadata.quotas.require_room(
@@ -320,7 +298,7 @@ async def _write_object(
     except S3Error:
         await context.objects.discard(staged)
         raise
-    return await commit_object(
+    record = await commit_object(
         context,
         ObjectWrite(
             entry,
@@ -339,11 +317,19 @@ async def _write_object(
         staged,
         digests,
     )
+    headers = [("ETag", quoted_etag(record)), *checksum_headers(record.checksum)]
+    if record.encryption:
+        headers += encryption_headers(record.encryption, created=True)
+    if record.version_id:
+        headers.append((VERSION_ID, written_version_id(record)))
+    if entry.lifecycle:
+        headers += expiration_headers(entry, put.key, record)
+    return S3Response(200, headers)
 
 
 async def commit_object(
     context: Context, upload: ObjectWrite, staged: StagedWrite, digests: Digests
-) -> CommittedObject:
+) -> ObjectRecord:
     """Store a verified body durably and then commit its record. This consumes `staged`."""
     entry = upload.entry
     record_key = entry.object_key(upload.key)
@@ -396,33 +382,15 @@ async def commit_object(
             cause=upload.cause,
         )
 
-    committed = await commit_blob(
-        context.objects, staged, record_key, build, publish, use_carrier=True
-    )
-    expiration = format_expiration(entry, upload.key, committed) if entry.lifecycle else ""
-    return CommittedObject(committed, written_version_id(committed), expiration)
+    return await commit_blob(context.objects, staged, record_key, build, publish, use_carrier=True)
 
 
-def _encode(result: CommittedObject) -> S3Response:
-    record = result.record
-    headers = [("ETag", quoted_etag(record)), *checksum_headers(record.checksum)]
-    if record.encryption:
-        headers += encryption_headers(record.encryption, created=True)
-    if result.version:
-        headers.append((VERSION_ID, result.version))
-    if result.expiration:
-        headers += expiration_headers(result.expiration)
-    return S3Response(200, headers, b"")
-
-
-OPERATIONS: tuple[AnyOperation, ...] = (
+OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="PutObject",
         match=RouteMatch("PUT", ResourceKind.OBJECT),
         permission="s3:PutObject",
-        decode=decode_put_object,
-        handle=put_object,
-        encode=_encode,
+        handle=lambda context, request: put_object(context, decode_put_object(request)),
         length_required=True,
     ),
 )
