@@ -3,6 +3,9 @@
 import ast
 import importlib
 import operator
+import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -43,6 +46,18 @@ def test_attributes_that_mutations_patch_exist(path: Path) -> None:
         root, *rest = ast.unparse(node).split(".") if isinstance(node, ast.Attribute) else [""]
         if root in names and all(map(str.isidentifier, rest)):
             operator.attrgetter(".".join(rest))(names[root])
+
+
+def test_every_mutation_fits_the_code_that_it_patches() -> None:
+    command = [sys.executable, "-m", "tests.sim.stale_mutations"]
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+
+
+def test_exemptions_name_existing_tests() -> None:
+    for promise in PROMISES:
+        for path in re.findall(r"tests/[\w/]+(?:\.py)?", promise.exemption):
+            assert (ROOT / path).exists(), promise.rule
 
 
 def test_every_rule_and_scenario_names_existing_mutations() -> None:

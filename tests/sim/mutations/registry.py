@@ -21,7 +21,7 @@ class NeverRaised(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Mutation:
-    """A patch that disables the correctness rule that `mutation` states.
+    """A patch that disables the correctness rule that `rule` states.
 
     `profile` names the kind of seed most likely to detect the mutation. `apply` patches modules and
     is never undone, so each run needs its own process.
@@ -41,7 +41,7 @@ ApplyMutation = Callable[[Any], None]
 
 
 def mutation(rule: str, profile: str) -> Callable[[ApplyMutation], ApplyMutation]:
-    """Return a decorator that registers a function, under its name, as a mutation of `mutation`."""
+    """Return a decorator that registers a function, under its name, as a mutation of `rule`."""
 
     def register(apply: ApplyMutation) -> ApplyMutation:
         name = apply.__name__
