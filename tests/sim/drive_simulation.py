@@ -10,7 +10,6 @@ from typing import TypeVar
 import xxhash
 
 from placement.ids import BlobId, DriveId, Slot
-from placement.runtime.clock import Clock
 from placement.runtime.cpu_pressure import no_cpu_pressure
 from storage_node.drive.supervisor import DriveConfig, NodeConfig
 from storage_node.formats.segment_record import shard_key
@@ -26,27 +25,13 @@ from storage_node.interface import (
 )
 from storage_node.node import Node
 from tests.sim.disk import SimFiles
+from tests.support.doubles.fake_clock import FakeClock
 from tests.support.doubles.inline_io import InlineBlockingExecutor, InlineFlusher
 from tests.support.node_calls import put_shards
 
 T = TypeVar("T")
 
 CLUSTER = b"c" * 16
-
-
-class SimClock(Clock):
-    def __init__(self) -> None:
-        self.now = 0.0
-
-    def now_ns(self) -> int:
-        return int(self.now * 1e9)
-
-    def monotonic(self) -> float:
-        return self.now
-
-    async def sleep(self, seconds: float) -> None:
-        self.now += seconds
-        await asyncio.sleep(0)
 
 
 class SimRandomness:
@@ -127,7 +112,7 @@ class DriveSimulation:
     def __init__(self, directory: Path, seed: int) -> None:
         self.random = random.Random(seed)
         self.files = SimFiles(directory, seed)
-        self.clock = SimClock()
+        self.clock = FakeClock(0.0, on_sleep="skip")
         self.offload = HoldingOffload()
         self.randomness = SimRandomness(seed)
         self.boot = 1
@@ -280,7 +265,7 @@ class DriveSimulation:
 
     async def run_maintenance(self) -> None:
         await self.write_back()
-        self.clock.now += 1
+        self.clock.seconds += 1
         await self.node.run_maintenance()
 
     async def check(self, *, deletes_hold: bool) -> None:

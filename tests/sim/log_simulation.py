@@ -26,7 +26,7 @@ from placement.metastore.sqlite.draft import MetadataDraft
 from placement.metastore.sqlite.log_state import LogPosition
 from placement.metastore.sqlite.log_writer import CommitDurabilityMode
 from placement.metastore.sqlite.store import SqliteOwner
-from placement.runtime.clock import Clock, SystemClock
+from placement.runtime.clock import SystemClock
 from placement.runtime.cpu_pressure import no_cpu_pressure
 from storage_node.drive.supervisor import DriveConfig, NodeConfig
 from storage_node.formats.shard import ShardEnvelope, encode_envelope
@@ -35,7 +35,8 @@ from storage_node.metadata_log import recovery as log_recovery
 from storage_node.metadata_log.log import LogAttachedShards, MetadataLog
 from storage_node.node import Node
 from tests.sim.disk import SimFiles
-from tests.sim.drive_simulation import SimClock, SimRandomness
+from tests.sim.drive_simulation import SimRandomness
+from tests.support.doubles.fake_clock import FakeClock
 from tests.support.doubles.inline_io import InlineBlockingExecutor, InlineFlusher
 
 CLUSTER, SECRET = b"c" * 16, b"s" * 32
@@ -69,23 +70,6 @@ class PoweredFiles(SimFiles):
         super()._step(operation, path)
 
 
-class _OwnersClock(Clock):
-    """A clock with a fixed, simulated wall time, from which log terms get their IDs."""
-
-    def __init__(self, now_ms: int) -> None:
-        self._now_ms = now_ms
-        self._real = SystemClock()
-
-    def now_ns(self) -> int:
-        return self._now_ms * 1_000_000
-
-    def monotonic(self) -> float:
-        return self._real.monotonic()
-
-    async def sleep(self, seconds: float) -> None:
-        await self._real.sleep(seconds)
-
-
 class LogSimulation:
     """A store with four drives that keeps three copies of everything."""
 
@@ -98,7 +82,7 @@ class LogSimulation:
         self.random = random.Random(seed)
         self.files = PoweredFiles(directory / "indexes", seed)
         self.files.on_power_off = self._save_files_at_power_cut
-        self.clock, self.randomness = SimClock(), SimRandomness(seed)
+        self.clock, self.randomness = FakeClock(0.0, on_sleep="skip"), SimRandomness(seed)
         self.path = directory / "dir" / "metadata.sqlite"
         self.backups: list[dict[str, bytes]] = []
         self.files_at_power_cut: dict[str, bytes] | None = None
@@ -185,7 +169,8 @@ class LogSimulation:
         self.boot += 1
         self.now_ms += 1_000
         self.files.is_powered_off = False
-        clock = _OwnersClock(self.now_ms)
+        started_ns = self.now_ms * 1_000_000  # the terms of the log get their IDs from it
+        clock = FakeClock(0.0, on_sleep="wait", wall_ns=lambda: started_ns, base=SystemClock())
         self.owner = SqliteOwner(str(self.path), clock, cluster_id=CLUSTER)
         drives = tuple(
             DriveConfig(Slot(n), root, False, self.ids.get(n)) for n, root in enumerate(ROOTS)
@@ -428,7 +413,7 @@ class LogSimulation:
                 await self.end_and_start()
             elif self.files.offline and self.random.random() < 0.3:
                 self.files.offline = set()
-                self.clock.now += 100
+                self.clock.seconds += 100
                 for _ in range(3):
                     await self.node.run_maintenance()
                 await self.work()

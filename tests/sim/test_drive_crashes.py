@@ -177,7 +177,7 @@ async def test_drive_fails_on_io_errors_and_recovers_when_they_stop(
     assert world.node.reports()[0].condition is DriveCondition.FAILED
     world.files.fault = lambda call, path: None
     for _ in range(8):
-        world.clock.now += 1
+        world.clock.seconds += 1
         await world.node.run_maintenance()
     assert world.node.reports()[0].condition is DriveCondition.UP
     await world.put()

@@ -10,7 +10,8 @@ from ops.keeper.bucket_history.job import BucketHistoryJob
 from ops.keeper.bucket_history.sequencer import WAIT_SECONDS
 from placement.metastore.interface import KeyValue, Range
 from tests.support.doubles import versioned_bucket
-from tests.support.doubles.metadata_doubles import SEALING_KEY, Rig, TestClock
+from tests.support.doubles.fake_clock import FakeClock
+from tests.support.doubles.metadata_doubles import SEALING_KEY, Rig
 from tests.support.doubles.versioned_bucket import past_object
 
 KEEP_SECONDS = 600
@@ -25,18 +26,10 @@ HISTORY_FAMILIES = (
 )
 
 
-class SkewedClock(TestClock):
-    """A clock that is `skew_seconds` ahead of another one."""
-
-    def __init__(self, base: TestClock, skew_seconds: float) -> None:
-        super().__init__()
-        self._base, self._skew_ns = base, int(skew_seconds * 1e9)
-
-    def now_ns(self) -> int:
-        return self._base.now_ns() + self._skew_ns
-
-    def monotonic(self) -> float:
-        return self._base.monotonic()
+def _skewed_clock(base: FakeClock, skew_seconds: float) -> FakeClock:
+    """Return a clock whose time of day is `skew_seconds` ahead of another one's."""
+    skew_ns = int(skew_seconds * 1e9)
+    return FakeClock(0.0, on_sleep="yield", wall_ns=lambda: base.now_ns() + skew_ns, base=base)
 
 
 class HistoryRig(Rig):
@@ -54,10 +47,10 @@ class HistoryRig(Rig):
         async def may_delete() -> bool:
             return self.may_delete
 
-        return BucketHistoryJob(self.metadata, SkewedClock(self.clock, skew_seconds), may_delete)
+        return BucketHistoryJob(self.metadata, _skewed_clock(self.clock, skew_seconds), may_delete)
 
     def skewed_gateway(self, skew_seconds: float) -> Metadata:
-        clock = SkewedClock(self.clock, skew_seconds)
+        clock = _skewed_clock(self.clock, skew_seconds)
         return Metadata(
             self.faulty, clock=clock, randomness=self.randomness, sealing_key=SEALING_KEY
         )

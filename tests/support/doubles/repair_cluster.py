@@ -27,20 +27,6 @@ DRIVES = [DriveId(bytes([n]) * 16) for n in range(1, 7)]
 STRIPE = 4096
 
 
-class _SkippingClock(SystemClock):
-    """Follows another clock, and adds the duration of each sleep instead of waiting."""
-
-    def __init__(self, base) -> None:
-        self._base, self._skipped = base, 0.0
-
-    def monotonic(self) -> float:
-        return float(self._base.monotonic() + self._skipped)
-
-    async def sleep(self, seconds: float) -> None:
-        self._skipped += seconds
-        await asyncio.sleep(0)
-
-
 class _SettableRoster(SoleKeeper):
     def __init__(self, cluster: "Cluster") -> None:
         self._cluster = cluster
@@ -66,7 +52,7 @@ class SteppedRepair(Repair):
             metastore,
             objects,
             nodes,
-            _SkippingClock(clock),
+            FakeClock(0.0, on_sleep="skip", wall_ns=time.time_ns, base=clock),
             roles or RepairCoordination(),
             view=view,
             refresh_map=self._store_epoch,

@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 import ssl
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -32,6 +33,7 @@ from placement.membership.records import (
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
+from tests.support.doubles.fake_clock import FakeClock
 from tests.support.doubles.machine_directories import first_machine
 from tests.support.doubles.memory_metastore import MemoryMetastore
 
@@ -129,14 +131,13 @@ def test_join_authenticates_both_sides(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("hours", "direction"), [(2, "behind"), (-2, "ahead of")])
 def test_joining_with_a_wrong_clock_names_the_clock(tmp_path, monkeypatch, hours, direction):
-    class OtherClock(SystemClock):
-        def now_ns(self):
-            return super().now_ns() + hours * HOUR_NS
-
+    other = FakeClock(
+        on_sleep="wait", wall_ns=lambda: time.time_ns() + hours * HOUR_NS, base=SystemClock()
+    )
     directory, settings = first_machine(tmp_path)
     token = new_token(directory, settings)
     with monkeypatch.context() as patch:
-        patch.setitem(globals(), "SystemClock", OtherClock)  # the clock of the inviting machine
+        patch.setitem(globals(), "SystemClock", lambda: other)  # the clock of the inviting machine
         with pytest.raises(JoinDeferred, match=f"this machine's clock is 120 minutes {direction}"):
             join_once(directory, settings, token, "m2")
     assert join_once(directory, settings, token, "m2").cluster_key

@@ -25,6 +25,7 @@ from placement.schemes import Scheme
 from storage_node.interface import ShardInfo, ShardOutcome
 from storage_node.rpc.client import NodeClient
 from storage_node.rpc.put_and_commit import PutAndCommitClient
+from tests.support.doubles.fake_clock import FakeClock
 from tests.support.storage.commit_doubles import BLOB, BODY, COMMIT, KEY, Scene, running_scene
 from tests.support.waiting import eventually_async
 
@@ -140,11 +141,8 @@ LEFT = ShardsNotStored("a drive failed")
 
 
 def attempt(carrier: ScriptedStore, store: ScriptedStore) -> TxnOutcome:
-    class Soon(SystemClock):
-        async def sleep(self, seconds: float) -> None:
-            await asyncio.sleep(0)
-
-    transactions = Transactions(store, clock=Soon(), randomness=SystemRandomness())  # type: ignore[arg-type]
+    clock = FakeClock(on_sleep="yield", base=SystemClock())
+    transactions = Transactions(store, clock=clock, randomness=SystemRandomness())  # type: ignore[arg-type]
     return asyncio.run(transactions.run(COMMIT, carrier))
 
 
