@@ -25,7 +25,7 @@ import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from placement.runtime.clock import SystemRandomness
 from storage_node.formats.layout import INDEX_NAME
@@ -321,6 +321,13 @@ class LocalCluster:
         self.keeper_url = ""
         self.node_urls: list[str] = []
         self._port = port
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
 
     # -- startup
 

@@ -32,10 +32,7 @@ def small_cluster(
     """
     cluster = LocalCluster(directory, **(DEFAULTS | options))
     cluster.constants.update(constants or {})
-    try:
-        cluster.start()
+    with cluster:
         if bucket:
             client_of(cluster).create_bucket(Bucket=bucket)
         yield cluster
-    finally:
-        cluster.stop()

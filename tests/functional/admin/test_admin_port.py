@@ -58,9 +58,7 @@ def test_the_audit_log_names_the_client_of_a_proxy_header_before_tls(tmp_path):
 def test_a_cluster_keeper_has_tls_and_an_audit_log_that_sighup_reopens(tmp_path):
     certificate, key = certificate_for_loopback(tmp_path)
     log = tmp_path / "audit.log"
-    cluster = LocalCluster(tmp_path / "cluster", etcd_members=1, nodes=1, gateways=0)
-    try:
-        cluster.start()
+    with LocalCluster(tmp_path / "cluster", etcd_members=1, nodes=1, gateways=0) as cluster:
         assert httpx.get(f"{cluster.keeper_url}/metrics", trust_env=False).status_code == 200
         keeper = cluster.members["keeper"]
         keeper.stop()
@@ -89,8 +87,6 @@ def test_a_cluster_keeper_has_tls_and_an_audit_log_that_sighup_reopens(tmp_path)
         create_account("after")
         with pytest.raises(httpx.TransportError):
             httpx.get(f"{cluster.keeper_url}/metrics", trust_env=False)
-    finally:
-        cluster.stop()
 
 
 @pytest.mark.soak

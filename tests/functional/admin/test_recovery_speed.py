@@ -40,13 +40,10 @@ def test_recovery_speed_is_applied_reported_and_audited(tmp_path):
 
 @pytest.mark.soak
 def test_every_node_of_a_cluster_follows_the_recovery_speed(tmp_path):
-    cluster = LocalCluster(
+    with LocalCluster(
         tmp_path, etcd_members=1, nodes=3, gateways=1, scheme="2+1", node_options=LOG_INFO
-    ).start()
-    try:
+    ) as cluster:
         cluster.admin("settings", "set", "--recovery-speed", "high", "--url", cluster.admin_urls[0])
         nodes = [cluster.members[f"node{number}"] for number in (1, 2, 3)]
         eventually(lambda: all("the recovery speed is now high" in n.output for n in nodes), 10)
         assert cluster.admin("status", "--url", cluster.admin_urls[0])["recovery_speed"] == "high"
-    finally:
-        cluster.stop()

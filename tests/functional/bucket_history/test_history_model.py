@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -28,6 +28,28 @@ FAST_KEEPER = {
 }
 SHORT_DAYS = {"OSTRAKA_LIFECYCLE_DAY_SECONDS": "0.1"}
 HISTORY_FAMILIES = (*keys.RETAINED, keys.PENDING_CHANGES, keys.CHANGE_PAGES, keys.REFERENCES)
+
+
+@contextmanager
+def history_cluster(directory: Path, metadata: str, *, gateways: int) -> Iterator[LocalCluster]:
+    """Run a cluster with a fast keeper and short days. `metadata` is "etcd" or "postgres"."""
+    with ExitStack() as ends:
+        database = ""
+        if metadata == "postgres":
+            require_postgres()
+            database = ends.enter_context(PostgresCluster()).create_database()
+        cluster = LocalCluster(
+            directory,
+            etcd_members=1,
+            nodes=1,
+            gateways=gateways,
+            drives_per_node=3,
+            environment=SHORT_DAYS,
+            database=database,
+            keeper_options=["--metadata-single-server"] if database else [],
+        )
+        cluster.constants |= FAST_KEEPER
+        yield ends.enter_context(cluster)
 
 
 @pytest.fixture
@@ -94,23 +116,7 @@ def test_snapshots_outlive_the_window_and_all_space_is_reclaimed(
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("metadata", ["etcd", "postgres"])
 def test_cluster_matches_the_model_and_wakes_another_gateway(tmp_path: Path, metadata: str) -> None:
-    with ExitStack() as ends:
-        database = ""
-        if metadata == "postgres":
-            require_postgres()
-            database = ends.enter_context(PostgresCluster()).create_database()
-        cluster = LocalCluster(
-            tmp_path,
-            etcd_members=1,
-            nodes=1,
-            drives_per_node=3,
-            environment=SHORT_DAYS,
-            database=database,
-            keeper_options=["--metadata-single-server"] if database else [],
-        )
-        cluster.constants |= FAST_KEEPER
-        ends.callback(cluster.stop)
-        cluster.start()
+    with history_cluster(tmp_path, metadata, gateways=2) as cluster:
         store = StoreProcess(
             tmp_path, endpoint=cluster.endpoints[0], admin_url=cluster.admin_urls[0]
         )

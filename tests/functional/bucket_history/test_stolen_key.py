@@ -3,15 +3,17 @@
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 
 import pytest
 
-from tests.functional.bucket_history.test_history_model import FAST_KEEPER, SHORT_DAYS
+from tests.functional.bucket_history.test_history_model import (
+    FAST_KEEPER,
+    SHORT_DAYS,
+    history_cluster,
+)
 from tests.functional.history_fixtures import set_policy, statement
 from tests.support.iam_clients import User, client_of, policy, session_clients
-from tests.support.local_cluster import LocalCluster
-from tests.support.postgres_process import PostgresCluster, require_postgres
 from tests.support.store_process import StoreProcess, served
 from tests.support.waiting import eventually
 
@@ -20,27 +22,11 @@ EXPIRY = {"Status": "Enabled", "Filter": {}, "Expiration": {"Date": "2020-01-01T
 
 @pytest.fixture(params=["serve", "etcd", "postgres"])
 def any_store(request, tmp_path):
-    with ExitStack() as ends:
-        if request.param == "serve":
-            yield ends.enter_context(served(tmp_path / "data", (), SHORT_DAYS, FAST_KEEPER))
-            return
-        database = ""
-        if request.param == "postgres":
-            require_postgres()
-            database = ends.enter_context(PostgresCluster()).create_database()
-        cluster = LocalCluster(
-            tmp_path,
-            etcd_members=1,
-            nodes=1,
-            gateways=1,
-            drives_per_node=3,
-            environment=SHORT_DAYS,
-            database=database,
-            keeper_options=["--metadata-single-server"] if database else [],
-        )
-        cluster.constants |= FAST_KEEPER
-        ends.callback(cluster.stop)
-        cluster.start()
+    if request.param == "serve":
+        with served(tmp_path / "data", (), SHORT_DAYS, FAST_KEEPER) as store:
+            yield store
+        return
+    with history_cluster(tmp_path, request.param, gateways=1) as cluster:
         yield StoreProcess(tmp_path, endpoint=cluster.endpoints[0], admin_url=cluster.admin_urls[0])
 
 

@@ -41,6 +41,7 @@ from tests.support.cluster_clients import (
 )
 from tests.support.health_oracle import HealthOracle, check_health
 from tests.support.local_cluster import ClusterFailed, LocalCluster, free_ports
+from tests.support.small_cluster import small_cluster
 from tests.support.store_process import CLEAN_ENVIRONMENT
 from tests.support.waiting import eventually
 
@@ -50,20 +51,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     """A cluster with one etcd member, four nodes with two drives each, a gateway and a keeper."""
-    running = LocalCluster(
+    with small_cluster(
         tmp_path_factory.mktemp("cluster"),
-        etcd_members=1,
         nodes=4,
-        drives_per_node=2,
-        gateways=1,
-        scheme="4+2",
-        etcd_options=("--unsafe-no-fsync",),
         node_options=("--wire-only",),  # it has no effect here, but must still be accepted
-    )
-    try:
-        yield running.start()
-    finally:
-        running.stop()
+    ) as running:
+        yield running
 
 
 @pytest.fixture(scope="module")

@@ -16,6 +16,7 @@ from tests.support.cluster_clients import BUCKET, client_of, has_all_shards, sha
 from tests.support.corrupting_relay import RELAY_IP, CorruptingRelay, Direction
 from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import LocalCluster, Member
+from tests.support.small_cluster import DEFAULTS
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(300)]
@@ -48,20 +49,10 @@ class RelayedCluster(LocalCluster):
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RelayedCluster]:
     running = RelayedCluster(
-        tmp_path_factory.mktemp("cluster"),
-        etcd_members=1,
-        nodes=3,
-        drives_per_node=2,
-        gateways=1,
-        scheme=f"{K}+{M}",
-        etcd_options=("--unsafe-no-fsync",),
+        tmp_path_factory.mktemp("cluster"), **DEFAULTS | {"scheme": f"{K}+{M}"}
     )
-    with contextlib.closing(running.relay):
-        try:
-            running.start()
-            yield running
-        finally:
-            running.stop()
+    with contextlib.closing(running.relay), running:
+        yield running
 
 
 @pytest.fixture(scope="module")

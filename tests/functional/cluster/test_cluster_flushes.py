@@ -23,6 +23,7 @@ from tests.support.cluster_clients import (
     put_all_sizes,
 )
 from tests.support.local_cluster import LocalCluster
+from tests.support.small_cluster import small_cluster
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(300)]
@@ -36,23 +37,14 @@ def disk(tmp_path_factory: pytest.TempPathFactory) -> FaultyDisk:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory, disk: FaultyDisk) -> Iterator[LocalCluster]:
     """A cluster without canary and keeper, so that only a test's own write can fail a drive."""
-    running = LocalCluster(
+    with small_cluster(
         tmp_path_factory.mktemp("cluster"),
-        etcd_members=1,
-        nodes=3,
-        drives_per_node=2,
-        gateways=1,
-        scheme="4+2",
-        etcd_options=("--unsafe-no-fsync",),
+        bucket=BUCKET,
         environment={**disk.environment, CANARY_SECONDS: "0"},
-    )
-    running.constants["storage_node.drive.supervisor.REOPEN_SECONDS_MAX"] = 0.5
-    try:
-        client_of(running.start()).create_bucket(Bucket=BUCKET)
+        constants={"storage_node.drive.supervisor.REOPEN_SECONDS_MAX": 0.5},
+    ) as running:
         running.members["keeper"].stop()
         yield running
-    finally:
-        running.stop()
 
 
 @pytest.fixture

@@ -41,11 +41,8 @@ pytestmark = pytest.mark.timeout(300 + 60 * KILLS)
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
     """Three members of etcd that flush, three nodes of two drives, two gateways."""
-    running = LocalCluster(tmp_path / "cluster", nodes=3, drives_per_node=2, scheme="4+2")
-    try:
-        yield running.start()
-    finally:
-        running.stop()
+    with LocalCluster(tmp_path / "cluster", nodes=3, drives_per_node=2, scheme="4+2") as running:
+        yield running
 
 
 def leader_of(cluster: LocalCluster) -> str | None:

@@ -59,16 +59,13 @@ def real_tree(root: Path, count: int) -> Path:
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
     """Three etcd members, six nodes, two gateways with access logs, and a keeper."""
-    running = LocalCluster(
+    with LocalCluster(
         tmp_path / "cluster",
         scheme="4+2",
         grace_seconds=120,
         gateway_options=("--access-log", "-"),
-    )
-    try:
-        yield running.start()
-    finally:
-        running.stop()
+    ) as running:
+        yield running
 
 
 class Door:

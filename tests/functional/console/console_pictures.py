@@ -78,19 +78,15 @@ def capture_single_machine(browser: Browser, address: str) -> None:
 
 def capture_cluster(browser: Browser, directory: Path) -> None:
     """Take the screenshot of a cluster's drives."""
-    cluster = LocalCluster(
+    with LocalCluster(
         directory, etcd_members=1, nodes=3, drives_per_node=2, gateways=1, scheme="4+2"
-    )
-    try:
-        cluster.start()
+    ) as cluster:
         endpoints = StoreEndpoints(cluster.endpoints[0], cluster.admin_urls[0], "us-east-1")
         with console_at(endpoints) as address:
             sign_in(browser, address, cluster.credentials)
             browser.wait_for_text("All is well")
             browser.open(f"{address}/drives")
             take_screenshot(browser, "drives", 946)
-    finally:
-        cluster.stop()
 
 
 def main() -> None:

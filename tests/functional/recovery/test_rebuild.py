@@ -22,6 +22,7 @@ from tests.functional.sample_objects import MIB, bytes_of, fill
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
 from tests.support.local_cluster import LocalCluster
+from tests.support.small_cluster import small_cluster
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, served, served_until_killed
 from tests.support.waiting import eventually
 
@@ -206,22 +207,15 @@ def test_rebuild_requires_a_stopped_store(store: StoreProcess, tmp_path: Path) -
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    running = LocalCluster(
+    with small_cluster(
         tmp_path / "cluster",
-        etcd_members=1,
-        nodes=3,
-        drives_per_node=2,
-        gateways=1,
-        etcd_options=("--unsafe-no-fsync",),
+        scheme="",
         node_options=("--wire-only",),
         environment=RARE_SNAPSHOTS,
-    )
-    # The tests need the snapshot that a stopping keeper writes, even on a busy machine.
-    running.constants["ops.keeper.metadata_snapshots.FINISH_SECONDS"] = 30.0
-    try:
-        yield running.start()
-    finally:
-        running.stop()
+        # The tests need the snapshot that a stopping keeper writes, even on a busy machine.
+        constants={"ops.keeper.metadata_snapshots.FINISH_SECONDS": 30.0},
+    ) as running:
+        yield running
 
 
 def client_of(cluster: LocalCluster) -> Any:

@@ -1,7 +1,6 @@
 """Tests that machines of `ostraka up` can change their addresses."""
 
 import shutil
-from contextlib import closing
 
 import pytest
 
@@ -9,7 +8,7 @@ from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.set_up import create_cluster
 from tests.functional.etcd_faults import members_at
 from tests.functional.moved_machines import await_moved, move, next_address
-from tests.functional.up_cluster import Objects, SharedCluster
+from tests.functional.up_cluster import Objects
 from tests.support.machines import (
     START_SECONDS,
     Machine,
@@ -20,17 +19,6 @@ from tests.support.machines import (
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with closing(SharedCluster(tmp_path_factory, {})) as shared:
-        yield shared
-
-
-@pytest.fixture
-def machines(cluster, request):
-    yield from cluster.lend(request)
 
 
 @pytest.fixture

@@ -14,23 +14,12 @@ from ops.health.result import State
 from tests.functional.aws_cli import run_aws
 from tests.functional.etcd_faults import members_at, status_of
 from tests.functional.moved_machines import await_moved, move, next_address
-from tests.functional.up_cluster import BUCKET, SharedCluster
+from tests.functional.up_cluster import BUCKET
 from tests.support.holding_relay import HoldingRelay
 from tests.support.store_process import CLEAN_ENVIRONMENT
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(600)]
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with closing(SharedCluster(tmp_path_factory, {})) as shared:
-        yield shared
-
-
-@pytest.fixture
-def machines(cluster, request):
-    yield from cluster.lend(request)
 
 
 def create_tree(root):

@@ -2,7 +2,6 @@
 
 import shutil
 import socket
-from contextlib import closing
 
 import pytest
 from msgspec.structs import replace
@@ -11,22 +10,10 @@ from ops.health.problems import Code
 from ops.machine.directory import MachineDirectory
 from tests.functional.etcd_faults import database_of, voter_ids
 from tests.functional.moved_machines import await_moved, move, next_address
-from tests.functional.up_cluster import SharedCluster
 from tests.support.machines import START_SECONDS, Machine, killed_at_the_end
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(600)]
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with closing(SharedCluster(tmp_path_factory, {})) as shared:
-        yield shared
-
-
-@pytest.fixture
-def machines(cluster, request):
-    yield from cluster.lend(request)
 
 
 def test_state_is_degraded_until_a_replaced_etcd_member_votes(cluster, machines):
