@@ -48,6 +48,7 @@ def test_attributes_that_mutations_patch_exist(path: Path) -> None:
             operator.attrgetter(".".join(rest))(names[root])
 
 
+@pytest.mark.slow
 def test_every_mutation_fits_the_code_that_it_patches() -> None:
     command = [sys.executable, "-m", "tests.sim.stale_mutations"]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
