@@ -5,7 +5,8 @@ var Scorer = {
   title: 15, partialTitle: 7, term: 5, partialTerm: 2,
 
   score([page, title, , , score]) {
-    const query = new URLSearchParams(location.search).get("q").toLowerCase();
+    const query = new URLSearchParams(location.search).get("q").toLowerCase()
+      .replaceAll("disk", "drive"); // the word that titles use
     const stems = splitQuery(query).map((word) => new Stemmer().stemWord(word));
     const inTitle = stems.filter((stem) => title.toLowerCase().includes(stem)).length;
     if (/decisions|architecture|internals|contributing|benchmarks|CHANGELOG/.test(page)) {
