@@ -8,13 +8,9 @@ from typing import NamedTuple
 from urllib.parse import unquote_plus
 from xml.etree.ElementTree import Element
 
-from gateway.domain.imports import (
-    IMPORT_HEADER,
-    ImportRequest,
-    VersionOrigin,
-    format_import_header,
-)
+from gateway.domain.imports import IMPORT_HEADER, ImportRequest, VersionOrigin, format_import_header
 from gateway.domain.versions import RANDOM_SIZE_BYTES, version_bytes
+from gateway.http_client.object_writer import ObjectWriter
 from ops.importing.pages import group_by_key, items_of, list_pages, listing_options
 from ops.importing.plan import Step, plan_current_object, plan_key
 from ops.importing.source.bucket import SourceBucket
@@ -37,6 +33,10 @@ class BucketPair(NamedTuple):
     def import_headers(self, source_id: bytes = b"") -> dict[str, str]:
         """Return the headers that confine a request in Ostraka to the versions with one mark."""
         return {IMPORT_HEADER: format_import_header(ImportRequest(source_id or self.source_id))}
+
+    def writer(self, key: str) -> ObjectWriter:
+        """Return the writer of a key in Ostraka. It raises ImportFailure."""
+        return ObjectWriter(self.destination.send, self.name, key, self.destination.retry)
 
     def plan(
         self,

@@ -9,12 +9,13 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from hashlib import md5, sha256
 from http import HTTPStatus
 from itertools import accumulate, pairwise
-from typing import Final, NamedTuple
+from typing import Final
 
 from gateway.domain.encryption import ENCRYPTION, KMS
 from gateway.domain.imports import IMPORT_HEADER, ImportRequest, format_import_header
-from gateway.domain.multipart import PART_NUMBER_MAX, etag_of_parts
-from gateway.http_client.documents import SentPart, completion_body
+from gateway.domain.multipart import PART_NUMBER_MAX
+from gateway.http_client.documents import SentPart
+from gateway.http_client.object_writer import combine_etags, part_query
 from gateway.http_client.s3_client import RemoteResponse
 from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType
 from gateway.s3.headers import parse_digits
@@ -96,13 +97,6 @@ async def counted(pieces: AsyncIterator[bytes], size_bytes: int) -> AsyncIterato
     yield held
 
 
-class _StoredPart(NamedTuple):
-    """A part in Ostraka, with its checksum in the upload's algorithm."""
-
-    etag: str
-    checksum: str
-
-
 class Uploads:
     """The multipart uploads of an import into one bucket. All methods raise ImportFailure."""
 
@@ -116,9 +110,8 @@ class Uploads:
         self._interrupted = {digest: upload_id async for _, upload_id, digest in self._list()}
 
     async def abort_unfinished(self) -> None:
-        bucket = self._bucket
         async for key, upload_id, _ in self._list():
-            await bucket.destination.request("DELETE", bucket.name, key, [("uploadId", upload_id)])
+            await self._bucket.writer(key).abort_upload(upload_id)
 
     async def copy(
         self,
@@ -201,19 +194,17 @@ class _Upload:
         self._bucket = bucket
         self._throttle = throttle
         self._version = version
+        self._writer = bucket.writer(version.key)
         self._checksum = checksum
         self._algorithm = ChecksumAlgorithm.CRC64NVME if checksum is None else checksum[0]
         self._id = ""
-        self._parts: dict[int, _StoredPart] = {}
+        self._parts: dict[int, SentPart] = {}
         self._has_md5_etags = True
         self._md5 = md5(usedforsecurity=False)
 
     async def create(self, headers: Mapping[str, str]) -> None:
-        bucket = self._bucket
         with reporting_missing_class(headers):
-            response = await bucket.destination.request(
-                "POST", bucket.name, self._version.key, [("uploads", "")], headers
-            )
+            response = await self._writer.create_upload(headers)
         self._id = parse_xml(response.body).findtext("UploadId", "")
 
     async def resume(self, upload_id: str) -> None:
@@ -222,9 +213,8 @@ class _Upload:
         query = [("uploadId", upload_id), ("encoding-type", "url")]
         async for page in list_pages(bucket.destination, bucket.name, self._version.key, query):
             for part in page.iter("Part"):
-                self._parts[int(part.findtext("PartNumber", ""))] = _StoredPart(
-                    part.findtext("ETag", "").strip('"'), part.findtext(self._algorithm.element, "")
-                )
+                number, etag = int(part.findtext("PartNumber", "")), part.findtext("ETag", "")
+                self._add_part(number, etag, part.findtext(self._algorithm.element, ""))
         self._parts.pop(part_count(self._version.etag), None)
 
     async def copy_parts(self) -> str | None:
@@ -238,8 +228,8 @@ class _Upload:
             # MinIO cannot serve the parts by number if one is empty or their numbers have gaps.
             self._parts.clear()
             await self._copy_missing_parts(await self._read_part_ranges())
-        etags = [bytes.fromhex(part.etag) for _, part in sorted(self._parts.items())]
-        return f"{etag_of_parts(etags).hex()}-{count}" if self._has_md5_etags else None
+        digest = combine_etags(self._parts.values())
+        return f"{digest.hex()}-{count}" if self._has_md5_etags else None
 
     async def copy_ranges(self) -> str | None:
         """Copy the object in ranges, in order. Return its MD5 if that is its kind of ETag."""
@@ -250,16 +240,14 @@ class _Upload:
         return None if part_count(self._version.etag) else self._md5.hexdigest()
 
     async def complete(self, identity: Mapping[str, str]) -> None:
-        bucket, version = self._bucket, self._version
-        headers = {**identity, "x-amz-mp-object-size": str(version.size_bytes)}
+        headers = {**identity, "x-amz-mp-object-size": str(self._version.size_bytes)}
         if self._checksum is not None:
             headers[self._algorithm.header] = self._checksum[1]
-        body = completion_body(
-            SentPart(number, part.etag, element(self._algorithm.element, part.checksum))
-            for number, part in self._parts.items()
-        )
-        query = [("uploadId", self._id)]
-        await bucket.destination.request("POST", bucket.name, version.key, query, headers, body)
+        await self._writer.complete_upload(self._id, self._parts.values(), headers)
+
+    def _add_part(self, number: int, etag: str, checksum: str) -> None:
+        xml = element(self._algorithm.element, checksum)
+        self._parts[number] = SentPart(number, etag.strip('"'), xml)
 
     async def _copy_missing_parts(self, ranges: Sequence[range | None]) -> None:
         missing = iter([each for each in enumerate(ranges, 1) if each[0] not in self._parts])
@@ -306,9 +294,9 @@ class _Upload:
                 yield piece
 
         async def attempt() -> RemoteResponse:
-            query = [("partNumber", str(number)), ("uploadId", self._id)]
+            query = part_query(self._id, number)
             if byte_range == range(0):  # no Range header selects nothing
-                return await bucket.destination.send("PUT", bucket.name, version.key, query)
+                return await self._writer.put({}, b"", 0, query)
             source = bucket.source
             download = source.store.download(source.name, version.key, selection, headers)
             async with self._throttle.streams, download as (response, pieces):
@@ -320,10 +308,8 @@ class _Upload:
                 if "content-length" not in response.headers:
                     raise AlteredData("The source sent a part without its length.")
                 body, size_bytes = self._throttle.paced(pieces), response.headers["content-length"]
-                return await bucket.destination.send(
-                    "PUT", bucket.name, version.key, query, {}, body, int(size_bytes)
-                )
+                return await self._writer.put({}, body, int(size_bytes), query)
 
         stored = (await bucket.destination.retry(attempt)).headers
         self._has_md5_etags = stored.get(ENCRYPTION) != KMS
-        self._parts[number] = _StoredPart(stored["etag"].strip('"'), stored[self._algorithm.header])
+        self._add_part(number, stored["etag"], stored[self._algorithm.header])

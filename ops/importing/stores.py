@@ -16,6 +16,7 @@ from xml.etree import ElementTree
 from xml.etree.ElementTree import Element
 
 from gateway.domain.imports import IMPORT_HEADER
+from gateway.http_client.object_writer import Body
 from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse, S3Client
 from ops.config.errors import ConfigError
 from ops.importing.endpoints import REGION, Endpoint
@@ -249,7 +250,7 @@ class Store:
         key: str = "",
         query: Query = (),
         headers: Mapping[str, str] | None = None,
-        body: AsyncIterator[bytes] | bytes = b"",
+        body: Body = b"",
         size_bytes: int = 0,
     ) -> RemoteResponse:
         """Send a request once. Raises ImportFailure unless it succeeds."""

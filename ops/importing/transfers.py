@@ -16,12 +16,9 @@ from gateway.domain.imports import (
 )
 from gateway.domain.replication import REPLICA_HEADER, ReplicaVersionStamp, format_replica_header
 from gateway.domain.versions import is_minio_version_id, make_version_id
-from gateway.http_client.documents import (
-    content_md5_header,
-    legal_hold_body,
-    retention_body,
-    tagging_body,
-)
+from gateway.http_client.documents import legal_hold_body, retention_body, tagging_body
+from gateway.http_client.object_writer import BUFFERED_SIZE_BYTES_MAX
+from gateway.operations.objects.lock_headers import BYPASS
 from gateway.s3.checksums import encode_base64
 from gateway.s3.headers import METADATA_PREFIX
 from ops.importing import multipart
@@ -54,9 +51,6 @@ from ops.importing.versions import (
     part_count,
 )
 
-_BUFFERED_SIZE_BYTES_MAX: Final = 256 << 10
-"""Smaller bodies are sent together with their headers, which saves a round trip."""
-_BYPASS: Final = "x-amz-bypass-governance-retention"
 _MD5: Final = re.compile("[0-9a-fA-F]{32}")
 _DIGEST_ERRORS: Final = ("BadDigest", "InvalidDigest")
 _ADVICE: Final = {
@@ -192,25 +186,23 @@ class Transfers:
 
     async def delete(self, stored: StoredVersion) -> None:
         """Delete an imported version. Only a retention in compliance mode prevents this."""
-        bucket = self._bucket
-        headers = {**bucket.import_headers(stored.source_id), _BYPASS: "true"}
-        request = ("DELETE", bucket.name, stored.key, [("versionId", stored.full_id)], headers)
+        headers = {**self._bucket.import_headers(stored.source_id), BYPASS: "true"}
+        writer, version = self._bucket.writer(stored.key), (("versionId", stored.full_id),)
         try:
-            await bucket.destination.request(*request)
+            await writer.delete(version, headers)
         except ImportFailure as failure:
             if "object lock" not in str(failure):
                 raise self._explained(failure) from None
             # The source could delete the version, so its legal hold was lifted there.
             await self._put(stored, "legal-hold", legal_hold_body("OFF"))
-            await bucket.destination.request(*request)
+            await writer.delete(version, headers)
 
     async def _copy(self, version: SourceVersion, identity: Mapping[str, str]) -> None:
-        bucket = self._bucket
         if version.is_marker:
-            await bucket.destination.request("DELETE", bucket.name, version.key, (), identity)
+            await self._bucket.writer(version.key).delete((), identity)
         elif part_count(version.etag) or version.size_bytes > multipart.PART_SIZE_BYTES_MAX:
             await self._copy_in_parts(version, identity)
-        elif version.size_bytes <= _BUFFERED_SIZE_BYTES_MAX:
+        elif version.size_bytes <= BUFFERED_SIZE_BYTES_MAX:
             await self._copy_whole(version, identity)
         else:
             async with self._throttle.streams:
@@ -235,15 +227,8 @@ class Transfers:
                 multipart.require_size(response, size_bytes)
                 if "content-length" not in response.headers:
                     body = multipart.counted(body, size_bytes)
-                data = (
-                    body
-                    if size_bytes > _BUFFERED_SIZE_BYTES_MAX
-                    else b"".join([each async for each in body])
-                )
                 with multipart.reporting_missing_class(headers):
-                    await bucket.destination.send(
-                        "PUT", bucket.name, version.key, (), headers, data, size_bytes
-                    )
+                    await bucket.writer(version.key).put(headers, body, size_bytes)
 
         await bucket.destination.retry(attempt)
 
@@ -298,15 +283,10 @@ class Transfers:
             raise
         return response.headers
 
-    async def _put(self, stored: StoredVersion, subresource: str, body: bytes) -> None:
-        bucket = self._bucket
-        headers = {
-            **bucket.import_headers(stored.source_id),
-            **content_md5_header(body),
-            _BYPASS: "true",
-        }
-        query = [(subresource, ""), ("versionId", stored.full_id)]
-        await bucket.destination.request("PUT", bucket.name, stored.key, query, headers, body)
+    async def _put(self, stored: StoredVersion, attribute: str, body: bytes) -> None:
+        headers = {**self._bucket.import_headers(stored.source_id), BYPASS: "true"}
+        version = (("versionId", stored.full_id),)
+        await self._bucket.writer(stored.key).put_attribute(attribute, version, body, headers)
 
     def _identity_headers(self, version: SourceVersion, step: Step) -> dict[str, str]:
         order, source_id = step.order, step.source_id or self._bucket.source_id

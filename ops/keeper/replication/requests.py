@@ -12,7 +12,6 @@ from urllib.parse import urlencode
 import msgspec
 
 from gateway.domain.encryption import EncryptionKind
-from gateway.domain.multipart import etag_of_parts
 from gateway.domain.object_lock import GOVERNANCE, Retention, may_change_retention
 from gateway.domain.replication import (
     REPLICA_HEADER,
@@ -22,6 +21,7 @@ from gateway.domain.replication import (
 )
 from gateway.domain.versions import ENABLED, RANDOM_SIZE_BYTES, new_version_stamp
 from gateway.http_client.documents import SentPart
+from gateway.http_client.object_writer import combine_etags
 from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.operations.objects.encryption import decode_envelope
 from gateway.operations.objects.lock_headers import HOLD, MODE, UNTIL, format_legal_hold
@@ -151,10 +151,9 @@ def etags_match(record: ObjectRecord, parts: Sequence[SentPart]) -> bool:
     if any(part.is_encrypted for part in parts):
         return True
     try:
-        etags = [bytes.fromhex(part.etag.strip('"')) for part in parts]
+        return combine_etags(parts) == record.etag
     except ValueError:
         return False
-    return etag_of_parts(etags) == record.etag
 
 
 def needs_governance_bypass(

@@ -4,9 +4,10 @@ A multipart object is sent in its original parts, so that the replica gets the s
 """
 
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from http import HTTPStatus
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from gateway.context import Context
 from gateway.domain.replication import REPLICA_HEADER, ReplicationRule
@@ -14,16 +15,15 @@ from gateway.domain.versions import format_version_id
 from gateway.http.response_head import SERVER_NAME
 from gateway.http_client.documents import (
     SentPart,
-    completion_body,
-    content_md5_header,
     legal_hold_body,
     parse_error,
     retention_body,
     tagging_body,
 )
+from gateway.http_client.object_writer import Body, ObjectWriter, Query, part_query
 from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
 from gateway.metadata.entries import ObjectEntry
-from gateway.metadata.records import ObjectRecord, PartRef
+from gateway.metadata.records import ObjectRecord
 from gateway.objects.manifest import parts_of
 from gateway.operations.objects.encryption import data_key_for_copy_source
 from gateway.operations.objects.lock_headers import BYPASS, format_legal_hold
@@ -32,7 +32,6 @@ from gateway.s3.elements import name_of, parse_document
 from gateway.s3.errors import S3Error
 from gateway.s3.headers import format_iso8601
 from ops.keeper.replication import requests
-from placement.buffer import Buffer
 
 _RETRYABLE_STATUSES: Final = frozenset({401, 407, 408, 425, 429})
 _STORE_ERROR_CODES: Final = frozenset(
@@ -55,9 +54,6 @@ _DELETED_ERROR_CODES: Final = frozenset({"NoSuchKey", "NoSuchVersion", "MethodNo
 """Error codes for modifying a remote version that was deleted or is behind a delete marker."""
 _PART_PAUSES_SECONDS: Final = (1.0, 4.0, 16.0)
 """The delays before each retry of a part, so that one failure does not restart the upload."""
-_AT_ONCE_SIZE_BYTES_MAX: Final = 256 << 10
-"""Bodies up to this size are sent with the request headers. Larger ones wait for 100 Continue."""
-Query = tuple[tuple[str, str], ...]
 OnUploadStarted = Callable[[str], Awaitable[None]]
 
 
@@ -90,7 +86,7 @@ class RemoteStoreClient(Protocol):
         key: str = "",
         query: Query = (),
         headers: Mapping[str, str] | None = None,
-        body: bytes | AsyncIterator[Buffer] = b"",
+        body: Body = b"",
         size_bytes: int = 0,
     ) -> RemoteResponse:
         """Send one S3 request. Raises RemoteRequestError if there is no response."""
@@ -117,28 +113,28 @@ class ReplicaSender:
         `on_upload` gets the id of a new multipart upload, so that another keeper can abort it.
         Raises ReplicaRejected, RemoteRequestError if the store is unhealthy, and read errors.
         """
-        record, key = self._record_to_replicate(version), version.key
+        record, writer = self._record_to_replicate(version), self._writer(version.key)
         with contextlib.suppress(_AlreadyReplicated):
             if record.delete_marker:
-                done = await self._request("DELETE", key, headers=requests.replica_header(record))
+                done = await writer.delete((), requests.replica_header(record))
                 if done.status != HTTPStatus.NO_CONTENT:
                     raise _not_s3_error(done)
             elif record.etag_parts:
-                await self._send_parts(record, key, rule, on_upload)
+                await self._send_parts(record, writer, rule, on_upload)
             else:
                 headers = {
                     **requests.headers_of_object(record, rule),
                     **requests.single_part_checksum_headers(record),
                     **requests.replica_header(record),
                 }
-                await self._send_bytes(record, key, (), headers, 0, record.size_bytes)
+                await self._send_bytes(record, writer, (), headers, 0, record.size_bytes)
             return True
         return False
 
     async def abort_upload(self, key: str, upload_id: str) -> None:
         """Abort a remote multipart upload if it still exists. Raises RemoteRequestError."""
-        query = (("uploadId", upload_id),)
-        _require_healthy(await self._store.request("DELETE", self._bucket, key, query))
+        unchecked = ObjectWriter(self._store.request, self._bucket, key)
+        _require_healthy(await unchecked.abort_upload(upload_id))
 
     async def preserves_version_ids(self) -> bool:
         """Return whether the remote store preserves version ids. Raises RemoteRequestError."""
@@ -187,40 +183,47 @@ class ReplicaSender:
         self, record: ObjectRecord, key: str, query: Query, *, bypass_governance: bool
     ) -> None:
         """Write the remote version's tags, retention and legal hold."""
+        writer = self._writer(key)
         if record.tags:
-            await self._request("PUT", key, (("tagging", ""), *query), tagging_body(record.tags))
+            await writer.put_attribute("tagging", query, tagging_body(record.tags), {})
         else:
-            await self._request("DELETE", key, (("tagging", ""), *query))
+            await writer.delete((("tagging", ""), *query), {})
         if record.retention is not None or bypass_governance:
             headers = {BYPASS: "true"} if bypass_governance else {}
             mode, until_ms = record.retention or ("", 0)
             body = retention_body(mode, format_iso8601(until_ms))
-            await self._request("PUT", key, (("retention", ""), *query), body, headers)
+            await writer.put_attribute("retention", query, body, headers)
         if record.hold is not None:
             body = legal_hold_body(format_legal_hold(hold=record.legal_hold))
-            await self._request("PUT", key, (("legal-hold", ""), *query), body)
+            await writer.put_attribute("legal-hold", query, body, {})
 
     def _record_to_replicate(self, version: ObjectEntry) -> ObjectRecord:
         return requests.without_past_retention(version.record, self._context.clock.machine_ms())
 
     async def _send_parts(
-        self, record: ObjectRecord, key: str, rule: ReplicationRule, on_upload: OnUploadStarted
+        self,
+        record: ObjectRecord,
+        writer: ObjectWriter,
+        rule: ReplicationRule,
+        on_upload: OnUploadStarted,
     ) -> None:
         force_checksums = self._wants_checksums
         try:
-            await self._send_upload(record, key, rule, on_upload, force_checksums=force_checksums)
+            await self._send_upload(
+                record, writer, rule, on_upload, force_checksums=force_checksums
+            )
         except _InvalidRequest:
             if force_checksums or requests.is_locked(record):
                 raise
             # A bucket with a default retention requires part checksums, which only a rejected part
             # reveals.
-            await self._send_upload(record, key, rule, on_upload, force_checksums=True)
+            await self._send_upload(record, writer, rule, on_upload, force_checksums=True)
             self._wants_checksums = True
 
     async def _send_upload(
         self,
         record: ObjectRecord,
-        key: str,
+        writer: ObjectWriter,
         rule: ReplicationRule,
         on_upload: OnUploadStarted,
         *,
@@ -231,58 +234,44 @@ class ReplicaSender:
             **requests.headers_of_object(record, rule),
             **requests.multipart_checksum_headers(record, force_checksums=force_checksums),
         }
-        begun = await self._request("POST", key, (("uploads", ""),), headers=headers)
+        begun = await writer.create_upload(headers)
         upload_id = _element_text(begun, "InitiateMultipartUploadResult", "UploadId")
-        upload = (("uploadId", upload_id),)
         try:
             await on_upload(upload_id)
             sent, offset = [], 0
             for part in await parts_of(record, self._context.objects):
-                proof = requests.part_checksum(
+                headers, checksum = requests.part_checksum(
                     record, part.checksum, force_checksums=force_checksums
                 )
-                sent.append(await self._send_part(record, key, upload, part, offset, proof))
+                query = part_query(upload_id, part.number)
+                response = await self._retry_part(
+                    partial(
+                        self._send_bytes, record, writer, query, headers, offset, part.size_bytes
+                    )
+                )
+                is_encrypted = "x-amz-server-side-encryption" in response.headers
+                sent.append(SentPart(part.number, response.headers["etag"], checksum, is_encrypted))
                 offset += part.size_bytes
             if not requests.etags_match(record, sent):
                 raise ReplicaRejected("the remote store computed different ETags for the parts")
-            body = completion_body(sent)
-            done = await self._request("POST", key, upload, body, requests.replica_header(record))
+            done = await writer.complete_upload(upload_id, sent, requests.replica_header(record))
             _element_text(done, "CompleteMultipartUploadResult", "ETag")
         except Exception:  # not on cancellation, which must not wait for the remote store
             with contextlib.suppress(RemoteRequestError):
-                await self.abort_upload(key, upload_id)
+                await self.abort_upload(writer.key, upload_id)
             raise
 
-    async def _send_part(
-        self,
-        record: ObjectRecord,
-        key: str,
-        upload: Query,
-        part: PartRef,
-        offset: int,
-        proof: tuple[dict[str, str], str],
-    ) -> SentPart:
-        headers, checksum = proof
-        query = (("partNumber", str(part.number)), *upload)
-        pauses = iter(_PART_PAUSES_SECONDS)
-        while True:
-            try:
-                response = await self._send_bytes(
-                    record, key, query, headers, offset, part.size_bytes
-                )
-                break
-            except RemoteRequestError:
-                if (seconds := next(pauses, None)) is None:
-                    raise
-                await self._context.clock.sleep(seconds)
-        is_encrypted = "x-amz-server-side-encryption" in response.headers
-        etag = response.headers.get("etag", "")
-        return SentPart(part.number, etag, checksum, is_encrypted)
+    async def _retry_part(self, send: Callable[[], Awaitable[RemoteResponse]]) -> RemoteResponse:
+        for seconds in _PART_PAUSES_SECONDS:
+            with contextlib.suppress(RemoteRequestError):
+                return await send()
+            await self._context.clock.sleep(seconds)
+        return await send()
 
     async def _send_bytes(
         self,
         record: ObjectRecord,
-        key: str,
+        writer: ObjectWriter,
         query: Query,
         headers: Mapping[str, str],
         offset: int,
@@ -290,40 +279,20 @@ class ReplicaSender:
     ) -> RemoteResponse:
         data_key = await data_key_for_copy_source(self._context, record.encryption, None)
         stream = await stream_range(self._context, record, offset, size_bytes, data_key)
-
-        async def pieces() -> AsyncIterator[Buffer]:
-            async for group in stream.chunks():
-                for piece in group:
-                    yield piece
-
-        body: bytes | AsyncIterator[Buffer]
-        if size_bytes > _AT_ONCE_SIZE_BYTES_MAX:
-            body = pieces()
-        else:
-            body = b"".join([bytes(piece) async for piece in pieces()])
-        response = await self._store.request(
-            "PUT", self._bucket, key, query, headers, body, size_bytes
-        )
-        _require_success(response)
+        pieces = (piece async for group in stream.chunks() for piece in group)
+        response = await writer.put(headers, pieces, size_bytes, query)
         if "etag" not in response.headers:
             raise _not_s3_error(response)
         self.sent_bytes += size_bytes
         return response
 
-    async def _request(
-        self,
-        method: str,
-        key: str,
-        query: Query = (),
-        body: bytes = b"",
-        headers: Mapping[str, str] | None = None,
-    ) -> RemoteResponse:
-        all_headers = {**(headers or {}), **content_md5_header(body)}
-        response = await self._store.request(
-            method, self._bucket, key, query, all_headers, body, len(body)
-        )
-        _require_success(response)
-        return response
+    def _writer(self, key: str) -> ObjectWriter:
+        async def send(*request: Any) -> RemoteResponse:
+            response = await self._store.request(*request)
+            _require_success(response)
+            return response
+
+        return ObjectWriter(send, self._bucket, key)
 
 
 def _require_healthy(response: RemoteResponse) -> None:
