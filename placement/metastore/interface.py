@@ -157,6 +157,11 @@ class RangeResult(msgspec.Struct, frozen=True, gc=False):
     more: bool
     count: int
 
+    @property
+    def next_key(self) -> bytes | None:
+        """The key at which the next page starts, or None after the last page."""
+        return self.kvs[-1].key + b"\x00" if self.more else None
+
 
 class TxnResult(msgspec.Struct, frozen=True, gc=False):
     """The result of a transaction. `revision` is the store's revision afterward."""
@@ -321,12 +326,10 @@ def prefix_empty_condition(prefix: bytes) -> Compare:
     )
 
 
-def no_puts_since_condition(prefix: bytes, revision: int) -> Compare:
-    """Return a comparison that holds if no key under `prefix` is newer than `revision`."""
-    return Compare(
-        prefix,
-        ComparedKeyProperty.MOD_REVISION,
-        CompareOperator.LESS,
-        revision + 1,
-        prefix_end(prefix),
-    )
+def no_puts_since_condition(key: bytes, revision: int, end: bytes | None = None) -> Compare:
+    """Return a comparison that holds if no key in [key, end) is newer than `revision`.
+
+    Without `end`, `key` is a prefix.
+    """
+    end = end or prefix_end(key)
+    return Compare(key, ComparedKeyProperty.MOD_REVISION, CompareOperator.LESS, revision + 1, end)

@@ -22,6 +22,10 @@ async def get_all(metastore: Metastore, keys: Sequence[bytes]) -> list[KeyValue 
     return found
 
 
+async def has_keys(metastore: Metastore, prefix: bytes) -> bool:
+    return bool((await metastore.range(Range(prefix, prefix_end(prefix), 1, keys_only=True))).kvs)
+
+
 async def iter_pages(metastore: Metastore, request: Range) -> AsyncIterator[RangeResult]:
     """Yield a range in pages of `request.limit` keys, reading each page on demand.
 
@@ -33,7 +37,7 @@ async def iter_pages(metastore: Metastore, request: Range) -> AsyncIterator[Rang
         yield page
         if not page.more:
             return
-        request = msgspec.structs.replace(request, key=page.kvs[-1].key + b"\x00")
+        request = msgspec.structs.replace(request, key=page.next_key)
 
 
 async def iter_keys(metastore: Metastore, request: Range) -> AsyncIterator[KeyValue]:

@@ -127,7 +127,7 @@ class Expiry:
             self._turns[bucket_id] = None
             if history.due_since is None:
                 history.due_since = self._clock.monotonic()
-        self._position = page.kvs[-1].key + b"\x00" if page.more else None
+        self._position = page.next_key
         if not page.more:
             self.histories = {k: v for k, v in self.histories.items() if v.last_pass == self._pass}
             self._pass += 1

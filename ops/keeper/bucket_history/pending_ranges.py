@@ -11,12 +11,11 @@ from typing import NamedTuple
 from ops.keeper.bucket_history.head_updates import HeadChanged
 from placement.metastore.interface import (
     Compare,
-    ComparedKeyProperty,
-    CompareOperator,
     DeleteRange,
     KeyValue,
     Metastore,
     Range,
+    no_puts_since_condition,
 )
 from placement.metastore.pages import get_all
 
@@ -42,15 +41,7 @@ class PendingRead(NamedTuple):
             if len(run) >= RUN_KEYS_MIN:
                 start, end = run[0], run[-1] + b"\x00"
                 deletes.append(DeleteRange(start, end))
-                compares.append(
-                    Compare(
-                        start,
-                        ComparedKeyProperty.MOD_REVISION,
-                        CompareOperator.LESS,
-                        self.revision + 1,
-                        end,
-                    )
-                )
+                compares.append(no_puts_since_condition(start, self.revision, end))
                 left.difference_update(run)
         return [*deletes, *map(DeleteRange, sorted(left))], compares
 

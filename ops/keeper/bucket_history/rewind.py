@@ -40,14 +40,9 @@ from gateway.metadata.transactions.blob_groups import blobs_of
 from ops.keeper.batches import chunks, run_concurrently
 from ops.keeper.bucket_history.rewind_walk import RewindWalk
 from placement.errors import MetastoreFull
-from placement.metastore.interface import (
-    DeleteRange,
-    KeyValue,
-    Metastore,
-    Txn,
-    key_unchanged_condition,
-)
+from placement.metastore.interface import DeleteRange, KeyValue, Metastore, Txn
 from placement.metastore.pages import iter_keys_with_prefix
+from placement.metastore.writes import write_if_unchanged
 from placement.runtime.clock import Clock, Randomness
 from placement.schemes import Scheme, StorageClassSchemes
 
@@ -239,8 +234,7 @@ async def _decode_or_delete(metastore: Metastore, found: KeyValue) -> RewindReco
         return decode(RewindRecord, found.value)
     except RecordError as error:
         log.warning("forgetting a rewind: %s", error)
-    unchanged = key_unchanged_condition(found.key, found.mod_revision)
-    await metastore.txn(Txn((unchanged,), (DeleteRange(found.key),)))
+    await write_if_unchanged(metastore, found, DeleteRange(found.key))
     return None
 
 

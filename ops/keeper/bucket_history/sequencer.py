@@ -5,9 +5,8 @@ record. A reader of the change feed computes the same numbers itself, so this wo
 """
 
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 import msgspec
 
@@ -40,6 +39,7 @@ from placement.metastore.interface import (
     key_unchanged_condition,
     prefix_end,
 )
+from placement.metastore.writes import split_by_weight
 from placement.runtime.clock import Clock
 
 PAGE_CHANGES = 256
@@ -49,7 +49,6 @@ WAIT_SECONDS = 5.0
 """How long a bucket's changes stay unnumbered if they are too few to fill a page."""
 _LISTED_KEYS = 500
 
-T = TypeVar("T")
 log = logging.getLogger("ostraka.keeper.history")
 
 
@@ -163,9 +162,9 @@ class Sequencer:
         ):
             order = PendingOrder(self._metastore, bucket_id)
         batch = await order.next_batch()
-        for wanted in _split(batch, history_keys.count_of_pending, PAGE_CHANGES):
+        for wanted in split_by_weight(batch, history_keys.count_of_pending, PAGE_CHANGES):
             read = await read_pending(self._metastore, wanted)
-            for some in _split(read.pending, lambda kv: len(kv.value), PAGE_SIZE_BYTES):
+            for some in split_by_weight(read.pending, lambda kv: len(kv.value), PAGE_SIZE_BYTES):
                 await self._write_page(writer, some, read)
             bucket.since = self._clock.monotonic()
         if order.changes_left:
@@ -209,15 +208,3 @@ def _decode_pending(found: KeyValue) -> Sequence[Change]:
             kind=ChangeKind.PUT, key=b"", generation=generation, time_us=time_us, is_lost=True
         )
         return [lost] * history_keys.count_of_pending(found.key)
-
-
-def _split(items: Sequence[T], weigh: Callable[[T], int], most: int) -> Iterator[Sequence[T]]:
-    """Split `items` into nonempty slices that weigh at most `most`, unless one item is heavier."""
-    start = total = 0
-    for at, weight in enumerate(map(weigh, items)):
-        if at > start and total + weight > most:
-            yield items[start:at]
-            start, total = at, 0
-        total += weight
-    if items:
-        yield items[start:]

@@ -28,13 +28,8 @@ from ops.keeper.buckets.usage_checkpoint import (
 from ops.keeper.job_status import AccountingStatus
 from ops.keeper.published_counts import CountUpdate, publish_counts, published_revision
 from placement.errors import MetastoreUnavailable, PlacementError
-from placement.metastore.interface import (
-    DeleteRange,
-    Event,
-    Put,
-    Txn,
-    WatchBatch,
-)
+from placement.metastore.interface import DeleteRange, Event, Put, Txn, WatchBatch
+from placement.metastore.writes import write_all
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.supervised_tasks import cancel_and_wait
 
@@ -180,8 +175,7 @@ class BucketAccounting:
                 record = _decode_bucket(name, None if kv is None else kv.value)
                 if record is None or record.bucket_id != bucket_id:
                     deletions.append(DeleteRange(keys.usage(bucket_id)))
-            if deletions:
-                await self._metastore.txn(Txn((), tuple(deletions)))
+            await write_all(self._metastore, deletions)
 
     # Watching changes
 

@@ -60,7 +60,7 @@ class ScanCoverage:
     def read(self, page: RangeResult) -> None:
         """Record that the page at `start` was scanned, and advance `start` past it."""
         self.is_done = not page.more
-        self.start = page.kvs[-1].key + b"\x00" if page.more else self.end
+        self.start = page.next_key or self.end
         self._ends.append(self.start)
         self._revisions.append(page.revision)
 

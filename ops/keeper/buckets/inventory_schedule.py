@@ -22,8 +22,9 @@ from gateway.s3.errors import S3Error
 from ops.keeper.buckets.inventory_report import InventoryReportWriter, ReportTakenOver
 from ops.keeper.buckets.lifecycle import lifecycle_day_seconds
 from placement.errors import PlacementError
-from placement.metastore.interface import DeleteRange, KeyValue, Txn, key_unchanged_condition
+from placement.metastore.interface import DeleteRange, KeyValue
 from placement.metastore.pages import iter_keys_with_prefix
+from placement.metastore.writes import write_if_unchanged
 
 PAGE_BUCKETS: Final = 500
 _EVERY_SECONDS_MAX: Final = 600.0
@@ -80,8 +81,7 @@ class InventoryReports:
                     message = "inventory report %s of bucket %s was not written: %s"
                     log.warning(message, rule.id, entry.name, error)
         for kv in known.values():  # progress records of deleted configurations and buckets
-            compares = (key_unchanged_condition(kv.key, kv.mod_revision),)
-            await self._metastore.txn(Txn(compares, (DeleteRange(kv.key),)))
+            await write_if_unchanged(self._metastore, kv, DeleteRange(kv.key))
 
     async def _bucket(self, kv: KeyValue) -> BucketEntry | None:
         """Return the bucket if it has inventory configurations, or None."""

@@ -42,14 +42,7 @@ from gateway.metadata.errors import GarbageBacklogged, MetadataError
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.objects import event_queue, version_txns, versions
 from gateway.metadata.objects.event_queue import queue_event
-from gateway.metadata.records import (
-    BucketRecord,
-    ObjectRecord,
-    Record,
-    RecordError,
-    decode,
-    encode,
-)
+from gateway.metadata.records import BucketRecord, ObjectRecord, Record, RecordError, decode, encode
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.garbage_backlog import count_garbage_entries
 from gateway.objects.errors import ObjectsError
@@ -70,7 +63,7 @@ from placement.metastore.interface import (
     key_unchanged_condition,
     prefix_end,
 )
-from placement.metastore.pages import iter_pages
+from placement.metastore.pages import has_keys, iter_pages
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import gather_all
 
@@ -484,11 +477,7 @@ class Lifecycle:
         Return None if its key has other versions.
         """
         object_key = keys.current_key_of_version(current.record_key)
-        behind = keys.noncurrent_versions_prefix(object_key)
-        others = await self._metadata.metastore.range(
-            Range(behind, prefix_end(behind), limit=1, keys_only=True)
-        )
-        if others.kvs:
+        if await has_keys(self._metadata.metastore, keys.noncurrent_versions_prefix(object_key)):
             return None
         # Compare the version's revision, not its id, which a new object in a suspended bucket would
         # share.

@@ -6,7 +6,6 @@ from typing import Final
 from gateway.metadata import keys
 from gateway.metadata.records import encode
 from gateway.metadata.store import Metadata
-from ops.keeper.batches import chunks
 from ops.store.drive_reports import collect_drive_reports
 from ops.trends.sizes import (
     SizeSample,
@@ -18,6 +17,7 @@ from ops.trends.sizes import (
 from placement.ids import DriveId
 from placement.metastore.interface import DeleteRange, Operation, Put, Txn
 from placement.metastore.pages import iter_keys_with_prefix
+from placement.metastore.writes import write_all
 from placement.runtime.clock import Clock
 from storage_node.interface import LOST, NodeInterface
 
@@ -85,8 +85,7 @@ class SizeSamples:
             changes.append(
                 Put(name, encode(SizeTrend(samples=downsample_size_trend((*known, new), now))))
             )
-        if changes:
-            await self._metastore.txn(Txn((), tuple(changes)))
+        await write_all(self._metastore, changes)
 
     async def _delete_other_branches(self, buckets: Collection[bytes]) -> None:
         """Delete the size history of all buckets except `buckets`."""
@@ -96,8 +95,7 @@ class SizeSamples:
             async for kv in iter_keys_with_prefix(self._metastore, keys.SIZES, page_keys=PAGE_KEYS)
             if kv.key not in counted
         ]
-        for some in chunks(deletions, BUCKETS_PER_TXN):
-            await self._metastore.txn(Txn((), tuple(some)))
+        await write_all(self._metastore, deletions)
 
     async def _sample_drives(self, now: int) -> None:
         """Sample the drives' total usage, unless an offline drive would distort it."""

@@ -41,7 +41,7 @@ from placement.metastore.interface import (
     key_unchanged_condition,
     prefix_end,
 )
-from placement.metastore.pages import iter_pages_with_prefix
+from placement.metastore.pages import iter_keys_with_prefix
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import gather_all
 from storage_node.interface import NodeInterface
@@ -157,7 +157,7 @@ class GarbageCollector:
                     expired.append((kv, entry))
             await self.waiting.update(self._done)
             has_more = page.more
-            start = page.kvs[-1].key + b"\x00" if has_more else keys.GARBAGE
+            start = page.next_key or keys.GARBAGE
         self._position = start
         return due, expired, has_more
 
@@ -185,15 +185,11 @@ class GarbageCollector:
 
     async def _groups_being_read(self) -> dict[bytes, int]:
         """Return the sizes of the groups that long reads are using, by garbage queue key."""
-        sizes: dict[bytes, int] = {}
-        async for page in iter_pages_with_prefix(
-            self._metastore, keys.LONG_READS, page_keys=PAGE_ENTRIES
-        ):
-            for kv in page.kvs:
-                sizes[keys.garbage(keys.group_of_long_read(kv.key))] = int.from_bytes(
-                    kv.value, "big"
-                )
-        return sizes
+        reads = iter_keys_with_prefix(self._metastore, keys.LONG_READS, page_keys=PAGE_ENTRIES)
+        return {
+            keys.garbage(keys.group_of_long_read(kv.key)): int.from_bytes(kv.value, "big")
+            async for kv in reads
+        }
 
     async def _in_batches(
         self,

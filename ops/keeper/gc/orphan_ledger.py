@@ -14,12 +14,10 @@ from gateway.metadata import keys
 from gateway.metadata.limit_records import StoreSettings
 from gateway.metadata.records import Record, RecordError, decode, encode
 from ops.errors import OperationFailed
-from ops.keeper.batches import chunks
 from ops.keeper.gc import orphan_rules
 from ops.keeper.gc.sweep_plan import SweepPosition
 from placement.ids import BlobId
 from placement.metastore.interface import (
-    OPERATIONS_MAX,
     DeleteRange,
     KeyValue,
     Metastore,
@@ -29,6 +27,7 @@ from placement.metastore.interface import (
     key_unchanged_condition,
 )
 from placement.metastore.pages import iter_keys_with_prefix
+from placement.metastore.writes import write_all
 from placement.runtime.clock import Clock
 
 PAGE_ENTRIES = 1000
@@ -170,17 +169,17 @@ async def write_suspects(
     """Update the stored list of possible orphans from `old` to `new`."""
     operations: list[Operation] = [DeleteRange(keys.SUSPECTS + b) for b in old if b not in new]
     operations += [Put(keys.SUSPECTS + b, encode(new[b])) for b in new if new[b] != old.get(b)]
-    await _apply(metastore, operations)
+    await write_all(metastore, operations)
 
 
 async def add_entries(metastore: Metastore, blobs: Iterable[BlobId], at_seconds: float) -> None:
     value = encode(QuarantineRecord(at_seconds=at_seconds))
-    await _apply(metastore, [Put(keys.QUARANTINE + blob, value) for blob in blobs])
+    await write_all(metastore, [Put(keys.QUARANTINE + blob, value) for blob in blobs])
 
 
 async def remove_entries(metastore: Metastore, blobs: Iterable[BlobId]) -> None:
     """Remove blobs from the quarantine list, because they were deleted or are in use again."""
-    await _apply(metastore, [DeleteRange(keys.QUARANTINE + blob) for blob in blobs])
+    await write_all(metastore, [DeleteRange(keys.QUARANTINE + blob) for blob in blobs])
 
 
 async def resume_sweep(metastore: Metastore) -> None:
@@ -213,8 +212,3 @@ def _decode_suspect(entry: KeyValue, state: SweepState) -> SuspectRecord:
         return decode(SuspectRecord, entry.value)
     except RecordError:
         return SuspectRecord(checked_until_ms=state.checked_until_ms)
-
-
-async def _apply(metastore: Metastore, operations: list[Operation]) -> None:
-    for some in chunks(operations, OPERATIONS_MAX):
-        await metastore.txn(Txn((), tuple(some)))

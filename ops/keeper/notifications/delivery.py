@@ -32,19 +32,13 @@ from ops.keeper.notifications.event_messages import encode_event_message
 from ops.keeper.target_workers import PAUSE_SECONDS, TargetWorkers
 from placement.membership.records import CLUSTER, ClusterRecord
 from placement.membership.records import decode as decode_membership
-from placement.metastore.interface import (
-    DeleteRange,
-    DeleteResult,
-    KeyValue,
-    Range,
-    Txn,
-    prefix_end,
-)
+from placement.metastore.interface import DeleteRange, KeyValue, Range, prefix_end
 from placement.metastore.pages import iter_pages_with_prefix, list_key_groups_with_prefix
+from placement.metastore.writes import delete_first_keys, write_all
 from placement.runtime.clock import Clock
 
 ROUND_EVENTS: Final = 100
-"""The number of a destination's events that are read or deleted in one request."""
+"""The number of a destination's events that are read in one request."""
 WEBHOOK_CONCURRENCY: Final = 4
 """The number of concurrent messages to one webhook."""
 BROKER_CONCURRENCY: Final = 32
@@ -79,6 +73,7 @@ class EventDelivery:
 
     def __init__(self, metadata: Metadata, clock: Clock, send: SendEvent) -> None:
         self._metadata = metadata
+        self._metastore = metadata.metastore
         self._clock = clock
         self._send = send
         self._rounds = TargetWorkers(clock)
@@ -107,7 +102,7 @@ class EventDelivery:
             self.deliveries[name].waiting = 0
         idle = [name for name in waiting if self._rounds.can_start_round(name)]
         if idle:
-            (cluster,) = await self._metadata.metastore.get_many([CLUSTER])
+            (cluster,) = await self._metastore.get_many([CLUSTER])
             if cluster is not None:
                 # Revisions restart when the metadata is migrated or rebuilt, so sequencers include
                 # the incarnation.
@@ -122,7 +117,7 @@ class EventDelivery:
 
     async def _destinations_with_events(self) -> list[str]:
         queues = await list_key_groups_with_prefix(
-            self._metadata.metastore, keys.EVENTS, keys.queue_of_event, page_keys=_PAGE_KEYS
+            self._metastore, keys.EVENTS, keys.queue_of_event, page_keys=_PAGE_KEYS
         )
         return [queue[len(keys.EVENTS) : -1].decode() for queue in queues]
 
@@ -136,7 +131,7 @@ class EventDelivery:
             await self._drop_excess(name, delivery)
             return self._record_failure(name, delivery, str(error), progressed=False)
         if destination is None:  # deleted, although bucket rules may still name it
-            removed = await self._delete_oldest(events, _DROPPED_AT_ONCE)
+            removed = await delete_first_keys(self._metastore, events, _DROPPED_AT_ONCE)
             delivery.dropped += removed
             self._rejected.pop(name, None)
             return removed == _DROPPED_AT_ONCE
@@ -146,9 +141,7 @@ class EventDelivery:
         # old.
         expired = [key for key in rejected if key < self._expiry_cutoff_key(name)]
         done += accepted + expired
-        for some in chunks(done, ROUND_EVENTS):
-            ends = tuple(DeleteRange(key) for key in some)
-            await self._metadata.metastore.txn(Txn((), ends))
+        await write_all(self._metastore, [DeleteRange(key) for key in done])
         delivery.delivered += len(accepted)
         await self._drop_excess(name, delivery, len(expired))
         if failure is None:
@@ -178,7 +171,7 @@ class EventDelivery:
         found: list[_QueuedEvent] = []
         damaged: list[bytes] = []
         async for page in iter_pages_with_prefix(
-            self._metadata.metastore, keys.event_queue_prefix(name), page_keys=ROUND_EVENTS
+            self._metastore, keys.event_queue_prefix(name), page_keys=ROUND_EVENTS
         ):
             events, unreadable = _decode_events(page.kvs)
             found += events
@@ -271,13 +264,13 @@ class EventDelivery:
     async def _drop_excess(self, name: str, delivery: DeliveryCounts, dropped: int = 0) -> None:
         """Drop the oldest events of a full queue. `dropped` counts those dropped for age."""
         events = keys.event_queue_prefix(name)
-        waiting = await self._metadata.metastore.range(
-            Range(events, prefix_end(events), count_only=True)
-        )
+        waiting = await self._metastore.range(Range(events, prefix_end(events), count_only=True))
         delivery.waiting = waiting.count
         # Loop, because more than one batch can accumulate during the longest back-off.
         while (excess := delivery.waiting - WAITING_MAX) > 0:
-            removed = await self._delete_oldest(events, min(excess, _DROPPED_AT_ONCE))
+            removed = await delete_first_keys(
+                self._metastore, events, min(excess, _DROPPED_AT_ONCE)
+            )
             if not removed:  # the destination and its queue were deleted concurrently
                 delivery.waiting = 0
                 break
@@ -286,17 +279,6 @@ class EventDelivery:
         if dropped:
             log.error("%d undelivered events for destination %s were dropped", dropped, name)
         delivery.dropped += dropped
-
-    async def _delete_oldest(self, events: bytes, limit: int) -> int:
-        """Delete up to `limit` of a queue's oldest events, and return their number."""
-        metastore = self._metadata.metastore
-        first = await metastore.range(Range(events, prefix_end(events), limit, keys_only=True))
-        if not first.kvs:
-            return 0
-        done = await metastore.txn(Txn((), (DeleteRange(events, first.kvs[-1].key + b"\x00"),)))
-        (result,) = done.results
-        assert isinstance(result, DeleteResult)
-        return result.deleted
 
 
 def _decode_events(queued: Iterable[KeyValue]) -> tuple[list[_QueuedEvent], list[bytes]]:

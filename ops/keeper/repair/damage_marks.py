@@ -7,12 +7,10 @@ from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
     Metastore,
-    Range,
     Txn,
     key_unchanged_condition,
-    prefix_end,
 )
-from placement.metastore.pages import iter_pages_with_prefix
+from placement.metastore.pages import has_keys, iter_pages_with_prefix
 
 MARKS_PER_TXN = 64
 MARKS_PER_PAGE = 1000
@@ -21,8 +19,7 @@ MARKS_PER_PAGE = 1000
 async def has_marks(metastore: Metastore, ignored_slots: Collection[bytes]) -> bool:
     """Return whether any write has skipped a drive, other than the drives in `ignored_slots`."""
     if not ignored_slots:
-        request = Range(keys.DAMAGE, prefix_end(keys.DAMAGE), limit=1, keys_only=True)
-        return bool((await metastore.range(request)).kvs)
+        return await has_keys(metastore, keys.DAMAGE)
     async for marks in _pages(metastore, ignored_slots, MARKS_PER_PAGE):
         if marks:
             return True

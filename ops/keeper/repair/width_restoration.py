@@ -19,10 +19,10 @@ from placement.metastore.interface import (
     KeyValue,
     Metastore,
     Range,
-    Txn,
     key_unchanged_condition,
     prefix_end,
 )
+from placement.metastore.writes import write_if_unchanged
 from placement.runtime.clock import Clock
 
 PAGE_ENTRIES = 100
@@ -101,7 +101,7 @@ class WidthRestoration:
         settle = (key_unchanged_condition(entry.key, entry.mod_revision),)
         record = None if current is None else decode(ObjectRecord, current.value)
         if current is None or record is None or record.delete_marker:
-            await self._metastore.txn(Txn(settle, (DeleteRange(entry.key),)))
+            await write_if_unchanged(self._metastore, entry, DeleteRange(entry.key))
             return
         scheme = self._scheme_change.scheme_of(record)
         if scheme.width > walk.live:

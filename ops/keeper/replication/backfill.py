@@ -14,17 +14,8 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.replication import BackfillRecord, queue_existing_version
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import ObjectRecord, RecordError, decode, encode
-from placement.metastore.interface import (
-    DeleteRange,
-    KeyValue,
-    Metastore,
-    Operation,
-    Put,
-    Range,
-    Txn,
-    key_unchanged_condition,
-    prefix_end,
-)
+from placement.metastore.interface import DeleteRange, KeyValue, Metastore, Put, Range, prefix_end
+from placement.metastore.writes import write_if_unchanged
 
 PAGE_RECORDS: Final = 60
 """The number of objects per page. One transaction must fit a delete marker and a version for
@@ -39,7 +30,8 @@ async def queue_existing_objects(
 ) -> None:
     """Queue the next page of existing objects for replication, and advance or delete the cursor.
 
-    `keeps_ids` is whether the remote store preserves version ids.
+    `keeps_ids` is whether the remote store preserves version ids. Nothing is written if the
+    backfill was restarted concurrently.
     """
     destination = keys.destination_of_queue(keys.queue_of_backfill(cursor.key))
     objects = keys.current_objects_prefix(entry.bucket_id)
@@ -60,9 +52,9 @@ async def queue_existing_objects(
                 else ()
             )
             tasks = _task_writes(entry, destination, (*behind, *page.kvs))
-            await _commit_page(metastore, cursor, (*tasks, Put(cursor.key, encode(advanced))))
+            await write_if_unchanged(metastore, cursor, *tasks, Put(cursor.key, encode(advanced)))
             return
-    await _commit_page(metastore, cursor, (DeleteRange(cursor.key),))
+    await write_if_unchanged(metastore, cursor, DeleteRange(cursor.key))
     assert entry.replication is not None
     name = entry.replication.destinations.get(destination)
     log.info("the existing objects of bucket %s are queued for replication to %s", entry.name, name)
@@ -81,13 +73,6 @@ async def _versions_behind_delete_markers(
     ]
     found = await metastore.read([Range(each, prefix_end(each), limit=1) for each in versions])
     return [kv for each in found for kv in each.kvs]
-
-
-async def _commit_page(
-    metastore: Metastore, cursor: KeyValue, writes: tuple[Operation, ...]
-) -> None:
-    """Apply the writes, unless the backfill was restarted concurrently."""
-    await metastore.txn(Txn((key_unchanged_condition(cursor.key, cursor.mod_revision),), writes))
 
 
 def _task_writes(

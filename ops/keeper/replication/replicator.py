@@ -23,11 +23,7 @@ import msgspec
 from gateway.context import Context
 from gateway.domain.encryption import EncryptionError
 from gateway.domain.notifications import SERVICE, EventCause
-from gateway.domain.replication import (
-    DESTINATIONS_MAX,
-    ReplicationRule,
-    ReplicationStatus,
-)
+from gateway.domain.replication import DESTINATIONS_MAX, ReplicationRule, ReplicationStatus
 from gateway.http_client.s3_client import RemoteRequestError, S3Client
 from gateway.kms.interface import KeyServiceError
 from gateway.metadata import keys
@@ -47,7 +43,6 @@ from gateway.metadata.unreadable import require_readable
 from gateway.objects.errors import BlobDamaged, BlobUnavailable, ObjectsError
 from gateway.s3.errors import S3Error
 from gateway.s3.signing import SigningCredentials
-from ops.keeper.batches import chunks
 from ops.keeper.job_status import ReplicationCounts, ReplicationJobStatus
 from ops.keeper.replication.backfill import queue_existing_objects
 from ops.keeper.replication.queues import (
@@ -63,7 +58,6 @@ from ops.keeper.replication.sender import RemoteStoreClient, ReplicaRejected, Re
 from ops.keeper.target_workers import WAIT_SECONDS, TargetWorkers
 from placement.errors import PlacementError
 from placement.metastore.interface import (
-    OPERATIONS_MAX,
     DeleteRange,
     KeyValue,
     Operation,
@@ -73,6 +67,7 @@ from placement.metastore.interface import (
     key_unchanged_condition,
     prefix_end,
 )
+from placement.metastore.writes import delete_first_keys, write_all, write_if_unchanged
 from placement.runtime.clock import Clock
 
 ROUND_VERSIONS: Final = 64
@@ -269,8 +264,7 @@ class Replicator:
                     entry, each, await self._read_task_version(entry, each.task), ""
                 )
         ends = [each.kv.key for each in tasks] + ([cursor.key] if cursor is not None else [])
-        for some in chunks(ends, OPERATIONS_MAX):
-            await self._metastore.txn(Txn((), tuple(DeleteRange(key) for key in some)))
+        await write_all(self._metastore, [DeleteRange(key) for key in ends])
 
     async def _read_task_page(self, queue: bytes) -> tuple[list[QueuedTask], bool]:
         """Return the next tasks to send, and whether more are queued.
@@ -331,17 +325,8 @@ class Replicator:
 
     async def _defer_oldest_tasks(self, entry: BucketEntry, queue: bytes) -> None:
         """Drop the oldest tasks of a full queue, and start a backfill to requeue them later."""
-        first = await self._metastore.range(
-            Range(queue, prefix_end(queue), limit=_DEFERRED_AT_ONCE, keys_only=True)
-        )
-        if not first.kvs:
-            return
-        backfill = BackfillRecord(bucket=entry.name)
-        writes = (
-            DeleteRange(queue, first.kvs[-1].key + b"\x00"),
-            Put(keys.backfill(queue), encode(backfill)),
-        )
-        await self._metastore.txn(Txn((), writes))
+        backfill = Put(keys.backfill(queue), encode(BackfillRecord(bucket=entry.name)))
+        await delete_first_keys(self._metastore, queue, _DEFERRED_AT_ONCE, backfill)
 
     async def _bucket(self, name: str, queue: bytes) -> BucketEntry | None:
         """Return the queue's bucket, or None if it was deleted or recreated."""
@@ -513,10 +498,7 @@ class Replicator:
 
     async def _save_upload_id(self, waiting: QueuedTask, upload_id: str) -> None:
         task = msgspec.structs.replace(waiting.task, upload_id=upload_id)
-        key, revision = waiting.kv.key, waiting.kv.mod_revision
-        await self._metastore.txn(
-            Txn((key_unchanged_condition(key, revision),), (Put(key, encode(task)),))
-        )
+        await write_if_unchanged(self._metastore, waiting.kv, Put(waiting.kv.key, encode(task)))
 
     async def _read_task_version(
         self, entry: BucketEntry, task: ReplicationTask

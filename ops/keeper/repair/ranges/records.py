@@ -25,8 +25,8 @@ from placement.metastore.interface import (
     Txn,
     key_unchanged_condition,
     prefix_empty_condition,
-    prefix_end,
 )
+from placement.metastore.pages import has_keys
 
 REQUESTS = keys.REPAIR + b"request/"
 _PROGRESS = keys.REPAIR + b"range/"
@@ -83,8 +83,7 @@ async def post_requests(metastore: Metastore, layout: RangeLayout, request: Rang
 
 
 async def has_open_requests(metastore: Metastore) -> bool:
-    found = await metastore.range(Range(REQUESTS, prefix_end(REQUESTS), limit=1, keys_only=True))
-    return bool(found.kvs)
+    return await has_keys(metastore, REQUESTS)
 
 
 async def read_requests(metastore: Metastore, ranges: range) -> dict[int, tuple[int, RangeRequest]]:
