@@ -13,12 +13,13 @@ from gateway.metadata import keys
 from gateway.metadata.history_format.history_keys import head_key
 from gateway.metadata.history_format.history_records import decode_head
 from gateway.metadata.limit_records import HistoryLimitRecord, StoreSettings
-from gateway.metadata.records import BucketRecord, RecordError, decode, encode
+from gateway.metadata.records import BucketRecord, RecordError, encode
 from gateway.metadata.store import Metadata
+from ops.keeper.tolerant_reads import try_decode
 from ops.trends.sizes import decode_samples
 from placement.errors import MetastoreFull
 from placement.metastore.interface import DeleteRange, Metastore, Put, Txn
-from placement.metastore.pages import iter_pages_with_prefix
+from placement.metastore.pages import get_all, iter_pages_with_prefix
 from placement.runtime.clock import Clock
 
 CHANGES_MAX_DEFAULT: Final = 5_000_000
@@ -42,9 +43,9 @@ async def measure_limit_shares(metastore: Metastore, settings: StoreSettings) ->
     """Return the used fraction of each account's limit on default bucket history, by account id."""
     changes, sizes = Counter[str](), Counter[str]()
     async for page in iter_pages_with_prefix(metastore, keys.BUCKETS, page_keys=_BUCKETS_PER_READ):
-        records = list(filter(None, (_decode_if_limited(kv.value) for kv in page.kvs)))
-        wanted = [head_key(record.bucket_id) for record in records]
-        heads = await metastore.get_many(wanted) if wanted else ()
+        buckets = (try_decode(BucketRecord, kv) for kv in page.kvs)  # repair restores damaged ones
+        records = [each for each in buckets if each and each.has_default_history]
+        heads = await get_all(metastore, [head_key(record.bucket_id) for record in records])
         for record, found in zip(records, heads, strict=True):
             try:
                 head = decode_head(found)
@@ -57,14 +58,6 @@ async def measure_limit_shares(metastore: Metastore, settings: StoreSettings) ->
         account: max(count / changes_max(settings), sizes[account] / bytes_max)
         for account, count in changes.items()
     }
-
-
-def _decode_if_limited(value: bytes) -> BucketRecord | None:
-    try:
-        record = decode(BucketRecord, value)
-    except RecordError:  # repair restores a damaged record
-        return None
-    return record if record.has_default_history else None
 
 
 async def _read_default_bytes_max(metastore: Metastore) -> float:

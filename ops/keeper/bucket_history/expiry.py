@@ -21,6 +21,7 @@ from gateway.metadata.records import BucketHistorySettings, BucketRecord, Record
 from gateway.metadata.store import Metadata
 from ops.keeper.bucket_history.bucket_expiry import BucketExpiry, DeletedSnapshotCleanup
 from ops.keeper.bucket_history.head_updates import CONCURRENT_BUCKETS, HeadChanged, HeadWriter
+from ops.keeper.tolerant_reads import try_decode
 from placement.metastore.interface import (
     Compare,
     ComparedKeyProperty,
@@ -118,7 +119,7 @@ class Expiry:
         wanted = [keys.bucket(history.head.bucket) for _, history in tracked]
         buckets = await self._metastore.get_many(wanted) if wanted else ()
         for (bucket_id, history), bucket in zip(tracked, buckets, strict=True):
-            settings = _decode_settings(bucket)
+            settings = record.history if (record := try_decode(BucketRecord, bucket)) else None
             if settings != history.settings:  # history may have been turned off and on
                 history.settings, history.oldest_page = settings, (-1, 0)
             if settings is not None and not history.may_have_work(settings, self._clock):
@@ -135,10 +136,7 @@ class Expiry:
             self._next_pass_at = self._clock.monotonic() + pause
 
     def _track(self, found: KeyValue) -> TrackedHistory:
-        try:
-            head = decode(HistoryHead, found.value)
-        except RecordError:
-            head = HistoryHead()  # its turn reports the damage
+        head = try_decode(HistoryHead, found) or HistoryHead()  # its turn reports the damage
         history = self.histories.setdefault(
             found.key[len(keys.HISTORY_HEADS) :], TrackedHistory(head)
         )
@@ -235,11 +233,3 @@ class Expiry:
             return True
         await expiry.discard_if_deleted()
         return head != before
-
-
-def _decode_settings(bucket: KeyValue | None) -> BucketHistorySettings | None:
-    """Return a bucket's history settings, or None if its record is missing or damaged."""
-    try:
-        return None if bucket is None else decode(BucketRecord, bucket.value).history
-    except RecordError:
-        return None

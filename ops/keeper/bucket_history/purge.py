@@ -36,6 +36,7 @@ from ops.keeper.bucket_history.head_updates import (
     head_with_adjusted_totals,
     release_writes,
 )
+from ops.keeper.tolerant_reads import iter_readable
 from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
@@ -161,11 +162,8 @@ class _Purge:
     async def _erase_from_rewinds(self, writer: HeadWriter) -> bool:
         """Remove the key from the lists of keys that rewinds have skipped."""
         prefix = ended_rewinds_prefix(self._entry.bucket_id)
-        async for kv in iter_keys_with_prefix(self._metastore, prefix, page_keys=_SCANNED_KEYS):
-            try:
-                rewind = decode(RewindRecord, kv.value)
-            except RecordError:
-                continue  # the keeper deletes it
+        # The keeper deletes damaged records.
+        async for kv, rewind in iter_readable(self._metastore, RewindRecord, prefix, _SCANNED_KEYS):
             skipped = tuple(each for each in rewind.skipped if each[1] != self._key)
             if skipped != rewind.skipped:
                 erased = Put(kv.key, encode(msgspec.structs.replace(rewind, skipped=skipped)))

@@ -4,6 +4,7 @@ import contextlib
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -39,6 +40,7 @@ from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.blob_groups import blobs_of
 from ops.keeper.batches import chunks, run_concurrently
 from ops.keeper.bucket_history.rewind_walk import RewindWalk
+from ops.keeper.tolerant_reads import try_decode
 from placement.errors import MetastoreFull
 from placement.metastore.interface import DeleteRange, KeyValue, Metastore, Txn
 from placement.metastore.pages import iter_keys_with_prefix
@@ -230,12 +232,10 @@ async def iter_ended_rewinds(
 
 async def _decode_or_delete(metastore: Metastore, found: KeyValue) -> RewindRecord | None:
     """Decode a rewind, or delete its damaged record, which would block the bucket's next rewind."""
-    try:
-        return decode(RewindRecord, found.value)
-    except RecordError as error:
-        log.warning("forgetting a rewind: %s", error)
-    await write_if_unchanged(metastore, found, DeleteRange(found.key))
-    return None
+    rewind = try_decode(RewindRecord, found, partial(log.warning, "forgetting a rewind: %s"))
+    if rewind is None:
+        await write_if_unchanged(metastore, found, DeleteRange(found.key))
+    return rewind
 
 
 async def forget_rewind(metadata: Metadata, rewind: RewindRecord) -> None:

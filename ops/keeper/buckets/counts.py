@@ -20,10 +20,10 @@ from gateway.metadata.records import (
     Record,
     RecordError,
     UploadRecord,
-    decode,
     decode_listed_objects,
     decode_versions,
 )
+from ops.keeper.tolerant_reads import try_decode
 from placement.metastore.interface import Event, KeyValue, Range, RangeResult, prefix_end
 
 PAGE_RECORDS = 1000
@@ -165,13 +165,14 @@ class BucketCount(msgspec.Struct):
             self._add_versions(values, 1)
         elif coverage is self._families[keys.UPLOADS]:
             for kv in page.kvs:
-                upload = self._try_decode(UploadRecord, kv.value)
+                upload = try_decode(UploadRecord, kv, self._skip_damaged)
                 if upload is not None and upload.state != DONE:
                     self._add_upload(kv.key[-16:], read_at=0)
         else:
             held = self.uploads.get(coverage.start[2:18])
             if held is not None and held.coverage is coverage:
-                self._add_parts(held, values, 1)
+                for kv in page.kvs:
+                    self._add_part(held, kv, 1)
         coverage.read(page)
         self.abandon()
 
@@ -188,7 +189,8 @@ class BucketCount(msgspec.Struct):
         if key.startswith(keys.PARTS):
             upload = self.uploads.get(key[2:18])
             if upload is not None and upload.coverage.must_count(key, revision):
-                self._apply_part_change(upload, event)
+                for kv, sign in _signed_values(event):
+                    self._add_part(upload, kv, sign)
             return
         family = key[:2]
         if not self._families[family].must_count(key, revision):
@@ -210,16 +212,10 @@ class BucketCount(msgspec.Struct):
         self.noncurrent += sign * len(versions)
         self.noncurrent_bytes += sign * sum(version.size_bytes for version in versions)
 
-    def _add_parts(self, upload: _Upload, values: Sequence[bytes], sign: int) -> None:
-        for value in values:
-            part = self._try_decode(PartRecord, value)
-            if part is not None:
-                upload.parts += sign
-                upload.size_bytes += sign * part.size_bytes
-
-    def _apply_part_change(self, upload: _Upload, event: Event) -> None:
-        for kv, sign in _signed_values(event):
-            self._add_parts(upload, (kv.value,), sign)
+    def _add_part(self, upload: _Upload, found: KeyValue, sign: int) -> None:
+        if part := try_decode(PartRecord, found, self._skip_damaged):
+            upload.parts += sign
+            upload.size_bytes += sign * part.size_bytes
 
     def _decode_all(
         self, decode_all: Callable[[Sequence[bytes]], list[R]], values: Sequence[bytes]
@@ -236,20 +232,13 @@ class BucketCount(msgspec.Struct):
                     self._skip_damaged(error)
             return found
 
-    def _try_decode(self, kind: type[R], value: bytes) -> R | None:
-        try:
-            return decode(kind, value)
-        except RecordError as error:
-            self._skip_damaged(error)
-            return None
-
     def _skip_damaged(self, error: RecordError) -> None:
         self.unreadable += 1
         log.warning("a damaged record is left out of the usage of bucket %s: %s", self.name, error)
 
     def _apply_upload_change(self, event: Event) -> None:
         upload_id = event.kv.key[-16:]
-        record = None if event.deleted else self._try_decode(UploadRecord, event.kv.value)
+        record = None if event.deleted else try_decode(UploadRecord, event.kv, self._skip_damaged)
         if record is None or record.state == DONE:
             self.uploads.pop(upload_id, None)
             self.index.pop(upload_id, None)

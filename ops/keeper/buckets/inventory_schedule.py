@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Final
 
 from gateway.context import Context
@@ -21,6 +22,7 @@ from gateway.objects.errors import ObjectsError
 from gateway.s3.errors import S3Error
 from ops.keeper.buckets.inventory_report import InventoryReportWriter, ReportTakenOver
 from ops.keeper.buckets.lifecycle import lifecycle_day_seconds
+from ops.keeper.tolerant_reads import try_decode
 from placement.errors import PlacementError
 from placement.metastore.interface import DeleteRange, KeyValue
 from placement.metastore.pages import iter_keys_with_prefix
@@ -98,7 +100,8 @@ class InventoryReports:
     ) -> AsyncIterator[None]:
         """Write a report if one is due, or resume one with the same rule and target."""
         now_ms = self._context.metadata.now_ms()
-        before = _decode_progress(last)
+        warn = partial(log.warning, "%r: %s", keys.report(source.bucket_id, rule.id))
+        before = try_decode(InventoryReportRecord, last, warn)
         if before is not None and before.is_done:
             is_ahead = before.started_ms > now_ms + self._day_ms  # the clock was wrong
             if now_ms < next_report_due_ms(rule, before.started_ms, self._day_ms) and not is_ahead:
@@ -120,14 +123,3 @@ class InventoryReports:
         if target.record.owner != source.record.owner:
             raise NoSuchBucket(rule.bucket)
         return target
-
-
-def _decode_progress(last: KeyValue | None) -> InventoryReportRecord | None:
-    """Decode a report's progress, or return None if it is missing or damaged."""
-    if last is None:
-        return None
-    try:
-        return decode(InventoryReportRecord, last.value)
-    except RecordError as error:
-        log.warning("%r: %s", last.key, error)
-        return None

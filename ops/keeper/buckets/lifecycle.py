@@ -52,6 +52,7 @@ from ops.keeper.batches import BATCH_TXNS, chunks, commit_batch, plan_batches
 from ops.keeper.buckets.lifecycle_ranges import next_range
 from ops.keeper.job_status import LifecycleStatus
 from ops.keeper.repair.scheme_change import ObjectReencoder
+from ops.keeper.tolerant_reads import try_decode
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import (
     OPERATIONS_MAX,
@@ -159,14 +160,9 @@ class Lifecycle:
         self._resume_key, self._checkpoint_at = b"", self._clock.monotonic()
         (checkpoint,) = await self._metadata.metastore.get_many([keys.LIFECYCLE])
         self._has_checkpoint = checkpoint is not None
-        if checkpoint is None:
-            return keys.BUCKETS
-        try:
-            position = decode(LifecyclePosition, checkpoint.value)
-        except RecordError as error:
-            log.warning(
-                "the lifecycle position cannot be read, starting at the first bucket: %s", error
-            )
+        message = "the lifecycle position cannot be read, starting at the first bucket: %s"
+        position = try_decode(LifecyclePosition, checkpoint, partial(log.warning, message))
+        if position is None:
             return keys.BUCKETS
         self._resume_key = position.start
         return keys.bucket(position.bucket)

@@ -8,18 +8,19 @@ therefore records a recent revision at which the published counts were still cor
 import logging
 from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.limit_records import UsageRecord
-from gateway.metadata.records import Record, RecordError, decode, encode
+from gateway.metadata.records import Record, encode
 from ops.keeper.buckets.counts import ObjectTotals, object_totals
+from ops.keeper.tolerant_reads import iter_readable, try_decode
 from placement.errors import RevisionCompacted
 from placement.membership import records as membership
 from placement.metastore.interface import Metastore, Put, Range, Txn
-from placement.metastore.pages import iter_keys_with_prefix
 
 OUTDATED_MAX = 10_000
 """The most buckets that a usage checkpoint can list as outdated. With more, it is not saved."""
@@ -114,17 +115,11 @@ async def find_resume_points(metastore: Metastore, incarnation: int) -> dict[byt
 
 async def _read_checkpoint(metastore: Metastore, incarnation: int) -> UsageCheckpoint:
     """Return the stored usage checkpoint, or an empty one if it is unusable or outdated."""
-    empty = UsageCheckpoint(incarnation=incarnation, revision=0, checked_revision=0, outdated=())
     (stored,) = await metastore.get_many([keys.USAGE_CHECKPOINT])
-    if stored is None:
-        return empty
-    try:
-        checkpoint = decode(UsageCheckpoint, stored.value)
-    except RecordError as error:
-        log.warning("the usage checkpoint cannot be read, so idle buckets are recounted: %s", error)
-        return empty
-    if checkpoint.incarnation != incarnation:
-        return empty
+    message = "the usage checkpoint cannot be read, so idle buckets are recounted: %s"
+    checkpoint = try_decode(UsageCheckpoint, stored, partial(log.warning, message))
+    if stored is None or checkpoint is None or checkpoint.incarnation != incarnation:
+        return UsageCheckpoint(incarnation=incarnation, revision=0, checked_revision=0, outdated=())
     if stored.mod_revision == checkpoint.revision + 1:
         # Nothing else was written in between, so the counts are also correct after this write.
         # After a restart, the embedded store's history begins there.
@@ -136,10 +131,7 @@ async def _trusted_usage(
     metastore: Metastore, incarnation: int
 ) -> AsyncIterator[tuple[bytes, UsageRecord, int]]:
     """Yield (bucket id, usage, mod_revision) for each exact count made since the last rebuild."""
-    async for kv in iter_keys_with_prefix(metastore, keys.USAGE, page_keys=_PAGE_RECORDS):
-        try:
-            usage = decode(UsageRecord, kv.value)
-        except RecordError:
-            continue  # the bucket is recounted, which replaces the record
+    # A bucket whose record is damaged is recounted, which replaces the record.
+    async for kv, usage in iter_readable(metastore, UsageRecord, keys.USAGE, _PAGE_RECORDS):
         if usage.incarnation == incarnation and 0 < usage.revision < kv.mod_revision:
             yield kv.key[len(keys.USAGE) :], usage, kv.mod_revision

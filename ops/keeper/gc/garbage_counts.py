@@ -5,21 +5,20 @@ writes. An idle store therefore writes nothing, and the unpublished backlog stay
 fraction.
 """
 
-import contextlib
-
 from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.limit_records import GarbageCountRecord
-from gateway.metadata.records import RecordError, decode
 from ops.keeper.published_counts import CountUpdate, publish_counts
+from ops.keeper.tolerant_reads import try_decode
 from placement.errors import MetastoreFull
-from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
+from placement.metastore.interface import Metastore, Range, prefix_end
 from placement.runtime.clock import Clock
 
 COUNT_SECONDS = 2.0
 """The minimum interval between counts of the garbage queue."""
 PUBLISH_DIVISOR = 16
 """The count is published when it has changed by this fraction of the write throttling threshold."""
+_NO_BACKLOG = GarbageCountRecord(entries=0, revision=0)
 
 
 class GarbageCounts:
@@ -48,7 +47,7 @@ class GarbageCounts:
         queue = Range(keys.GARBAGE, prefix_end(keys.GARBAGE), count_only=True)
         found, stored = await self._metastore.read([queue, Range(keys.GARBAGE_WAITING)])
         before = stored.kvs[0] if stored.kvs else None
-        published = _decode_backlog(before)
+        published = try_decode(GarbageCountRecord, before) or _NO_BACKLOG
         if published.revision != self._published_revision:
             # Another keeper has published since, so the local counters are out of date.
             self._published_revision, self._total_before, self._dropped = published.revision, 0, 0
@@ -67,10 +66,3 @@ class GarbageCounts:
         if is_published:
             self._published_revision = waiting.revision
             self._total_before, self._dropped = found.count, 0
-
-
-def _decode_backlog(before: KeyValue | None) -> GarbageCountRecord:
-    if before is not None:
-        with contextlib.suppress(RecordError):  # written by a later release
-            return decode(GarbageCountRecord, before.value)
-    return GarbageCountRecord(entries=0, revision=0)

@@ -7,19 +7,20 @@ The ledger is not copied to the drives: if it is lost, every retention time star
 
 import logging
 from collections.abc import Iterable, Mapping
+from functools import partial
 
 import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.limit_records import StoreSettings
-from gateway.metadata.records import Record, RecordError, decode, encode
+from gateway.metadata.records import Record, decode, encode
 from ops.errors import OperationFailed
 from ops.keeper.gc import orphan_rules
 from ops.keeper.gc.sweep_plan import SweepPosition
+from ops.keeper.tolerant_reads import try_decode
 from placement.ids import BlobId
 from placement.metastore.interface import (
     DeleteRange,
-    KeyValue,
     Metastore,
     Operation,
     Put,
@@ -126,13 +127,8 @@ def retention_hours(settings: StoreSettings) -> float:
 async def read_sweep_state(metastore: Metastore) -> tuple[SweepState, int]:
     """Return the sweep's state and its revision. A damaged state is replaced by the initial one."""
     (found,) = await metastore.get_many([keys.SWEEP])
-    if found is None:
-        return SweepState(), 0
-    try:
-        return decode(SweepState, found.value), found.mod_revision
-    except RecordError as error:
-        log.warning("the sweep's state is damaged, so retention times start again: %s", error)
-        return SweepState(), found.mod_revision
+    warn = partial(log.warning, "the sweep's state is damaged, so retention times start again: %s")
+    return try_decode(SweepState, found, warn) or SweepState(), found.mod_revision if found else 0
 
 
 async def write_sweep_state(metastore: Metastore, state: SweepState, revision: int) -> int | None:
@@ -150,14 +146,16 @@ async def read_ledger(metastore: Metastore, state: SweepState) -> OrphanLedger:
     quarantined: dict[BlobId, float] = {}
     invalid: list[BlobId] = []
     async for kv in iter_keys_with_prefix(metastore, keys.QUARANTINE, page_keys=PAGE_ENTRIES):
-        blob, at_seconds = BlobId(kv.key.removeprefix(keys.QUARANTINE)), _quarantined_at(kv)
-        if at_seconds is None or at_seconds > state.clock_seconds:
+        blob, entry = BlobId(kv.key.removeprefix(keys.QUARANTINE)), try_decode(QuarantineRecord, kv)
+        if entry is None or entry.at_seconds > state.clock_seconds:
             invalid.append(blob)
         else:
-            quarantined[blob] = at_seconds
+            quarantined[blob] = entry.at_seconds
     await remove_entries(metastore, invalid)
+    # A damaged record counts as just found by the full scan.
+    just_found = SuspectRecord(checked_until_ms=state.checked_until_ms)
     suspects = {
-        BlobId(kv.key.removeprefix(keys.SUSPECTS)): _decode_suspect(kv, state)
+        BlobId(kv.key.removeprefix(keys.SUSPECTS)): try_decode(SuspectRecord, kv) or just_found
         async for kv in iter_keys_with_prefix(metastore, keys.SUSPECTS, page_keys=PAGE_ENTRIES)
     }
     return OrphanLedger(retention_hours(settings) * 3600, quarantined, suspects)
@@ -197,18 +195,3 @@ async def resume_sweep(metastore: Metastore) -> None:
 def accept_orphans() -> Put:
     """Return a write that lets the sweep quarantine all orphans, and restarts their retention."""
     return Put(keys.SWEEP, encode(SweepState(resumed=True)))
-
-
-def _quarantined_at(entry: KeyValue) -> float | None:
-    try:
-        return decode(QuarantineRecord, entry.value).at_seconds
-    except RecordError:
-        return None
-
-
-def _decode_suspect(entry: KeyValue, state: SweepState) -> SuspectRecord:
-    """Decode a possible orphan's record. A damaged one counts as just found by the full scan."""
-    try:
-        return decode(SuspectRecord, entry.value)
-    except RecordError:
-        return SuspectRecord(checked_until_ms=state.checked_until_ms)

@@ -26,12 +26,11 @@ from gateway.metadata.records import RecordError, decode
 from gateway.metadata.settings.destinations import DestinationRecord
 from gateway.metadata.store import Metadata
 from ops.keeper.batches import chunks
+from ops.keeper.buckets.usage_checkpoint import read_incarnation
 from ops.keeper.job_status import DeliveryCounts, NotificationsStatus
 from ops.keeper.notifications.brokers.interface import EventTarget
 from ops.keeper.notifications.event_messages import encode_event_message
 from ops.keeper.target_workers import PAUSE_SECONDS, TargetWorkers
-from placement.membership.records import CLUSTER, ClusterRecord
-from placement.membership.records import decode as decode_membership
 from placement.metastore.interface import DeleteRange, KeyValue, Range, prefix_end
 from placement.metastore.pages import iter_pages_with_prefix, list_key_groups_with_prefix
 from placement.metastore.writes import delete_first_keys, write_all
@@ -102,11 +101,10 @@ class EventDelivery:
             self.deliveries[name].waiting = 0
         idle = [name for name in waiting if self._rounds.can_start_round(name)]
         if idle:
-            (cluster,) = await self._metastore.get_many([CLUSTER])
-            if cluster is not None:
-                # Revisions restart when the metadata is migrated or rebuilt, so sequencers include
-                # the incarnation.
-                self._incarnation = decode_membership(ClusterRecord, cluster.value).incarnation
+            # Revisions restart when the metadata is migrated or rebuilt, so sequencers include the
+            # incarnation.
+            incarnation, _ = await read_incarnation(self._metastore)
+            self._incarnation = incarnation or self._incarnation
             for name in idle:
                 self._rounds.begin(name, self._run_delivery_round(name))
         return await self._rounds.wait()

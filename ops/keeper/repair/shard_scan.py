@@ -14,7 +14,6 @@ from gateway.metadata.records import (
     Record,
     RecordError,
     UploadRecord,
-    decode,
 )
 from gateway.metadata.snapshots import SnapshotPart
 from gateway.objects.errors import ObjectsError
@@ -22,6 +21,7 @@ from gateway.objects.interface import Objects
 from gateway.objects.manifest import parts_of
 from ops.keeper.batches import chunks
 from ops.keeper.repair.loss_tolerance import loss_tolerance
+from ops.keeper.tolerant_reads import try_decode
 from placement.cluster_map import MapDrive
 from placement.hashing import Placement
 from placement.ids import BlobId, DriveId
@@ -159,9 +159,7 @@ async def scan_blob_pages(
 
 
 async def _add_blobs(page: BlobPage, kind: type[Record], kv: KeyValue, objects: Objects) -> None:
-    try:
-        record = decode(kind, kv.value)
-    except RecordError:
+    if (record := try_decode(kind, kv)) is None:
         page.damaged.append(kv)
         return
     try:
@@ -252,9 +250,7 @@ def _take_objects_within_part_limit(kvs: list[KeyValue]) -> list[KeyValue]:
 
 
 def _part_count(kv: KeyValue) -> int:
-    try:
-        record = decode(ObjectRecord, kv.value)
-    except RecordError:
+    if (record := try_decode(ObjectRecord, kv)) is None:
         return 0
     if record.manifest is None:
         return len(record.parts)

@@ -8,12 +8,14 @@ the middle of a key's versions, which are listed newest first.
 
 import logging
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import BackfillRecord, queue_existing_version
 from gateway.metadata.entries import BucketEntry
-from gateway.metadata.records import ObjectRecord, RecordError, decode, encode
+from gateway.metadata.records import ObjectRecord, decode, encode
+from ops.keeper.tolerant_reads import try_decode
 from placement.metastore.interface import DeleteRange, KeyValue, Metastore, Put, Range, prefix_end
 from placement.metastore.writes import write_if_unchanged
 
@@ -79,9 +81,6 @@ def _task_writes(
     entry: BucketEntry, destination: bytes, kvs: tuple[KeyValue, ...]
 ) -> Iterator[Put]:
     for kv in kvs:
-        try:
-            record = decode(ObjectRecord, kv.value)
-        except RecordError as error:
-            log.warning("%r is not replicated: %s", kv.key, error)
-            continue
-        yield from queue_existing_version(entry, destination, kv.key, record)
+        warn = partial(log.warning, "%r is not replicated: %s", kv.key)
+        if record := try_decode(ObjectRecord, kv, warn):
+            yield from queue_existing_version(entry, destination, kv.key, record)

@@ -4,14 +4,14 @@ Tasks from releases with one destination per bucket are in no queue. They are mo
 first, in order.
 """
 
-import contextlib
 from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
 from gateway.domain.replication import destination_id
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import BackfillRecord, ReplicationTask
-from gateway.metadata.records import BucketRecord, RecordError, decode, encode
+from gateway.metadata.records import BucketRecord, decode, encode
+from ops.keeper.tolerant_reads import iter_readable, try_decode
 from placement.ids import BucketId
 from placement.metastore.interface import (
     OPERATIONS_MAX,
@@ -29,6 +29,7 @@ from placement.metastore.pages import (
     iter_pages_with_prefix,
     list_key_groups_with_prefix,
 )
+from placement.metastore.writes import write_all
 
 _PAGE_BUCKETS: Final = 500
 _PAGE_TASKS: Final = 1000
@@ -93,25 +94,15 @@ async def repair_queue(metastore: Metastore, queue: bytes) -> None:
     )
     await metastore.txn(Txn((), (backfill,)))
     async for page in iter_pages_with_prefix(metastore, queue, page_keys=OPERATIONS_MAX):
-        ends = tuple(DeleteRange(kv.key) for kv in page.kvs if not _is_readable(kv))
-        if ends:
-            await metastore.txn(Txn((), ends))
+        damaged = [kv.key for kv in page.kvs if try_decode(ReplicationTask, kv) is None]
+        await write_all(metastore, [DeleteRange(key) for key in damaged])
 
 
 async def _bucket_name(metastore: Metastore, bucket_id: BucketId) -> str:
-    async for kv in iter_keys_with_prefix(metastore, keys.BUCKETS, page_keys=_PAGE_BUCKETS):
-        with contextlib.suppress(RecordError):
-            if decode(BucketRecord, kv.value).bucket_id == bucket_id:
-                return kv.key[len(keys.BUCKETS) :].decode()
+    async for kv, bucket in iter_readable(metastore, BucketRecord, keys.BUCKETS, _PAGE_BUCKETS):
+        if bucket.bucket_id == bucket_id:
+            return kv.key[len(keys.BUCKETS) :].decode()
     return ""
-
-
-def _is_readable(task: KeyValue) -> bool:
-    try:
-        decode(ReplicationTask, task.value)
-    except RecordError:
-        return False
-    return True
 
 
 async def migrate_legacy_tasks(

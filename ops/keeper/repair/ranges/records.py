@@ -6,13 +6,15 @@ Neither is needed for safety. If one is lost or damaged, the range is listed aga
 import logging
 from collections import defaultdict
 from collections.abc import Mapping
+from functools import partial
 from typing import TypeVar
 
 from msgspec.structs import replace
 
 from gateway.metadata import keys
-from gateway.metadata.records import BlobRef, Record, RecordError, decode, encode
+from gateway.metadata.records import BlobRef, Record, encode
 from ops.keeper.repair.ranges.layout import RangeLayout
+from ops.keeper.tolerant_reads import try_decode
 from placement.cluster_map import PARTITIONS_MAX
 from placement.hashing import partition_of
 from placement.ids import BlobId
@@ -121,10 +123,5 @@ async def _read(metastore: Metastore, prefix: bytes, ranges: range) -> tuple[Key
 
 
 def _decode_or(kv: KeyValue, default: R) -> R:
-    try:
-        return decode(type(default), kv.value)
-    except RecordError as error:
-        log.warning(
-            "range %d is listed again, because its record is damaged: %s", kv.key[-1], error
-        )
-        return default
+    message = "range %d is listed again, because its record is damaged: %s"
+    return try_decode(type(default), kv, partial(log.warning, message, kv.key[-1])) or default
