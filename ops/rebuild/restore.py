@@ -170,19 +170,12 @@ class NewestSnapshot:
     """The newest readable snapshot on the drives: its plan, and the number of unreadable parts."""
 
     found: FoundParts
+    nodes: Mapping[str, NodeInterface]
     plan: RestorePlan
     unreadable: int
 
-
-async def restore(
-    metastore: Metastore,
-    nodes: Mapping[str, NodeInterface],
-    identity: RebuildIdentity,
-    report: Reporter,
-) -> RebuildResult:
-    """Copy the newest metadata on the drives into `metastore`. Raises OperationFailed."""
-    newest = await find_newest_snapshot(nodes, identity, report)
-    return await restore_snapshot_to_metastore(metastore, nodes, identity, newest, report)
+    async def read(self, part: SnapshotPart) -> bytes:
+        return await read_snapshot_part(part, self.found.holders[part.data.blob], self.nodes)
 
 
 async def find_newest_snapshot_on_node(
@@ -201,13 +194,13 @@ async def find_newest_snapshot_on_node(
     marked = (await find_parts_by_blob_id(name, node, cluster_id)).reachable_from(trusted)
     if marked.parts:
         with contextlib.suppress(OperationFailed):
-            return NewestSnapshot(marked, *await _readable_plan(marked, nodes, report))
+            return await _choose_snapshot(marked, nodes, report)
     found = (await find_snapshot_parts(nodes, cluster_id, lambda _: None)).reachable_from(trusted)
-    return NewestSnapshot(found, *await _readable_plan(found, nodes, report))
+    return await _choose_snapshot(found, nodes, report)
 
 
 async def find_newest_snapshot(
-    nodes: Mapping[str, NodeInterface], identity: RebuildIdentity, report: Reporter
+    nodes: Mapping[str, NodeInterface], cluster_id: bytes, report: Reporter
 ) -> NewestSnapshot:
     """Scan all shards for the newest snapshot that is readable. Raises OperationFailed."""
     counted = 0
@@ -218,29 +211,23 @@ async def find_newest_snapshot(
         if before // 100_000 != counted // 100_000:
             report(f"{counted} shards scanned")
 
-    found = await find_snapshot_parts(nodes, identity.cluster_id, seen)
+    found = await find_snapshot_parts(nodes, cluster_id, seen)
     report(f"{counted} shards scanned, {len(found.parts)} snapshot parts found")
-    plan, unreadable = await _readable_plan(found, nodes, report)
-    _require_newer_incarnation(found, identity)
-    return NewestSnapshot(found, plan, unreadable)
+    return await _choose_snapshot(found, nodes, report)
 
 
-async def restore_snapshot_to_metastore(
+async def restore(
     metastore: Metastore,
     nodes: Mapping[str, NodeInterface],
     identity: RebuildIdentity,
-    newest: NewestSnapshot,
     report: Reporter,
-    *,
-    behind: bool = False,
 ) -> RebuildResult:
-    """Replace the content of `metastore` with the snapshot. Raises OperationFailed.
-
-    `behind` records that the snapshot is older than the drives expect.
-    """
-    found, plan, unreadable = newest.found, newest.plan, newest.unreadable
+    """Replace `metastore`'s content with the newest on the drives. Raises OperationFailed."""
+    newest = await find_newest_snapshot(nodes, identity.cluster_id, report)
+    found, plan = newest.found, newest.plan
+    _require_newer_incarnation(found, identity)
     await clear_metadata(metastore)
-    count, current = await _apply_restore_plan(metastore, plan, found, nodes, identity, report)
+    count, current = await _apply_restore_plan(metastore, newest, identity, report)
     await put_changes(metastore, build_snapshot_part_records(plan, found))
     end = plan.end
     finished = MetadataRebuiltRecord(
@@ -249,7 +236,6 @@ async def restore_snapshot_to_metastore(
         number=plan.parts[0].number,
         revision=end.last_revision,
         as_of_ms=end.as_of_ms,
-        behind=behind,
         diverged_ms=await read_divergence_ms(metastore),
     )
     await metastore.txn(
@@ -261,7 +247,7 @@ async def restore_snapshot_to_metastore(
         as_of_ms=end.as_of_ms,
         keys=count,
         incarnation=identity.incarnation,
-        unreadable=unreadable,
+        unreadable=newest.unreadable,
     )
 
 
@@ -280,10 +266,10 @@ async def confirm_rebuild(metastore: Metastore) -> MetadataRebuiltRecord:
     return record
 
 
-async def _readable_plan(
+async def _choose_snapshot(
     found: FoundParts, nodes: Mapping[str, NodeInterface], report: Reporter
-) -> tuple[RestorePlan, int]:
-    """Return the best plan whose parts are all readable, and the number of unreadable parts."""
+) -> NewestSnapshot:
+    """Choose the best plan whose parts are all readable. Raises OperationFailed."""
     bad: set[bytes] = set()
     good: set[bytes] = set()
     for plan in candidate_plans(found.parts.values()):
@@ -304,7 +290,7 @@ async def _readable_plan(
                 usable = plan.drop_parts_from(position)
                 break
         if usable is not None:
-            return usable, len(bad)
+            return NewestSnapshot(found, nodes, usable, len(bad))
     raise OperationFailed("the drives hold no complete, readable snapshot of the metadata")
 
 
@@ -335,19 +321,13 @@ async def clear_metadata(metastore: Metastore, kept: Sequence[bytes] = ()) -> No
 
 
 async def _apply_restore_plan(
-    metastore: Metastore,
-    plan: RestorePlan,
-    found: FoundParts,
-    nodes: Mapping[str, NodeInterface],
-    identity: RebuildIdentity,
-    report: Reporter,
+    metastore: Metastore, newest: NewestSnapshot, identity: RebuildIdentity, report: Reporter
 ) -> tuple[int, bytes]:
     """Write all but the reserved keys. Return the write count and the value of `m/current`."""
     reserved: dict[bytes, bytes | None] = {}
-    count = 0
+    count, plan = 0, newest.plan
     for position, part in enumerate(plan.parts, 1):
-        data = await read_snapshot_part(part, found.holders[part.data.blob], nodes)
-        changes = decode_changes(data)
+        changes = decode_changes(await newest.read(part))
         reserved.update((key, value) for key, value in changes if key in RESERVED_KEYS)
         own = [c for c in changes if c[0] not in RESERVED_KEYS and is_included_in_snapshot(c[0])]
         await put_changes(metastore, own)

@@ -7,7 +7,7 @@ the same blobs as the legible part of the damaged bytes.
 """
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import msgspec
 
@@ -30,17 +30,12 @@ from gateway.metadata.unreadable import with_version_order
 from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
 from ops.keeper.job_status import DamagedRecordsStatus
+from ops.keeper.tolerant_reads import try_decode
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
-from placement.metastore.interface import (
-    KeyValue,
-    Metastore,
-    Operation,
-    Put,
-    Txn,
-    key_unchanged_condition,
-)
-from placement.metastore.pages import iter_pages_with_prefix
+from placement.metastore.interface import KeyValue, Metastore, Operation, Put
+from placement.metastore.pages import iter_keys_with_prefix
+from placement.metastore.writes import write_if_unchanged
 from storage_node.formats.shard import ShardEnvelope, decode_envelope
 from storage_node.interface import NodeInterface, ShardInfo
 
@@ -109,17 +104,14 @@ class DamagedRecordRepair(msgspec.Struct):
         Return True if any record was repaired, in which case its blobs have yet to be scanned.
         """
         for family in _UNSCANNED_FAMILIES:
-            async for page in iter_pages_with_prefix(
-                self.metastore, family, page_keys=PAGE_RECORDS
-            ):
-                for kv in page.kvs:
-                    if _try_decode(kv.key, kv.value) is None:
-                        self.note(kv)
+            async for kv in iter_keys_with_prefix(self.metastore, family, page_keys=PAGE_RECORDS):
+                if _try_decode(kv.key, kv.value) is None:
+                    self.note(kv)
         found, left = self._found, []
         # Repair the records of snapshot parts first, because the other records are read from those
         # parts.
         found.sort(key=lambda kv: not kv.key.startswith(keys.SNAPSHOT_PARTS))
-        snapshots: dict[bytes, Record] | None = None
+        snapshots: dict[bytes, bytes] | None = None
         for kv in found:
             if snapshots is None and not kv.key.startswith(keys.SNAPSHOT_PARTS):
                 snapshots = await self._read_from_snapshots(found)
@@ -143,16 +135,16 @@ class DamagedRecordRepair(msgspec.Struct):
     def status(self) -> DamagedRecordsStatus:
         return DamagedRecordsStatus(self.count, self.repaired, list(self.left))
 
-    async def _repair_record(self, kv: KeyValue, from_snapshot: Record | None) -> bool:
-        record: Record | None = from_snapshot
-        owner_key = b""
+    async def _repair_record(self, kv: KeyValue, from_snapshot: bytes | None) -> bool:
+        owner_key, value = b"", from_snapshot
         # A retained record may have been modified before it got its key.
-        if record is None or (kv.version == 1 and not kv.key.startswith(keys.RETAINED)):
-            recovered = await self._read_from_shards(kv)
-            if recovered is not None:
-                owner_key, record = recovered
-        if record is None:
+        if value is None or (kv.version == 1 and not kv.key.startswith(keys.RETAINED)):
+            envelope = await self._read_from_shards(kv)
+            if envelope is not None:
+                owner_key, value = envelope.owner_key, envelope.record
+        if value is None:
             return False
+        record = decode(_KINDS[kv.key[:2]], value)
         if kv.key.startswith(keys.VERSIONS) and isinstance(record, ObjectRecord):
             record = await self._with_id_for_version_key(kv.key, record)
         writes: list[Operation] = []
@@ -160,11 +152,7 @@ class DamagedRecordRepair(msgspec.Struct):
             # The object was moved or copied since, so it uses the group through a reference.
             record = msgspec.structs.replace(record, group_owner=owner_key)
             writes.append(Put(keys.reference(record.group, kv.key), b""))
-        writes.append(Put(kv.key, encode(record)))
-        done = await self.metastore.txn(
-            Txn((key_unchanged_condition(kv.key, kv.mod_revision),), tuple(writes))
-        )
-        return done.succeeded
+        return await write_if_unchanged(self.metastore, kv, *writes, Put(kv.key, encode(record)))
 
     async def _with_id_for_version_key(self, key: bytes, record: ObjectRecord) -> ObjectRecord:
         """Return a recovered version record, with its id changed if needed to match its `key`.
@@ -179,41 +167,20 @@ class DamagedRecordRepair(msgspec.Struct):
             is_in_place = pointer is not None and int.from_bytes(pointer.value, "big") == order
         return record if is_in_place else with_version_order(record, order)
 
-    async def _read_from_snapshots(self, found: Sequence[KeyValue]) -> dict[bytes, Record]:
-        """Return the newest matching record in the metadata snapshots for each damaged key."""
-        wanted = {kv.key: kv for kv in found}
-        parts: list[SnapshotPart] = []
-        async for page in iter_pages_with_prefix(
-            self.metastore, keys.SNAPSHOT_PARTS, page_keys=1000
-        ):
-            for kv in page.kvs:
-                try:
-                    parts.append(decode(SnapshotPart, kv.value))
-                except RecordError:
-                    self.note(kv)
-        recovered: dict[bytes, Record] = {}
-        for part in reversed(parts):
-            if len(recovered) == len(wanted):
-                break
-            try:
-                changes = decode_changes(await self.objects.read_bytes(part.data))
-            except (ObjectsError, RecordError) as error:
-                log.warning(
-                    "skipping part %d of metadata snapshot %d, which cannot be read: %s",
-                    part.part,
-                    part.number,
-                    error,
-                )
-                continue
-            for key, value in reversed(changes):
-                if value is not None and key in wanted and key not in recovered:
-                    record = _try_decode(key, value)
-                    if record is not None and _matches_damaged_record(record, wanted[key].value):
-                        recovered[key] = record
-        return recovered
+    async def _read_from_snapshots(self, found: Sequence[KeyValue]) -> dict[bytes, bytes]:
+        """Return the newest matching value in the metadata snapshots for each damaged key."""
+        wanted, parts = list(found), []
+        async for kv in iter_keys_with_prefix(self.metastore, keys.SNAPSHOT_PARTS, page_keys=1000):
+            if part := try_decode(SnapshotPart, kv):
+                parts.append(part)
+            else:
+                self.note(kv)
+        return await find_in_snapshots(
+            wanted, parts, lambda part: self.objects.read_bytes(part.data), _is_copy_of
+        )
 
-    async def _read_from_shards(self, kv: KeyValue) -> tuple[bytes, Record] | None:
-        """Recover a record from the shards of its blob. Return its original key and the record.
+    async def _read_from_shards(self, kv: KeyValue) -> ShardEnvelope | None:
+        """Return an envelope of the damaged record's blob, which has its original key and value.
 
         Any 16 bytes of the damaged value may be the blob id, so all of them are looked up on the
         nodes.
@@ -227,13 +194,43 @@ class DamagedRecordRepair(msgspec.Struct):
                 for infos in await node.locate(windows):
                     for info in infos:
                         envelope = await _read_verified_envelope(node, info)
-                        if envelope is not None and _is_owner(envelope.owner_key, kv.key):
-                            record = _try_decode(kv.key, envelope.record)
-                            if record is not None and _matches_damaged_record(record, kv.value):
-                                return envelope.owner_key, record
+                        if (
+                            envelope is not None
+                            and _is_owner(envelope.owner_key, kv.key)
+                            and _is_copy_of(kv, envelope.record)
+                        ):
+                            return envelope
             except PeerUnavailable as error:
                 log.info("skipping a node in the search for a damaged record: %s", error)
         return None
+
+
+async def find_in_snapshots(
+    damaged: Sequence[KeyValue],
+    parts: Sequence[SnapshotPart],
+    read: Callable[[SnapshotPart], Awaitable[bytes]],
+    can_replace: Callable[[KeyValue, bytes], bool],
+) -> dict[bytes, bytes]:
+    """Return the newest value that can replace each damaged record, by key.
+
+    `parts` are ordered from the oldest to the newest.
+    """
+    wanted = {kv.key: kv for kv in damaged}
+    values: dict[bytes, bytes] = {}
+    for part in reversed(parts):
+        if not wanted:
+            break
+        try:
+            changes = decode_changes(await read(part))
+        except (ObjectsError, RecordError) as error:
+            message = "skipping part %d of metadata snapshot %d, which cannot be read: %s"
+            log.warning(message, part.part, part.number, error)
+            continue
+        for key, value in reversed(changes):
+            if value is not None and key in wanted and can_replace(wanted[key], value):
+                values[key] = value
+                del wanted[key]
+    return values
 
 
 async def _read_verified_envelope(node: NodeInterface, info: ShardInfo) -> ShardEnvelope | None:
@@ -264,8 +261,9 @@ def _try_decode(key: bytes, value: bytes) -> Record | None:
         return None
 
 
-def _matches_damaged_record(record: Record, damaged: bytes) -> bool:
-    """Return whether the `damaged` bytes contain all, or all but one, of the record's ids."""
+def _is_copy_of(damaged: KeyValue, value: bytes) -> bool:
+    """Return whether the damaged record contains all, or all but one, of the ids in `value`."""
+    record = _try_decode(damaged.key, value)
     match record:
         case ObjectRecord():
             data = b"" if record.data is None else record.data.blob
@@ -286,7 +284,7 @@ def _matches_damaged_record(record: Record, damaged: bytes) -> bool:
             ids = (record.upload_id, b"", b"", b"")
         case _:
             return False
-    return sum(each not in damaged for each in ids) <= 1
+    return sum(each not in damaged.value for each in ids) <= 1
 
 
 def format_record_key(key: bytes) -> str:

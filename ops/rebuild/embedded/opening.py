@@ -24,11 +24,11 @@ from ops.rebuild.embedded.recovery import (
     progress_reporter,
     read_drive_identities,
     read_drives_log,
-    repair_vital_records,
     require_log_drives,
     temporary_node,
 )
 from ops.rebuild.embedded.survey import StoreSurvey
+from ops.rebuild.embedded.vital_records import repair_vital_records
 from ops.store.directory import cluster_key_recovery_advice
 from ops.store.metadata_age import hold_deletion_if_rolled_back, read_metadata_state
 from ops.store.serve_map import out_or_drained_slots

@@ -12,22 +12,14 @@ from pathlib import Path
 
 from gateway.metadata import keys
 from gateway.metadata.errors import MetadataError
-from gateway.metadata.records import (
-    AccessKeyRecord,
-    AccountRecord,
-    CurrentMapEpochRecord,
-    RecordError,
-    decode,
-)
+from gateway.metadata.records import RecordError, decode
 from gateway.metadata.snapshots import SnapshotState
 from ops.config.process_settings import BUSY, NODE, ProcessSettings
 from ops.errors import OperationFailed
-from placement.cluster_map import ClusterMap
-from placement.errors import MetadataFormatTooNew, MetastoreUnavailable, PlacementError
-from placement.ids import Epoch, Slot
+from placement.errors import MetastoreUnavailable, PlacementError
+from placement.ids import Slot
 from placement.membership.records import CLUSTER, ClusterRecord, MembershipError
 from placement.membership.records import decode as decode_membership
-from placement.metastore.interface import Metastore
 from placement.metastore.sqlite.log_state import LogPosition
 from placement.metastore.sqlite.rows import load_schema
 from placement.metastore.sqlite.store import SqliteOwner
@@ -54,56 +46,6 @@ from storage_node.node import Node
 MARK_SECONDS = 1.0
 
 log = logging.getLogger("ostraka.metadata")
-
-
-async def repair_vital_records(
-    settings: ProcessSettings, owner: Metastore, files: OsFileLayer
-) -> None:
-    """Repair the metadata records without which the store cannot start. Raises OperationFailed."""
-    if await _are_vital_records_intact(owner, settings.root_access_key):
-        return
-    # Imported here because few starts need these modules.
-    from ops.rebuild.embedded.vital_records import repair_vital_records
-    from ops.rebuild.restore import RebuildIdentity
-
-    drives = read_drive_identities(settings)
-    incarnation = max((identity.incarnation for _, identity in drives), default=1)
-
-    @asynccontextmanager
-    async def nodes() -> AsyncIterator[Mapping[str, NodeInterface]]:
-        async with temporary_node(settings, drives, files) as (_, clients):
-            yield clients
-
-    await repair_vital_records(
-        owner,
-        RebuildIdentity(settings.cluster_id, incarnation, settings.cluster_key),
-        settings.root_access_key,
-        nodes,
-        progress_reporter(settings),
-    )
-
-
-async def _are_vital_records_intact(owner: Metastore, access_key: str) -> bool:
-    account = keys.account(keys.ROOT_ACCOUNT_ID)
-    wanted = [CLUSTER, keys.MAP_CURRENT, account, keys.access_key(access_key)]
-    cluster, current, root, key_record = await owner.get_many(wanted)
-    try:
-        if cluster is not None:
-            decode_membership(ClusterRecord, cluster.value)
-        if root is not None:
-            decode(AccountRecord, root.value)
-        if key_record is not None:
-            decode(AccessKeyRecord, key_record.value)
-        if current is not None:
-            epoch = Epoch(decode(CurrentMapEpochRecord, current.value).epoch)
-            (found,) = await owner.get_many([keys.map_epoch_key(epoch)])
-            if found is not None:
-                ClusterMap.decode(found.value)
-    except MetadataFormatTooNew:
-        return True  # reported later, by the code that reads the record
-    except (MembershipError, RecordError, ValueError):
-        return False
-    return True
 
 
 def read_drive_identities(settings: ProcessSettings) -> list[tuple[str, DriveIdentity]]:
@@ -135,6 +77,10 @@ def read_drive_identities(settings: ProcessSettings) -> list[tuple[str, DriveIde
     return found
 
 
+def highest_incarnation(drives: Sequence[tuple[str, DriveIdentity]]) -> int:
+    return max((identity.incarnation for _, identity in drives), default=1)
+
+
 @asynccontextmanager
 async def temporary_node(
     settings: ProcessSettings, drives: Sequence[tuple[str, DriveIdentity]], files: OsFileLayer
@@ -144,7 +90,7 @@ async def temporary_node(
 
     config = NodeConfig(
         settings.cluster_id,
-        max((identity.incarnation for _, identity in drives), default=1),
+        highest_incarnation(drives),
         tuple(
             DriveConfig(found.slot, path, may_adopt=False, expected=found.drive)
             for path, found in drives

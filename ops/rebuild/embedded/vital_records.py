@@ -6,8 +6,7 @@ read from the metadata snapshot on the drives.
 """
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Sequence
 
 from gateway.metadata import keys
 from gateway.metadata.records import (
@@ -18,11 +17,15 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
-from gateway.metadata.snapshots import decode_changes
+from ops.config.process_settings import ProcessSettings
 from ops.errors import OperationFailed
-from ops.rebuild.drive_contents import read_snapshot_part
-from ops.rebuild.restore import RebuildIdentity, Reporter, find_newest_snapshot
-from ops.rebuild.served_node import wait_for_recovery
+from ops.keeper.tolerant_reads import try_decode
+from ops.rebuild.embedded.recovery import (
+    highest_incarnation,
+    progress_reporter,
+    read_drive_identities,
+    temporary_node,
+)
 from placement.cluster_map import ClusterMap
 from placement.errors import MetadataFormatTooNew
 from placement.ids import Epoch
@@ -36,66 +39,41 @@ from placement.metastore.interface import (
     Operation,
     Put,
     Range,
-    Txn,
-    key_unchanged_condition,
     prefix_end,
 )
-from storage_node.interface import NodeInterface
+from placement.metastore.writes import write_if_unchanged
+from storage_node.io.files import OsFileLayer
 
-ANY_INCARNATION = 1 << 62
-"""An incarnation higher than that of any snapshot."""
-
-OpenNodes = Callable[[], AbstractAsyncContextManager[Mapping[str, NodeInterface]]]
+_ROOT_ACCOUNT = keys.account(keys.ROOT_ACCOUNT_ID)
 
 log = logging.getLogger("ostraka.rebuild")
 
 
 async def repair_vital_records(
-    metastore: Metastore,
-    identity: RebuildIdentity,
-    access_key: str,
-    open_nodes: OpenNodes,
-    report: Reporter,
+    settings: ProcessSettings, metastore: Metastore, files: OsFileLayer
 ) -> None:
     """Repair the damaged metadata records that `serve` needs in order to start.
 
-    `identity` has the incarnation that the drives have seen. `open_nodes` serves the drives
-    temporarily, so that the snapshot can be read. Raises OperationFailed if a record cannot be
-    recovered.
+    Raises OperationFailed if a record cannot be recovered.
     """
-    account, key = keys.account(keys.ROOT_ACCOUNT_ID), keys.access_key(access_key)
-    found = await metastore.get_many([CLUSTER, keys.MAP_CURRENT, account, key])
-    cluster, current, root, root_key = found
-    if cluster is not None and not _is_valid_cluster_record(cluster.value):
-        record = cluster_record(identity.cluster_id, identity.incarnation, identity.cluster_key)
+    wanted = [CLUSTER, keys.MAP_CURRENT, _ROOT_ACCOUNT, keys.access_key(settings.root_access_key)]
+    cluster, current, root, root_key = await metastore.get_many(wanted)
+    if cluster is not None and not _is_intact(cluster.key, cluster.value):
+        incarnation = highest_incarnation(read_drive_identities(settings))
+        record = cluster_record(settings.cluster_id, incarnation, settings.cluster_key)
         await _repair_record(metastore, cluster, Put(CLUSTER, encode_membership(record)))
-    if root_key is not None and not _is_readable(AccessKeyRecord, root_key):
-        await _repair_record(
-            metastore, root_key, DeleteRange(key)
-        )  # recreated from the credentials
-    epoch: Epoch | None = None
+    if root_key is not None and try_decode(AccessKeyRecord, root_key) is None:
+        # It is recreated from the credentials.
+        await _repair_record(metastore, root_key, DeleteRange(root_key.key))
+    cluster_map = None
     if current is not None:
-        if _is_readable(CurrentMapEpochRecord, current):
-            epoch = Epoch(decode(CurrentMapEpochRecord, current.value).epoch)
-        else:
-            epoch = await _newest_epoch(metastore)
-            await _repair_record(
-                metastore,
-                current,
-                Put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=epoch))),
-            )
-    from_copy = [root] if root is not None and not _is_readable(AccountRecord, root) else []
-    if epoch is not None:
-        (map_,) = await metastore.get_many([keys.map_epoch_key(epoch)])
-        if map_ is not None and not _is_intact_cluster_map(map_.value):
-            from_copy.append(map_)
-    if from_copy:
-        report("reading damaged metadata records from the drives")
-        async with open_nodes() as nodes:
-            values = await _read_from_snapshot(
-                nodes, identity, [kv.key for kv in from_copy], report
-            )
-        for kv in from_copy:
+        if (pointer := try_decode(CurrentMapEpochRecord, current)) is None:
+            pointer = CurrentMapEpochRecord(epoch=await _newest_epoch(metastore))
+            await _repair_record(metastore, current, Put(current.key, encode(pointer)))
+        (cluster_map,) = await metastore.get_many([keys.map_epoch_key(Epoch(pointer.epoch))])
+    if damaged := [kv for kv in (root, cluster_map) if kv and not _is_intact(kv.key, kv.value)]:
+        values = await _read_from_snapshot(settings, files, damaged)
+        for kv in damaged:
             if kv.key not in values:
                 raise OperationFailed(
                     f"the metadata record {kv.key!r} is damaged: move DIR/metadata away, then "
@@ -106,9 +84,7 @@ async def repair_vital_records(
 
 
 async def _repair_record(metastore: Metastore, damaged: KeyValue, write: Operation) -> None:
-    await metastore.txn(
-        Txn((key_unchanged_condition(damaged.key, damaged.mod_revision),), (write,))
-    )
+    await write_if_unchanged(metastore, damaged, write)
     log.error("the metadata record %r was damaged and has been repaired", damaged.key)
 
 
@@ -121,47 +97,35 @@ async def _newest_epoch(metastore: Metastore) -> Epoch:
 
 
 async def _read_from_snapshot(
-    nodes: Mapping[str, NodeInterface],
-    identity: RebuildIdentity,
-    wanted: Sequence[bytes],
-    report: Reporter,
+    settings: ProcessSettings, files: OsFileLayer, damaged: Sequence[KeyValue]
 ) -> dict[bytes, bytes]:
-    """Return the values of the `wanted` keys in the newest snapshot. Raises OperationFailed."""
-    await wait_for_recovery(nodes, report)
-    later = RebuildIdentity(identity.cluster_id, ANY_INCARNATION, identity.cluster_key)
-    newest = await find_newest_snapshot(nodes, later, report)
-    values: dict[bytes, bytes] = {}
-    for part in newest.plan.parts:
-        data = await read_snapshot_part(part, newest.found.holders[part.data.blob], nodes)
-        changes = decode_changes(data)
-        values |= {key: value for key, value in changes if key in wanted and value is not None}
-    return values
+    """Return the values of the damaged keys in the newest snapshot. Raises OperationFailed."""
+    # Imported here because few starts need these modules.
+    from ops.keeper.repair.damaged_records import find_in_snapshots
+    from ops.rebuild.restore import find_newest_snapshot
+    from ops.rebuild.served_node import wait_for_recovery
+
+    report, drives = progress_reporter(settings), read_drive_identities(settings)
+    report("reading damaged metadata records from the drives")
+    async with temporary_node(settings, drives, files) as (_, nodes):
+        await wait_for_recovery(nodes, report)
+        newest = await find_newest_snapshot(nodes, settings.cluster_id, report)
+        return await find_in_snapshots(
+            damaged, newest.plan.parts, newest.read, lambda kv, value: _is_intact(kv.key, value)
+        )
 
 
-def _is_readable(
-    kind: type[AccountRecord | AccessKeyRecord | CurrentMapEpochRecord], kv: KeyValue
-) -> bool:
+def _is_intact(key: bytes, value: bytes) -> bool:
+    """Return whether the cluster record, the root account or a cluster map is undamaged."""
     try:
-        decode(kind, kv.value)
-    except RecordError:
-        return False
-    return True
-
-
-def _is_valid_cluster_record(value: bytes) -> bool:
-    try:
-        decode_membership(ClusterRecord, value)
-    except MembershipError:
-        return False
-    return True
-
-
-def _is_intact_cluster_map(value: bytes) -> bool:
-    """Return whether `value` is an undamaged cluster map, possibly in a newer format."""
-    try:
-        ClusterMap.decode(value)
+        if key == CLUSTER:
+            decode_membership(ClusterRecord, value)
+        elif key == _ROOT_ACCOUNT:
+            decode(AccountRecord, value)
+        else:
+            ClusterMap.decode(value)
     except MetadataFormatTooNew:
-        return True
-    except ValueError:
+        return True  # reported later, by the code that reads the record
+    except (MembershipError, RecordError, ValueError):
         return False
     return True
