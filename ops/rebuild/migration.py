@@ -12,18 +12,21 @@ import asyncio
 import dataclasses
 import os
 import sqlite3
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+import msgspec
+
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, Record, decode, encode
 from gateway.metadata.snapshots import is_included_in_snapshot
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
+from ops.rebuild.copied_pages import FIRST_KEY, CopySource
 from ops.rebuild.embedded.lineage_choice import describe_outvoted_drive
 from ops.rebuild.embedded.survey import survey_directory
 from ops.rebuild.empty_database import wait_for_first_move
@@ -57,20 +60,11 @@ from placement.membership.records import (
 )
 from placement.membership.records import decode as decode_membership
 from placement.membership.records import encode as encode_membership
-from placement.metastore.interface import (
-    DeleteRange,
-    KeyValue,
-    Metastore,
-    Put,
-    Range,
-    Txn,
-    absent,
-    key_unchanged_condition,
-    prefix_end,
-)
-from placement.metastore.pages import iter_pages
+from placement.metastore.interface import DeleteRange, KeyValue, Metastore, Put, Range, Txn, absent
+from placement.metastore.pages import has_keys
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.metastore.transactions import EVERYTHING_AFTER
+from placement.metastore.writes import split_by_weight, write_if_unchanged
 from placement.runtime.clock import Clock, SystemClock, SystemRandomness
 from storage_node.formats.identity import DriveRejected, read_identity
 from storage_node.io.files import OsFileLayer
@@ -86,9 +80,8 @@ METASTORE_WAIT_SECONDS = 60.0
 """How long etcd may be unavailable during the copy."""
 RETRY_SECONDS = 0.5
 REPORT_EVERY_KEYS = 10_000
-_RESERVED_KEYS = (CLUSTER, keys.MAP_CURRENT)
+_RESERVED_KEYS = (CLUSTER, keys.MAP_CURRENT, MIGRATION)
 """Keys that the migration writes itself instead of copying them."""
-_FIRST_KEY = b"\x00"
 
 
 class MigrationRecord(Record, frozen=True, kw_only=True):
@@ -191,7 +184,7 @@ async def _require_unused_database(etcd: Metastore, records: MovableRecords) -> 
     """Refuse a new cluster that nodes have joined, whose identity the migration would replace."""
     if records.are_in_etcd or await records.get_many([keys.MAP_CURRENT]) != (None,):
         return
-    if (await etcd.range(Range(NODES, prefix_end(NODES), limit=1, keys_only=True))).kvs:
+    if await has_keys(etcd, NODES):
         raise OperationFailed(
             "nodes have registered in etcd: run only keepers during the migration"
         )
@@ -274,6 +267,7 @@ class _Migration:
         report: Reporter,
     ) -> None:
         self._source = source
+        self._pages = CopySource(source, _select_records, BATCH_KEYS)
         self._target = target
         self._directory = directory
         self._domains = domains
@@ -348,7 +342,7 @@ class _Migration:
             await clear_metadata(self._target)
         else:
             anything = await self._target.range(
-                Range(_FIRST_KEY, EVERYTHING_AFTER, limit=2, keys_only=True)
+                Range(FIRST_KEY, EVERYTHING_AFTER, limit=2, keys_only=True)
             )
             # A new database has the record of the blank cluster that its first keeper created.
             if others := [kv.key for kv in anything.kvs if not (is_database and kv.key == CLUSTER)]:
@@ -387,38 +381,19 @@ class _Migration:
 
     async def _copy(self, state: MigrationRecord) -> MigrationRecord:
         """Copy the remaining keys one batch at a time, recording the progress with each batch."""
-        async for batch in self._batches(state.cursor):
-            last = batch[-1].key
-            puts = tuple(Put(kv.key, kv.value) for kv in batch if _should_migrate_key(kv))
-            before, state = (
-                state,
-                MigrationRecord(
-                    cluster_id=state.cluster_id,
-                    revision=state.revision,
-                    cursor=last,
-                    keys=state.keys + len(puts),
-                ),
-            )
-            await self._write_batch_once(before, state, puts)
-            if before.keys // REPORT_EVERY_KEYS != state.keys // REPORT_EVERY_KEYS:
-                self._report(f"{state.keys} keys copied")
+        start: bytes | None = state.cursor + b"\x00"
+        while start is not None:
+            records, start = await self._pages.read_page(start)
+            puts = [Put(kv.key, kv.value) for kv in records]
+            for batch in split_by_weight(
+                puts, lambda p: len(p.key) + len(p.value), BATCH_SIZE_BYTES
+            ):
+                before, count = state, state.keys + len(batch)
+                state = msgspec.structs.replace(state, cursor=batch[-1].key, keys=count)
+                await self._write_batch_once(before, state, batch)
+                if before.keys // REPORT_EVERY_KEYS != count // REPORT_EVERY_KEYS:
+                    self._report(f"{count} keys copied")
         return state
-
-    async def _batches(self, cursor: bytes) -> AsyncIterator[list[KeyValue]]:
-        """Yield the source's keys after `cursor`, in batches that fit into one transaction."""
-        request = Range(cursor + b"\x00", EVERYTHING_AFTER, limit=BATCH_KEYS)
-        async for page in iter_pages(self._source, request):
-            batch: list[KeyValue] = []
-            size_bytes = 0
-            for kv in page.kvs:
-                size = len(kv.key) + len(kv.value)
-                if batch and size_bytes + size > BATCH_SIZE_BYTES:
-                    yield batch
-                    batch, size_bytes = [], 0
-                batch.append(kv)
-                size_bytes += size
-            if batch:
-                yield batch
 
     async def _write_batch_once(
         self, before: MigrationRecord, after: MigrationRecord, puts: Sequence[Put]
@@ -434,13 +409,8 @@ class _Migration:
                 raise OperationFailed(
                     "another migration is writing to this etcd: let it finish, or stop it"
                 )
-            done = await self._target.txn(
-                Txn(
-                    (key_unchanged_condition(MIGRATION, found.mod_revision),),
-                    (*puts, Put(MIGRATION, encode(after))),
-                )
-            )
-            return done.succeeded
+            progress = Put(MIGRATION, encode(after))
+            return await write_if_unchanged(self._target, found, *puts, progress)
 
         while not await self._with_retries(once):
             pass
@@ -460,29 +430,17 @@ class _Migration:
 
     async def _compare(self) -> None:
         """Raise OperationFailed if any copied key differs between the source and etcd."""
-        async for start, end, kvs in self._iter_source_key_ranges():
-            wanted = [(kv.key, kv.value) for kv in kvs if _should_migrate_key(kv)]
+        start: bytes | None = FIRST_KEY
+        while start is not None:
+            page = await self._pages.read_page(start)
+            end = page.end or EVERYTHING_AFTER
             found = await self._with_retries(partial(self._target.range, Range(start, end)))
-            actual = [
-                (kv.key, kv.value)
-                for kv in found.kvs
-                if _should_migrate_key(kv) and kv.key != MIGRATION
-            ]
-            if wanted != actual:
+            if page.find_difference(_select_records(found.kvs)) is not None:
                 raise OperationFailed(
                     f"the copy differs from the store between {start!r} and {end!r}: cancel the "
                     "migration with --cancel, and start it again"
                 )
-
-    async def _iter_source_key_ranges(
-        self,
-    ) -> AsyncIterator[tuple[bytes, bytes, Sequence[KeyValue]]]:
-        """Yield (start, end, source keys) for half-open ranges that cover the whole key space."""
-        start = _FIRST_KEY
-        async for page in iter_pages(self._source, Range(start, EVERYTHING_AFTER, BATCH_KEYS)):
-            end = page.kvs[-1].key + b"\x00" if page.more else EVERYTHING_AFTER
-            yield start, end, page.kvs
-            start = end
+            start = page.end
 
     async def _finish(self, cluster_map: ClusterMap) -> int:
         """Publish the cluster's first map, and return its epoch.
@@ -527,6 +485,11 @@ def _mean_capacity_bytes(directory: StoreDirectory) -> float:
         except (OSError, DriveRejected):
             continue  # offline or broken: the other drives give the mean
     return sum(sizes) / len(sizes) if sizes else 0.0
+
+
+def _select_records(kvs: Iterable[KeyValue]) -> list[KeyValue]:
+    """Return the records to migrate, without their revisions, which the copy does not keep."""
+    return [KeyValue(kv.key, kv.value, 0, 0, 0) for kv in kvs if _should_migrate_key(kv)]
 
 
 def _should_migrate_key(kv: KeyValue) -> bool:

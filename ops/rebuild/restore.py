@@ -20,6 +20,7 @@ from gateway.metadata.snapshots import (
     is_included_in_snapshot,
 )
 from ops.errors import OperationFailed
+from ops.keeper.batches import chunks
 from ops.keeper.gc.orphan_ledger import accept_orphans
 from ops.rebuild.drive_contents import (
     FoundParts,
@@ -42,17 +43,10 @@ from placement.membership.records import (
 )
 from placement.membership.records import decode as decode_membership
 from placement.membership.records import encode as encode_membership
-from placement.metastore.interface import (
-    DeleteRange,
-    Metastore,
-    Operation,
-    Put,
-    Range,
-    Txn,
-    prefix_end,
-)
+from placement.metastore.interface import DeleteRange, Metastore, Put, Range, Txn, prefix_end
 from placement.metastore.pages import iter_pages
 from placement.metastore.transactions import EVERYTHING_AFTER
+from placement.metastore.writes import split_by_weight
 from storage_node.interface import NodeInterface
 from storage_node.node import Node
 
@@ -374,21 +368,12 @@ def build_snapshot_part_records(plan: RestorePlan, found: FoundParts) -> list[Ke
 
 async def put_changes(metastore: Metastore, changes: Sequence[KeyChange]) -> None:
     """Apply changes in order, in bounded batches. The last change of a key in a batch wins."""
-    batch: dict[bytes, bytes | None] = {}
-    size_bytes = 0
-    for key, value in changes:
-        batch.pop(key, None)
-        batch[key] = value
-        size_bytes += len(key) + len(value or b"")
-        if len(batch) >= BATCH_KEYS or size_bytes >= BATCH_SIZE_BYTES:
-            await _put_batch(metastore, batch)
-            batch, size_bytes = {}, 0
-    await _put_batch(metastore, batch)
-
-
-async def _put_batch(metastore: Metastore, batch: Mapping[bytes, bytes | None]) -> None:
-    operations: list[Operation] = [
-        DeleteRange(key) if value is None else Put(key, value) for key, value in batch.items()
-    ]
-    if operations:
-        await metastore.txn(Txn((), tuple(operations)))
+    for some in chunks(changes, BATCH_KEYS):
+        last = list(dict(some).items())
+        for batch in split_by_weight(
+            last, lambda c: len(c[0]) + len(c[1] or b""), BATCH_SIZE_BYTES
+        ):
+            writes = (
+                DeleteRange(key) if value is None else Put(key, value) for key, value in batch
+            )
+            await metastore.txn(Txn((), tuple(writes)))

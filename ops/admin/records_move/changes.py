@@ -3,12 +3,12 @@
 import asyncio
 import contextlib
 
+from ops.rebuild.copied_pages import FIRST_KEY
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import Event, Metastore
 from placement.metastore.transactions import EVERYTHING_AFTER
 from placement.runtime.supervised_tasks import cancel_and_wait
 
-FIRST_KEY = b"\x00"
 _BUFFER_SIZE_BYTES = 2 << 20
 _EVENT_SIZE_BYTES = 200
 """The memory that an event takes besides its key and value."""

@@ -6,21 +6,20 @@ compares one page at the same revision.
 """
 
 from collections.abc import Iterable
-from itertools import zip_longest
 
 import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.objects.read_leases import LEASE_SECONDS as READ_LEASE_SECONDS
-from ops.admin.records_move.changes import FIRST_KEY, ChangeBuffer
+from ops.admin.records_move.changes import ChangeBuffer
 from ops.admin.records_move.etcd_marks import POINTER_TO_UNREADABLE_MAP, UNREADABLE_MAP
 from ops.keeper.repair.scheme_change import LEASE_SECONDS as COPY_LEASE_SECONDS
+from ops.rebuild.copied_pages import FIRST_KEY, CopySource
 from placement.errors import MetastoreUnavailable, PlacementError
 from placement.membership.records import CLUSTER, MEMBERSHIP_PREFIXES, ClusterRecord, decode
 from placement.metastore.etcd.checksums import MAGIC
 from placement.metastore.interface import Event, KeyValue, Metastore, Range
 from placement.metastore.postgres.loading import DatabaseLoader
-from placement.metastore.transactions import EVERYTHING_AFTER
 
 PAGE_KEYS = 1000
 _LEASE_SECONDS = max(READ_LEASE_SECONDS, COPY_LEASE_SECONDS)
@@ -61,6 +60,7 @@ class RecordCopy:
         self, etcd: Metastore, loader: DatabaseLoader, move_id: bytes, owner: bytes
     ) -> None:
         self._etcd = etcd
+        self._source = CopySource(etcd, self._records_among, PAGE_KEYS)
         self._loader = loader
         self.state = CopyState(move_id=move_id, owner=owner)
         self._map_pointer: list[KeyValue] | None = None
@@ -126,7 +126,7 @@ class RecordCopy:
         stored, deleted = await self._select_changes(events, revision)
         state = msgspec.structs.replace(self.state, revision=revision)
         if state.position is not None and not is_behind:
-            page, position = await self._read_page(state.position, revision)
+            page, position = await self._source.read_page(state.position, revision)
             stored += page
             state = msgspec.structs.replace(
                 state, position=position, copied=state.copied + len(page)
@@ -173,11 +173,6 @@ class RecordCopy:
                 stored.append(event.kv)
         return self._records_among(stored), deleted
 
-    async def _read_page(self, start: bytes, revision: int) -> tuple[list[KeyValue], bytes | None]:
-        """Return the records in a page of etcd, and where the next page starts."""
-        page = await self._etcd.range(Range(start, EVERYTHING_AFTER, PAGE_KEYS, revision))
-        return self._records_among(page.kvs), page.kvs[-1].key + b"\x00" if page.more else None
-
     def _records_among(self, kvs: Iterable[KeyValue]) -> list[KeyValue]:
         records = []
         for kv in kvs:
@@ -190,15 +185,12 @@ class RecordCopy:
         return records
 
     async def _verify_page(self) -> None:
-        expected, end = await self._read_page(self._verify_from, self.state.revision)
-        rows = await self._loader.read(self._verify_from, len(expected) + 1)
-        found = [kv for kv in rows if end is None or kv.key < end]
-        for pair in zip_longest(expected, found):
-            if pair[0] != pair[1]:
-                key = min(kv.key for kv in pair if kv is not None)
-                raise CopyDiffers(f"the record {key!r} differs between etcd and PostgreSQL")
-        self.verified += len(expected)
-        if end is None:
+        page = await self._source.read_page(self._verify_from, self.state.revision)
+        rows = await self._loader.read(self._verify_from, len(page.records) + 1)
+        if (key := page.find_difference(rows)) is not None:
+            raise CopyDiffers(f"the record {key!r} differs between etcd and PostgreSQL")
+        self.verified += len(page.records)
+        if page.end is None:
             await self._save(msgspec.structs.replace(self.state, is_verified=True), [], [])
         else:
-            self._verify_from = end
+            self._verify_from = page.end
