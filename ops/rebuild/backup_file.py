@@ -25,10 +25,11 @@ from gateway.metadata.snapshots import (
     filter_included,
 )
 from ops.errors import OperationFailed
-from ops.rebuild.embedded.from_drives import read_draft_map
+from ops.rebuild.embedded.from_drives import check_draft
 from ops.rebuild.restore import require_cluster_key
 from ops.store.directory import flush_directory
 from placement.membership.records import CLUSTER
+from placement.metastore.sqlite.damage import REPLACED_SUFFIX
 from placement.metastore.sqlite.draft import MetadataDraft
 
 FORMAT_VERSION: Final = 1
@@ -177,23 +178,12 @@ class BackupFile:
         Without `keep`, the file is deleted again, so that the call only verifies the backup.
         """
         manifest = self.manifest
-        draft = MetadataDraft(metadata, bytes.fromhex(manifest.cluster_id))
         written = 0
-        try:
+        with MetadataDraft(metadata, bytes.fromhex(manifest.cluster_id)) as draft:
             for changes in self.changes():
                 draft.apply(changes, manifest.revision)
                 written += len(changes)
-            cluster = draft.get(CLUSTER)
-            require_cluster_key(None if cluster is None else cluster.value, cluster_key)
-            read_draft_map(draft)
+            check_draft(draft, cluster_key)
             if keep:
-                draft.finish(f"{metadata}.older")
-            else:
-                draft.drop()
-        except (RecordError, ValueError) as error:
-            draft.drop()
-            raise OperationFailed(f"the metadata in the backup cannot be read: {error}") from error
-        except BaseException:
-            draft.drop()
-            raise
+                draft.finish(metadata + REPLACED_SUFFIX)
         return written

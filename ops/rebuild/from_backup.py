@@ -1,7 +1,6 @@
 """Restores the metadata of a backup into an empty etcd or PostgreSQL."""
 
 from gateway.metadata import keys
-from gateway.metadata.records import encode
 from gateway.metadata.snapshots import MetadataRebuiltRecord
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
@@ -11,13 +10,13 @@ from ops.rebuild.restore import (
     RESERVED_KEYS,
     RebuildIdentity,
     copy_cluster_record,
+    finish_rebuild,
     mark_rebuild_started,
     put_changes,
-    read_divergence_ms,
     supersede_outdated_metadata,
 )
 from ops.store.cluster_settings import cluster_stores
-from placement.metastore.interface import Metastore, Put, Txn
+from placement.metastore.interface import Metastore
 from placement.runtime.clock import SystemClock, SystemRandomness
 
 
@@ -68,7 +67,6 @@ async def restore_backup_to_metastore(
         number=about.parts[0].number,
         revision=about.revision,
         as_of_ms=about.as_of_ms,
-        diverged_ms=await read_divergence_ms(metastore),
     )
-    await metastore.txn(Txn((), (Put(keys.MAP_CURRENT, current), Put(keys.REBUILT, encode(held)))))
+    await finish_rebuild(metastore, current, held)
     return written

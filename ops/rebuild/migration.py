@@ -12,8 +12,8 @@ import asyncio
 import dataclasses
 import os
 import sqlite3
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -25,7 +25,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, Record, decode, encode
 from gateway.metadata.snapshots import is_included_in_snapshot
 from ops.config.process_settings import ClusterSettings
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, failing_on
 from ops.rebuild.copied_pages import FIRST_KEY, CopySource
 from ops.rebuild.embedded.lineage_choice import describe_outvoted_drive
 from ops.rebuild.embedded.survey import survey_directory
@@ -123,8 +123,7 @@ async def migrate(
 ) -> MigrationResult:
     """Copy a store's metadata into an empty etcd, or resume the copy. Raises OperationFailed."""
     clock, randomness = SystemClock(), SystemRandomness()
-    directory = _open_store(path)
-    try:
+    with _locked_store(path) as directory:
         owner = _open_metadata(directory, clock)
         try:
             async with _connect(settings, clock) as (etcd, target):
@@ -140,21 +139,16 @@ async def migrate(
             raise OperationFailed(str(error)) from error
         finally:
             await owner.close()
-    finally:
-        os.close(directory.lock)
 
 
 async def cancel_migration(path: Path, settings: ClusterSettings) -> None:
     """Undo an unfinished migration, so that `serve` can run again. Raises OperationFailed."""
-    directory = _open_store(path)
-    try:
+    with _locked_store(path) as directory:
         async with _connect(settings, SystemClock()) as (_, target):
             await _delete_copied_keys(target, directory)
             if target.are_in_etcd:  # a metadata writer needs the record
                 await target.txn(Txn((), (DeleteRange(CLUSTER),)))
         directory.set_stage(MigrationStage.SERVED)
-    finally:
-        os.close(directory.lock)
 
 
 @asynccontextmanager
@@ -210,11 +204,14 @@ async def _delete_copied_keys(target: Metastore, directory: StoreDirectory) -> N
     await clear_metadata(target)
 
 
-def _open_store(path: Path) -> StoreDirectory:
+@contextmanager
+def _locked_store(path: Path) -> Iterator[StoreDirectory]:
+    with failing_on(StoreDirectoryError):
+        directory = open_for_migration(path)
     try:
-        return open_for_migration(path)
-    except StoreDirectoryError as error:
-        raise OperationFailed(str(error)) from error
+        yield directory
+    finally:
+        os.close(directory.lock)
 
 
 def _may_lag_drives_log(directory: StoreDirectory, file: Path) -> bool:
@@ -248,10 +245,8 @@ def _open_metadata(directory: StoreDirectory, clock: Clock) -> SqliteOwner:
                 f"{directory.path} did not stop cleanly: start `ostraka serve` once, stop it, and "
                 "try again"
             )
-    try:
+    with failing_on(MetastoreUnavailable):
         return SqliteOwner(str(file), clock, cluster_id=directory.cluster_id)
-    except MetastoreUnavailable as error:
-        raise OperationFailed(str(error)) from error
 
 
 class _Migration:

@@ -17,6 +17,7 @@ from gateway.metadata.snapshots import (
     SnapshotPart,
     decode_changes,
 )
+from ops.keeper.batches import chunks
 from ops.rebuild.drive_contents import FoundParts, UnreadableBlob, read_snapshot_part
 from ops.rebuild.newer_shards import MARGIN_MS, read_bucket_names
 from ops.rebuild.plan import candidate_plans, parts_of_other_branches
@@ -110,8 +111,7 @@ async def update_missing_records(
             record = decode(ObjectRecord, value)
             if not record.delete_marker and (record.group_owner or record.data is None):
                 candidates.append((key, keys.current_key_of_version(key), record))
-    for start in range(0, len(candidates), _RECORDS_PER_LOOKUP):
-        batch = candidates[start : start + _RECORDS_PER_LOOKUP]
+    for batch in chunks(candidates, _RECORDS_PER_LOOKUP):
         # A version may be current on one side and noncurrent on the other.
         places = [
             place

@@ -36,6 +36,7 @@ from gateway.metadata.snapshots import MetadataRebuiltRecord, digest_of
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.s3.message import Principal
 from ops.errors import OperationFailed
+from ops.keeper.batches import chunks
 from ops.keeper.blob_usage import BlobUsage, look_up_blob_usage
 from ops.rebuild.drive_contents import PartCollector, scan_shards
 from ops.store.clients import Clients
@@ -116,9 +117,7 @@ async def find_unrecorded_writes(
         unused = await asyncio.gather(*(_is_orphan_blob(clients, listed) for listed in page))
         new = {one.blob: one for one in itertools.compress(page, unused) if one.blob not in handled}
         handled |= new.keys()
-        envelopes = list(new.values())
-        for start in range(0, len(envelopes), VERIFIED_AT_ONCE):
-            batch = envelopes[start : start + VERIFIED_AT_ONCE]
+        for batch in chunks(list(new.values()), VERIFIED_AT_ONCE):
             checks = [_verify_and_describe_write(clients, one, since_ms, names) for one in batch]
             for item in await asyncio.gather(*checks):
                 if item is not None:

@@ -7,7 +7,7 @@ reveals lost parts. See `gateway.metadata.snapshots`.
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from gateway.metadata.snapshots import CHANGES, SnapshotPart
+from gateway.metadata.snapshots import CHANGES, MetadataRebuiltRecord, SnapshotPart
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +32,16 @@ class RestorePlan:
     def end(self) -> SnapshotPart:
         """The last part, which determines how recent the restored metadata is."""
         return self.parts[-1]
+
+    def describe_rebuild(self, incarnation: int) -> MetadataRebuiltRecord:
+        """Return the record which says that the metadata was rebuilt with this plan."""
+        return MetadataRebuiltRecord(
+            running=False,
+            incarnation=incarnation,
+            number=self.parts[0].number,
+            revision=self.end.last_revision,
+            as_of_ms=self.end.as_of_ms,
+        )
 
 
 def candidate_plans(found: Iterable[SnapshotPart]) -> Iterator[RestorePlan]:

@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 from typing import Final
 
+import msgspec
+
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, RecordError, decode, encode
 from gateway.metadata.snapshots import (
@@ -19,7 +21,7 @@ from gateway.metadata.snapshots import (
     decode_changes,
     is_included_in_snapshot,
 )
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, failing_on
 from ops.keeper.batches import chunks
 from ops.keeper.gc.orphan_ledger import accept_orphans
 from ops.rebuild.drive_contents import (
@@ -223,26 +225,24 @@ async def restore(
     await clear_metadata(metastore)
     count, current = await _apply_restore_plan(metastore, newest, identity, report)
     await put_changes(metastore, build_snapshot_part_records(plan, found))
-    end = plan.end
-    finished = MetadataRebuiltRecord(
-        running=False,
-        incarnation=identity.incarnation,
-        number=plan.parts[0].number,
-        revision=end.last_revision,
-        as_of_ms=end.as_of_ms,
-        diverged_ms=await read_divergence_ms(metastore),
-    )
-    await metastore.txn(
-        Txn((), (Put(keys.MAP_CURRENT, current), Put(keys.REBUILT, encode(finished))))
-    )
+    await finish_rebuild(metastore, current, plan.describe_rebuild(identity.incarnation))
     return RebuildResult(
         snapshot=plan.parts[0].number,
         parts=len(plan.parts),
-        as_of_ms=end.as_of_ms,
+        as_of_ms=plan.end.as_of_ms,
         keys=count,
         incarnation=identity.incarnation,
         unreadable=newest.unreadable,
     )
+
+
+async def finish_rebuild(
+    metastore: Metastore, map_pointer: bytes, held: MetadataRebuiltRecord
+) -> None:
+    """Let the gateways use the restored metadata. Deletion waits for an operator's confirmation."""
+    held = msgspec.structs.replace(held, diverged_ms=await read_divergence_ms(metastore))
+    writes = Put(keys.MAP_CURRENT, map_pointer), Put(keys.REBUILT, encode(held))
+    await metastore.txn(Txn((), writes))
 
 
 async def confirm_rebuild(metastore: Metastore) -> MetadataRebuiltRecord:
@@ -344,10 +344,8 @@ def require_cluster_key(value: bytes | None, cluster_key: bytes) -> None:
     """Raise OperationFailed unless `cluster_key` matches the encoded cluster record `value`."""
     if value is None:
         return
-    try:
+    with failing_on(MembershipError):
         record = decode_membership(ClusterRecord, value)
-    except MembershipError as error:
-        raise OperationFailed(str(error)) from error
     if not matches_cluster_key(record, cluster_key):
         raise OperationFailed(
             "the cluster key is not the one that encrypted the secrets in the snapshot: use the "

@@ -7,8 +7,9 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from ops.config.process_settings import NODE, ClusterSettings, ProcessSettings, drive_entries
-from ops.errors import OperationFailed
+from ops.config.process_settings import ClusterSettings, ProcessSettings, drive_entries
+from ops.errors import OperationFailed, failing_on
+from ops.rebuild.embedded.recovery import highest_incarnation, temporary_node
 from ops.rebuild.embedded.survey import StoreSurvey, survey_directory
 from ops.rebuild.empty_database import prepare_records
 from ops.rebuild.restore import (
@@ -20,7 +21,7 @@ from ops.rebuild.restore import (
     restore,
     supersede_outdated_metadata,
 )
-from ops.rebuild.served_node import serve_node_on_private_socket, wait_for_recovery
+from ops.rebuild.served_node import wait_for_recovery
 from ops.store.clients import Clients, connect, node_client_factory
 from ops.store.cluster_settings import node_tls_context, open_cluster_store, open_records
 from ops.store.directory import (
@@ -35,12 +36,10 @@ from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.membership.view import MembershipView
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock, SystemRandomness
-from storage_node.drive.supervisor import DriveConfig, NodeConfig
 from storage_node.formats.identity import DriveIdentity, DriveRejected, read_identity
 from storage_node.formats.metadata_mark import read_newest_mark
 from storage_node.interface import LOST, NodeInterface
 from storage_node.io.files import OsFileLayer
-from storage_node.node import Node
 from storage_node.rpc.node_directory import NodeDirectory
 
 POLL_SECONDS = 0.2
@@ -53,10 +52,8 @@ async def rebuild_directory_metadata(path: Path, missing: int, report: Reporter)
     """
     if not (path / "ostraka.json").exists():
         raise OperationFailed(f"{path} is not a store: it has no ostraka.json")
-    try:
+    with failing_on(StoreDirectoryError):
         directory = open_directory(path, (), SystemRandomness())
-    except StoreDirectoryError as error:
-        raise OperationFailed(str(error)) from error
     try:
         survey = await asyncio.to_thread(survey_directory, directory)
         try:
@@ -73,7 +70,7 @@ async def _rebuild_in_open_directory(
     drives = _present_drives(directory, {drive.path for drive in survey.rejected})
     read = {path for path, _ in drives}
     _require_enough_drives([drive.path for drive in directory.drives], read, missing)
-    incarnation = max(identity.incarnation for _, identity in drives)
+    incarnation = highest_incarnation(drives)
     identity = RebuildIdentity(directory.cluster_id, incarnation + 1, directory.cluster_key)
     clock = SystemClock()
     try:
@@ -84,37 +81,13 @@ async def _rebuild_in_open_directory(
         raise OperationFailed(f"{error}: move {directory.metadata} away first") from error
     try:
         await mark_rebuild_started(owner, identity)
-        config = NodeConfig(
-            directory.cluster_id,
-            incarnation,  # raised by the next start, so the old metadata stays usable if this fails
-            tuple(
-                DriveConfig(found.slot, path, may_adopt=False, expected=found.drive)
-                for path, found in drives
-            ),
-        )
-        try:
-            # Keep the log on the drives: the old metadata needs it if it is put back.
-            node = await Node.open(
-                config,
-                survey.files,
-                clock,
-                SystemRandomness(),
-                runs_maintenance=False,
-                keeps_log=True,
-            )
-        except DriveRejected as error:
-            raise OperationFailed(str(error)) from error
-        try:
-            async with serve_node_on_private_socket(node, directory.run) as client:
-                nodes = {NODE: client}
-                await wait_for_recovery(nodes, report)
-                read = {r.path for r in await client.reports() if r.condition not in LOST}
-                _require_enough_drives([drive.path for drive in directory.drives], read, missing)
-                restored = await restore(owner, nodes, identity, report)
-                write_marker(_mark_unread_as_lost(directory, read))
-                return restored
-        finally:
-            await node.close()
+        async with temporary_node(directory, drives, survey.files) as (node, nodes):
+            await wait_for_recovery(nodes, report)
+            read = {r.path for r in node.reports() if r.condition not in LOST}
+            _require_enough_drives([drive.path for drive in directory.drives], read, missing)
+            restored = await restore(owner, nodes, identity, report)
+            write_marker(_mark_unread_as_lost(directory, read))
+            return restored
     finally:
         await owner.close()
 
@@ -133,10 +106,8 @@ def _present_drives(
     for drive in directory.drives:
         if drive.path in rejected:
             continue
-        try:
+        with failing_on(DriveRejected):
             identity = read_identity(OsFileLayer(), drive.path)
-        except DriveRejected as error:
-            raise OperationFailed(str(error)) from error
         if identity is not None and identity.cluster_id == directory.cluster_id:
             found.append((drive.path, identity))
     if not found:
@@ -166,10 +137,8 @@ def next_rebuild_identity(drive: Path, cluster_key: bytes) -> RebuildIdentity:
     that began while the node was running, so the file with the newest metadata revision that it has
     seen is read too. Raises OperationFailed.
     """
-    try:
+    with failing_on(DriveRejected):
         found = read_identity(OsFileLayer(), str(drive))
-    except DriveRejected as error:
-        raise OperationFailed(str(error)) from error
     if found is None:
         raise OperationFailed(f"{drive} is not an Ostraka drive")
     remembered = read_newest_mark(OsFileLayer(), [str(drive)], found.cluster_id)
@@ -187,10 +156,8 @@ async def rebuild_cluster(
     """
     identity = next_rebuild_identity(drive, settings.cluster_key)
     clock, randomness = SystemClock(), SystemRandomness()
-    try:
+    with failing_on(MetastoreUnavailable):
         membership = await open_cluster_store(settings, clock, randomness)
-    except MetastoreUnavailable as error:
-        raise OperationFailed(str(error)) from error
     metastore = open_records(membership, settings, clock, randomness)
     view = MembershipView(membership, clock)
     nodes = NodeDirectory(
@@ -250,10 +217,8 @@ async def connect_store(
 
 async def connect_to_running_store(path: Path) -> Clients:
     """Connect to the `serve` that is running in the directory `path`. Raises OperationFailed."""
-    try:
+    with failing_on(StoreDirectoryError):
         directory = load_directory(path)
-    except StoreDirectoryError as error:
-        raise OperationFailed(str(error)) from error
     # Reach the sockets through /proc in case DIR's path is long. The descriptor stays open until
     # exit.
     descriptor = os.open(directory.run, os.O_RDONLY | os.O_DIRECTORY)

@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, failing_on
 from ops.store.directory import StoreDirectoryError, flush_directory, lock_directory, write_durably
 from ops.store.file_owner import switch_to_directory_owner
 from placement.metastore.sqlite.lineage import (
@@ -39,10 +39,8 @@ def record_choice(directory: Path, drive: Path | None) -> None:
             f"{drive} is not a drive: give --drive the path that `ostraka serve` printed"
         )
     switch_to_directory_owner(directory)
-    try:
+    with failing_on(StoreDirectoryError):
         lock = lock_directory(directory)
-    except StoreDirectoryError as error:
-        raise OperationFailed(str(error)) from error
     try:
         fields = with_checksum({"path": os.path.realpath(drive or directory)})
         write_durably(directory / "run" / CHOICE_NAME, json.dumps(fields).encode())

@@ -16,11 +16,12 @@ from gateway.metadata import keys
 from gateway.metadata.records import RecordError, encode
 from gateway.metadata.snapshots import MetadataRebuiltRecord, is_included_in_snapshot
 from ops.config.process_settings import NODE, DriveEntry, ProcessSettings
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, failing_on
 from ops.rebuild.embedded.lineage_choice import format_keep_command
 from ops.rebuild.embedded.recovery import (
     fail_unless_drives_marked_lost,
     has_drives_log,
+    highest_incarnation,
     progress_reporter,
     read_drive_identities,
     read_drives_log,
@@ -115,10 +116,8 @@ async def open_metadata(
                 raise OperationFailed(str(error)) from error
             problem = f"is damaged ({error})"
     await _restore_from_drives(settings, survey, path, problem, older)
-    try:
+    with failing_on(MetastoreUnavailable):
         opened, _ = await _open(settings, survey.files, path, clock, randomness)
-    except MetastoreUnavailable as error:
-        raise OperationFailed(str(error)) from error
     return opened
 
 
@@ -263,32 +262,25 @@ async def _restore_from_drives(
             raise OperationFailed(f"the metadata {problem}, and {error}{advice}") from error
         end = newest.plan.end
         since = LogPosition(end.last_revision, TermId(end.incarnation, 0))
-        draft = MetadataDraft(path, settings.cluster_id)
-        try:
-            copied = await apply_snapshot_to_draft(
-                draft, newest, nodes, settings.cluster_key, report_progress
-            )
-            _reject_map_of_cluster(copied.map)
-            is_complete = await _replay_log(settings, draft, since, drives_mark)
-            # Only the log knows the drives that were marked out after the snapshot.
-            current_map = read_draft_map(draft) if is_complete else copied.map
-            _require_enough_drives(settings, current_map, reports)
-            if is_complete:
+        with MetadataDraft(path, settings.cluster_id) as draft:
+            try:
+                copied_map = await apply_snapshot_to_draft(
+                    draft, newest, settings.cluster_key, report_progress
+                )
+                _reject_map_of_cluster(copied_map)
+                is_complete = await _replay_log(settings, draft, since, drives_mark)
+                # Only the log knows the drives that were marked out after the snapshot.
+                current_map = read_draft_map(draft) if is_complete else copied_map
+                _require_enough_drives(settings, current_map, reports)
+                if not is_complete:
+                    if end.incarnation <= older.incarnation and end.last_revision <= older.revision:
+                        return
+                    _start_new_incarnation(settings, draft, newest.plan, drives, drives_mark, older)
                 draft.finish(path + REPLACED_SUFFIX)
-                return
-            if end.incarnation <= older.incarnation and end.last_revision <= older.revision:
-                draft.drop()
-                return
-            _start_new_incarnation(settings, draft, newest.plan, drives, drives_mark, older)
-            draft.finish(path + REPLACED_SUFFIX)
-        except (UnreadableBlob, RecordError, MetastoreUnavailable) as error:
-            draft.drop()
-            raise OperationFailed(
-                f"the metadata {problem}, and cannot be restored from the drives: {error}"
-            ) from error
-        except BaseException:
-            draft.drop()
-            raise
+            except (UnreadableBlob, RecordError, MetastoreUnavailable) as error:
+                raise OperationFailed(
+                    f"the metadata {problem}, and cannot be restored from the drives: {error}"
+                ) from error
 
 
 def _other_choice_advice(settings: ProcessSettings, survey: StoreSurvey) -> str:
@@ -347,14 +339,7 @@ def _start_new_incarnation(
     highest_revision = max(
         end.last_revision, older.revision, drives_mark.revision if drives_mark else 0
     )
-    held = MetadataRebuiltRecord(
-        running=False,
-        incarnation=later,
-        number=plan.parts[0].number,
-        revision=end.last_revision,
-        as_of_ms=end.as_of_ms,
-        behind=True,
-    )
+    held = replace(plan.describe_rebuild(later), behind=True)
     record = cluster_record(settings.cluster_id, later, settings.cluster_key)
     revision = highest_revision + REVISIONS_SKIPPED
     draft.apply([(CLUSTER, encode_membership(record)), (keys.REBUILT, encode(held))], revision)
@@ -384,13 +369,11 @@ async def _restore_from_log(
     drives_mark: MetadataMark | None,
 ) -> bool:
     """Restore metadata that has no snapshot yet from the drives' log. Return whether it worked."""
-    incarnation = max((identity.incarnation for _, identity in drives), default=1)
-    draft = MetadataDraft(path, settings.cluster_id)
-    if await _replay_log(settings, draft, LogPosition(0, TermId(incarnation, 0)), drives_mark):
-        draft.finish(path + REPLACED_SUFFIX)
-        return True
-    draft.drop()
-    return False
+    start = LogPosition(0, TermId(highest_incarnation(drives), 0))
+    with MetadataDraft(path, settings.cluster_id) as draft:
+        if is_complete := await _replay_log(settings, draft, start, drives_mark):
+            draft.finish(path + REPLACED_SUFFIX)
+    return is_complete
 
 
 def _is_restored_key(kv: KeyValue) -> bool:

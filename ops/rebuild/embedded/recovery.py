@@ -15,7 +15,8 @@ from gateway.metadata.errors import MetadataError
 from gateway.metadata.records import RecordError, decode
 from gateway.metadata.snapshots import SnapshotState
 from ops.config.process_settings import BUSY, NODE, ProcessSettings
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, failing_on
+from ops.store.directory import StoreDirectory
 from placement.errors import MetastoreUnavailable, PlacementError
 from placement.ids import Slot
 from placement.membership.records import CLUSTER, ClusterRecord, MembershipError
@@ -83,28 +84,31 @@ def highest_incarnation(drives: Sequence[tuple[str, DriveIdentity]]) -> int:
 
 @asynccontextmanager
 async def temporary_node(
-    settings: ProcessSettings, drives: Sequence[tuple[str, DriveIdentity]], files: OsFileLayer
+    store: ProcessSettings | StoreDirectory,
+    drives: Sequence[tuple[str, DriveIdentity]],
+    files: OsFileLayer,
 ) -> AsyncIterator[tuple[Node, Mapping[str, NodeInterface]]]:
-    """Serve the drives temporarily, without a cluster map, to read metadata from them."""
+    """Serve the drives temporarily, without a cluster map, to read metadata from them.
+
+    The drives keep their incarnation and their log, so the old metadata stays usable.
+    """
     from ops.rebuild.served_node import serve_node_on_private_socket
 
     config = NodeConfig(
-        settings.cluster_id,
+        store.cluster_id,
         highest_incarnation(drives),
         tuple(
             DriveConfig(found.slot, path, may_adopt=False, expected=found.drive)
             for path, found in drives
         ),
     )
-    try:
+    with failing_on(DriveRejected):
         # Compaction stays off, because the drives' metadata log has not been read yet.
         node = await Node.open(
             config, files, SystemClock(), SystemRandomness(), runs_maintenance=False, keeps_log=True
         )
-    except DriveRejected as error:
-        raise OperationFailed(str(error)) from error
     try:
-        async with serve_node_on_private_socket(node, Path(settings.run)) as client:
+        async with serve_node_on_private_socket(node, Path(store.run)) as client:
             yield node, {NODE: client}
     finally:
         await node.close()

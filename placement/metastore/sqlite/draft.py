@@ -12,6 +12,7 @@ import sqlite3
 import time
 from collections.abc import Iterable, Sequence
 from operator import add
+from typing import Self
 
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import KeyValue
@@ -40,7 +41,10 @@ _SUFFIXES = ("-wal", "-shm", "")
 
 
 class MetadataDraft:
-    """A new metadata file under construction. Methods raise MetastoreUnavailable."""
+    """A new metadata file under construction. Methods raise MetastoreUnavailable.
+
+    As a context manager, it drops the file unless that was finished.
+    """
 
     def __init__(self, path: str, cluster_id: bytes) -> None:
         self._path = path
@@ -60,6 +64,12 @@ class MetadataDraft:
             self._connection.execute("BEGIN")
         except (sqlite3.Error, OSError) as error:
             raise MetastoreUnavailable(f"cannot write {self._draft}: {error}") from error
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.drop()
 
     def apply(self, changes: Iterable[KeyChange], revision: int) -> None:
         """Apply puts and deletes in order, recording them all at `revision`."""
