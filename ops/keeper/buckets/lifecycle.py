@@ -281,7 +281,7 @@ class Lifecycle:
 
     def _are_all_versions_expired(self, page: _Page, current: ObjectEntry) -> bool:
         record = current.record
-        return not is_unreplicated(page.entry, record) and are_all_versions_expired(
+        return are_all_versions_expired(
             page.rules,
             current.key,
             is_marker=record.delete_marker,
@@ -383,7 +383,8 @@ class Lifecycle:
             ending = {
                 object_key: current
                 for object_key, current in currents.items()
-                if self._are_all_versions_expired(page, current)
+                if not is_unreplicated(page.entry, current.record)
+                and self._are_all_versions_expired(page, current)
             }
             for kv in page.kvs:
                 version = self._read(kv)

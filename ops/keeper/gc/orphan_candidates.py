@@ -11,7 +11,6 @@ from gateway.metadata.multipart import uploads
 from gateway.metadata.records import ObjectRecord, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart
 from gateway.metadata.transactions.blob_groups import blobs_of
-from ops.keeper.part_tables import PartTableCache
 from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
 from placement.metastore.pages import get_all
 from storage_node.formats.shard import ShardEnvelope
@@ -24,11 +23,14 @@ class CandidateFilter:
     """Rules out blobs that are clearly not orphans, from the envelope of one shard of each."""
 
     def __init__(
-        self, metastore: Metastore, tables: PartTableCache | None, claimed: Collection[bytes]
+        self,
+        metastore: Metastore,
+        lists_blob: uploads.PartTableCheck | None,
+        claimed: Collection[bytes],
     ) -> None:
         """`claimed` holds the blob groups that the sweep itself has put into the garbage queue."""
         self._metastore = metastore
-        self._tables = tables
+        self._lists_blob = lists_blob
         self._claimed = claimed
 
     async def keep_candidates(self, envelopes: Sequence[ShardEnvelope]) -> list[ShardEnvelope]:
@@ -87,7 +89,7 @@ class CandidateFilter:
                 envelope.owner_key,
                 envelope.blob,
                 record=envelope.record,
-                table_names=None if self._tables is None else self._tables.lists_blob,
+                table_names=self._lists_blob,
             )
         except RecordError:
             return False
@@ -111,7 +113,7 @@ class CandidateFilter:
         if table is None:
             return any(ref.blob == blob for ref in blobs_of(record))
         return table.blob == blob or (
-            self._tables is not None and await self._tables.lists_blob(table, blob)
+            self._lists_blob is not None and await self._lists_blob(table, blob)
         )
 
 

@@ -56,12 +56,12 @@ class OrphanSearch:
     ) -> None:
         """Without the cache `tables`, every part of an object with a part table counts as used."""
         self._metastore = metastore
-        self._tables = tables
+        self._part_table_check = None if tables is None else tables.lists_blob
         self._nodes = nodes
         self._clock = clock
         self._claimed: set[bytes] = set()
         """The blob groups that this pass is deleting. No record can start to use them."""
-        self._filter = CandidateFilter(metastore, tables, self._claimed)
+        self._filter = CandidateFilter(metastore, self._part_table_check, self._claimed)
         self._queries = asyncio.Semaphore(CONCURRENT_QUERIES_MAX)
         self.corrected = 0
         """The number of shards rewritten because their envelope named the wrong owning record."""
@@ -217,10 +217,6 @@ class OrphanSearch:
             now_ms=self._clock.now_ms(),
             table_names=self._part_table_check,
         )
-
-    @property
-    def _part_table_check(self) -> uploads.PartTableCheck | None:
-        return None if self._tables is None else self._tables.lists_blob
 
 
 def _undisputed_envelope(found: BlobEnvelopes) -> ShardEnvelope | None:

@@ -10,14 +10,14 @@ import logging
 from collections.abc import Callable, Collection, Iterable
 
 from ops.keeper.job_status import OfflineDrivesStatus
+from ops.keeper.repair.epoch_closing import cluster_drive_conditions_reader
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
 from placement.map_changes import MapChangeError, auto_out_blocker, mark_out, return_to_service
-from placement.membership.records import DRIVES, DriveRecord, decode
 from placement.membership.view import MembershipView
-from placement.metastore.interface import Metastore, Range, prefix_end
+from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
 from storage_node.interface import LOST
 
@@ -72,7 +72,7 @@ class OfflineDriveMonitor:
         clock: Clock,
         grace_seconds: float = GRACE_SECONDS,
     ) -> None:
-        self._membership = membership
+        self._read_conditions = cluster_drive_conditions_reader(membership)
         self._maps = maps
         self._view = view
         self._clock = clock
@@ -109,19 +109,15 @@ class OfflineDriveMonitor:
         """Observe the drives once and, if `decides` is set, update the cluster map."""
         try:
             cluster_map, _ = await self._maps.current()
-            found = await self._membership.range(Range(DRIVES, prefix_end(DRIVES)))
+            conditions = await self._read_conditions()
         except MetastoreUnavailable:
             self._absences.record_gap()
             self._returns.record_gap()
             raise
         if cluster_map is None:
             return
-        online: set[DriveId] = set()
-        failed: set[DriveId] = set()
-        for kv in found.kvs:
-            record = decode(DriveRecord, kv.value)
-            (failed if record.condition in _LOST_CONDITIONS else online).add(DriveId(record.drive))
-        self._failed = frozenset(failed)
+        self._failed = frozenset(d for d in conditions if conditions[d] in _LOST_CONDITIONS)
+        online = conditions.keys() - self._failed
         seen_at = self._clock.monotonic()
         self._absences.observe(seen_at, _offline_drives(cluster_map, online))
         self._returns.observe(seen_at, _returned_drives(cluster_map, online))

@@ -81,71 +81,58 @@ def _bit_numbers(mask: int) -> list[int]:
     return numbers
 
 
-class BlobsByDrives(msgspec.Struct, frozen=True):
-    """A complete count of blobs by the drives that hold them. `bits` gives each drive's bit number.
+class RedundancyCounter:
+    """Counts blobs by the drives that hold them, from which their loss tolerance follows.
 
-    Blobs beyond the first `DRIVE_SETS_MAX` drive sets are in `coarse`, which records only their tolerance
+    Blobs beyond the first `sets_max` drive sets are in `coarse`, which records only their tolerance
     at the time.
     """
-
-    bits: Mapping[DriveId, int]
-    held: Mapping[DriveMasks, BlobTotal]
-    coarse: Mapping[int, BlobTotal]
-    m: int
-    """The highest parity count of any blob."""
-
-
-def totals_by_tolerance(counted: BlobsByDrives, live: frozenset[DriveId]) -> dict[int, BlobTotal]:
-    """Return the totals for each remaining tolerance from `LOST` to m, given the readable drives.
-
-    Coarsely counted blobs are assumed to lose a shard with every offline drive, which gives a lower
-    bound.
-    """
-    mask = sum(1 << bit for drive, bit in counted.bits.items() if drive in live)
-    offline = len(counted.bits) - mask.bit_count()
-    totals = dict.fromkeys(range(LOST, counted.m + 1), NOTHING)
-    for places, amount in counted.held.items():
-        left = places.tolerance(mask)
-        totals[left] = totals[left].plus(amount)
-    for before, amount in counted.coarse.items():
-        left = max(before - offline, LOST)
-        totals[left] = totals[left].plus(amount)
-    return totals
-
-
-class RedundancyCounter:
-    """Counts blobs by the drives that hold them, from which their loss tolerance follows."""
 
     def __init__(self, sets_max: int = DRIVE_SETS_MAX) -> None:
         self._sets_max = sets_max
         self._bits: dict[DriveId, int] = {}
-        self._held: dict[DriveMasks, BlobTotal] = {}
-        self._coarse: dict[int, BlobTotal] = {}
+        """Each drive's bit number in the masks."""
+        self.held: dict[DriveMasks, BlobTotal] = {}
+        self.coarse: dict[int, BlobTotal] = {}
         self._m = 0
+        """The highest parity count of any blob."""
 
     def add(self, blob: LocatedBlob) -> None:
         self._m = max(self._m, blob.ref.m)
         one = BlobTotal(1, blob.ref.size_bytes)
         places = self._drive_bitmasks_of(blob)
-        if places in self._held or len(self._held) < self._sets_max:
-            self._held[places] = self._held.get(places, NOTHING).plus(one)
+        if places in self.held or len(self.held) < self._sets_max:
+            self.held[places] = self.held.get(places, NOTHING).plus(one)
         else:
             left = max(blob.tolerance, LOST)
-            self._coarse[left] = self._coarse.get(left, NOTHING).plus(one)
+            self.coarse[left] = self.coarse.get(left, NOTHING).plus(one)
+
+    def totals_by_tolerance(self, live: frozenset[DriveId]) -> dict[int, BlobTotal]:
+        """Return the totals for each tolerance from `LOST` to m, given the readable drives.
+
+        Coarsely counted blobs are assumed to lose a shard with every offline drive, which gives a
+        lower bound.
+        """
+        mask = sum(1 << bit for drive, bit in self._bits.items() if drive in live)
+        offline = len(self._bits) - mask.bit_count()
+        totals = dict.fromkeys(range(LOST, self._m + 1), NOTHING)
+        for places, amount in self.held.items():
+            left = places.tolerance(mask)
+            totals[left] = totals[left].plus(amount)
+        for before, amount in self.coarse.items():
+            left = max(before - offline, LOST)
+            totals[left] = totals[left].plus(amount)
+        return totals
 
     def totals(self) -> dict[int, tuple[int, int]]:
         """Return the number and size of the blobs so far, by tolerance."""
-        totals = totals_by_tolerance(self.finish(), frozenset(self._bits))
+        totals = self.totals_by_tolerance(frozenset(self._bits))
         return {left: (total.blobs, total.size_bytes) for left, total in totals.items()}
 
     def add_totals(self, totals: Mapping[int, tuple[int, int]]) -> None:
         """Resume a count from saved `totals`, which lack the drives that each blob is on."""
-        self._coarse = {left: BlobTotal(*total) for left, total in totals.items() if total[0]}
-        self._m = max([0, *self._coarse])
-
-    def finish(self) -> BlobsByDrives:
-        """Return the count of blobs by drives. It is not a copy, so later additions change it."""
-        return BlobsByDrives(self._bits, self._held, self._coarse, self._m)
+        self.coarse = {left: BlobTotal(*total) for left, total in totals.items() if total[0]}
+        self._m = max([0, *self.coarse])
 
     def _drive_bitmasks_of(self, blob: LocatedBlob) -> DriveMasks:
         masks = []
@@ -184,7 +171,7 @@ class ToleranceCounts:
         self._clock = clock
         self.damaged = 0
         """The number of records that the last count could not decode. A shard scan repairs them."""
-        self._newest: BlobsByDrives | None = None
+        self._newest: RedundancyCounter | None = None
         self._began_at = 0.0
         self._recount_at = 0.0
         self._cached_totals: tuple[frozenset[DriveId], dict[int, BlobTotal]] | None = None
@@ -192,7 +179,7 @@ class ToleranceCounts:
     def take(self, counter: RedundancyCounter, began: float) -> None:
         """Store the result of a complete scan that started at the monotonic time `began`."""
         now = self._clock.monotonic()
-        self._newest, self._cached_totals = counter.finish(), None
+        self._newest, self._cached_totals = counter, None
         self._began_at = round(self._clock.now_ns() / 1e9 - (now - began), 3)
         self._recount_at = now + max(RECOUNT_SECONDS, RECOUNT_FACTOR * (now - began))
 
@@ -227,7 +214,7 @@ class ToleranceCounts:
         if self._newest is None:
             return None
         if self._cached_totals is None or self._cached_totals[0] != live:
-            self._cached_totals = live, totals_by_tolerance(self._newest, live)
+            self._cached_totals = live, self._newest.totals_by_tolerance(live)
         return RedundancyCount(
             began_at_seconds=self._began_at,
             coarse=sum(amount.blobs for amount in self._newest.coarse.values()),

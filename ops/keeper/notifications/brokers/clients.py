@@ -45,25 +45,5 @@ def import_broker_client(system: str) -> BrokerClient:
     require_client_library(system)
     # Silence the library: its errors are raised, and the delivery job logs them once.
     logging.getLogger(_LIBRARIES[system]).setLevel(logging.CRITICAL)
-    match system:
-        case "kafka":
-            from ops.keeper.notifications.brokers import kafka
-
-            return kafka.CLIENT
-        case "nats":
-            from ops.keeper.notifications.brokers import nats
-
-            return nats.CLIENT
-        case "amqp":
-            from ops.keeper.notifications.brokers import amqp
-
-            return amqp.CLIENT
-        case "redis":
-            from ops.keeper.notifications.brokers import redis
-
-            return redis.CLIENT
-        case "mqtt":
-            from ops.keeper.notifications.brokers import mqtt
-
-            return mqtt.CLIENT
-    raise AssertionError(system)
+    client: BrokerClient = importlib.import_module(f"{__package__}.{system}").CLIENT
+    return client

@@ -21,7 +21,6 @@ from ops.keeper.repair.tolerance_counts import (
     RECOUNT_SECONDS,
     BlobTotal,
     RedundancyCounter,
-    totals_by_tolerance,
 )
 from ops.monitoring.metrics import StoreCounts, render_store_metrics
 from placement.ids import BlobId, DriveId
@@ -70,12 +69,11 @@ def test_totals_by_tolerance_match_a_full_recount(
     counting = RedundancyCounter(sets_max)
     for blob in blobs:
         counting.add(blob)
-    counted = counting.finish()
-    assert len(counted.held) <= sets_max
-    assert totals_by_tolerance(counted, frozenset(DRIVES)) == reference_totals(
+    assert len(counting.held) <= sets_max
+    assert counting.totals_by_tolerance(frozenset(DRIVES)) == reference_totals(
         blobs, frozenset(DRIVES)
     )
-    totals, truth = totals_by_tolerance(counted, live), reference_totals(blobs, live)
+    totals, truth = counting.totals_by_tolerance(live), reference_totals(blobs, live)
     assert totals.keys() == truth.keys()
     if sets_max == DRIVE_SETS_MAX:
         assert totals == truth
