@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import aclosing
 from functools import partial
+from typing import Any
 
 from placement.errors import PlacementError, ProtocolError
 from placement.metastore.interface import OwnedMetastore, TxnResult
@@ -30,17 +31,17 @@ WATCH_BATCH_EVENTS = 256
 
 def serve_metastore(owner: OwnedMetastore) -> Mapping[int, Handler]:
     """Return the metastore's handlers for an `RpcServer`. The caller must still close `owner`."""
-    verbs: dict[int, Callable[[OwnedMetastore, Request], Awaitable[None]]] = {
-        MetastoreVerb.READ: _read,
-        MetastoreVerb.WATCH: _handle_watch,
-        MetastoreVerb.LEASE_GRANT: _handle_lease_grant,
-        MetastoreVerb.LEASE_KEEP_ALIVE: _handle_lease_keep_alive,
-        MetastoreVerb.LEASE_REVOKE: _handle_lease_revoke,
-        MetastoreVerb.COMPACT: _handle_compact,
-        MetastoreVerb.VERIFY: _handle_verify,
+    verbs: dict[int, Callable[[Request], Awaitable[None]]] = {
+        MetastoreVerb.READ: partial(_read, owner),
+        MetastoreVerb.WATCH: partial(_handle_watch, owner),
+        MetastoreVerb.LEASE_GRANT: partial(_handle_call, owner.lease_grant),
+        MetastoreVerb.LEASE_KEEP_ALIVE: partial(_handle_call, owner.lease_keep_alive),
+        MetastoreVerb.LEASE_REVOKE: partial(_handle_call, owner.lease_revoke),
+        MetastoreVerb.COMPACT: partial(_handle_call, owner.compact),
+        MetastoreVerb.VERIFY: partial(_handle_call, lambda afresh: owner.verify(afresh=afresh)),
     }
     handlers: dict[int, Handler] = {
-        verb: partial(_run_handler, owner, work) for verb, work in verbs.items()
+        verb: partial(_run_handler, work) for verb, work in verbs.items()
     }
     handlers[MetastoreVerb.TXN] = partial(_handle_txn, owner)
     return handlers
@@ -76,13 +77,9 @@ class TxnResponder:
             self._request.fail_with_exception(error)
 
 
-async def _run_handler(
-    owner: OwnedMetastore,
-    work: Callable[[OwnedMetastore, Request], Awaitable[None]],
-    request: Request,
-) -> None:
+async def _run_handler(work: Callable[[Request], Awaitable[None]], request: Request) -> None:
     try:
-        await work(owner, request)
+        await work(request)
     except (PlacementError, ValueError) as error:
         raise to_remote_error(error) from error
 
@@ -104,26 +101,7 @@ async def _handle_watch(owner: OwnedMetastore, request: Request) -> None:
     request.end()
 
 
-async def _handle_lease_grant(owner: OwnedMetastore, request: Request) -> None:
-    request.reply(encode_values(await owner.lease_grant(decode_values(request.header, 1)[0])))
-
-
-async def _handle_lease_keep_alive(owner: OwnedMetastore, request: Request) -> None:
-    lease = decode_values(request.header, 1)[0]
-    request.reply(encode_values(await owner.lease_keep_alive(lease)))
-
-
-async def _handle_lease_revoke(owner: OwnedMetastore, request: Request) -> None:
-    await owner.lease_revoke(decode_values(request.header, 1)[0])
-    request.reply(encode_values())
-
-
-async def _handle_compact(owner: OwnedMetastore, request: Request) -> None:
-    await owner.compact(decode_values(request.header, 1)[0])
-    request.reply(encode_values())
-
-
-async def _handle_verify(owner: OwnedMetastore, request: Request) -> None:
-    (afresh,) = decode_values(request.header, 1)
-    await owner.verify(afresh=afresh)
-    request.reply(encode_values())
+async def _handle_call(method: Callable[[Any], Awaitable[int | None]], request: Request) -> None:
+    """Call a method with the request's only value, and respond with its result if it has one."""
+    result = await method(decode_values(request.header, 1)[0])
+    request.reply(encode_values() if result is None else encode_values(result))

@@ -6,6 +6,7 @@ transaction applies nothing.
 """
 
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
 from typing import Protocol, assert_never
 
 from placement.errors import DuplicateKey, LeaseNotFound, RequestTooLarge, RevisionCompacted
@@ -44,8 +45,8 @@ _NOT_EQUAL = CompareOperator.NOT_EQUAL
 _GREATER = CompareOperator.GREATER
 
 
-class KeySpace(Protocol):
-    """The current contents of an ordered key-value store, on which transactions are executed."""
+class ReadableKeys(Protocol):
+    """The current contents of an ordered key-value store."""
 
     def get(self, key: bytes) -> KeyValue | None: ...
 
@@ -56,6 +57,10 @@ class KeySpace(Protocol):
         ...
 
     def count(self, key: bytes, range_end: bytes | None) -> int: ...
+
+
+class KeySpace(ReadableKeys, Protocol):
+    """The keys and leases on which transactions are executed."""
 
     def put(self, kv: KeyValue) -> None: ...
 
@@ -405,7 +410,7 @@ def check_revision(recent: RecentRevisions, requested: int, present: int) -> Non
 
 
 def read_range(
-    space: KeySpace,
+    space: ReadableKeys,
     recent: RecentRevisions,
     request: Range,
     revision: int,
@@ -430,7 +435,7 @@ def read_range(
     present = space.scan(request.key, request.range_end, wanted)
     kvs = [kv for kv in present if kv.key not in past]
     kvs += [kv for kv in past.values() if kv is not None]
-    kvs.sort(key=_key_of)
+    kvs.sort(key=attrgetter("key"))
     more = bool(request.limit) and len(kvs) > request.limit
     count = len(kvs)
     if more:
@@ -445,7 +450,7 @@ def read_range(
     return RangeResult(header_revision, tuple(kvs), more, count)
 
 
-def read_current_range(space: KeySpace, request: Range, revision: int) -> RangeResult:
+def read_current_range(space: ReadableKeys, request: Range, revision: int) -> RangeResult:
     """Read a range at the current revision.
 
     If `limit` truncates the result, `count` is just limit + 1, because counting a large bucket
@@ -465,7 +470,3 @@ def read_current_range(space: KeySpace, request: Range, revision: int) -> RangeR
 
 def without_value(kv: KeyValue) -> KeyValue:
     return KeyValue(kv.key, b"", kv.create_revision, kv.mod_revision, kv.version, kv.lease)
-
-
-def _key_of(kv: KeyValue) -> bytes:
-    return kv.key

@@ -220,36 +220,28 @@ def _unpack_range_result(revision: int, kvs: list[Any], more: bool, count: int) 
 # --- errors ---
 
 
+_ERROR_KINDS: dict[int, type[PlacementError]] = {
+    MetastoreErrorCode.TOO_LARGE: RequestTooLarge,
+    MetastoreErrorCode.DUPLICATE_KEY: DuplicateKey,
+    MetastoreErrorCode.LEASE_NOT_FOUND: LeaseNotFound,
+    MetastoreErrorCode.OUTCOME_UNKNOWN: OutcomeUnknown,
+    MetastoreErrorCode.FULL: MetastoreFull,
+    MetastoreErrorCode.UNAVAILABLE: MetastoreUnavailable,  # after its subclasses
+}
+
+
 def to_remote_error(error: Exception) -> RemoteError:
-    match error:
-        case RevisionCompacted():
-            return RemoteError(MetastoreErrorCode.COMPACTED, str(error.revision))
-        case RequestTooLarge():
-            return RemoteError(MetastoreErrorCode.TOO_LARGE, str(error))
-        case DuplicateKey():
-            return RemoteError(MetastoreErrorCode.DUPLICATE_KEY, str(error))
-        case LeaseNotFound():
-            return RemoteError(MetastoreErrorCode.LEASE_NOT_FOUND, str(error))
-        case OutcomeUnknown():
-            return RemoteError(MetastoreErrorCode.OUTCOME_UNKNOWN, str(error))
-        case MetastoreFull():
-            return RemoteError(MetastoreErrorCode.FULL, str(error))
-        case MetastoreUnavailable():
-            return RemoteError(MetastoreErrorCode.UNAVAILABLE, str(error))
-        case _:
-            return RemoteError(MetastoreErrorCode.INVALID, f"{type(error).__name__}: {error}")
+    if isinstance(error, RevisionCompacted):
+        return RemoteError(MetastoreErrorCode.COMPACTED, str(error.revision))
+    for code, kind in _ERROR_KINDS.items():
+        if isinstance(error, kind):
+            return RemoteError(code, str(error))
+    return RemoteError(MetastoreErrorCode.INVALID, f"{type(error).__name__}: {error}")
 
 
 def from_remote_error(failure: RemoteError) -> Exception:
-    kinds: dict[int, type[PlacementError]] = {
-        MetastoreErrorCode.TOO_LARGE: RequestTooLarge,
-        MetastoreErrorCode.DUPLICATE_KEY: DuplicateKey,
-        MetastoreErrorCode.LEASE_NOT_FOUND: LeaseNotFound,
-        MetastoreErrorCode.OUTCOME_UNKNOWN: OutcomeUnknown,
-        MetastoreErrorCode.FULL: MetastoreFull,
-    }
     if failure.code == MetastoreErrorCode.COMPACTED:
         return RevisionCompacted(int(failure.message))
     if failure.code == MetastoreErrorCode.INVALID:
         return ValueError(failure.message)
-    return kinds.get(failure.code, MetastoreUnavailable)(failure.message)
+    return _ERROR_KINDS.get(failure.code, MetastoreUnavailable)(failure.message)

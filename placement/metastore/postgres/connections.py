@@ -120,6 +120,12 @@ class ConnectionPool:
                     self._current.discard(connection)
                     connection.close()
 
+    async def fetch(
+        self, statement: str, arguments: Sequence[object] = (), seconds: float = STATEMENT_SECONDS
+    ) -> list[Any]:
+        async with self.connection() as connection:
+            return await connection.fetch(statement, arguments, seconds)
+
     def reconnect(self) -> None:
         """Drop the connections and find the primary server again, unless that was just done."""
         if asyncio.get_running_loop().time() - self._reset_at >= _RECONNECT_SECONDS_MIN:

@@ -5,23 +5,18 @@ from collections.abc import Sequence
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import KeyValue
 from placement.metastore.postgres.connections import Connection
-from placement.metastore.postgres.schema import INDEXED_SIZE_BYTES_MAX, ensure_replica_identity
+from placement.metastore.postgres.schema import ensure_replica_identity
 from placement.metastore.postgres.server import PostgresDatabase
+from placement.metastore.postgres.statements import INSERT_ROWS
 
 _SECONDS = 30.0
 _CREATE = "CREATE TABLE IF NOT EXISTS ostraka.loading AS SELECT ''::bytea AS progress"
 _ADVANCE = """
     UPDATE ostraka.loading SET progress = $2
     WHERE progress = $1 AND NOT EXISTS (SELECT FROM ostraka.log) RETURNING true"""
-_IS_SHORT = f"length(key) + length(value) <= {INDEXED_SIZE_BYTES_MAX}"
 _WRITE = f"""
     WITH advanced AS ({_ADVANCE}), stored AS (
-        INSERT INTO ostraka.kv AS kv
-            (key, create_revision, mod_revision, version, lease, value, long_value)
-        SELECT key, create_revision, mod_revision, version, lease,
-            CASE WHEN {_IS_SHORT} THEN value END, CASE WHEN NOT {_IS_SHORT} THEN value END
-        FROM unnest($3::bytea[], $4::bytea[], $5::bigint[], $6::bigint[], $7::bigint[], $8::bigint[])
-            AS new(key, value, create_revision, mod_revision, version, lease)
+        {INSERT_ROWS.format("$3", "$4", "$5", "$6", "$7", "$8")}
         WHERE EXISTS (SELECT FROM advanced)
         ON CONFLICT (key) DO UPDATE SET
             (create_revision, mod_revision, version, lease, value, long_value) = (

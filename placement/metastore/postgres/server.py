@@ -84,17 +84,17 @@ class PostgresDatabase:
 
     async def read_settings(self) -> ServerSettings:
         """Return the primary's settings, even if it has no schema yet."""
-        (row,) = await self._fetch(f"SELECT {SETTINGS}")
+        (row,) = await self._pool.fetch(f"SELECT {SETTINGS}")
         return decode_settings(row)
 
     async def read_statistics(self) -> DatabaseStatistics:
         """Return the primary's statistics, even if it has no schema yet."""
-        (row,) = await self._fetch(READ_STATISTICS)
+        (row,) = await self._pool.fetch(READ_STATISTICS)
         return DatabaseStatistics(**row)
 
     async def read_client_hosts(self) -> list[str]:
         """Return some addresses from which Ostraka is connected, as far as this role can see."""
-        return [host for (host,) in await self._fetch(_READ_CLIENT_HOSTS)]
+        return [host for (host,) in await self._pool.fetch(_READ_CLIENT_HOSTS)]
 
     async def prepare(self) -> None:
         """Create or migrate the schema. Raises MetadataFormatTooNew."""
@@ -103,17 +103,17 @@ class PostgresDatabase:
 
     async def is_started(self) -> bool:
         """Return whether the commit log has a row. Until then, keys can be loaded but not used."""
-        ((has_rows,),) = await self._fetch("SELECT EXISTS (SELECT FROM ostraka.log)")
+        ((has_rows,),) = await self._pool.fetch("SELECT EXISTS (SELECT FROM ostraka.log)")
         return bool(has_rows)
 
     async def start(self, revision: int) -> None:
         """Write the commit log's first row, at `revision`, unless the log already has one."""
-        await self._fetch(_START, (revision,))
+        await self._pool.fetch(_START, (revision,))
 
     # The Database interface
 
     async def read(self, query: Query) -> Snapshot:
-        return decode_snapshot(query, await _read_row(self._pool, query, with_settings=False))
+        return decode_snapshot(await _read_row(self._pool, query, with_settings=False))
 
     async def read_for_batch(self, query: Query) -> tuple[Snapshot, ServerSettings]:
         """Read what a batch needs. One server process waits for one block at a time, so the keys
@@ -124,7 +124,7 @@ class PostgresDatabase:
         began = time.monotonic()
         if count == 1:
             row = await _read_row(self._writer_pool, query, with_settings=True)
-            snapshot = decode_snapshot(query, row)
+            snapshot = decode_snapshot(row)
         else:
             row, snapshot = await self._read_in_parts(query, count)
         if len(keys) >= 2 * _KEYS_PER_CONNECTION_MIN:
@@ -149,31 +149,25 @@ class PostgresDatabase:
             return bool(rows)
 
     async def read_leases(self) -> list[tuple[int, int]]:
-        async with self._writer_pool.connection() as connection:
-            rows = await connection.fetch("SELECT id, ttl_seconds FROM ostraka.lease")
+        rows = await self._writer_pool.fetch("SELECT id, ttl_seconds FROM ostraka.lease")
         return [(lease, ttl_seconds) for lease, ttl_seconds in rows]
 
     async def read_token(self, number: int) -> int | None:
-        async with self._writer_pool.connection() as connection:
-            rows = await connection.fetch(
-                "SELECT token FROM ostraka.log WHERE number = $1", (number,)
-            )
+        rows = await self._writer_pool.fetch(
+            "SELECT token FROM ostraka.log WHERE number = $1", (number,)
+        )
         return int(rows[0][0]) if rows else None
 
     async def read_log(self, first_revision: int) -> LogPage:
-        ((floor, changes),) = await self._fetch(_READ_LOG, (first_revision,))
+        ((floor, changes),) = await self._pool.fetch(_READ_LOG, (first_revision,))
         return LogPage(floor or 0, changes)
 
     async def prune_log(self, kept_seconds: float) -> None:
-        await self._fetch(_PRUNE_LOG, (kept_seconds,))
+        await self._pool.fetch(_PRUNE_LOG, (kept_seconds,))
 
     def reconnect(self) -> None:
         self._pool.reconnect()
         self._writer_pool.reconnect()
-
-    async def _fetch(self, statement: str, arguments: Sequence[object] = ()) -> list[Any]:
-        async with self._pool.connection() as connection:
-            return await connection.fetch(statement, arguments)
 
     async def _read_in_parts(self, query: Query, count: int) -> tuple[Sequence[Any], Snapshot]:
         parts = [Query(keys=query.keys[index::count]) for index in range(1, count)]
@@ -181,9 +175,7 @@ class PostgresDatabase:
         rows = await gather_all(
             _read_row(self._writer_pool, part, with_settings=True) for part in (first, *parts)
         )
-        snapshots = [
-            decode_snapshot(part, row) for part, row in zip((first, *parts), rows, strict=True)
-        ]
+        snapshots = [decode_snapshot(row) for row in rows]
         if len({snapshot.head.position for snapshot in snapshots}) > 1:
             raise MetastoreUnavailable("another metadata writer is active")
         found = [kv for snapshot in snapshots for kv in snapshot.found]
@@ -193,8 +185,7 @@ class PostgresDatabase:
 async def _read_row(pool: ConnectionPool, query: Query, *, with_settings: bool) -> Sequence[Any]:
     statement, arguments = read_statement(query, with_settings=with_settings)
     seconds = _COUNT_SECONDS if query.counts else STATEMENT_SECONDS
-    async with pool.connection() as connection:
-        rows: list[Sequence[Any]] = await connection.fetch(statement, arguments, seconds)
+    rows: list[Sequence[Any]] = await pool.fetch(statement, arguments, seconds)
     if not rows:
         raise MetastoreUnavailable(
             "the database holds no usable records: it is empty, or is still being filled"

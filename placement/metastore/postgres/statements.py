@@ -99,9 +99,10 @@ _IS_SHORT = f"length(new.key) + length(new.value) <= {INDEXED_SIZE_BYTES_MAX}"
 _COLUMNS = "create_revision, mod_revision, version, lease, value, long_value"
 _NEW_VALUES = f"""new.create_revision, new.mod_revision, new.version, new.lease,
     CASE WHEN {_IS_SHORT} THEN new.value END, CASE WHEN NOT {_IS_SHORT} THEN new.value END"""
-_CREATE = f"""
-    INSERT INTO ostraka.kv (key, {_COLUMNS})
-    SELECT new.key, {_NEW_VALUES} FROM {_NEW_ROWS} WHERE {_IS_APPENDED}"""
+INSERT_ROWS = f"""
+    INSERT INTO ostraka.kv (key, {_COLUMNS}) SELECT new.key, {_NEW_VALUES} FROM {_NEW_ROWS}"""
+"""Inserts keys. It has a `{}` for the array of each field of `KeyValue`."""
+_CREATE = f"{INSERT_ROWS} WHERE {_IS_APPENDED}"
 _UPDATE = f"""
     UPDATE ostraka.kv SET ({_COLUMNS}) = ({_NEW_VALUES})
     FROM {_NEW_ROWS} WHERE kv.key = new.key AND {_IS_APPENDED}"""
@@ -164,7 +165,7 @@ def read_statement(query: Query, *, with_settings: bool) -> tuple[str, list[obje
     return f"SELECT {', '.join(columns)} FROM {newest}", parameters
 
 
-def decode_snapshot(query: Query, row: Sequence[Any]) -> Snapshot:
+def decode_snapshot(row: Sequence[Any]) -> Snapshot:
     found, scanned, counts = row[8:11]
     # SQL promises no order within an aggregate.
     scans = [sorted(_decode_entries(page), key=_key_of) for page in scanned or ()]

@@ -15,6 +15,7 @@ import math
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing
+from copy import copy
 from typing import Any, NamedTuple
 
 import msgspec
@@ -80,7 +81,7 @@ _Planned = range | Exception
 _log = logging.getLogger("ostraka.metadata")
 
 
-class WriterStatus(msgspec.Struct, frozen=True, kw_only=True):
+class WriterStatus(msgspec.Struct, kw_only=True):
     """The state of a writer. `problem` says why its last batch failed, and is "" otherwise."""
 
     problem: str = ""
@@ -148,7 +149,7 @@ class MetadataWriter:
         ]
 
     def status(self) -> WriterStatus:
-        return self._status
+        return copy(self._status)
 
     def has_foreign_commits(self) -> bool:
         """Return whether a writer that another etcd elected has committed in the last minute."""
@@ -337,16 +338,11 @@ class MetadataWriter:
             _settle(taken[index].promise, outcome)
         if len(outcomes) < planned:
             self._queue.extendleft(taken[i] for i in reversed(range(planned)) if i not in outcomes)
-        self._status = msgspec.structs.replace(
-            self._status, requests=self._status.requests + len(outcomes)
-        )
+        self._status.requests += len(outcomes)
 
     async def _read(self, query: Query) -> Snapshot:
         snapshot, settings = await self._database.read_for_batch(query)
-        if settings.has_synchronous_standby != self._status.has_synchronous_standby:
-            self._status = msgspec.structs.replace(
-                self._status, has_synchronous_standby=settings.has_synchronous_standby
-            )
+        self._status.has_synchronous_standby = settings.has_synchronous_standby
         require_safe_settings(settings, allow_single_server=self._allow_single_server)
         return snapshot
 
@@ -370,12 +366,9 @@ class MetadataWriter:
         self._confirmed = commit.position
         watches.advance(commit.position.revision, commit.compacted_revision)
         self._report_problem("")
-        self._status = msgspec.structs.replace(
-            self._status,
-            revision=commit.position.revision,
-            batches=self._status.batches + 1,
-            commit_seconds=self._status.commit_seconds + seconds,
-        )
+        self._status.revision = commit.position.revision
+        self._status.batches += 1
+        self._status.commit_seconds += seconds
         return True
 
     # Starting, and recovering from failures
@@ -458,7 +451,7 @@ class MetadataWriter:
             _log.error("the metadata cannot be written: %s", problem)
         elif self._status.batches:
             _log.warning("the metadata can be written again")
-        self._status = msgspec.structs.replace(self._status, problem=problem)
+        self._status.problem = problem
 
     # Periodic work
 

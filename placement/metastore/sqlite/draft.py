@@ -19,6 +19,7 @@ from placement.metastore.interface import KeyValue
 from placement.metastore.sqlite.check import sum_stored_checksums
 from placement.metastore.sqlite.commit_log import LogRecord, TermId, records_to_resend
 from placement.metastore.sqlite.damage import DAMAGE_MARKER_SUFFIX
+from placement.metastore.sqlite.file import flush_path, sync_directory
 from placement.metastore.sqlite.log_state import LogState
 from placement.metastore.sqlite.reading import FILE_CHECK_SECONDS
 from placement.metastore.sqlite.rows import checksum_seed, digest, encode_sums
@@ -124,12 +125,12 @@ class MetadataDraft:
             write_header(self._connection, header._replace(revision=self._revision, sums=sums))
             self._connection.execute("COMMIT")
             self._connection.close()
-            _flush(self._draft, os.O_RDWR)
+            flush_path(self._draft, os.O_RDWR)
             move_database(self._path, old_path)
             os.rename(self._draft, self._path)
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self._path + DAMAGE_MARKER_SUFFIX)
-            _flush(os.path.dirname(self._path), os.O_RDONLY | os.O_DIRECTORY)
+            sync_directory(self._path)
         except (sqlite3.Error, OSError) as error:
             raise MetastoreUnavailable(f"cannot write {self._path}: {error}") from error
         time.sleep(FILE_CHECK_SECONDS)
@@ -148,7 +149,7 @@ def move_database(path: str, new_path: str) -> None:
     for suffix in _SUFFIXES:
         with contextlib.suppress(FileNotFoundError):
             os.rename(path + suffix, new_path + suffix)
-    _flush(os.path.dirname(path), os.O_RDONLY | os.O_DIRECTORY)
+    sync_directory(path)
 
 
 def remove_database(path: str) -> None:
@@ -156,11 +157,3 @@ def remove_database(path: str) -> None:
     for suffix in _SUFFIXES:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path + suffix)
-
-
-def _flush(path: str, flags: int) -> None:
-    descriptor = os.open(path, flags)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

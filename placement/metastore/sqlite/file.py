@@ -145,7 +145,11 @@ def take_lock(path: str) -> int:
 
 def sync_directory(path: str) -> None:
     """Flush the directory that contains `path`, so that the file's name is durable."""
-    descriptor = os.open(os.path.dirname(os.path.abspath(path)), os.O_RDONLY | os.O_DIRECTORY)
+    flush_path(os.path.dirname(os.path.abspath(path)), os.O_RDONLY | os.O_DIRECTORY)
+
+
+def flush_path(path: str, flags: int) -> None:
+    descriptor = os.open(path, flags)
     try:
         os.fsync(descriptor)
     finally:

@@ -12,9 +12,7 @@ from contextlib import suppress
 
 from placement.errors import LeaseNotFound, MetastoreFull, MetastoreUnavailable, PlacementError
 from placement.metastore.interface import (
-    GuardedValue,
     KeyValue,
-    PageWithGuardKey,
     Range,
     RangeResult,
     Txn,
@@ -61,6 +59,8 @@ class SqliteOwner(GroupCommit):
         self._leases = Leases(clock, randomness or SystemRandomness())
         super().__init__(database, self._leases)
         self._reader = database.reader
+        self.get_with_guard_sync = self._reader.get_with_guard_revision
+        self.scan_with_guard_sync = self._reader.scan_with_guard_revision
         self.cluster_id = database.initial_header.cluster_id
         self.has_lost_commits = database.has_lost_commits
         """Whether durable commits were lost, because SQLite's WAL was damaged beyond repair."""
@@ -72,14 +72,6 @@ class SqliteOwner(GroupCommit):
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
         return self._reader.get_many(keys)
-
-    def get_with_guard_sync(self, key: bytes, guard: bytes) -> GuardedValue:
-        return self._reader.get_with_guard_revision(key, guard)
-
-    def scan_with_guard_sync(
-        self, key: bytes, end: bytes, limit: int, guard: bytes
-    ) -> PageWithGuardKey:
-        return self._reader.scan_with_guard_revision(key, end, limit, guard)
 
     async def range(self, request: Range) -> RangeResult:
         return self._reader.read((request,), self._state.recent)[0]

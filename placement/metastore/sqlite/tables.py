@@ -276,18 +276,6 @@ class SqliteReader:
         ).fetchone()[0]
         return count
 
-    def put(self, kv: KeyValue) -> None:
-        raise AssertionError("a reader cannot write")
-
-    def delete(self, key: bytes) -> None:
-        raise AssertionError("a reader cannot write")
-
-    def lease_exists(self, lease: int) -> bool:
-        raise AssertionError("a reader cannot access leases")
-
-    def lease_keys(self, lease: int) -> list[bytes]:
-        raise AssertionError("a reader cannot access leases")
-
 
 class SqliteKeySpace:
     """The writing process's view of the keys, which caches reads and buffers writes until `flush`.
