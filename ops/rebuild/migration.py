@@ -1,4 +1,4 @@
-"""Copies the embedded metadata of `serve` into a cluster's records, to turn one machine into one.
+"""Turns a store on one machine into a cluster, by copying the embedded metadata of `serve`.
 
 The records go to etcd, or to PostgreSQL if keepers with an empty database are already running.
 

@@ -102,8 +102,8 @@ async def open_metadata(
         problem = "is missing"
     elif await asyncio.to_thread(confirm_damage, path):
         problem = "is damaged"
-    elif (lacking := await asyncio.to_thread(_apply_drives_log, settings, path)) is not None:
-        problem, older = "is older than the log on the drives", lacking
+    elif (stale := await asyncio.to_thread(_apply_drives_log, settings, path)) is not None:
+        problem, older = "is older than the log on the drives", stale
     else:
         try:
             opened, behind = await _open(settings, survey.files, path, clock, randomness)
@@ -127,7 +127,7 @@ def _apply_drives_log(settings: ProcessSettings, path: str) -> _StalePosition | 
     Return None on success, or the file's position if it cannot be brought up to date.
     """
 
-    def bring() -> LogPosition | None:
+    def apply_log() -> LogPosition | None:
         return apply_log_to_metadata_file(
             path,
             lambda since: read_drives_log(settings, since),
@@ -138,14 +138,14 @@ def _apply_drives_log(settings: ProcessSettings, path: str) -> _StalePosition | 
 
     try:
         try:
-            position = bring()
+            position = apply_log()
         except sqlite3.Error as error:
             if is_corruption_error(error):
                 raise
             log.warning("cannot apply the drives' metadata log to %s: %s", path, error)
             reserve = SpaceReserve(path)
             reserve.release()  # its disk may be full
-            position = bring()
+            position = apply_log()
             reserve.make(RESERVE_SIZE_BYTES)
     except sqlite3.Error as error:
         if is_corruption_error(error):

@@ -1,4 +1,4 @@
-"""Detects and repairs metadata of `serve` that is damaged or older than the drives."""
+"""Reads the drives of `serve` for a recovery, and records the metadata's revision on them."""
 
 import asyncio
 import contextlib
