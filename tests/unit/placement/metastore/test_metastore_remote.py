@@ -178,6 +178,8 @@ def test_a_long_replay_waits_for_a_busy_client(monkeypatch: pytest.MonkeyPatch) 
     revisions = range(1, 41)
 
     class LongLog:
+        lease_grant = lease_keep_alive = lease_revoke = compact = None
+
         async def watch(self, key: bytes, *_: object, **__: object) -> AsyncIterator[WatchBatch]:
             for revision in revisions:
                 stored = KeyValue(key, bytes(300_000), 1, revision, revision)
