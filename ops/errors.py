@@ -1,4 +1,4 @@
-"""The error with which a process or command gives up."""
+"""The error with which a process or command gives up, and the conversion of other errors."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,9 +11,9 @@ class OperationFailed(OperatorError):
 
 
 @contextmanager
-def failing_on(*kinds: type[Exception]) -> Iterator[None]:
-    """Raise errors of these kinds as OperationFailed, with the same message."""
+def convert_errors(*kinds: type[Exception], to: type[Exception], about: str = "") -> Iterator[None]:
+    """Convert these kinds of error, keeping the message. `about` precedes it, with a colon."""
     try:
         yield
     except kinds as error:
-        raise OperationFailed(str(error)) from error
+        raise to(f"{about}: {error}" if about else str(error)) from None

@@ -25,7 +25,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, Record, decode, encode
 from gateway.metadata.snapshots import is_included_in_snapshot
 from ops.config.process_settings import ClusterSettings
-from ops.errors import OperationFailed, failing_on
+from ops.errors import OperationFailed, convert_errors
 from ops.rebuild.copied_pages import FIRST_KEY, CopySource
 from ops.rebuild.embedded.lineage_choice import describe_outvoted_drive
 from ops.rebuild.embedded.survey import survey_directory
@@ -206,7 +206,7 @@ async def _delete_copied_keys(target: Metastore, directory: StoreDirectory) -> N
 
 @contextmanager
 def _locked_store(path: Path) -> Iterator[StoreDirectory]:
-    with failing_on(StoreDirectoryError):
+    with convert_errors(StoreDirectoryError, to=OperationFailed):
         directory = open_for_migration(path)
     try:
         yield directory
@@ -245,7 +245,7 @@ def _open_metadata(directory: StoreDirectory, clock: Clock) -> SqliteOwner:
                 f"{directory.path} did not stop cleanly: start `ostraka serve` once, stop it, and "
                 "try again"
             )
-    with failing_on(MetastoreUnavailable):
+    with convert_errors(MetastoreUnavailable, to=OperationFailed):
         return SqliteOwner(str(file), clock, cluster_id=directory.cluster_id)
 
 

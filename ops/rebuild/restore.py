@@ -21,7 +21,7 @@ from gateway.metadata.snapshots import (
     decode_changes,
     is_included_in_snapshot,
 )
-from ops.errors import OperationFailed, failing_on
+from ops.errors import OperationFailed, convert_errors
 from ops.keeper.batches import chunks
 from ops.keeper.gc.orphan_ledger import accept_orphans
 from ops.rebuild.drive_contents import (
@@ -344,7 +344,7 @@ def require_cluster_key(value: bytes | None, cluster_key: bytes) -> None:
     """Raise OperationFailed unless `cluster_key` matches the encoded cluster record `value`."""
     if value is None:
         return
-    with failing_on(MembershipError):
+    with convert_errors(MembershipError, to=OperationFailed):
         record = decode_membership(ClusterRecord, value)
     if not matches_cluster_key(record, cluster_key):
         raise OperationFailed(

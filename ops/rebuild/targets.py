@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from ops.config.process_settings import ClusterSettings, ProcessSettings, drive_entries
-from ops.errors import OperationFailed, failing_on
+from ops.errors import OperationFailed, convert_errors
 from ops.rebuild.embedded.recovery import highest_incarnation, temporary_node
 from ops.rebuild.embedded.survey import StoreSurvey, survey_directory
 from ops.rebuild.empty_database import prepare_records
@@ -52,7 +52,7 @@ async def rebuild_directory_metadata(path: Path, missing: int, report: Reporter)
     """
     if not (path / "ostraka.json").exists():
         raise OperationFailed(f"{path} is not a store: it has no ostraka.json")
-    with failing_on(StoreDirectoryError):
+    with convert_errors(StoreDirectoryError, to=OperationFailed):
         directory = open_directory(path, (), SystemRandomness())
     try:
         survey = await asyncio.to_thread(survey_directory, directory)
@@ -106,7 +106,7 @@ def _present_drives(
     for drive in directory.drives:
         if drive.path in rejected:
             continue
-        with failing_on(DriveRejected):
+        with convert_errors(DriveRejected, to=OperationFailed):
             identity = read_identity(OsFileLayer(), drive.path)
         if identity is not None and identity.cluster_id == directory.cluster_id:
             found.append((drive.path, identity))
@@ -137,7 +137,7 @@ def next_rebuild_identity(drive: Path, cluster_key: bytes) -> RebuildIdentity:
     that began while the node was running, so the file with the newest metadata revision that it has
     seen is read too. Raises OperationFailed.
     """
-    with failing_on(DriveRejected):
+    with convert_errors(DriveRejected, to=OperationFailed):
         found = read_identity(OsFileLayer(), str(drive))
     if found is None:
         raise OperationFailed(f"{drive} is not an Ostraka drive")
@@ -156,7 +156,7 @@ async def rebuild_cluster(
     """
     identity = next_rebuild_identity(drive, settings.cluster_key)
     clock, randomness = SystemClock(), SystemRandomness()
-    with failing_on(MetastoreUnavailable):
+    with convert_errors(MetastoreUnavailable, to=OperationFailed):
         membership = await open_cluster_store(settings, clock, randomness)
     metastore = open_records(membership, settings, clock, randomness)
     view = MembershipView(membership, clock)
@@ -217,7 +217,7 @@ async def connect_store(
 
 async def connect_to_running_store(path: Path) -> Clients:
     """Connect to the `serve` that is running in the directory `path`. Raises OperationFailed."""
-    with failing_on(StoreDirectoryError):
+    with convert_errors(StoreDirectoryError, to=OperationFailed):
         directory = load_directory(path)
     # Reach the sockets through /proc in case DIR's path is long. The descriptor stays open until
     # exit.

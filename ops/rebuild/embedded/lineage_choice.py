@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from ops.errors import OperationFailed, failing_on
+from ops.errors import OperationFailed, convert_errors
 from ops.store.directory import StoreDirectoryError, flush_directory, lock_directory, write_durably
 from ops.store.file_owner import switch_to_directory_owner
 from placement.metastore.sqlite.lineage import (
@@ -39,7 +39,7 @@ def record_choice(directory: Path, drive: Path | None) -> None:
             f"{drive} is not a drive: give --drive the path that `ostraka serve` printed"
         )
     switch_to_directory_owner(directory)
-    with failing_on(StoreDirectoryError):
+    with convert_errors(StoreDirectoryError, to=OperationFailed):
         lock = lock_directory(directory)
     try:
         fields = with_checksum({"path": os.path.realpath(drive or directory)})

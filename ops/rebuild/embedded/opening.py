@@ -16,7 +16,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import RecordError, encode
 from gateway.metadata.snapshots import MetadataRebuiltRecord, is_included_in_snapshot
 from ops.config.process_settings import NODE, DriveEntry, ProcessSettings
-from ops.errors import OperationFailed, failing_on
+from ops.errors import OperationFailed, convert_errors
 from ops.rebuild.embedded.lineage_choice import format_keep_command
 from ops.rebuild.embedded.recovery import (
     fail_unless_drives_marked_lost,
@@ -116,7 +116,7 @@ async def open_metadata(
                 raise OperationFailed(str(error)) from error
             problem = f"is damaged ({error})"
     await _restore_from_drives(settings, survey, path, problem, older)
-    with failing_on(MetastoreUnavailable):
+    with convert_errors(MetastoreUnavailable, to=OperationFailed):
         opened, _ = await _open(settings, survey.files, path, clock, randomness)
     return opened
 

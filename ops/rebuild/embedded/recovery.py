@@ -15,7 +15,7 @@ from gateway.metadata.errors import MetadataError
 from gateway.metadata.records import RecordError, decode
 from gateway.metadata.snapshots import SnapshotState
 from ops.config.process_settings import BUSY, NODE, ProcessSettings
-from ops.errors import OperationFailed, failing_on
+from ops.errors import OperationFailed, convert_errors
 from ops.store.directory import StoreDirectory
 from placement.errors import MetastoreUnavailable, PlacementError
 from placement.ids import Slot
@@ -102,7 +102,7 @@ async def temporary_node(
             for path, found in drives
         ),
     )
-    with failing_on(DriveRejected):
+    with convert_errors(DriveRejected, to=OperationFailed):
         # Compaction stays off, because the drives' metadata log has not been read yet.
         node = await Node.open(
             config, files, SystemClock(), SystemRandomness(), runs_maintenance=False, keeps_log=True
