@@ -42,14 +42,7 @@ from gateway.metadata.errors import GarbageBacklogged, MetadataError
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.objects import event_queue, version_txns, versions
 from gateway.metadata.objects.event_queue import queue_event
-from gateway.metadata.records import (
-    BucketRecord,
-    ObjectRecord,
-    Record,
-    RecordError,
-    decode,
-    encode,
-)
+from gateway.metadata.records import BucketRecord, ObjectRecord, Record, RecordError, decode, encode
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.garbage_backlog import count_garbage_entries
 from gateway.objects.errors import ObjectsError
@@ -59,6 +52,7 @@ from ops.keeper.batches import BATCH_TXNS, chunks, commit_batch, plan_batches
 from ops.keeper.buckets.lifecycle_ranges import next_range
 from ops.keeper.job_status import LifecycleStatus
 from ops.keeper.repair.scheme_change import ObjectReencoder
+from ops.keeper.tolerant_reads import try_decode
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import (
     OPERATIONS_MAX,
@@ -70,7 +64,7 @@ from placement.metastore.interface import (
     key_unchanged_condition,
     prefix_end,
 )
-from placement.metastore.pages import iter_pages
+from placement.metastore.pages import has_keys, iter_pages
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import gather_all
 
@@ -166,14 +160,9 @@ class Lifecycle:
         self._resume_key, self._checkpoint_at = b"", self._clock.monotonic()
         (checkpoint,) = await self._metadata.metastore.get_many([keys.LIFECYCLE])
         self._has_checkpoint = checkpoint is not None
-        if checkpoint is None:
-            return keys.BUCKETS
-        try:
-            position = decode(LifecyclePosition, checkpoint.value)
-        except RecordError as error:
-            log.warning(
-                "the lifecycle position cannot be read, starting at the first bucket: %s", error
-            )
+        message = "the lifecycle position cannot be read, starting at the first bucket: %s"
+        position = try_decode(LifecyclePosition, checkpoint, partial(log.warning, message))
+        if position is None:
             return keys.BUCKETS
         self._resume_key = position.start
         return keys.bucket(position.bucket)
@@ -292,7 +281,7 @@ class Lifecycle:
 
     def _are_all_versions_expired(self, page: _Page, current: ObjectEntry) -> bool:
         record = current.record
-        return not is_unreplicated(page.entry, record) and are_all_versions_expired(
+        return are_all_versions_expired(
             page.rules,
             current.key,
             is_marker=record.delete_marker,
@@ -394,7 +383,8 @@ class Lifecycle:
             ending = {
                 object_key: current
                 for object_key, current in currents.items()
-                if self._are_all_versions_expired(page, current)
+                if not is_unreplicated(page.entry, current.record)
+                and self._are_all_versions_expired(page, current)
             }
             for kv in page.kvs:
                 version = self._read(kv)
@@ -484,11 +474,7 @@ class Lifecycle:
         Return None if its key has other versions.
         """
         object_key = keys.current_key_of_version(current.record_key)
-        behind = keys.noncurrent_versions_prefix(object_key)
-        others = await self._metadata.metastore.range(
-            Range(behind, prefix_end(behind), limit=1, keys_only=True)
-        )
-        if others.kvs:
+        if await has_keys(self._metadata.metastore, keys.noncurrent_versions_prefix(object_key)):
             return None
         # Compare the version's revision, not its id, which a new object in a suspended bucket would
         # share.

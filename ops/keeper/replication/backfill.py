@@ -8,23 +8,16 @@ the middle of a key's versions, which are listed newest first.
 
 import logging
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import BackfillRecord, queue_existing_version
 from gateway.metadata.entries import BucketEntry
-from gateway.metadata.records import ObjectRecord, RecordError, decode, encode
-from placement.metastore.interface import (
-    DeleteRange,
-    KeyValue,
-    Metastore,
-    Operation,
-    Put,
-    Range,
-    Txn,
-    key_unchanged_condition,
-    prefix_end,
-)
+from gateway.metadata.records import ObjectRecord, decode, encode
+from ops.keeper.tolerant_reads import try_decode
+from placement.metastore.interface import DeleteRange, KeyValue, Metastore, Put, Range, prefix_end
+from placement.metastore.writes import write_if_unchanged
 
 PAGE_RECORDS: Final = 60
 """The number of objects per page. One transaction must fit a delete marker and a version for
@@ -39,7 +32,8 @@ async def queue_existing_objects(
 ) -> None:
     """Queue the next page of existing objects for replication, and advance or delete the cursor.
 
-    `keeps_ids` is whether the remote store preserves version ids.
+    `keeps_ids` is whether the remote store preserves version ids. Nothing is written if the
+    backfill was restarted concurrently.
     """
     destination = keys.destination_of_queue(keys.queue_of_backfill(cursor.key))
     objects = keys.current_objects_prefix(entry.bucket_id)
@@ -60,9 +54,9 @@ async def queue_existing_objects(
                 else ()
             )
             tasks = _task_writes(entry, destination, (*behind, *page.kvs))
-            await _commit_page(metastore, cursor, (*tasks, Put(cursor.key, encode(advanced))))
+            await write_if_unchanged(metastore, cursor, *tasks, Put(cursor.key, encode(advanced)))
             return
-    await _commit_page(metastore, cursor, (DeleteRange(cursor.key),))
+    await write_if_unchanged(metastore, cursor, DeleteRange(cursor.key))
     assert entry.replication is not None
     name = entry.replication.destinations.get(destination)
     log.info("the existing objects of bucket %s are queued for replication to %s", entry.name, name)
@@ -83,20 +77,10 @@ async def _versions_behind_delete_markers(
     return [kv for each in found for kv in each.kvs]
 
 
-async def _commit_page(
-    metastore: Metastore, cursor: KeyValue, writes: tuple[Operation, ...]
-) -> None:
-    """Apply the writes, unless the backfill was restarted concurrently."""
-    await metastore.txn(Txn((key_unchanged_condition(cursor.key, cursor.mod_revision),), writes))
-
-
 def _task_writes(
     entry: BucketEntry, destination: bytes, kvs: tuple[KeyValue, ...]
 ) -> Iterator[Put]:
     for kv in kvs:
-        try:
-            record = decode(ObjectRecord, kv.value)
-        except RecordError as error:
-            log.warning("%r is not replicated: %s", kv.key, error)
-            continue
-        yield from queue_existing_version(entry, destination, kv.key, record)
+        warn = partial(log.warning, "%r is not replicated: %s", kv.key)
+        if record := try_decode(ObjectRecord, kv, warn):
+            yield from queue_existing_version(entry, destination, kv.key, record)

@@ -12,12 +12,14 @@ import sqlite3
 import time
 from collections.abc import Iterable, Sequence
 from operator import add
+from typing import Self
 
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import KeyValue
 from placement.metastore.sqlite.check import sum_stored_checksums
 from placement.metastore.sqlite.commit_log import LogRecord, TermId, records_to_resend
 from placement.metastore.sqlite.damage import DAMAGE_MARKER_SUFFIX
+from placement.metastore.sqlite.file import flush_path, sync_directory
 from placement.metastore.sqlite.log_state import LogState
 from placement.metastore.sqlite.reading import FILE_CHECK_SECONDS
 from placement.metastore.sqlite.rows import checksum_seed, digest, encode_sums
@@ -40,7 +42,10 @@ _SUFFIXES = ("-wal", "-shm", "")
 
 
 class MetadataDraft:
-    """A new metadata file under construction. Methods raise MetastoreUnavailable."""
+    """A new metadata file under construction. Methods raise MetastoreUnavailable.
+
+    As a context manager, it drops the file unless that was finished.
+    """
 
     def __init__(self, path: str, cluster_id: bytes) -> None:
         self._path = path
@@ -60,6 +65,12 @@ class MetadataDraft:
             self._connection.execute("BEGIN")
         except (sqlite3.Error, OSError) as error:
             raise MetastoreUnavailable(f"cannot write {self._draft}: {error}") from error
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.drop()
 
     def apply(self, changes: Iterable[KeyChange], revision: int) -> None:
         """Apply puts and deletes in order, recording them all at `revision`."""
@@ -114,12 +125,12 @@ class MetadataDraft:
             write_header(self._connection, header._replace(revision=self._revision, sums=sums))
             self._connection.execute("COMMIT")
             self._connection.close()
-            _flush(self._draft, os.O_RDWR)
+            flush_path(self._draft, os.O_RDWR)
             move_database(self._path, old_path)
             os.rename(self._draft, self._path)
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(self._path + DAMAGE_MARKER_SUFFIX)
-            _flush(os.path.dirname(self._path), os.O_RDONLY | os.O_DIRECTORY)
+            sync_directory(self._path)
         except (sqlite3.Error, OSError) as error:
             raise MetastoreUnavailable(f"cannot write {self._path}: {error}") from error
         time.sleep(FILE_CHECK_SECONDS)
@@ -138,7 +149,7 @@ def move_database(path: str, new_path: str) -> None:
     for suffix in _SUFFIXES:
         with contextlib.suppress(FileNotFoundError):
             os.rename(path + suffix, new_path + suffix)
-    _flush(os.path.dirname(path), os.O_RDONLY | os.O_DIRECTORY)
+    sync_directory(path)
 
 
 def remove_database(path: str) -> None:
@@ -146,11 +157,3 @@ def remove_database(path: str) -> None:
     for suffix in _SUFFIXES:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path + suffix)
-
-
-def _flush(path: str, flags: int) -> None:
-    descriptor = os.open(path, flags)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -6,13 +6,15 @@ Neither is needed for safety. If one is lost or damaged, the range is listed aga
 import logging
 from collections import defaultdict
 from collections.abc import Mapping
+from functools import partial
 from typing import TypeVar
 
 from msgspec.structs import replace
 
 from gateway.metadata import keys
-from gateway.metadata.records import BlobRef, Record, RecordError, decode, encode
+from gateway.metadata.records import BlobRef, Record, encode
 from ops.keeper.repair.ranges.layout import RangeLayout
+from ops.keeper.tolerant_reads import try_decode
 from placement.cluster_map import PARTITIONS_MAX
 from placement.hashing import partition_of
 from placement.ids import BlobId
@@ -25,8 +27,8 @@ from placement.metastore.interface import (
     Txn,
     key_unchanged_condition,
     prefix_empty_condition,
-    prefix_end,
 )
+from placement.metastore.pages import has_keys
 
 REQUESTS = keys.REPAIR + b"request/"
 _PROGRESS = keys.REPAIR + b"range/"
@@ -83,8 +85,7 @@ async def post_requests(metastore: Metastore, layout: RangeLayout, request: Rang
 
 
 async def has_open_requests(metastore: Metastore) -> bool:
-    found = await metastore.range(Range(REQUESTS, prefix_end(REQUESTS), limit=1, keys_only=True))
-    return bool(found.kvs)
+    return await has_keys(metastore, REQUESTS)
 
 
 async def read_requests(metastore: Metastore, ranges: range) -> dict[int, tuple[int, RangeRequest]]:
@@ -122,10 +123,5 @@ async def _read(metastore: Metastore, prefix: bytes, ranges: range) -> tuple[Key
 
 
 def _decode_or(kv: KeyValue, default: R) -> R:
-    try:
-        return decode(type(default), kv.value)
-    except RecordError as error:
-        log.warning(
-            "range %d is listed again, because its record is damaged: %s", kv.key[-1], error
-        )
-        return default
+    message = "range %d is listed again, because its record is damaged: %s"
+    return try_decode(type(default), kv, partial(log.warning, message, kv.key[-1])) or default
