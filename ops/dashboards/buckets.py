@@ -1,13 +1,18 @@
 """The bucket dashboard: usage, growth, quotas and history."""
 
 from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Variable
+from ops.dashboards.queries import STORE, aggregate
 
-_SELECTOR = '{job=~"$job",bucket=~"$bucket"}'
+_BUCKETS = STORE.where('bucket=~"$bucket"')
 
 
-def _max_per_bucket_expression(metric: str) -> str:
-    """Select a per-bucket metric. Every gateway and keeper reports the same value, so use max."""
-    return f"max by (bucket) ({metric}{_SELECTOR})"
+def _growth(metric: str) -> Query:
+    return aggregate("max", f"deriv({_BUCKETS.series(metric)}[$__rate_interval])", by="bucket")
+
+
+def _share(metric: str, limit: str) -> Query:
+    used, allowed = _BUCKETS.max(metric, by="bucket"), _BUCKETS.max(limit, by="bucket")
+    return Query(f"{used} / {allowed}", used.legend)
 
 
 def _history_panel(title: str, description: str, metric: str, unit: str = "short") -> Panel:
@@ -15,10 +20,8 @@ def _history_panel(title: str, description: str, metric: str, unit: str = "short
         title=title,
         description=f"{description} Shows the total and the 20 largest histories.",
         queries=(
-            Query(f'max(ostraka_history_{metric}{{job=~"$job"}})', "all buckets"),
-            Query(
-                f'max by (bucket) (ostraka_bucket_history_{metric}{{job=~"$job"}})', "{{bucket}}"
-            ),
+            STORE.max(f"ostraka_history_{metric}", "all buckets", by=""),
+            STORE.max(f"ostraka_bucket_history_{metric}", by="bucket"),
         ),
         unit=unit,
         width=12,
@@ -39,11 +42,7 @@ BUCKETS = Dashboard(
                     title="Size",
                     description="Logical size of current objects, noncurrent versions and parts of "
                     "incomplete uploads.",
-                    queries=(
-                        Query(
-                            _max_per_bucket_expression("ostraka_bucket_size_bytes"), "{{bucket}}"
-                        ),
-                    ),
+                    queries=(_BUCKETS.max("ostraka_bucket_size_bytes", by="bucket"),),
                     unit="bytes",
                     width=12,
                     stacked=True,
@@ -51,22 +50,14 @@ BUCKETS = Dashboard(
                 Panel(
                     title="Objects",
                     description="Number of current objects and noncurrent versions.",
-                    queries=(
-                        Query(_max_per_bucket_expression("ostraka_bucket_objects"), "{{bucket}}"),
-                    ),
+                    queries=(_BUCKETS.max("ostraka_bucket_objects", by="bucket"),),
                     width=12,
                     stacked=True,
                 ),
                 Panel(
                     title="Size growth",
                     description="Bytes per second. Negative while more is deleted than written.",
-                    queries=(
-                        Query(
-                            "max by (bucket) (deriv(ostraka_bucket_size_bytes"
-                            f"{_SELECTOR}[$__rate_interval]))",
-                            "{{bucket}}",
-                        ),
-                    ),
+                    queries=(_growth("ostraka_bucket_size_bytes"),),
                     unit="Bps",
                     width=12,
                     minimum=None,
@@ -74,13 +65,7 @@ BUCKETS = Dashboard(
                 Panel(
                     title="Object count growth",
                     description="Objects per second. Negative while more are deleted than written.",
-                    queries=(
-                        Query(
-                            "max by (bucket) (deriv(ostraka_bucket_objects"
-                            f"{_SELECTOR}[$__rate_interval]))",
-                            "{{bucket}}",
-                        ),
-                    ),
+                    queries=(_growth("ostraka_bucket_objects"),),
                     width=12,
                     minimum=None,
                 ),
@@ -93,13 +78,7 @@ BUCKETS = Dashboard(
                     title="Size quota used",
                     description="Shows only buckets with a size quota. At 100%, writes are "
                     "rejected.",
-                    queries=(
-                        Query(
-                            f"{_max_per_bucket_expression('ostraka_bucket_size_bytes')}"
-                            f" / {_max_per_bucket_expression('ostraka_bucket_quota_bytes')}",
-                            "{{bucket}}",
-                        ),
-                    ),
+                    queries=(_share("ostraka_bucket_size_bytes", "ostraka_bucket_quota_bytes"),),
                     unit="percentunit",
                     kind=PanelType.BARS,
                     width=12,
@@ -109,13 +88,7 @@ BUCKETS = Dashboard(
                     title="Object quota used",
                     description="Shows only buckets with an object quota. At 100%, new objects are "
                     "rejected.",
-                    queries=(
-                        Query(
-                            f"{_max_per_bucket_expression('ostraka_bucket_objects')}"
-                            f" / {_max_per_bucket_expression('ostraka_bucket_quota_objects')}",
-                            "{{bucket}}",
-                        ),
-                    ),
+                    queries=(_share("ostraka_bucket_objects", "ostraka_bucket_quota_objects"),),
                     unit="percentunit",
                     kind=PanelType.BARS,
                     width=12,
@@ -140,12 +113,10 @@ BUCKETS = Dashboard(
                     description="Buckets with history, changes that wait for their numbers, and "
                     "changes that expire per second.",
                     queries=(
-                        Query('max(ostraka_history_buckets{job=~"$job"})', "buckets"),
-                        Query('max(ostraka_history_pending_changes{job=~"$job"})', "pending"),
-                        Query(
-                            'max(rate(ostraka_history_expired_records_total{job=~"$job"}'
-                            "[$__rate_interval]))",
-                            "expired per second",
+                        STORE.max("ostraka_history_buckets", "buckets", by=""),
+                        STORE.max("ostraka_history_pending_changes", "pending", by=""),
+                        STORE.max_rate(
+                            "ostraka_history_expired_records_total", "expired per second", by=""
                         ),
                     ),
                     width=12,
@@ -154,9 +125,9 @@ BUCKETS = Dashboard(
                     title="History stalls",
                     description="How long numbering or expiry has been due without any progress. A "
                     "few seconds are normal.",
-                    queries=tuple(
-                        Query(f'max(ostraka_history_{part}_stalled_seconds{{job=~"$job"}})', part)
-                        for part in ("sequencer", "expiry")
+                    queries=(
+                        STORE.max("ostraka_history_sequencer_stalled_seconds", "sequencer", by=""),
+                        STORE.max("ostraka_history_expiry_stalled_seconds", "expiry", by=""),
                     ),
                     unit="s",
                     width=12,

@@ -1,18 +1,13 @@
 """The etcd dashboard: free space, leader and latency."""
 
 from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Threshold
+from ops.dashboards.queries import STORE
 from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES
 
-_SELECTOR = '{job=~"$job"}'
-
-
-def _quantile_query(metric: str) -> Query:
-    rate = f"rate({metric}_bucket{_SELECTOR}[$__rate_interval])"
-    return Query(f"histogram_quantile(0.99, sum by (instance, le) ({rate}))", "{{instance}}")
-
-
-def _rate_query(metric: str, legend: str = "") -> Query:
-    return Query(f"sum by (job) (rate({metric}{_SELECTOR}[$__rate_interval]))", legend)
+_METADATA = STORE.where('kind="metadata"')
+_FILE_SIZE = STORE.where('kind="file"').max("ostraka_metadata_size_bytes")
+_QUOTA = STORE.min("ostraka_metadata_quota_bytes")
+_ETCD_QUOTA = STORE.min("etcd_server_quota_backend_bytes")
 
 
 ETCD = Dashboard(
@@ -26,7 +21,7 @@ ETCD = Dashboard(
                 Panel(
                     title="Metadata full",
                     description="1 while the metadata store is full. Only deletes are accepted.",
-                    queries=(Query(f"max by (job) (ostraka_metadata_full{_SELECTOR})"),),
+                    queries=(STORE.max("ostraka_metadata_full"),),
                     kind=PanelType.NUMBER,
                     width=6,
                     thresholds=(Threshold(None, "green"), Threshold(1, "red")),
@@ -36,15 +31,8 @@ ETCD = Dashboard(
                     description="Size of the database file, the part that is in use, and the limit "
                     "(etcd's quota, or the available disk space).",
                     queries=(
-                        Query(
-                            f"max by (job, kind) (ostraka_metadata_size_bytes{_SELECTOR})",
-                            "{{kind}}",
-                        ),
-                        Query(
-                            f"min by (job) (ostraka_metadata_quota_bytes{_SELECTOR}) or min by "
-                            f"(job) (etcd_server_quota_backend_bytes{_SELECTOR})",
-                            "limit",
-                        ),
+                        STORE.max("ostraka_metadata_size_bytes", by="job, kind"),
+                        Query(f"{_QUOTA} or {_ETCD_QUOTA}", "limit"),
                     ),
                     unit="bytes",
                     width=6,
@@ -54,12 +42,8 @@ ETCD = Dashboard(
                     description="Requests per second that all processes send to the metadata "
                     "store. `serve` reads its database file directly, so it reports no reads.",
                     queries=(
-                        Query(
-                            "sum by (job) (rate(ostraka_commit_members_total"
-                            '{job=~"$job",kind="metadata"}[$__rate_interval]))',
-                            "transactions",
-                        ),
-                        _rate_query("ostraka_metadata_reads_total", "reads"),
+                        _METADATA.sum_rate("ostraka_commit_members_total", "transactions"),
+                        STORE.sum_rate("ostraka_metadata_reads_total", "reads"),
                     ),
                     unit="ops",
                     width=6,
@@ -69,16 +53,13 @@ ETCD = Dashboard(
                     description="Time from sending a batched request to receiving its response.",
                     queries=(
                         Query(
-                            "sum by (job) (rate(ostraka_commit_seconds_total"
-                            '{job=~"$job",kind="metadata"}[$__rate_interval])) / clamp_min('
-                            'sum by (job) (rate(ostraka_commits_total{job=~"$job",kind="metadata"}'
-                            "[$__rate_interval])), 0.001)",
+                            f"{_METADATA.sum_rate('ostraka_commit_seconds_total')} / clamp_min("
+                            f"{_METADATA.sum_rate('ostraka_commits_total')}, 0.001)",
                             "writes",
                         ),
                         Query(
-                            f"{_rate_query('ostraka_metadata_read_seconds_total').expression} / "
-                            f"clamp_min({_rate_query('ostraka_metadata_read_calls_total').expression}, "
-                            "0.001)",
+                            f"{STORE.sum_rate('ostraka_metadata_read_seconds_total')} / clamp_min("
+                            f"{STORE.sum_rate('ostraka_metadata_read_calls_total')}, 0.001)",
                             "reads",
                         ),
                     ),
@@ -96,10 +77,8 @@ ETCD = Dashboard(
                     "defragmented.",
                     queries=(
                         Query(
-                            'max by (job) (ostraka_metadata_size_bytes{job=~"$job",kind="file"})'
-                            f" / min by (job) (ostraka_metadata_quota_bytes{_SELECTOR}) or max by"
-                            f" (job) (etcd_mvcc_db_total_size_in_bytes{_SELECTOR})"
-                            f" / min by (job) (etcd_server_quota_backend_bytes{_SELECTOR})"
+                            f"{_FILE_SIZE} / {_QUOTA} or "
+                            f"{STORE.max('etcd_mvcc_db_total_size_in_bytes')} / {_ETCD_QUOTA}"
                         ),
                     ),
                     unit="percentunit",
@@ -119,11 +98,10 @@ ETCD = Dashboard(
                     "once the records are in PostgreSQL.",
                     queries=(
                         Query(
-                            f"min by (job) (ostraka_metadata_objects_left{_SELECTOR}) or "
-                            f"floor((min by (job) (etcd_server_quota_backend_bytes{_SELECTOR}) - "
-                            f"max by (job) (etcd_mvcc_db_total_size_in_use_in_bytes{_SELECTOR})) "
-                            f"/ {OBJECT_SIZE_BYTES}) unless max by (job) "
-                            f"(ostraka_postgres_in_use{_SELECTOR}) > 0"
+                            f"{STORE.min('ostraka_metadata_objects_left')} or floor(({_ETCD_QUOTA}"
+                            f" - {STORE.max('etcd_mvcc_db_total_size_in_use_in_bytes')})"
+                            f" / {OBJECT_SIZE_BYTES})"
+                            f" unless {STORE.max('ostraka_postgres_in_use')} > 0"
                         ),
                     ),
                     unit="short",
@@ -133,7 +111,7 @@ ETCD = Dashboard(
                 Panel(
                     title="Members with a leader",
                     description="In a healthy cluster, this equals the number of members.",
-                    queries=(Query(f"sum by (job) (etcd_server_has_leader{_SELECTOR})"),),
+                    queries=(STORE.sum("etcd_server_has_leader"),),
                     kind=PanelType.NUMBER,
                     width=4,
                 ),
@@ -142,14 +120,15 @@ ETCD = Dashboard(
                     description="Size on disk and size in use. Defragmentation frees the "
                     "difference.",
                     queries=(
-                        Query(
-                            f"max by (instance) (etcd_mvcc_db_total_size_in_bytes{_SELECTOR})",
+                        STORE.max(
+                            "etcd_mvcc_db_total_size_in_bytes",
                             "{{instance}} on disk",
+                            by="instance",
                         ),
-                        Query(
-                            "max by (instance) "
-                            f"(etcd_mvcc_db_total_size_in_use_in_bytes{_SELECTOR})",
+                        STORE.max(
+                            "etcd_mvcc_db_total_size_in_use_in_bytes",
                             "{{instance}} in use",
+                            by="instance",
                         ),
                     ),
                     unit="bytes",
@@ -159,13 +138,19 @@ ETCD = Dashboard(
                     title="WAL fsync p99 latency",
                     description="Every commit waits for this fsync. Above 10 ms, the disk is too "
                     "slow.",
-                    queries=(_quantile_query("etcd_disk_wal_fsync_duration_seconds"),),
+                    queries=(
+                        STORE.quantile(0.99, "etcd_disk_wal_fsync_duration_seconds", by="instance"),
+                    ),
                     unit="s",
                 ),
                 Panel(
                     title="Backend commit p99 latency",
                     description="Above 25 ms, the disk is too slow.",
-                    queries=(_quantile_query("etcd_disk_backend_commit_duration_seconds"),),
+                    queries=(
+                        STORE.quantile(
+                            0.99, "etcd_disk_backend_commit_duration_seconds", by="instance"
+                        ),
+                    ),
                     unit="s",
                 ),
                 Panel(
@@ -175,7 +160,7 @@ ETCD = Dashboard(
                     queries=(
                         Query(
                             "max by (instance) (increase("
-                            f"etcd_server_leader_changes_seen_total{_SELECTOR}[1h]))",
+                            f"{STORE.series('etcd_server_leader_changes_seen_total')}[1h]))",
                             "{{instance}}",
                         ),
                     ),
@@ -183,26 +168,14 @@ ETCD = Dashboard(
                 Panel(
                     title="Keys",
                     description="Number of keys in etcd, including all of Ostraka's records.",
-                    queries=(
-                        Query(
-                            f"max by (job) (etcd_debugging_mvcc_keys_total{_SELECTOR})", "{{job}}"
-                        ),
-                    ),
+                    queries=(STORE.max("etcd_debugging_mvcc_keys_total", "{{job}}"),),
                 ),
                 Panel(
                     title="Proposals",
                     description="Applied and failed Raft proposals per second.",
                     queries=(
-                        Query(
-                            "max by (job) (rate(etcd_server_proposals_applied_total"
-                            f"{_SELECTOR}[$__rate_interval]))",
-                            "applied",
-                        ),
-                        Query(
-                            "sum by (job) (rate(etcd_server_proposals_failed_total"
-                            f"{_SELECTOR}[$__rate_interval]))",
-                            "failed",
-                        ),
+                        STORE.max_rate("etcd_server_proposals_applied_total", "applied"),
+                        STORE.sum_rate("etcd_server_proposals_failed_total", "failed"),
                     ),
                     unit="ops",
                 ),

@@ -1,26 +1,20 @@
 """The main dashboard: durability, capacity, client errors and repairs."""
 
 from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Threshold
+from ops.dashboards.queries import STORE, aggregate
 
+_PARITY = STORE.where('kind="parity"')
+_CAPACITY = aggregate("sum", STORE.max("ostraka_drive_capacity_bytes", by="job, drive"), "capacity")
+_FREE = aggregate("sum", STORE.max("ostraka_drive_free_bytes", by="job, drive"), "free")
 RED_AT_ZERO = (Threshold(None, "red"), Threshold(1, "orange"), Threshold(2, "green"))
 GREEN_AT_ZERO = (Threshold(None, "green"), Threshold(1, "orange"))
 
 
-def _scrub_rate(counter: str, legend: str) -> Query:
-    metric = f"ostraka_scrub_{counter}_total"
-    return Query(f'max by (job) (rate({metric}{{job=~"$job"}}[$__rate_interval]))', legend)
-
-
-def _scrub_total(counter: str, legend: str) -> Query:
-    return Query(f'max by (job) (ostraka_scrub_{counter}_total{{job=~"$job"}})', legend)
-
-
 def _tolerance_panel(title: str, description: str, metric: str, unit: str = "short") -> Panel:
-    query = Query(f'max by (job, tolerance) ({metric}{{job=~"$job"}})', "{{tolerance}}")
     return Panel(
         title=title,
         description=description,
-        queries=(query,),
+        queries=(STORE.max(metric, by="job, tolerance"),),
         unit=unit,
         kind=PanelType.NUMBER,
         width=12,
@@ -28,8 +22,8 @@ def _tolerance_panel(title: str, description: str, metric: str, unit: str = "sho
     )
 
 
-def _gauge_query(metric: str, legend: str) -> Query:
-    return Query(f'max by (job) ({metric}{{job=~"$job"}})', legend)
+def _positive(query: Query) -> Query:
+    return Query(f"{query} > 0", query.legend)
 
 
 HEALTH = Dashboard(
@@ -44,12 +38,7 @@ HEALTH = Dashboard(
                     title="State",
                     description="The state that `ostraka admin status` shows. Two lines mean that "
                     "gateways disagree.",
-                    queries=(
-                        Query(
-                            'max by (job, state) (ostraka_health_state{job=~"$job"}) > 0',
-                            "{{state}}",
-                        ),
-                    ),
+                    queries=(_positive(STORE.max("ostraka_health_state", by="job, state")),),
                     width=8,
                 ),
                 Panel(
@@ -69,32 +58,19 @@ HEALTH = Dashboard(
                     title="Failures tolerated",
                     description="How many more drives, machines, zones and etcd members can fail."
                     " Negative when too many have failed.",
-                    queries=(
-                        Query(
-                            'min by (job, domain) (ostraka_tolerance{job=~"$job"})', "{{domain}}"
-                        ),
-                    ),
+                    queries=(STORE.min("ostraka_tolerance", by="job, domain"),),
                     width=8,
                 ),
                 Panel(
                     title="Canary",
                     description="1 while the test requests of every gateway and keeper succeed.",
-                    queries=(
-                        Query(
-                            'min by (job, step) (ostraka_canary_success{job=~"$job"})', "{{step}}"
-                        ),
-                    ),
+                    queries=(STORE.min("ostraka_canary_success", by="job, step"),),
                     width=12,
                 ),
                 Panel(
                     title="Canary latency",
                     description="Duration of the slowest process's last test request.",
-                    queries=(
-                        Query(
-                            'max by (job, step) (ostraka_canary_duration_seconds{job=~"$job"})',
-                            "{{step}}",
-                        ),
-                    ),
+                    queries=(STORE.max("ostraka_canary_duration_seconds", by="job, step"),),
                     unit="s",
                     width=12,
                 ),
@@ -120,7 +96,7 @@ HEALTH = Dashboard(
                     title="Drive failures tolerated",
                     description="How many more drives can fail before the least redundant object "
                     "is lost. In a healthy store, this equals the number of parity shards.",
-                    queries=(Query('min by (job) (ostraka_remaining_tolerance{job=~"$job"})'),),
+                    queries=(STORE.min("ostraka_remaining_tolerance"),),
                     kind=PanelType.NUMBER,
                     width=6,
                     height=5,
@@ -129,9 +105,7 @@ HEALTH = Dashboard(
                 Panel(
                     title="Configured tolerance",
                     description="Number of parity shards (m) in the scheme for new objects.",
-                    queries=(
-                        Query('max by (job) (ostraka_scheme_shards{job=~"$job",kind="parity"})'),
-                    ),
+                    queries=(_PARITY.max("ostraka_scheme_shards"),),
                     kind=PanelType.NUMBER,
                     width=6,
                     height=5,
@@ -140,7 +114,7 @@ HEALTH = Dashboard(
                     title="Write quorum",
                     description="1 while the metadata store and at least m + 1 drives accept "
                     "writes.",
-                    queries=(Query('max by (job) (ostraka_write_quorum{job=~"$job"})'),),
+                    queries=(STORE.max("ostraka_write_quorum"),),
                     kind=PanelType.NUMBER,
                     width=6,
                     height=5,
@@ -150,7 +124,7 @@ HEALTH = Dashboard(
                     title="Pending repairs",
                     description="Shards that are known to be missing or damaged. Also shows 1 "
                     "while the storage process is unreachable.",
-                    queries=(Query('max by (job) (ostraka_repairs_pending{job=~"$job"})'),),
+                    queries=(STORE.max("ostraka_repairs_pending"),),
                     kind=PanelType.NUMBER,
                     width=6,
                     height=5,
@@ -161,11 +135,8 @@ HEALTH = Dashboard(
                     description="Current and configured number of tolerated drive failures, over "
                     "time.",
                     queries=(
-                        Query('min by (job) (ostraka_remaining_tolerance{job=~"$job"})', "current"),
-                        Query(
-                            'max by (job) (ostraka_scheme_shards{job=~"$job",kind="parity"})',
-                            "configured",
-                        ),
+                        STORE.min("ostraka_remaining_tolerance", "current"),
+                        _PARITY.max("ostraka_scheme_shards", "configured"),
                     ),
                     width=12,
                 ),
@@ -173,10 +144,10 @@ HEALTH = Dashboard(
                     title="Drives by state",
                     description="Number of drives in each state.",
                     queries=(
-                        Query(
-                            "sum by (job, state) (max by (job, drive, state)"
-                            ' (ostraka_drive_state{job=~"$job"}))',
-                            "{{state}}",
+                        aggregate(
+                            "sum",
+                            STORE.max("ostraka_drive_state", by="job, drive, state"),
+                            by="job, state",
                         ),
                     ),
                     width=12,
@@ -190,19 +161,19 @@ HEALTH = Dashboard(
                 Panel(
                     title="Data left",
                     description="Estimated shard bytes that remain to be rebuilt or moved.",
-                    queries=(_gauge_query("ostraka_recovery_left_bytes", "left"),),
+                    queries=(STORE.max("ostraka_recovery_left_bytes", "left"),),
                     unit="bytes",
                 ),
                 Panel(
                     title="Recovery rate",
                     description="Shard bytes that all keepers rebuild or move per second.",
-                    queries=(_gauge_query("ostraka_recovery_throughput_bytes", "rate"),),
+                    queries=(STORE.max("ostraka_recovery_throughput_bytes", "rate"),),
                     unit="Bps",
                 ),
                 Panel(
                     title="Time remaining",
                     description="Estimated time until the rebuild or rebalancing finishes.",
-                    queries=(_gauge_query("ostraka_recovery_eta_seconds", "remaining"),),
+                    queries=(STORE.max("ostraka_recovery_eta_seconds", "remaining"),),
                     unit="s",
                 ),
                 Panel(
@@ -210,8 +181,8 @@ HEALTH = Dashboard(
                     description="Partitions that still need rebuilds or moves, and the keepers "
                     "that share this work.",
                     queries=(
-                        _gauge_query("ostraka_recovery_partitions_left", "partitions"),
-                        _gauge_query("ostraka_recovery_keepers", "keepers"),
+                        STORE.max("ostraka_recovery_partitions_left", "partitions"),
+                        STORE.max("ostraka_recovery_keepers", "keepers"),
                     ),
                     width=12,
                 ),
@@ -219,12 +190,7 @@ HEALTH = Dashboard(
                     title="Recovery speed",
                     description="The level that `ostraka admin settings set --recovery-speed` "
                     "selects. It limits background work on drives that clients use.",
-                    queries=(
-                        Query(
-                            'max by (job, level) (ostraka_recovery_speed{job=~"$job"}) > 0',
-                            "{{level}}",
-                        ),
-                    ),
+                    queries=(_positive(STORE.max("ostraka_recovery_speed", by="job, level")),),
                     width=12,
                 ),
             ),
@@ -235,13 +201,7 @@ HEALTH = Dashboard(
                 Panel(
                     title="Space used",
                     description="Percentage of the total drive capacity that is in use.",
-                    queries=(
-                        Query(
-                            "1 - sum by (job) (max by (job, drive)"
-                            ' (ostraka_drive_free_bytes{job=~"$job"})) / sum by (job)'
-                            ' (max by (job, drive) (ostraka_drive_capacity_bytes{job=~"$job"}))'
-                        ),
-                    ),
+                    queries=(Query(f"1 - {_FREE} / {_CAPACITY}"),),
                     unit="percentunit",
                     kind=PanelType.NUMBER,
                     width=6,
@@ -256,18 +216,7 @@ HEALTH = Dashboard(
                     title="Raw capacity",
                     description="Total and free space of all drives, including erasure coding "
                     "overhead.",
-                    queries=(
-                        Query(
-                            "sum by (job) (max by (job, drive)"
-                            ' (ostraka_drive_capacity_bytes{job=~"$job"}))',
-                            "capacity",
-                        ),
-                        Query(
-                            "sum by (job) (max by (job, drive)"
-                            ' (ostraka_drive_free_bytes{job=~"$job"}))',
-                            "free",
-                        ),
-                    ),
+                    queries=(_CAPACITY, _FREE),
                     unit="bytes",
                     width=9,
                 ),
@@ -294,12 +243,7 @@ HEALTH = Dashboard(
                 Panel(
                     title="Requests",
                     description="Requests per second.",
-                    queries=(
-                        Query(
-                            "sum by (job) (rate(ostraka_requests_total"
-                            '{job=~"$job"}[$__rate_interval]))'
-                        ),
-                    ),
+                    queries=(STORE.sum_rate("ostraka_requests_total"),),
                     unit="reqps",
                 ),
                 Panel(
@@ -321,16 +265,8 @@ HEALTH = Dashboard(
                     title="Throughput",
                     description="Bytes per second in request and response bodies.",
                     queries=(
-                        Query(
-                            "sum by (job) (rate(ostraka_received_bytes_total"
-                            '{job=~"$job"}[$__rate_interval]))',
-                            "in",
-                        ),
-                        Query(
-                            "sum by (job) (rate(ostraka_sent_bytes_total"
-                            '{job=~"$job"}[$__rate_interval]))',
-                            "out",
-                        ),
+                        STORE.sum_rate("ostraka_received_bytes_total", "in"),
+                        STORE.sum_rate("ostraka_sent_bytes_total", "out"),
                     ),
                     unit="Bps",
                 ),
@@ -343,12 +279,8 @@ HEALTH = Dashboard(
                     title="Repair",
                     description="Shards waiting for repair, and shards rebuilt per second.",
                     queries=(
-                        Query('max by (job) (ostraka_repairs_pending{job=~"$job"})', "pending"),
-                        Query(
-                            "max by (job) (rate(ostraka_repairs_total"
-                            '{job=~"$job"}[$__rate_interval]))',
-                            "rebuilt per second",
-                        ),
+                        STORE.max("ostraka_repairs_pending", "pending"),
+                        STORE.max_rate("ostraka_repairs_total", "rebuilt per second"),
                     ),
                 ),
                 Panel(
@@ -357,8 +289,8 @@ HEALTH = Dashboard(
                     "freed yet. Orphans are shards that no record refers to; they are quarantined "
                     "after a grace period.",
                     queries=(
-                        Query('max by (job) (ostraka_garbage_pending{job=~"$job"})', "garbage"),
-                        Query('max by (job) (ostraka_orphan_shards{job=~"$job"})', "orphan shards"),
+                        STORE.max("ostraka_garbage_pending", "garbage"),
+                        STORE.max("ostraka_orphan_shards", "orphan shards"),
                     ),
                 ),
                 Panel(
@@ -367,10 +299,8 @@ HEALTH = Dashboard(
                     "retained until the download ends. Orphans are retained for their retention "
                     "period.",
                     queries=(
-                        Query(
-                            'max by (job) (ostraka_garbage_read_bytes{job=~"$job"})', "downloads"
-                        ),
-                        Query('max by (job) (ostraka_set_aside_bytes{job=~"$job"})', "orphans"),
+                        STORE.max("ostraka_garbage_read_bytes", "downloads"),
+                        STORE.max("ostraka_set_aside_bytes", "orphans"),
                     ),
                     unit="bytes",
                 ),
@@ -392,31 +322,23 @@ HEALTH = Dashboard(
                     description="Overwrites and deletes per second that were delayed or rejected "
                     "because too much garbage is waiting to be collected.",
                     queries=(
-                        Query(
-                            "sum by (job) (rate(ostraka_garbage_slowed_commits_total"
-                            '{job=~"$job"}[$__rate_interval]))',
-                            "throttled",
-                        ),
-                        Query(
-                            "sum by (job) (rate(ostraka_garbage_refused_commits_total"
-                            '{job=~"$job"}[$__rate_interval]))',
-                            "rejected",
-                        ),
+                        STORE.sum_rate("ostraka_garbage_slowed_commits_total", "throttled"),
+                        STORE.sum_rate("ostraka_garbage_refused_commits_total", "rejected"),
                     ),
                 ),
                 Panel(
                     title="Map epoch",
                     description="Version of the current cluster map. It increases with every "
                     "change to drives or schemes.",
-                    queries=(_gauge_query("ostraka_map_epoch", "epoch"),),
+                    queries=(STORE.max("ostraka_map_epoch", "epoch"),),
                 ),
                 Panel(
                     title="Pending moves",
                     description="Earlier map epochs that are still open, and shards that are not "
                     "yet on the drive that the current map assigns them.",
                     queries=(
-                        _gauge_query("ostraka_map_open_epochs", "open epochs"),
-                        _gauge_query("ostraka_misplaced_shards", "misplaced shards"),
+                        STORE.max("ostraka_map_open_epochs", "open epochs"),
+                        STORE.max("ostraka_misplaced_shards", "misplaced shards"),
                     ),
                 ),
                 Panel(
@@ -425,9 +347,7 @@ HEALTH = Dashboard(
                     "Newer writes may not be included.",
                     queries=(
                         Query(
-                            "time() - max by (job)"
-                            ' (ostraka_inventory_timestamp_seconds{job=~"$job"})',
-                            "age",
+                            f"time() - {STORE.max('ostraka_inventory_timestamp_seconds')}", "age"
                         ),
                     ),
                     unit="s",
@@ -436,16 +356,15 @@ HEALTH = Dashboard(
                     title="Blobs with estimated tolerance",
                     description="The keeper tracks a limited number of drive sets individually. "
                     "For blobs on other sets, the reported tolerance is a lower bound.",
-                    queries=(_gauge_query("ostraka_coarse_blobs", "blobs"),),
+                    queries=(STORE.max("ostraka_coarse_blobs", "blobs"),),
                 ),
                 Panel(
                     title="Background job rate",
                     description="Work that each of the keeper's jobs completes per second, in the "
                     "job's own unit.",
                     queries=(
-                        Query(
-                            'max by (job, duty, unit) (ostraka_background_rate{job=~"$job"})',
-                            "{{duty}}, {{unit}}",
+                        STORE.max(
+                            "ostraka_background_rate", "{{duty}}, {{unit}}", by="job, duty, unit"
                         ),
                     ),
                 ),
@@ -454,9 +373,8 @@ HEALTH = Dashboard(
                     description="Remaining work of each of the keeper's jobs, in the job's own "
                     "unit, if it is known.",
                     queries=(
-                        Query(
-                            'max by (job, duty, unit) (ostraka_background_left{job=~"$job"})',
-                            "{{duty}}, {{unit}}",
+                        STORE.max(
+                            "ostraka_background_left", "{{duty}}, {{unit}}", by="job, duty, unit"
                         ),
                     ),
                 ),
@@ -464,27 +382,22 @@ HEALTH = Dashboard(
                     title="Background job time remaining",
                     description="Estimated time until each job finishes at its current rate. 0 "
                     "when no work is left.",
-                    queries=(
-                        Query(
-                            'max by (job, duty) (ostraka_background_eta_seconds{job=~"$job"})',
-                            "{{duty}}",
-                        ),
-                    ),
+                    queries=(STORE.max("ostraka_background_eta_seconds", by="job, duty"),),
                     unit="s",
                 ),
                 Panel(
                     title="Scrub",
                     description="Shards verified and blobs decoded per second.",
                     queries=(
-                        _scrub_rate("shards", "shards"),
-                        _scrub_rate("decoded_blobs", "decoded blobs"),
+                        STORE.max_rate("ostraka_scrub_shards_total", "shards"),
+                        STORE.max_rate("ostraka_scrub_decoded_blobs_total", "decoded blobs"),
                     ),
                 ),
                 Panel(
                     title="Scrub throughput",
                     description="Bytes verified per second. A pass has a fixed duration, so the "
                     "rate grows with the amount of stored data.",
-                    queries=(_scrub_rate("bytes", "bytes"),),
+                    queries=(STORE.max_rate("ostraka_scrub_bytes_total", "bytes"),),
                     unit="Bps",
                 ),
                 Panel(
@@ -493,28 +406,22 @@ HEALTH = Dashboard(
                     "their drive failed, and blobs whose decoded content differs from what was "
                     "stored (should always be 0).",
                     queries=(
-                        _scrub_total("damaged_shards", "damaged"),
-                        _scrub_total("skipped_shards", "skipped"),
-                        _scrub_total("different_blobs", "mismatched blobs"),
+                        STORE.max("ostraka_scrub_damaged_shards_total", "damaged"),
+                        STORE.max("ostraka_scrub_skipped_shards_total", "skipped"),
+                        STORE.max("ostraka_scrub_different_blobs_total", "mismatched blobs"),
                     ),
                 ),
                 Panel(
                     title="Damaged metadata records",
                     description="Records that cannot be decoded and could not be repaired from "
                     "the drives.",
-                    queries=(
-                        Query('max by (job) (ostraka_metadata_records_damaged{job=~"$job"})'),
-                    ),
+                    queries=(STORE.max("ostraka_metadata_records_damaged"),),
                 ),
                 Panel(
                     title="Oldest scrub age",
                     description="Time since the least recently scrubbed data was verified. By "
                     "default, a pass takes 14 days.",
-                    queries=(
-                        Query(
-                            'max by (job) (ostraka_scrub_oldest_age_seconds{job=~"$job"})', "oldest"
-                        ),
-                    ),
+                    queries=(STORE.max("ostraka_scrub_oldest_age_seconds", "oldest"),),
                     unit="s",
                 ),
                 Panel(
@@ -522,16 +429,14 @@ HEALTH = Dashboard(
                     description="The keeper copies the metadata to the drives as a snapshot plus "
                     "later changes. A rebuild from the drives would miss changes that are newer "
                     "than this.",
-                    queries=(
-                        Query('max by (job) (ostraka_snapshot_age_seconds{job=~"$job"})', "age"),
-                    ),
+                    queries=(STORE.max("ostraka_snapshot_age_seconds", "age"),),
                     unit="s",
                 ),
                 Panel(
                     title="Metadata snapshot size",
                     description="Size of the latest snapshot plus later changes. It drops when a "
                     "new snapshot starts.",
-                    queries=(Query('max by (job) (ostraka_snapshot_bytes{job=~"$job"})', "bytes"),),
+                    queries=(STORE.max("ostraka_snapshot_bytes", "bytes"),),
                     unit="bytes",
                 ),
                 Panel(
@@ -540,21 +445,11 @@ HEALTH = Dashboard(
                     "parts written per second. Also shows whether a rebuild, or metadata restored "
                     "from a backup, is waiting for confirmation.",
                     queries=(
-                        Query('max by (job) (ostraka_snapshot_running{job=~"$job"})', "running"),
-                        Query('max by (job) (ostraka_snapshot_keys{job=~"$job"})', "keys"),
-                        Query(
-                            "max by (job) (rate(ostraka_snapshot_parts_total"
-                            '{job=~"$job"}[$__rate_interval]))',
-                            "parts per second",
-                        ),
-                        Query(
-                            'max by (job) (ostraka_rebuild_unconfirmed{job=~"$job"})',
-                            "unconfirmed rebuild",
-                        ),
-                        Query(
-                            'max by (job) (ostraka_metadata_behind{job=~"$job"})',
-                            "metadata older than the drives",
-                        ),
+                        STORE.max("ostraka_snapshot_running", "running"),
+                        STORE.max("ostraka_snapshot_keys", "keys"),
+                        STORE.max_rate("ostraka_snapshot_parts_total", "parts per second"),
+                        STORE.max("ostraka_rebuild_unconfirmed", "unconfirmed rebuild"),
+                        STORE.max("ostraka_metadata_behind", "metadata older than the drives"),
                     ),
                 ),
                 Panel(
@@ -562,23 +457,13 @@ HEALTH = Dashboard(
                     description="Objects, versions, delete markers and uploads that lifecycle "
                     'rules expire or transition per second. The outcome "unreadable" counts '
                     "damaged records.",
-                    queries=(
-                        Query(
-                            "max by (job, outcome) (rate(ostraka_lifecycle_records_total"
-                            '{job=~"$job"}[$__rate_interval]))',
-                            "{{outcome}}",
-                        ),
-                    ),
+                    queries=(STORE.max_rate("ostraka_lifecycle_records_total", by="job, outcome"),),
                 ),
                 Panel(
                     title="Lifecycle transition throughput",
                     description="Stored bytes moved to other storage classes per second.",
                     queries=(
-                        Query(
-                            "max by (job) (rate(ostraka_lifecycle_transitioned_bytes_total"
-                            '{job=~"$job"}[$__rate_interval]))',
-                            "{{job}}",
-                        ),
+                        STORE.max_rate("ostraka_lifecycle_transitioned_bytes_total", "{{job}}"),
                     ),
                     unit="Bps",
                 ),
@@ -588,21 +473,9 @@ HEALTH = Dashboard(
                     "because the data is unreadable, and writes that skipped a drive or were "
                     "stored at reduced width.",
                     queries=(
-                        Query(
-                            "sum by (job) (rate(ostraka_degraded_reads_total"
-                            '{job=~"$job"}[$__rate_interval]))',
-                            "reads",
-                        ),
-                        Query(
-                            "sum by (job) (rate(ostraka_unreadable_reads_total"
-                            '{job=~"$job"}[$__rate_interval]))',
-                            "failed reads",
-                        ),
-                        Query(
-                            "sum by (job) (rate(ostraka_degraded_writes_total"
-                            '{job=~"$job"}[$__rate_interval]))',
-                            "writes",
-                        ),
+                        STORE.sum_rate("ostraka_degraded_reads_total", "reads"),
+                        STORE.sum_rate("ostraka_unreadable_reads_total", "failed reads"),
+                        STORE.sum_rate("ostraka_degraded_writes_total", "writes"),
                     ),
                     unit="reqps",
                 ),

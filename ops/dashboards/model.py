@@ -24,6 +24,9 @@ class Query:
     expression: str
     legend: str = ""
 
+    def __str__(self) -> str:
+        return self.expression
+
 
 @dataclass(frozen=True, slots=True)
 class Threshold:

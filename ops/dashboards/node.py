@@ -1,32 +1,14 @@
 """The node dashboard: its drives, their latency, and its process."""
 
+from ops.dashboards.drives import FLUSHES, mean_latency
 from ops.dashboards.model import Dashboard, Panel, Query, Row, Variable
+from ops.dashboards.queries import STORE
 
-_SELECTOR = 'job=~"$job",instance=~"$instance"'
-_DRIVE = "{{instance}} {{drive}}"
-
-
-def _rate_expression(metric: str, by: str, extra_labels: str = "") -> str:
-    return f"sum by ({by}) (rate({metric}{{{_SELECTOR}{extra_labels}}}[$__rate_interval]))"
+_NODES = STORE.where('instance=~"$instance"')
 
 
-def _mean_expression(by: str, extra_labels: str = "") -> str:
-    seconds = _rate_expression("ostraka_shard_operation_seconds_total", by, extra_labels)
-    return (
-        f"{seconds} / ({_rate_expression('ostraka_shard_operations_total', by, extra_labels)} > 0)"
-    )
-
-
-def _panel(
-    title: str, description: str, expression: str, legend: str, unit: str = "short"
-) -> Panel:
-    return Panel(
-        title=title, description=description, queries=(Query(expression, legend),), unit=unit
-    )
-
-
-def _process_metric_expression(metric: str, extra_labels: str = "") -> str:
-    return f"max by (instance, process) ({metric}{{{_SELECTOR}{extra_labels}}})"
+def _panel(title: str, description: str, query: Query, unit: str = "short") -> Panel:
+    return Panel(title=title, description=description, queries=(query,), unit=unit)
 
 
 NODE = Dashboard(
@@ -42,42 +24,36 @@ NODE = Dashboard(
                 _panel(
                     "Drives by state",
                     "Number of drives in each state, as reported by the node.",
-                    f"max by (node, state) (ostraka_node_drives{{{_SELECTOR}}})",
-                    "{{node}} {{state}}",
+                    _NODES.max("ostraka_node_drives", by="node, state"),
                 ),
                 _panel(
                     "Operations by drive",
                     "Shard operations of all types per second.",
-                    _rate_expression("ostraka_shard_operations_total", "instance, drive"),
-                    _DRIVE,
+                    _NODES.sum_rate("ostraka_shard_operations_total", by="instance, drive"),
                     "ops",
                 ),
                 _panel(
                     "Operations by type",
                     "Shard operations per second on all of the node's drives.",
-                    _rate_expression("ostraka_shard_operations_total", "instance, operation"),
-                    "{{instance}} {{operation}}",
+                    _NODES.sum_rate("ostraka_shard_operations_total", by="instance, operation"),
                     "ops",
                 ),
                 _panel(
                     "Throughput by drive",
                     "Shard bytes per second.",
-                    _rate_expression("ostraka_shard_bytes_total", "instance, drive"),
-                    _DRIVE,
+                    _NODES.sum_rate("ostraka_shard_bytes_total", by="instance, drive"),
                     "Bps",
                 ),
                 _panel(
                     "Mean latency by drive",
                     "A drive that is much slower than the others may be failing.",
-                    _mean_expression("instance, drive"),
-                    _DRIVE,
+                    mean_latency(_NODES, by="instance, drive"),
                     "s",
                 ),
                 _panel(
                     "Mean flush latency by drive",
                     "A flush makes a group of writes durable.",
-                    _mean_expression("instance, drive", ',operation="flush"'),
-                    _DRIVE,
+                    mean_latency(_NODES.where(FLUSHES), by="instance, drive"),
                     "s",
                 ),
             ),
@@ -88,21 +64,20 @@ NODE = Dashboard(
                 _panel(
                     "CPU",
                     "CPU cores used by each process.",
-                    _rate_expression("ostraka_process_cpu_seconds_total", "instance, process"),
-                    "{{instance}} {{process}}",
+                    _NODES.sum_rate("ostraka_process_cpu_seconds_total", by="instance, process"),
                 ),
                 _panel(
                     "Event loop lag",
                     "Longest timer delay in the last one to two minutes.",
-                    _process_metric_expression("ostraka_event_loop_lag_seconds"),
-                    "{{instance}} {{process}}",
+                    _NODES.max("ostraka_event_loop_lag_seconds", by="instance, process"),
                     "s",
                 ),
                 _panel(
                     "Resident memory",
                     "Resident set size of each process.",
-                    _process_metric_expression("ostraka_process_memory_bytes", ',kind="resident"'),
-                    "{{instance}} {{process}}",
+                    _NODES.where('kind="resident"').max(
+                        "ostraka_process_memory_bytes", by="instance, process"
+                    ),
                     "bytes",
                 ),
             ),

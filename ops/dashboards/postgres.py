@@ -1,17 +1,12 @@
 """The PostgreSQL dashboard: availability, size and the metadata writer's commits."""
 
 from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Threshold
+from ops.dashboards.queries import STORE
 
-_SELECTOR = '{job=~"$job"}'
-_IN_USE = f"max by (job) (ostraka_postgres_in_use{_SELECTOR})"
-
-
-def _gauge(name: str, legend: str = "") -> Query:
-    return Query(f"max by (job) (ostraka_postgres_{name}{_SELECTOR})", legend)
-
-
-def _rate(name: str) -> str:
-    return f"max by (job) (rate(ostraka_postgres_{name}_total{_SELECTOR}[$__rate_interval]))"
+_IN_USE = STORE.max("ostraka_postgres_in_use")
+_FILE_SIZE = STORE.where('kind="file"').max("ostraka_metadata_size_bytes")
+_COMMITS = STORE.max_rate("ostraka_postgres_commits_total", "commits")
+_COMMIT_SECONDS = STORE.max_rate("ostraka_postgres_commit_seconds_total")
 
 
 _TWO_ARE_SAFE = (Threshold(None, "red"), Threshold(1, "orange"), Threshold(2, "green"))
@@ -28,7 +23,7 @@ POSTGRES = Dashboard(
                 Panel(
                     title="Records in PostgreSQL",
                     description="1 once the records are in PostgreSQL, and 0 before.",
-                    queries=(Query(_IN_USE),),
+                    queries=(_IN_USE,),
                     kind=PanelType.NUMBER,
                     height=5,
                 ),
@@ -36,7 +31,7 @@ POSTGRES = Dashboard(
                     title="Connected standbys",
                     description="Without a standby, all requests fail, unless the database is "
                     "meant to be a single server.",
-                    queries=(_gauge("standbys"),),
+                    queries=(STORE.max("ostraka_postgres_standbys"),),
                     kind=PanelType.NUMBER,
                     height=5,
                     thresholds=_TWO_ARE_SAFE,
@@ -45,7 +40,7 @@ POSTGRES = Dashboard(
                     title="Working metadata writers",
                     description="Keepers that can write to the database. One is active, and the "
                     "others can take over.",
-                    queries=(_gauge("writers"),),
+                    queries=(STORE.max("ostraka_postgres_writers"),),
                     kind=PanelType.NUMBER,
                     height=5,
                     thresholds=_TWO_ARE_SAFE,
@@ -54,27 +49,24 @@ POSTGRES = Dashboard(
                     title="Database size",
                     description="Size of Ostraka's tables and indexes. Ostraka cannot see how much "
                     "space the database's disk has left.",
-                    queries=(
-                        Query(
-                            'max by (job) (ostraka_metadata_size_bytes{job=~"$job",kind="file"})'
-                            f" * {_IN_USE}",
-                            "size",
-                        ),
-                    ),
+                    queries=(Query(f"{_FILE_SIZE} * {_IN_USE}", "size"),),
                     unit="bytes",
                 ),
                 Panel(
                     title="Records",
                     description="PostgreSQL's estimate, and the progress of a move from etcd.",
                     queries=(
-                        _gauge("records", "records"),
-                        _gauge("moved_records", "copied by the move"),
+                        STORE.max("ostraka_postgres_records", "records"),
+                        STORE.max("ostraka_postgres_moved_records", "copied by the move"),
                     ),
                 ),
                 Panel(
                     title="Connections",
                     description="Connections to the primary from all programs, and their limit.",
-                    queries=(_gauge("connections", "open"), _gauge("connections_max", "limit")),
+                    queries=(
+                        STORE.max("ostraka_postgres_connections", "open"),
+                        STORE.max("ostraka_postgres_connections_max", "limit"),
+                    ),
                 ),
             ),
         ),
@@ -86,8 +78,8 @@ POSTGRES = Dashboard(
                     description="Concurrent transactions share a commit. An idle writer commits "
                     "twice a second.",
                     queries=(
-                        Query(_rate("requests"), "transactions"),
-                        Query(_rate("commits"), "commits"),
+                        STORE.max_rate("ostraka_postgres_requests_total", "transactions"),
+                        _COMMITS,
                     ),
                     unit="ops",
                     width=12,
@@ -96,12 +88,7 @@ POSTGRES = Dashboard(
                     title="Mean commit latency",
                     description="Time until the primary and a standby have flushed a batch. Every "
                     "write waits for one.",
-                    queries=(
-                        Query(
-                            f"{_rate('commit_seconds')} / clamp_min({_rate('commits')}, 0.001)",
-                            "mean",
-                        ),
-                    ),
+                    queries=(Query(f"{_COMMIT_SECONDS} / clamp_min({_COMMITS}, 0.001)", "mean"),),
                     unit="s",
                     width=12,
                 ),

@@ -1,9 +1,11 @@
 """The process dashboard: CPU, memory, event loop and file descriptors."""
 
-from ops.dashboards.model import Dashboard, Panel, Query, Row, Variable
+from ops.dashboards.model import Dashboard, Panel, Row, Variable
+from ops.dashboards.queries import STORE
 
-_SELECTOR = 'job=~"$job",instance=~"$instance"'
-_LEGEND = "{{instance}} {{process}}"
+_INSTANCES = STORE.where('instance=~"$instance"')
+_RESIDENT = _INSTANCES.where('kind="resident"')
+_PROPORTIONAL = _INSTANCES.where('kind="proportional"')
 
 PROCESSES = Dashboard(
     name="processes",
@@ -18,10 +20,8 @@ PROCESSES = Dashboard(
                     title="CPU",
                     description="CPU cores used by each process.",
                     queries=(
-                        Query(
-                            "sum by (instance, process) (rate(ostraka_process_cpu_seconds_total"
-                            f"{{{_SELECTOR}}}[$__rate_interval]))",
-                            _LEGEND,
+                        _INSTANCES.sum_rate(
+                            "ostraka_process_cpu_seconds_total", by="instance, process"
                         ),
                     ),
                     width=12,
@@ -32,11 +32,7 @@ PROCESSES = Dashboard(
                     description="Longest timer delay in the last one to two minutes. Clients "
                     "notice delays of more than a second.",
                     queries=(
-                        Query(
-                            "max by (instance, process)"
-                            f" (ostraka_event_loop_lag_seconds{{{_SELECTOR}}})",
-                            _LEGEND,
-                        ),
+                        _INSTANCES.max("ostraka_event_loop_lag_seconds", by="instance, process"),
                     ),
                     unit="s",
                     width=12,
@@ -46,11 +42,7 @@ PROCESSES = Dashboard(
                     description="Resident set size of each process. Shared pages count toward "
                     "every process that maps them.",
                     queries=(
-                        Query(
-                            "max by (instance, process) (ostraka_process_memory_bytes"
-                            f'{{{_SELECTOR},kind="resident"}})',
-                            _LEGEND,
-                        ),
+                        _RESIDENT.max("ostraka_process_memory_bytes", by="instance, process"),
                     ),
                     unit="bytes",
                 ),
@@ -58,25 +50,13 @@ PROCESSES = Dashboard(
                     title="Memory per instance",
                     description="Sum of the proportional set sizes of all processes, which is the "
                     "memory that the instance actually uses.",
-                    queries=(
-                        Query(
-                            "sum by (instance) (ostraka_process_memory_bytes"
-                            f'{{{_SELECTOR},kind="proportional"}})',
-                            "{{instance}}",
-                        ),
-                    ),
+                    queries=(_PROPORTIONAL.sum("ostraka_process_memory_bytes", by="instance"),),
                     unit="bytes",
                 ),
                 Panel(
                     title="Open file descriptors",
                     description="Open connections and files of each process.",
-                    queries=(
-                        Query(
-                            "max by (instance, process) "
-                            f"(ostraka_process_open_files{{{_SELECTOR}}})",
-                            _LEGEND,
-                        ),
-                    ),
+                    queries=(_INSTANCES.max("ostraka_process_open_files", by="instance, process"),),
                 ),
             ),
         ),

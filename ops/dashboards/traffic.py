@@ -1,29 +1,21 @@
 """The traffic dashboard: requests, errors and latency by S3 operation."""
 
+from collections.abc import Callable
+
 from ops.dashboards.model import Dashboard, Panel, Query, Row, Variable
+from ops.dashboards.queries import STORE
 
-_SELECTOR = '{job=~"$job",operation=~"$operation"}'
-
-
-def _rate_query(metric: str, by: str, legend: str) -> Query:
-    return Query(f"sum by ({by}) (rate({metric}{_SELECTOR}[$__rate_interval]))", legend)
+_OPERATIONS = STORE.where('operation=~"$operation"')
 
 
-def _quantile_query(share: float, metric: str, legend: str, by: str = "job") -> Query:
-    rate = f"rate({metric}_bucket{_SELECTOR}[$__rate_interval])"
-    return Query(f"histogram_quantile({share}, sum by ({by}, le) ({rate}))", legend)
+def _event_rate(kind: str, suffix: str = "") -> Query:
+    legend = "{{destination}}" + suffix
+    return STORE.max_rate(f"ostraka_events_{kind}_total", legend, by="destination")
 
 
-def _event_rate(kind: str, legend: str) -> Query:
-    """Query an event counter's rate. Every gateway and keeper reports the same value."""
-    rate = f'rate(ostraka_events_{kind}_total{{job=~"$job"}}[$__rate_interval])'
-    return Query(f"max by (destination) ({rate})", legend)
-
-
-def _replication_rate(kind: str, legend: str) -> Query:
-    """Query a replication counter's rate. Every gateway and keeper reports the same value."""
-    rate = f'rate(ostraka_replication_{kind}_total{{job=~"$job"}}[$__rate_interval])'
-    return Query(f"max by (bucket, destination) ({rate})", legend)
+def _replication(query: Callable[..., Query], name: str, suffix: str = "") -> Query:
+    legend = "{{bucket}} → {{destination}}" + suffix
+    return query(f"ostraka_replication_{name}", legend, by="bucket, destination")
 
 
 TRAFFIC = Dashboard(
@@ -38,7 +30,7 @@ TRAFFIC = Dashboard(
                 Panel(
                     title="Requests by operation",
                     description="Requests per second.",
-                    queries=(_rate_query("ostraka_requests_total", "operation", "{{operation}}"),),
+                    queries=(_OPERATIONS.sum_rate("ostraka_requests_total", by="operation"),),
                     unit="reqps",
                     width=12,
                     stacked=True,
@@ -47,7 +39,7 @@ TRAFFIC = Dashboard(
                     title="Responses by code",
                     description="Responses per second, by HTTP status for successes and by S3 "
                     "error code for failures.",
-                    queries=(_rate_query("ostraka_requests_total", "code", "{{code}}"),),
+                    queries=(_OPERATIONS.sum_rate("ostraka_requests_total", by="code"),),
                     unit="reqps",
                     width=12,
                     stacked=True,
@@ -55,28 +47,19 @@ TRAFFIC = Dashboard(
                 Panel(
                     title="Requests in flight",
                     description="Requests that each gateway is currently serving.",
-                    queries=(
-                        Query(
-                            'sum by (instance) (ostraka_requests_inflight{job=~"$job"})',
-                            "{{instance}}",
-                        ),
-                    ),
+                    queries=(STORE.sum("ostraka_requests_inflight", by="instance"),),
                 ),
                 Panel(
                     title="Bytes received by operation",
                     description="Bytes per second in request bodies.",
-                    queries=(
-                        _rate_query("ostraka_received_bytes_total", "operation", "{{operation}}"),
-                    ),
+                    queries=(_OPERATIONS.sum_rate("ostraka_received_bytes_total", by="operation"),),
                     unit="Bps",
                     stacked=True,
                 ),
                 Panel(
                     title="Bytes sent by operation",
                     description="Bytes per second in response bodies.",
-                    queries=(
-                        _rate_query("ostraka_sent_bytes_total", "operation", "{{operation}}"),
-                    ),
+                    queries=(_OPERATIONS.sum_rate("ostraka_sent_bytes_total", by="operation"),),
                     unit="Bps",
                     stacked=True,
                 ),
@@ -89,9 +72,9 @@ TRAFFIC = Dashboard(
                     title="Time to first byte",
                     description="p50, p90 and p99 across all selected operations.",
                     queries=(
-                        _quantile_query(0.5, "ostraka_first_byte_seconds", "p50"),
-                        _quantile_query(0.9, "ostraka_first_byte_seconds", "p90"),
-                        _quantile_query(0.99, "ostraka_first_byte_seconds", "p99"),
+                        _OPERATIONS.quantile(0.5, "ostraka_first_byte_seconds", "p50"),
+                        _OPERATIONS.quantile(0.9, "ostraka_first_byte_seconds", "p90"),
+                        _OPERATIONS.quantile(0.99, "ostraka_first_byte_seconds", "p99"),
                     ),
                     unit="s",
                 ),
@@ -99,9 +82,9 @@ TRAFFIC = Dashboard(
                     title="Request duration",
                     description="Includes the transfer of the body, so large objects take longer.",
                     queries=(
-                        _quantile_query(0.5, "ostraka_request_seconds", "p50"),
-                        _quantile_query(0.9, "ostraka_request_seconds", "p90"),
-                        _quantile_query(0.99, "ostraka_request_seconds", "p99"),
+                        _OPERATIONS.quantile(0.5, "ostraka_request_seconds", "p50"),
+                        _OPERATIONS.quantile(0.9, "ostraka_request_seconds", "p90"),
+                        _OPERATIONS.quantile(0.99, "ostraka_request_seconds", "p99"),
                     ),
                     unit="s",
                 ),
@@ -109,9 +92,7 @@ TRAFFIC = Dashboard(
                     title="p99 time to first byte by operation",
                     description="1% of requests wait longer than this.",
                     queries=(
-                        _quantile_query(
-                            0.99, "ostraka_first_byte_seconds", "{{operation}}", "operation"
-                        ),
+                        _OPERATIONS.quantile(0.99, "ostraka_first_byte_seconds", by="operation"),
                     ),
                     unit="s",
                 ),
@@ -125,21 +106,16 @@ TRAFFIC = Dashboard(
                     description="Per second: delivered events, dropped events, and delivery "
                     "attempts in which the destination did not accept every event.",
                     queries=(
-                        _event_rate("delivered", "{{destination}}"),
-                        _event_rate("dropped", "{{destination}} dropped"),
-                        _event_rate("failed", "{{destination}} failed"),
+                        _event_rate("delivered"),
+                        _event_rate("dropped", " dropped"),
+                        _event_rate("failed", " failed"),
                     ),
                     width=12,
                 ),
                 Panel(
                     title="Queued events",
                     description="Events waiting for delivery. An event is dropped after one day.",
-                    queries=(
-                        Query(
-                            'max by (destination) (ostraka_events_waiting{job=~"$job"})',
-                            "{{destination}}",
-                        ),
-                    ),
+                    queries=(STORE.max("ostraka_events_waiting", by="destination"),),
                     width=12,
                 ),
             ),
@@ -152,15 +128,15 @@ TRAFFIC = Dashboard(
                     description="Per second: versions that the destination accepted, and failed "
                     "attempts.",
                     queries=(
-                        _replication_rate("sent", "{{bucket}} → {{destination}}"),
-                        _replication_rate("failed", "{{bucket}} → {{destination}} failed"),
+                        _replication(STORE.max_rate, "sent_total"),
+                        _replication(STORE.max_rate, "failed_total", " failed"),
                     ),
                     width=8,
                 ),
                 Panel(
                     title="Replication throughput by destination",
                     description="Object bytes per second that the destination accepted.",
-                    queries=(_replication_rate("sent_bytes", "{{bucket}} → {{destination}}"),),
+                    queries=(_replication(STORE.max_rate, "sent_bytes_total"),),
                     unit="Bps",
                     width=8,
                 ),
@@ -169,16 +145,8 @@ TRAFFIC = Dashboard(
                     description="Versions waiting to be replicated, and versions that the "
                     "destination rejected.",
                     queries=(
-                        Query(
-                            "max by (bucket, destination) "
-                            '(ostraka_replication_waiting{job=~"$job"})',
-                            "{{bucket}} → {{destination}}",
-                        ),
-                        Query(
-                            "max by (bucket, destination) "
-                            '(ostraka_replication_refused{job=~"$job"})',
-                            "{{bucket}} → {{destination}} rejected",
-                        ),
+                        _replication(STORE.max, "waiting"),
+                        _replication(STORE.max, "refused", " rejected"),
                     ),
                     width=8,
                 ),
@@ -190,25 +158,13 @@ TRAFFIC = Dashboard(
                 Panel(
                     title="Internal errors",
                     description="Requests per second that failed because of a bug.",
-                    queries=(
-                        Query(
-                            "sum by (instance) (rate(ostraka_internal_errors_total"
-                            '{job=~"$job"}[$__rate_interval]))',
-                            "{{instance}}",
-                        ),
-                    ),
+                    queries=(STORE.sum_rate("ostraka_internal_errors_total", by="instance"),),
                     width=12,
                 ),
                 Panel(
                     title="Dropped access log lines",
                     description="Access log lines per second that could not be written.",
-                    queries=(
-                        Query(
-                            "sum by (instance) (rate(ostraka_access_log_lost_lines_total"
-                            '{job=~"$job"}[$__rate_interval]))',
-                            "{{instance}}",
-                        ),
-                    ),
+                    queries=(STORE.sum_rate("ostraka_access_log_lost_lines_total", by="instance"),),
                     width=12,
                 ),
             ),
