@@ -1,7 +1,6 @@
 """The console's FastAPI application: session checks, security headers and template rendering."""
 
 from collections.abc import Awaitable, Callable
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlencode
@@ -25,22 +24,24 @@ from ops.console.forms import (
     safe_redirect_path,
     set_note_cookie,
 )
-from ops.console.handlers import Handler, Routes
-from ops.console.pages.browse import BrowsePages
-from ops.console.pages.buckets import BucketPages
-from ops.console.pages.default_history import DefaultHistoryPages
-from ops.console.pages.drives import DrivePages
-from ops.console.pages.history import HistoryPages
-from ops.console.pages.identity import IdentityPages
-from ops.console.pages.keys import KeyPages
-from ops.console.pages.live import LiveRequestPages
+from ops.console.handlers import Handler, date_in_days
+from ops.console.pages import (
+    browse,
+    buckets,
+    default_history,
+    drives,
+    history,
+    identity,
+    keys,
+    live,
+    objects,
+    principals,
+    roles,
+    settings,
+    status,
+    uploads,
+)
 from ops.console.pages.login import SESSION_COOKIE, LoginPages
-from ops.console.pages.objects import ObjectPages
-from ops.console.pages.principals import PrincipalPages
-from ops.console.pages.roles import RolePages
-from ops.console.pages.settings import SettingPages
-from ops.console.pages.status import OperatorPages
-from ops.console.pages.uploads import UploadPages
 from ops.console.session import SessionCookies
 from ops.console.sign_in import OidcSignInFlow
 from ops.console.static_files import ConsoleFiles
@@ -63,6 +64,10 @@ from placement.runtime.clock import Clock
 LANGUAGE_COOKIE_SECONDS: Final = 365 * 86_400
 THEME_COOKIE: Final = "ostraka-theme"
 """The cookie in which static/theme.js saves the choice of the light or the dark theme."""
+_PAGE_MODULES: Final = (
+    *(buckets, browse, objects, history, default_history, uploads, settings),
+    *(identity, keys, principals, roles, live, status, drives),
+)
 _PACKAGE_DIRECTORY: Final = Path(__file__).parent
 _SECURITY_HEADERS: Final = {
     "content-security-policy": "default-src 'none'; style-src 'self'; script-src 'self';"
@@ -88,7 +93,7 @@ class Console:
         self._endpoints = endpoints
         self._sessions = sessions
         self._clock = clock
-        self._login = LoginPages(self._render_page, endpoints, sessions, clock, sign_in)
+        self._login = LoginPages(endpoints, sessions, clock, sign_in)
         self._files = ConsoleFiles()
         self._templates = Environment(
             loader=FileSystemLoader(_PACKAGE_DIRECTORY / "templates"),
@@ -110,46 +115,26 @@ class Console:
             "languages": languages,
             "texts_for_scripts": texts_for_scripts,
             "static": self._files.address,
-            "today": self._today,
+            "today": lambda: date_in_days(clock),
             "file_type": file_type,
             "connection_snippets": connection_snippets,
         }
         self._templates.tests["error"] = lambda part: isinstance(part, ConsoleError)
 
-    def _today(self) -> str:
-        """Return today's date in UTC, which is the earliest expiration date that forms accept."""
-        return datetime.fromtimestamp(self._clock.now_ns() / 1e9, UTC).date().isoformat()
-
     def create_app(self) -> FastAPI:
         app = FastAPI(openapi_url=None, redirect_slashes=False)
+        app.state.render_page = self._render_page
         app.mount("/static", self._files)
         app.middleware("http")(self._apply_language_and_security)
-        for status in (404, 405):
-            app.add_exception_handler(status, self._not_found)
+        for code in (404, 405):
+            app.add_exception_handler(code, self._not_found)
         app.add_api_route("/health/live", _answer_liveness_probe, methods=["GET"])
         app.add_api_route("/language", _save_language_choice, methods=["POST"])
         self._login.add_routes(app)
-        for method, path, handler in self._routes():
-            app.add_api_route(path, self._require_session(handler), methods=[method])
+        for module in _PAGE_MODULES:
+            for (method, path), handler in module.routes.items():
+                app.add_api_route(path, self._require_session(handler), methods=[method])
         return app
-
-    def _routes(self) -> Routes:
-        return (
-            *BucketPages(self._render_page, self._clock).routes(),
-            *BrowsePages(self._render_page, self._clock).routes(),
-            *ObjectPages(self._render_page, self._clock).routes(),
-            *HistoryPages(self._render_page, self._clock).routes(),
-            *DefaultHistoryPages(self._render_page, self._clock).routes(),
-            *UploadPages().routes(),
-            *SettingPages(self._render_page).routes(),
-            *IdentityPages(self._render_page).routes(),
-            *KeyPages(self._render_page).routes(),
-            *PrincipalPages(self._render_page, self._clock).routes(),
-            *RolePages(self._render_page).routes(),
-            *LiveRequestPages(self._render_page).routes(),
-            *OperatorPages(self._render_page).routes(),
-            *DrivePages(self._render_page).routes(),
-        )
 
     async def _apply_language_and_security(
         self, request: Request, call_next: Callable[[Request], Awaitable[Response]]

@@ -1,24 +1,39 @@
 """Types and helpers that the console's page handlers share."""
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Protocol
+from datetime import UTC, datetime, timedelta
+from typing import Any, TypeVar
 
 from fastapi import Request, Response
-from fastapi.responses import HTMLResponse
 
 from ops.console.store import StoreClient
+from placement.runtime.clock import Clock
 
 Handler = Callable[[Request, StoreClient], Awaitable[Response]]
-Routes = tuple[tuple[str, str, Handler], ...]
-"""A table of routes, each given as HTTP method, path and handler."""
+H = TypeVar("H", bound=Handler)
 
 
-class Renderer(Protocol):
-    """A function that renders a template as an HTML response."""
+class Routes(dict[tuple[str, str], Handler]):
+    """A module's handlers by HTTP method and path. The application requires a session for each."""
 
-    def __call__(
-        self, request: Request, template: str, status: int = 200, **context: Any
-    ) -> HTMLResponse: ...
+    def add(self, method: str, path: str) -> Callable[[H], H]:
+        def register(handler: H) -> H:
+            self[method, path] = handler
+            return handler
+
+        return register
+
+
+def render(request: Request, template: str, status: int = 200, **context: Any) -> Response:
+    """Render a page with the templates of the console that received the request."""
+    page: Response = request.app.state.render_page(request, template, status, **context)
+    return page
+
+
+def date_in_days(clock: Clock, days: int = 0) -> str:
+    """Return the UTC date `days` days from today, in ISO 8601 format."""
+    now = datetime.fromtimestamp(clock.now_ns() / 1e9, UTC)
+    return (now + timedelta(days=days)).date().isoformat()
 
 
 def breadcrumbs(prefix: str) -> list[tuple[str, str]]:

@@ -124,7 +124,7 @@ class StoreClient:
         self._endpoints = endpoints
         self._host = host
         self._session = session
-        self._clock = clock
+        self.clock = clock
         self._credentials = SigningCredentials(
             session.access_key, session.secret_key, endpoints.region, session.token
         )
@@ -135,13 +135,13 @@ class StoreClient:
 
     def copy(self) -> "StoreClient":
         """Return a client with its own connections, for a response that outlives its handler."""
-        return StoreClient(self._endpoints, self._session, self._clock, self._host)
+        return StoreClient(self._endpoints, self._session, self.clock, self._host)
 
     def _create_client(self, url: str, credentials: SigningCredentials) -> S3Client:
         return S3Client(
             url,
             credentials,
-            self._clock,
+            self.clock,
             pinned_certificate=self._endpoints.pinned_certificate,
             response_size_bytes_max=RESPONSE_SIZE_BYTES_MAX,
         )
@@ -335,7 +335,7 @@ class StoreClient:
         return presigned_url(
             self.public_endpoint,
             self._credentials,
-            self._clock,
+            self.clock,
             bucket,
             key,
             query,

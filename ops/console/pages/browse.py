@@ -21,7 +21,7 @@ from ops.console.forms import (
     redirect,
     set_note_cookie,
 )
-from ops.console.handlers import Renderer, Routes, breadcrumbs, parent_prefix
+from ops.console.handlers import Routes, breadcrumbs, parent_prefix, render
 from ops.console.permissions import (
     can_list,
     can_open_history,
@@ -49,8 +49,8 @@ from ops.console.undo import (
 from ops.console.views.bucket_history import describe_deletion, read_keep_seconds
 from ops.console.views.previews import THUMBNAIL_SIZE_BYTES_MAX, csp_with_origin, has_thumbnail
 from ops.text.language import translate
-from placement.runtime.clock import Clock
 
+routes = Routes()
 UPLOAD_PART_SIZE_BYTES: Final = 64 << 20
 """Browsers upload larger files in parts of this size, or in larger parts if there are too many."""
 LAYOUT_COOKIE: Final = "ostraka-console-layout"
@@ -63,232 +63,226 @@ has JavaScript disabled.
 """
 
 
-class BrowsePages:
-    """Handlers for folder listings, and for bulk actions on the selected items."""
+@routes.add("GET", "/objects")
+async def _folder_page(request: Request, store: StoreClient) -> Response:
+    """Render a folder listing.
 
-    def __init__(self, render: Renderer, clock: Clock) -> None:
-        self._render = render
-        self._clock = clock
-
-    def routes(self) -> Routes:
-        return (
-            ("GET", "/objects", self._folder_page),
-            ("POST", "/folders", self._create_folder),
-            ("GET", "/folders/size", self._folder_size),
-            ("GET", "/folders/buckets", self._destination_buckets),
-            ("POST", "/zip", self._download_zip),
-            ("POST", "/objects/{action}", self._run_bulk_action),
-        )
-
-    async def _folder_page(self, request: Request, store: StoreClient) -> Response:
-        """Render a folder listing.
-
-        The `part` parameter requests only the table, for search.js. The `folder` parameter is a
-        name that the user typed, and redirects to the normalized prefix. The `layout` parameter
-        is remembered for other folders.
-        """
-        if folder_name := request.query_params.get("folder"):
-            query = {
-                "bucket": request.query_params.get("bucket", ""),
-                "prefix": folder_prefix(folder_name),
-            }
-            return RedirectResponse(f"/objects?{urlencode(query)}", 303)
-        view, token = _parse_view(request), request.query_params.get("token", "")
-        is_part = "part" in request.query_params
-        path = breadcrumbs(view.prefix)
-        here = path[-1][1] if path else ""
-        listing, permissions, unlistable, users, versioning, sees_deleted = await asyncio.gather(
-            self._list_or_search(store, view, token),
-            probe_permissions(store, view.bucket, here),
-            unlistable_parents(store, view.bucket, "" if is_part else here),
-            _user_names(store, needed=not is_part),
-            _versioning(store, view.bucket, needed=not is_part),
-            can_list(store, view.bucket, here, deleted=True),
-        )
-        common: dict[str, Any] = {
-            "bucket": view.bucket,
-            "here": here,
-            "path": path,
-            "unlistable": unlistable,
-            "part_size": UPLOAD_PART_SIZE_BYTES,
-            "is_listed": not isinstance(listing, ConsoleError),
+    The `part` parameter requests only the table, for search.js. The `folder` parameter is a
+    name that the user typed, and redirects to the normalized prefix. The `layout` parameter
+    is remembered for other folders.
+    """
+    if folder_name := request.query_params.get("folder"):
+        query = {
+            "bucket": request.query_params.get("bucket", ""),
+            "prefix": folder_prefix(folder_name),
         }
-        if isinstance(listing, ConsoleError):
-            if is_part or view.deleted or not permissions.can_upload:
-                raise listing
-            return self._render(request, "upload_only", **common)
-        folder, search = listing
-        is_empty = not (folder.prefixes or folder.objects or token or view.deleted or view.text)
-        seen = request.query_params.get("seen", "")[:12]
-        layout = request.query_params.get("layout", "")
-        is_grid = (layout or request.cookies.get(LAYOUT_COOKIE)) == "grid"
-        keep_seconds = None if is_part else await read_keep_seconds(store, view.bucket)
-        deletion = "" if is_part else read_undo_offer(request, view.bucket)
-        page = self._render(
-            request,
-            "object_list" if is_part else "objects",
-            **common,
-            prefix=view.prefix,
-            view=view,
-            permissions=permissions,
-            folder=folder,
-            search=search,
-            keys_searched=(int(seen) if seen.isdecimal() else 0)
-            + (search.keys_searched if search else 0),
-            page_size=PAGE_KEYS,
-            sort_key=sort_key,
-            token=token,
-            is_grid=is_grid,
-            has_thumbnail=has_thumbnail,
-            thumbnail_size_max=THUMBNAIL_SIZE_BYTES_MAX,
-            versioning=versioning,
-            delete_effect=describe_deletion(versioning, keep_seconds),
-            deletion="" if deletion and await is_undo_denied(store, deletion) else deletion,
-            can_see_deleted=sees_deleted,
-            has_history=not is_part
-            and await can_open_history(store, self._clock, view.bucket, here),
-            user_names=users,
-            access_levels=tuple(ACCESS_LEVELS),
-            has_deleted=is_empty and await _has_versions(store, view.bucket, view.prefix),
+        return RedirectResponse(f"/objects?{urlencode(query)}", 303)
+    view, token = _parse_view(request), request.query_params.get("token", "")
+    is_part = "part" in request.query_params
+    path = breadcrumbs(view.prefix)
+    here = path[-1][1] if path else ""
+    listing, permissions, unlistable, users, versioning, sees_deleted = await asyncio.gather(
+        _list_or_search(store, view, token),
+        probe_permissions(store, view.bucket, here),
+        unlistable_parents(store, view.bucket, "" if is_part else here),
+        _user_names(store, needed=not is_part),
+        _versioning(store, view.bucket, needed=not is_part),
+        can_list(store, view.bucket, here, deleted=True),
+    )
+    common: dict[str, Any] = {
+        "bucket": view.bucket,
+        "here": here,
+        "path": path,
+        "unlistable": unlistable,
+        "part_size": UPLOAD_PART_SIZE_BYTES,
+        "is_listed": not isinstance(listing, ConsoleError),
+    }
+    if isinstance(listing, ConsoleError):
+        if is_part or view.deleted or not permissions.can_upload:
+            raise listing
+        return render(request, "upload_only", **common)
+    folder, search = listing
+    is_empty = not (folder.prefixes or folder.objects or token or view.deleted or view.text)
+    seen = request.query_params.get("seen", "")[:12]
+    layout = request.query_params.get("layout", "")
+    is_grid = (layout or request.cookies.get(LAYOUT_COOKIE)) == "grid"
+    keep_seconds = None if is_part else await read_keep_seconds(store, view.bucket)
+    deletion = "" if is_part else read_undo_offer(request, view.bucket)
+    page = render(
+        request,
+        "object_list" if is_part else "objects",
+        **common,
+        prefix=view.prefix,
+        view=view,
+        permissions=permissions,
+        folder=folder,
+        search=search,
+        keys_searched=(int(seen) if seen.isdecimal() else 0)
+        + (search.keys_searched if search else 0),
+        page_size=PAGE_KEYS,
+        sort_key=sort_key,
+        token=token,
+        is_grid=is_grid,
+        has_thumbnail=has_thumbnail,
+        thumbnail_size_max=THUMBNAIL_SIZE_BYTES_MAX,
+        versioning=versioning,
+        delete_effect=describe_deletion(versioning, keep_seconds),
+        deletion="" if deletion and await is_undo_denied(store, deletion) else deletion,
+        can_see_deleted=sees_deleted,
+        has_history=not is_part and await can_open_history(store, store.clock, view.bucket, here),
+        user_names=users,
+        access_levels=tuple(ACCESS_LEVELS),
+        has_deleted=is_empty and await _has_versions(store, view.bucket, view.prefix),
+    )
+    if deletion:
+        page.delete_cookie(UNDO_COOKIE)
+    if is_grid:
+        page.headers["content-security-policy"] = csp_with_origin(store.public_endpoint)
+    if layout:
+        page.set_cookie(
+            LAYOUT_COOKIE,
+            "grid" if is_grid else "list",
+            max_age=LAYOUT_COOKIE_SECONDS,
+            httponly=True,
+            samesite="strict",
         )
-        if deletion:
-            page.delete_cookie(UNDO_COOKIE)
-        if is_grid:
-            page.headers["content-security-policy"] = csp_with_origin(store.public_endpoint)
-        if layout:
-            page.set_cookie(
-                LAYOUT_COOKIE,
-                "grid" if is_grid else "list",
-                max_age=LAYOUT_COOKIE_SECONDS,
-                httponly=True,
-                samesite="strict",
-            )
-        return page
+    return page
 
-    async def _folder_size(self, request: Request, store: StoreClient) -> Response:
-        """Count the next part of a folder, and return it as JSON for folder_size.js to add up."""
-        parameters = (request.query_params.get(name, "") for name in ("bucket", "prefix", "token"))
-        return JSONResponse((await measure_folder(store, self._clock, *parameters))._asdict())
 
-    async def _destination_buckets(self, request: Request, store: StoreClient) -> Response:
-        """Return the bucket names that the copy dialog suggests, as JSON."""
-        try:
-            buckets, _ = await store.list_buckets(limit=SUGGESTIONS_MAX)
-        except ConsoleError as error:
-            if error.code != "AccessDenied":
-                raise
-            buckets = ()
-        return JSONResponse([bucket.name for bucket in buckets])
+@routes.add("GET", "/folders/size")
+async def _folder_size(request: Request, store: StoreClient) -> Response:
+    """Count the next part of a folder, and return it as JSON for folder_size.js to add up."""
+    parameters = (request.query_params.get(name, "") for name in ("bucket", "prefix", "token"))
+    return JSONResponse((await measure_folder(store, store.clock, *parameters))._asdict())
 
-    async def _list_or_search(
-        self, store: StoreClient, view: FolderView, token: str
-    ) -> tuple[FolderPage, SearchResult | None] | ConsoleError:
-        """List or search a folder. If access is denied, return the error instead of raising it."""
-        try:
-            if view.is_plain_listing:
-                arguments = view.bucket, view.prefix, token
-                return await store.list_folder(*arguments, deleted=view.deleted), None
-            search = await search_folder(store, self._clock, view, token)
-        except ConsoleError as error:
-            if error.code != "AccessDenied":
-                raise
-            return error
-        return search.folder, search
 
-    async def _create_folder(self, request: Request, store: StoreClient) -> Response:
-        """Create a folder as other S3 browsers do: as an empty object whose key ends in a slash."""
-        form = await read_form(request)
-        bucket, prefix = form_value(form, "bucket"), unquote(form_value(form, "prefix"))
-        name = form_value(form, "name").strip().strip("/")
-        if not name:
-            raise ConsoleError(400, "", translate("name_missing"))
-        folder = f"{prefix}{name}/"
-        try:
-            await store.request("PUT", bucket, folder, headers={"if-none-match": "*"})
-        except ConsoleError as error:
-            if error.code != "PreconditionFailed":
-                raise
-        return redirect(
-            "/objects", translate("created_name", name=name), bucket=bucket, prefix=folder
+@routes.add("GET", "/folders/buckets")
+async def _destination_buckets(request: Request, store: StoreClient) -> Response:
+    """Return the bucket names that the copy dialog suggests, as JSON."""
+    try:
+        buckets, _ = await store.list_buckets(limit=SUGGESTIONS_MAX)
+    except ConsoleError as error:
+        if error.code != "AccessDenied":
+            raise
+        buckets = ()
+    return JSONResponse([bucket.name for bucket in buckets])
+
+
+async def _list_or_search(
+    store: StoreClient, view: FolderView, token: str
+) -> tuple[FolderPage, SearchResult | None] | ConsoleError:
+    """List or search a folder. If access is denied, return the error instead of raising it."""
+    try:
+        if view.is_plain_listing:
+            arguments = view.bucket, view.prefix, token
+            return await store.list_folder(*arguments, deleted=view.deleted), None
+        search = await search_folder(store, store.clock, view, token)
+    except ConsoleError as error:
+        if error.code != "AccessDenied":
+            raise
+        return error
+    return search.folder, search
+
+
+@routes.add("POST", "/folders")
+async def _create_folder(request: Request, store: StoreClient) -> Response:
+    """Create a folder as other S3 browsers do: as an empty object whose key ends in a slash."""
+    form = await read_form(request)
+    bucket, prefix = form_value(form, "bucket"), unquote(form_value(form, "prefix"))
+    name = form_value(form, "name").strip().strip("/")
+    if not name:
+        raise ConsoleError(400, "", translate("name_missing"))
+    folder = f"{prefix}{name}/"
+    try:
+        await store.request("PUT", bucket, folder, headers={"if-none-match": "*"})
+    except ConsoleError as error:
+        if error.code != "PreconditionFailed":
+            raise
+    return redirect("/objects", translate("created_name", name=name), bucket=bucket, prefix=folder)
+
+
+@routes.add("POST", "/zip")
+async def _download_zip(request: Request, store: StoreClient) -> Response:
+    """Stream the selected objects and folders as a ZIP file."""
+    job = _parse_job("download", await read_form(request))
+    if not job.keys and not job.folders:
+        raise ConsoleError(400, "", translate("objects.none_selected"))
+    # Show an error page if listing is denied.
+    await store.list_folder(job.bucket, job.base, "")
+    name = (breadcrumbs(job.base) or [(job.bucket, "")])[-1][0]
+    ascii_name = "".join(char if char.isascii() and char.isalnum() else "_" for char in name)
+
+    async def chunks() -> AsyncIterator[bytes]:
+        with closing(store.copy()) as streaming:
+            async for chunk in stream_zip(streaming, job):
+                yield chunk
+
+    names = f"filename=\"{ascii_name}.zip\"; filename*=UTF-8''{quote(name, safe='')}.zip"
+    headers = {"content-disposition": f"attachment; {names}"}
+    return StreamingResponse(chunks(), media_type="application/zip", headers=headers)
+
+
+@routes.add("POST", "/objects/{action}")
+async def _run_bulk_action(request: Request, store: StoreClient) -> Response:
+    """Apply a bulk action to one batch of objects for a script, or to several for a plain form."""
+    form = await read_form(request)
+    action = request.path_params["action"]
+    if action not in ACTIONS:
+        raise ConsoleError(404, "", translate("error_page.not_found"))
+    job = _parse_job(action, form)
+    feed_start = form_value(form, "feed_start")
+    if action == "delete" and not (form_value(form, "version") or form_value(form, "begins")):
+        feed_start = await read_feed_cursor(store, job.bucket)
+    response = await _run_job(request, store, form, job, feed_start)
+    if feed_start:
+        selection = digest_selection(job.keys, job.folders)
+        await offer_undo(store, response, job.bucket, feed_start, selection)
+    return response
+
+
+async def _run_job(
+    request: Request, store: StoreClient, form: Form, job: BulkJob, feed_start: str
+) -> Response:
+    version, etag = form_value(form, "version"), form_value(form, "etag")
+    if (version or etag) and job.action == "delete":
+        return await _delete_by_version_or_etag(store, job, version, etag)
+    if is_script_request(request):
+        result = await run_bulk_job_step(store, job, unquote(form_value(form, "begins")))
+        return _step_response(form, job, result, feed_start)
+    result = await run_bulk_job_step(store, job, "")
+    for _ in range(STEPS_WITHOUT_SCRIPT):
+        if result.next_cursor:
+            result.merge(await run_bulk_job_step(store, job, result.next_cursor))
+    if first_error := result.first_error:
+        if result.failed + result.done == 1:
+            raise first_error
+        message = translate(
+            f"bulk.{job.action}_failed",
+            count=result.failed,
+            all=result.failed + result.done,
+            why=first_error,
         )
+        raise ConsoleError(first_error.status, first_error.code, message)
+    return _redirect_back(
+        form, job, completion_message(job, result.done, is_more=bool(result.next_cursor))
+    )
 
-    async def _download_zip(self, request: Request, store: StoreClient) -> Response:
-        """Stream the selected objects and folders as a ZIP file."""
-        job = _parse_job("download", await read_form(request))
-        if not job.keys and not job.folders:
-            raise ConsoleError(400, "", translate("objects.none_selected"))
-        # Show an error page if listing is denied.
-        await store.list_folder(job.bucket, job.base, "")
-        name = (breadcrumbs(job.base) or [(job.bucket, "")])[-1][0]
-        ascii_name = "".join(char if char.isascii() and char.isalnum() else "_" for char in name)
 
-        async def chunks() -> AsyncIterator[bytes]:
-            with closing(store.copy()) as streaming:
-                async for chunk in stream_zip(streaming, job):
-                    yield chunk
-
-        names = f"filename=\"{ascii_name}.zip\"; filename*=UTF-8''{quote(name, safe='')}.zip"
-        headers = {"content-disposition": f"attachment; {names}"}
-        return StreamingResponse(chunks(), media_type="application/zip", headers=headers)
-
-    async def _run_bulk_action(self, request: Request, store: StoreClient) -> Response:
-        """Apply a bulk action to one batch of objects for a script, or to several for a plain form."""
-        form = await read_form(request)
-        action = request.path_params["action"]
-        if action not in ACTIONS:
-            raise ConsoleError(404, "", translate("error_page.not_found"))
-        job = _parse_job(action, form)
-        feed_start = form_value(form, "feed_start")
-        if action == "delete" and not (form_value(form, "version") or form_value(form, "begins")):
-            feed_start = await read_feed_cursor(store, job.bucket)
-        response = await self._run_job(request, store, form, job, feed_start)
-        if feed_start:
-            selection = digest_selection(job.keys, job.folders)
-            await offer_undo(store, response, job.bucket, feed_start, selection)
-        return response
-
-    async def _run_job(
-        self, request: Request, store: StoreClient, form: Form, job: BulkJob, feed_start: str
-    ) -> Response:
-        version, etag = form_value(form, "version"), form_value(form, "etag")
-        if (version or etag) and job.action == "delete":
-            return await self._delete_by_version_or_etag(store, job, version, etag)
-        if is_script_request(request):
-            result = await run_bulk_job_step(store, job, unquote(form_value(form, "begins")))
-            return _step_response(form, job, result, feed_start)
-        result = await run_bulk_job_step(store, job, "")
-        for _ in range(STEPS_WITHOUT_SCRIPT):
-            if result.next_cursor:
-                result.merge(await run_bulk_job_step(store, job, result.next_cursor))
-        if first_error := result.first_error:
-            if result.failed + result.done == 1:
-                raise first_error
-            message = translate(
-                f"bulk.{job.action}_failed",
-                count=result.failed,
-                all=result.failed + result.done,
-                why=first_error,
-            )
-            raise ConsoleError(first_error.status, first_error.code, message)
-        return _redirect_back(
-            form, job, completion_message(job, result.done, is_more=bool(result.next_cursor))
+async def _delete_by_version_or_etag(
+    store: StoreClient, job: BulkJob, version: str, etag: str
+) -> Response:
+    """Delete a specific version, or the current object only if it still has the given ETag."""
+    key = job.keys[0] if job.keys else ""
+    try:
+        is_marker = await store.delete(
+            job.bucket, key, version, etag="" if version else f'"{etag}"'
         )
-
-    async def _delete_by_version_or_etag(
-        self, store: StoreClient, job: BulkJob, version: str, etag: str
-    ) -> Response:
-        """Delete a specific version, or the current object only if it still has the given ETag."""
-        key = job.keys[0] if job.keys else ""
-        try:
-            is_marker = await store.delete(
-                job.bucket, key, version, etag="" if version else f'"{etag}"'
-            )
-        except ConsoleError as error:
-            if error.code != "PreconditionFailed":
-                raise
-            raise ConsoleError(409, "", translate("object.not_deleted", name=key)) from error
-        note = translate("objects.marker_removed" if version and is_marker else "deleted", name=key)
-        return redirect("/objects", note, bucket=job.bucket, prefix=job.base)
+    except ConsoleError as error:
+        if error.code != "PreconditionFailed":
+            raise
+        raise ConsoleError(409, "", translate("object.not_deleted", name=key)) from error
+    note = translate("objects.marker_removed" if version and is_marker else "deleted", name=key)
+    return redirect("/objects", note, bucket=job.bucket, prefix=job.base)
 
 
 def completion_message(job: BulkJob, count: int, *, is_more: bool = False) -> str:

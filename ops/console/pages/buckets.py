@@ -8,7 +8,7 @@ from fastapi.responses import JSONResponse, RedirectResponse
 
 from gateway.domain.policy.named_folders import Folder
 from ops.console.forms import Form, form_value, read_form, redirect, redirect_with_failure
-from ops.console.handlers import Renderer, Routes
+from ops.console.handlers import Routes, render
 from ops.console.pages.history import KEEP_DAYS, set_keep_days
 from ops.console.permissions import accessible_folders, describe_own_access
 from ops.console.responses import Bucket
@@ -20,6 +20,7 @@ from ops.console.views.quotas import parse_size_limit
 from ops.text.language import translate
 from placement.runtime.clock import Clock
 
+routes = Routes()
 PAGE_BUCKETS: Final = 50
 NAMES_MAX: Final = 100
 SCAN_PAGE_SIZE: Final = 250
@@ -34,127 +35,121 @@ _ERROR_FIELDS: Final = {"Quota": "quota", "SchemeRefused": "scheme", "InvalidInp
 """The field of the new-bucket form to highlight for each error code. The default is the name."""
 
 
-class BucketPages:
-    """Handlers that list, create and delete buckets."""
+@routes.add("GET", "/start")
+async def _start(request: Request, store: StoreClient) -> Response:
+    """Redirect a user who has signed in to their only folder, or else to the bucket list."""
+    try:
+        access = await describe_own_access(store)
+    except ConsoleError:
+        return RedirectResponse("/", 303)  # That page reports the error.
+    folders = [] if access.has_bucket_wildcard else await accessible_folders(store, access)
+    if len(folders) != 1:
+        return RedirectResponse("/", 303)
+    return RedirectResponse(f"/objects?{urlencode(folders[0]._asdict())}", 303)
 
-    def __init__(self, render: Renderer, clock: Clock) -> None:
-        self._render = render
-        self._clock = clock
 
-    def routes(self) -> Routes:
-        return (
-            ("GET", "/", self._bucket_list_page),
-            ("GET", "/start", self._start),
-            ("GET", "/buckets/facts", self._bucket_details),
-            ("GET", "/buckets/new", self._new_bucket_form),
-            ("POST", "/buckets", self._create),
-            ("POST", "/buckets/delete", self._delete),
-        )
+@routes.add("GET", "/")
+async def _bucket_list_page(request: Request, store: StoreClient) -> Response:
+    """Render one page of buckets, and the folders that the user's policies name."""
+    query = request.query_params
+    prefix, token = query.get("prefix", ""), query.get("token", "")
+    by_size = query.get("sort") == "size" and store.is_operator
+    error: ConsoleError | None = None
+    buckets: tuple[Bucket, ...] = ()
+    folders: list[Folder] = []
+    next_token, can_create = "", False
+    try:
+        access = await describe_own_access(store)
+        can_create = "s3:CreateBucket" in access.actions
+        if not token:
+            folders = await accessible_folders(store, access)
+        if by_size:
+            sizes = await store.admin_request("GET", "v1/bucket-sizes")
+            names = (each["name"] for each in sizes["buckets"])
+            buckets = tuple(Bucket(name, "") for name in names if prefix in name)
+        else:
+            buckets, next_token = await _search_buckets(store, store.clock, prefix, token)
+    except ConsoleError as failure:
+        error = failure
+        buckets = tuple(Bucket(each.bucket, "") for each in folders if not each.prefix)
+    return render(
+        request,
+        "buckets",
+        buckets=buckets,
+        columns=await load_bucket_columns(store, [bucket.name for bucket in buckets]),
+        folders=[each for each in folders if each.prefix and prefix in "/".join(each)],
+        can_create=can_create,
+        error=error,
+        prefix=prefix,
+        next_token=next_token,
+        is_searching=next_token.startswith(SCAN_MARKER) and len(buckets) < PAGE_BUCKETS,
+        is_first=not token,
+        by_size=by_size,
+    )
 
-    async def _start(self, request: Request, store: StoreClient) -> Response:
-        """Redirect a user who has signed in to their only folder, or else to the bucket list."""
-        try:
-            access = await describe_own_access(store)
-        except ConsoleError:
-            return RedirectResponse("/", 303)  # That page reports the error.
-        folders = [] if access.has_bucket_wildcard else await accessible_folders(store, access)
-        if len(folders) != 1:
-            return RedirectResponse("/", 303)
-        return RedirectResponse(f"/objects?{urlencode(folders[0]._asdict())}", 303)
 
-    async def _bucket_list_page(self, request: Request, store: StoreClient) -> Response:
-        """Render one page of buckets, and the folders that the user's policies name."""
-        query = request.query_params
-        prefix, token = query.get("prefix", ""), query.get("token", "")
-        by_size = query.get("sort") == "size" and store.is_operator
-        error: ConsoleError | None = None
-        buckets: tuple[Bucket, ...] = ()
-        folders: list[Folder] = []
-        next_token, can_create = "", False
-        try:
-            access = await describe_own_access(store)
-            can_create = "s3:CreateBucket" in access.actions
-            if not token:
-                folders = await accessible_folders(store, access)
-            if by_size:
-                sizes = await store.admin_request("GET", "v1/bucket-sizes")
-                names = (each["name"] for each in sizes["buckets"])
-                buckets = tuple(Bucket(name, "") for name in names if prefix in name)
-            else:
-                buckets, next_token = await _search_buckets(store, self._clock, prefix, token)
-        except ConsoleError as failure:
-            error = failure
-            buckets = tuple(Bucket(each.bucket, "") for each in folders if not each.prefix)
-        return self._render(
-            request,
-            "buckets",
-            buckets=buckets,
-            columns=await load_bucket_columns(store, [bucket.name for bucket in buckets]),
-            folders=[each for each in folders if each.prefix and prefix in "/".join(each)],
-            can_create=can_create,
-            error=error,
-            prefix=prefix,
-            next_token=next_token,
-            is_searching=next_token.startswith(SCAN_MARKER) and len(buckets) < PAGE_BUCKETS,
-            is_first=not token,
-            by_size=by_size,
-        )
+@routes.add("GET", "/buckets/facts")
+async def _bucket_details(request: Request, store: StoreClient) -> Response:
+    """Return the columns of the bucket list as JSON, for buckets.js to complete the page."""
+    names = request.query_params.getlist("bucket")[:NAMES_MAX]
+    return JSONResponse({"buckets": await load_bucket_columns(store, names)})
 
-    async def _bucket_details(self, request: Request, store: StoreClient) -> Response:
-        """Return the columns of the bucket list as JSON, for buckets.js to complete the page."""
-        names = request.query_params.getlist("bucket")[:NAMES_MAX]
-        return JSONResponse({"buckets": await load_bucket_columns(store, names)})
 
-    async def _new_bucket_form(self, request: Request, store: StoreClient) -> Response:
-        actions = (await describe_own_access(store)).actions
-        return self._render(
+@routes.add("GET", "/buckets/new")
+async def _new_bucket_form(request: Request, store: StoreClient) -> Response:
+    actions = (await describe_own_access(store)).actions
+    return render(
+        request,
+        "new_bucket",
+        form={},
+        error="",
+        field="",
+        actions=actions,
+        keep_days=KEEP_DAYS[0],
+        default_history=await _describe_default_history(store),
+    )
+
+
+@routes.add("POST", "/buckets")
+async def _create(request: Request, store: StoreClient) -> Response:
+    """Create a bucket and apply its initial settings. If creation fails, redisplay the form."""
+    form = await read_form(request)
+    name = form_value(form, "name").strip()
+    try:
+        quota = parse_size_limit(form_value(form, "quota"))
+        if scheme := form_value(form, "scheme").strip():
+            await store.admin_request("GET", "v1/schemes", query=(("scheme", scheme),))
+        await store.create_bucket(name, locked="locked" in form)
+    except ConsoleError as failure:
+        field = _ERROR_FIELDS.get(failure.code, "name")
+        entered = {key: values[0] for key, values in form.items()}
+        return render(
             request,
             "new_bucket",
-            form={},
-            error="",
-            field="",
-            actions=actions,
+            failure.status,
+            form=entered,
+            error=str(failure),
+            field=field,
             keep_days=KEEP_DAYS[0],
             default_history=await _describe_default_history(store),
+            actions=(await describe_own_access(store)).actions,
         )
+    try:
+        await _apply_initial_settings(store, name, form, quota)
+    except ConsoleError as failure:
+        return redirect_with_failure(
+            "/settings",
+            translate("buckets.partly_configured", name=name, why=failure),
+            bucket=name,
+        )
+    return redirect("/", translate("created_name", name=name))
 
-    async def _create(self, request: Request, store: StoreClient) -> Response:
-        """Create a bucket and apply its initial settings. If creation fails, redisplay the form."""
-        form = await read_form(request)
-        name = form_value(form, "name").strip()
-        try:
-            quota = parse_size_limit(form_value(form, "quota"))
-            if scheme := form_value(form, "scheme").strip():
-                await store.admin_request("GET", "v1/schemes", query=(("scheme", scheme),))
-            await store.create_bucket(name, locked="locked" in form)
-        except ConsoleError as failure:
-            field = _ERROR_FIELDS.get(failure.code, "name")
-            entered = {key: values[0] for key, values in form.items()}
-            return self._render(
-                request,
-                "new_bucket",
-                failure.status,
-                form=entered,
-                error=str(failure),
-                field=field,
-                keep_days=KEEP_DAYS[0],
-                default_history=await _describe_default_history(store),
-                actions=(await describe_own_access(store)).actions,
-            )
-        try:
-            await _apply_initial_settings(store, name, form, quota)
-        except ConsoleError as failure:
-            return redirect_with_failure(
-                "/settings",
-                translate("buckets.partly_configured", name=name, why=failure),
-                bucket=name,
-            )
-        return redirect("/", translate("created_name", name=name))
 
-    async def _delete(self, request: Request, store: StoreClient) -> Response:
-        name = form_value(await read_form(request), "bucket")
-        await store.delete_bucket(name)
-        return redirect("/", translate("deleted", name=name))
+@routes.add("POST", "/buckets/delete")
+async def _delete(request: Request, store: StoreClient) -> Response:
+    name = form_value(await read_form(request), "bucket")
+    await store.delete_bucket(name)
+    return redirect("/", translate("deleted", name=name))
 
 
 async def _describe_default_history(store: StoreClient) -> str:

@@ -11,7 +11,7 @@ from ops.admin.shared_disks import shared_disk_warning
 from ops.admin.status import StatusResponse
 from ops.console.errors import notice_text, parse_notices
 from ops.console.forms import form_value, read_form, redirect
-from ops.console.handlers import Renderer, Routes
+from ops.console.handlers import Routes, render
 from ops.console.store import ConsoleError, StoreClient
 from ops.console.views.drives import (
     NEW_DRIVE_COLOR,
@@ -26,111 +26,105 @@ from ops.text.language import translate
 from ops.text.units import duration_text
 from placement.recovery_speed import RecoverySpeed
 
+routes = Routes()
 APPLICABLE_CHANGES: Final = ("add", "drain", "remove", "out", "replace", "adopt", "recreate")
 """The drive changes that can be applied. All others can only be previewed."""
 
 
-class DrivePages:
-    """Handlers that show and change drives through the admin API."""
+@routes.add("GET", "/drives")
+async def _drives_page(request: Request, store: StoreClient) -> Response:
+    drive_list, status = await _fetch_drives_and_status(store)
+    return _render_drives(request, drive_list, status)
 
-    def __init__(self, render: Renderer) -> None:
-        self._render = render
 
-    def routes(self) -> Routes:
-        return (
-            ("GET", "/drives", self._drives_page),
-            ("GET", "/drives/plan", self._preview_drive_change),
-            ("POST", "/drives/change", self._apply_drive_change),
-            ("POST", "/drives/recovery-speed", self._set_recovery_speed),
-        )
+def _render_drives(
+    request: Request,
+    drive_list: DriveList,
+    status: StatusResponse,
+    new_path: str = "",
+    error: ConsoleError | None = None,
+) -> Response:
+    """Render the drives page. `error` says why the path of a new drive was rejected."""
+    summary = summarize_health(status)
+    machines = group_by_machine(drive_list, status.drives, summary.recreatable_drives)
+    return render(
+        request,
+        "drives",
+        200 if error is None else error.status,
+        new_path=new_path,
+        error=error,
+        machines=machines,
+        ring=draw_ring(machines, drive_list.examples),
+        drive_list=drive_list,
+        summary=summary,
+        warning=shared_disk_warning(status),
+        recovery=recovery_job(status),
+        recovery_speed=status.recovery_speed,
+        recovery_speeds=RecoverySpeed,
+    )
 
-    async def _drives_page(self, request: Request, store: StoreClient) -> Response:
-        drive_list, status = await _fetch_drives_and_status(store)
-        return self._render_drives(request, drive_list, status)
 
-    def _render_drives(
-        self,
-        request: Request,
-        drive_list: DriveList,
-        status: StatusResponse,
-        new_path: str = "",
-        error: ConsoleError | None = None,
-    ) -> Response:
-        """Render the drives page. `error` says why the path of a new drive was rejected."""
-        summary = summarize_health(status)
-        machines = group_by_machine(drive_list, status.drives, summary.recreatable_drives)
-        return self._render(
-            request,
-            "drives",
-            200 if error is None else error.status,
-            new_path=new_path,
-            error=error,
-            machines=machines,
-            ring=draw_ring(machines, drive_list.examples),
-            drive_list=drive_list,
-            summary=summary,
-            warning=shared_disk_warning(status),
-            recovery=recovery_job(status),
-            recovery_speed=status.recovery_speed,
-            recovery_speeds=RecoverySpeed,
-        )
+@routes.add("GET", "/drives/plan")
+async def _preview_drive_change(request: Request, store: StoreClient) -> Response:
+    """Render a preview of a drive change, with a button that applies it."""
+    query = request.query_params
+    change = query.get("change", "")
+    change_request = {
+        "change": change,
+        "drives": query.getlist("drive"),
+        "new": query.get("new", ""),
+    }
+    drive_list, status = await _fetch_drives_and_status(store)
+    try:
+        plan = await store.admin_request("POST", "v1/drive-plans", change_request)
+    except ConsoleError as error:
+        new_path = query.get("drive", "")
+        is_known = new_path in {drive.id for drive in drive_list.drives}
+        if change != "add" or is_known or drive_list.is_cluster:
+            raise
+        return _render_drives(request, drive_list, status, new_path, error)
+    machines = group_by_machine(drive_list, status.drives)
+    return render(
+        request,
+        "drive_plan",
+        change_request=change_request,
+        kind=_text_key(change, query.getlist("drive"), drive_list),
+        name=drive_names(machines, query.getlist("drive")) or ", ".join(query.getlist("drive")),
+        new=drive_names(machines, (query.get("new", ""),)),
+        plan=plan,
+        warnings=[
+            notice_text(each)
+            for each in parse_notices(plan, "notices", plan["warnings"])
+            if each.message not in drive_list.warnings
+        ],
+        duration=duration_text(max(plan["seconds"], 60)),
+        is_preview_only=change not in APPLICABLE_CHANGES,
+        before=draw_ring(machines, ()),
+        after=draw_ring(_with_planned_shares(machines, plan["shares"]), ()),
+    )
 
-    async def _preview_drive_change(self, request: Request, store: StoreClient) -> Response:
-        """Render a preview of a drive change, with a button that applies it."""
-        query = request.query_params
-        change = query.get("change", "")
-        change_request = {
-            "change": change,
-            "drives": query.getlist("drive"),
-            "new": query.get("new", ""),
-        }
-        drive_list, status = await _fetch_drives_and_status(store)
-        try:
-            plan = await store.admin_request("POST", "v1/drive-plans", change_request)
-        except ConsoleError as error:
-            new_path = query.get("drive", "")
-            is_known = new_path in {drive.id for drive in drive_list.drives}
-            if change != "add" or is_known or drive_list.is_cluster:
-                raise
-            return self._render_drives(request, drive_list, status, new_path, error)
-        machines = group_by_machine(drive_list, status.drives)
-        return self._render(
-            request,
-            "drive_plan",
-            change_request=change_request,
-            kind=_text_key(change, query.getlist("drive"), drive_list),
-            name=drive_names(machines, query.getlist("drive")) or ", ".join(query.getlist("drive")),
-            new=drive_names(machines, (query.get("new", ""),)),
-            plan=plan,
-            warnings=[
-                notice_text(each)
-                for each in parse_notices(plan, "notices", plan["warnings"])
-                if each.message not in drive_list.warnings
-            ],
-            duration=duration_text(max(plan["seconds"], 60)),
-            is_preview_only=change not in APPLICABLE_CHANGES,
-            before=draw_ring(machines, ()),
-            after=draw_ring(_with_planned_shares(machines, plan["shares"]), ()),
-        )
 
-    async def _apply_drive_change(self, request: Request, store: StoreClient) -> Response:
-        form = await read_form(request)
-        change = form_value(form, "change")
-        if change not in APPLICABLE_CHANGES:
-            raise ConsoleError(400, "", translate("error_page.not_found"))
-        change_request = {
-            "change": change,
-            "drives": form.get("drive", []),
-            "new": form_value(form, "new"),
-            "no_mount": "no_mount" in form,
-        }
-        await store.admin_request("POST", "v1/drive-changes", change_request)
-        return redirect("/drives", translate(f"drive_results.{change}"))
+@routes.add("POST", "/drives/change")
+async def _apply_drive_change(request: Request, store: StoreClient) -> Response:
+    form = await read_form(request)
+    change = form_value(form, "change")
+    if change not in APPLICABLE_CHANGES:
+        raise ConsoleError(400, "", translate("error_page.not_found"))
+    change_request = {
+        "change": change,
+        "drives": form.get("drive", []),
+        "new": form_value(form, "new"),
+        "no_mount": "no_mount" in form,
+    }
+    await store.admin_request("POST", "v1/drive-changes", change_request)
+    return redirect("/drives", translate(f"drive_results.{change}"))
 
-    async def _set_recovery_speed(self, request: Request, store: StoreClient) -> Response:
-        speed = form_value(await read_form(request), "speed")
-        await store.admin_request("PUT", "v1/settings", {"recovery_speed": speed})
-        return redirect("/drives", translate("recovery.saved"))
+
+@routes.add("POST", "/drives/recovery-speed")
+async def _set_recovery_speed(request: Request, store: StoreClient) -> Response:
+    speed = form_value(await read_form(request), "speed")
+    await store.admin_request("PUT", "v1/settings", {"recovery_speed": speed})
+    return redirect("/drives", translate("recovery.saved"))
 
 
 async def _fetch_drives_and_status(store: StoreClient) -> tuple[DriveList, StatusResponse]:

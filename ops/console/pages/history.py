@@ -1,4 +1,7 @@
-"""Pages that show a bucket as it was, restore and rewind it, and manage its history."""
+"""Pages that show a bucket as it was, restore and rewind it, and manage its history.
+
+A moment, `at`, is a snapshot's name or a time's label.
+"""
 
 import asyncio
 from datetime import UTC
@@ -29,7 +32,7 @@ from ops.admin.bucket_history.models import (
 from ops.config.past_times import parse_past_time_us
 from ops.console.copies import ObjectRef, copy_object
 from ops.console.forms import form_value, read_form, redirect
-from ops.console.handlers import Renderer, Routes, breadcrumbs, parent_prefix
+from ops.console.handlers import Routes, breadcrumbs, parent_prefix, render
 from ops.console.permissions import CONCURRENCY, probe_permissions
 from ops.console.responses import FolderPage
 from ops.console.store import ConsoleError, Query, StoreClient
@@ -40,6 +43,7 @@ from ops.text.language import translate
 from ops.text.units import duration_text
 from placement.runtime.clock import Clock
 
+routes = Routes()
 KEEP_DAYS: Final = (7, 1, 30, 90)
 """The lengths of history that the console offers. The first is the default."""
 PREVIEW_ROWS_MAX: Final = 200
@@ -48,178 +52,175 @@ _FAILED_ACTIONS: Final = ("over_quota", "damaged", "conflict", "unattributed")
 T = TypeVar("T")
 
 
-class HistoryPages:
-    """Handlers for bucket history. A moment, `at`, is a snapshot's name or a time's label."""
+@routes.add("GET", "/history")
+async def _past_folder_page(request: Request, store: StoreClient) -> Response:
+    """Render a folder as it was. The `time` parameter is a typed time, and redirects."""
+    query = request.query_params
+    bucket, at, token = (query.get(name, "") for name in ("bucket", "at", "token"))
+    path = breadcrumbs(query.get("prefix", ""))
+    here = path[-1][1] if path else ""
+    if typed := query.get("time"):
+        at = time_label(parse_typed_time_us(typed, store.clock))
+        target = {"bucket": bucket, "prefix": here, "at": at}
+        return RedirectResponse(f"/history?{urlencode(target)}", 303)
+    history = await _read_history(store, bucket)
+    folder = None
+    if at and (history is None or history.keep_seconds):
+        folder = await _list_past_folder(store, history_bucket_name(bucket, at), here, token)
+    is_on = history is not None and history.keep_seconds > 0
+    activity = {}
+    if history and is_on and not at:
+        activity = await _activity_context(request, store, history, here)
+    return render(
+        request,
+        "history",
+        404 if at and folder is None else 200,
+        **moment_context(bucket, here, at),
+        **activity,
+        undelete_notes=_undelete_notes(request),
+        path=path,
+        history=history,
+        keep=duration_text(history.keep_seconds) if history else "",
+        keep_days=KEEP_DAYS,
+        snapshots=await _get(store, bucket, "snapshots", list[BucketSnapshotView]) if is_on else (),
+        rewinds=await _get(store, bucket, "rewinds", list[RewindView]) if is_on else (),
+        past_bucket=history_bucket_name(bucket, at),
+        folder=folder,
+        gone=await _find_gone(store, bucket, folder) if folder else (),
+        token=token,
+        can_restore=folder is not None
+        and (await probe_permissions(store, bucket, here)).can_upload,
+    )
 
-    def __init__(self, render: Renderer, clock: Clock) -> None:
-        self._render = render
-        self._clock = clock
 
-    def routes(self) -> Routes:
-        return (
-            ("GET", "/history", self._past_folder_page),
-            ("POST", "/history/enable", self._enable_history),
-            ("POST", "/history/keep", self._set_keep),
-            ("POST", "/history/snapshots", self._create_snapshot),
-            ("POST", "/history/snapshots/delete", self._delete_snapshot),
-            ("POST", "/history/restore", self._restore_file),
-            ("GET", "/history/preview", self._preview_page),
-            ("POST", "/history/rewind", self._start_rewind),
-            ("GET", "/history/rewind", self._rewind_page),
-            ("POST", "/history/cancel", self._cancel_rewind),
-        )
+async def _activity_context(
+    request: Request, store: StoreClient, history: BucketHistoryView, prefix: str
+) -> dict[str, Any]:
+    """Return what activity.html needs. It shows a failure, so that the page stays usable."""
+    span, cursor = (request.query_params.get(name, "") for name in ("span", "token"))
+    span = span if span in SPAN_SECONDS else "day"
+    activity: Activity | ConsoleError
+    try:
+        activity = await read_activity(store, history, prefix, span, cursor)
+    except ConsoleError as error:
+        activity = error
+    return {"activity": activity, "span": span, "spans": SPAN_SECONDS, "height": HEIGHT}
 
-    async def _past_folder_page(self, request: Request, store: StoreClient) -> Response:
-        """Render a folder as it was. The `time` parameter is a typed time, and redirects."""
-        query = request.query_params
-        bucket, at, token = (query.get(name, "") for name in ("bucket", "at", "token"))
-        path = breadcrumbs(query.get("prefix", ""))
-        here = path[-1][1] if path else ""
-        if typed := query.get("time"):
-            at = time_label(parse_typed_time_us(typed, self._clock))
-            target = {"bucket": bucket, "prefix": here, "at": at}
-            return RedirectResponse(f"/history?{urlencode(target)}", 303)
-        history = await _read_history(store, bucket)
-        folder = None
-        if at and (history is None or history.keep_seconds):
-            folder = await _list_past_folder(store, history_bucket_name(bucket, at), here, token)
-        is_on = history is not None and history.keep_seconds > 0
-        activity = {}
-        if history and is_on and not at:
-            activity = await self._activity_context(request, store, history, here)
-        return self._render(
-            request,
-            "history",
-            404 if at and folder is None else 200,
-            **moment_context(bucket, here, at),
-            **activity,
-            undelete_notes=_undelete_notes(request),
-            path=path,
-            history=history,
-            keep=duration_text(history.keep_seconds) if history else "",
-            keep_days=KEEP_DAYS,
-            snapshots=await _get(store, bucket, "snapshots", list[BucketSnapshotView])
-            if is_on
-            else (),
-            rewinds=await _get(store, bucket, "rewinds", list[RewindView]) if is_on else (),
-            past_bucket=history_bucket_name(bucket, at),
-            folder=folder,
-            gone=await _find_gone(store, bucket, folder) if folder else (),
-            token=token,
-            can_restore=folder is not None
-            and (await probe_permissions(store, bucket, here)).can_upload,
-        )
 
-    async def _activity_context(
-        self, request: Request, store: StoreClient, history: BucketHistoryView, prefix: str
-    ) -> dict[str, Any]:
-        """Return what activity.html needs. It shows a failure, so that the page stays usable."""
-        span, cursor = (request.query_params.get(name, "") for name in ("span", "token"))
-        span = span if span in SPAN_SECONDS else "day"
-        activity: Activity | ConsoleError
-        try:
-            activity = await read_activity(store, history, prefix, span, cursor)
-        except ConsoleError as error:
-            activity = error
-        return {"activity": activity, "span": span, "spans": SPAN_SECONDS, "height": HEIGHT}
+@routes.add("POST", "/history/enable")
+async def _enable_history(request: Request, store: StoreClient) -> Response:
+    form = await read_form(request)
+    bucket = form_value(form, "bucket")
+    await set_keep_days(store, bucket, parse_days(form_value(form, "days"), minimum=1))
+    return redirect("/history", translate("history.enabled"), bucket=bucket)
 
-    async def _enable_history(self, request: Request, store: StoreClient) -> Response:
-        form = await read_form(request)
-        bucket = form_value(form, "bucket")
-        await set_keep_days(store, bucket, parse_days(form_value(form, "days"), minimum=1))
-        return redirect("/history", translate("history.enabled"), bucket=bucket)
 
-    async def _set_keep(self, request: Request, store: StoreClient) -> Response:
-        """Change how long history is kept. If that deletes history, ask for confirmation first."""
-        form = await read_form(request)
-        bucket, days = form_value(form, "bucket"), parse_days(form_value(form, "days"), minimum=0)
-        try:
-            await set_keep_days(store, bucket, days, discard="discard" in form)
-        except ConsoleError as error:
-            if error.code != "ConfirmationRequired":
-                raise
-            return self._render(request, "history_confirm", bucket=bucket, days=days)
-        note = translate("history.saved", count=days) if days else translate("history.disabled")
-        return redirect("/settings", note, bucket=bucket)
+@routes.add("POST", "/history/keep")
+async def _set_keep(request: Request, store: StoreClient) -> Response:
+    """Change how long history is kept. If that deletes history, ask for confirmation first."""
+    form = await read_form(request)
+    bucket, days = form_value(form, "bucket"), parse_days(form_value(form, "days"), minimum=0)
+    try:
+        await set_keep_days(store, bucket, days, discard="discard" in form)
+    except ConsoleError as error:
+        if error.code != "ConfirmationRequired":
+            raise
+        return render(request, "history_confirm", bucket=bucket, days=days)
+    note = translate("history.saved", count=days) if days else translate("history.disabled")
+    return redirect("/settings", note, bucket=bucket)
 
-    async def _create_snapshot(self, request: Request, store: StoreClient) -> Response:
-        bucket, name = await _read_snapshot_form(request)
-        await store.admin_request("POST", f"v1/buckets/{bucket}/snapshots", {"name": name})
-        return redirect("/history", translate("created_name", name=name), bucket=bucket)
 
-    async def _delete_snapshot(self, request: Request, store: StoreClient) -> Response:
-        bucket, name = await _read_snapshot_form(request)
-        await store.admin_request("DELETE", f"v1/buckets/{bucket}/snapshots/{name}")
-        return redirect("/history", translate("deleted", name=name), bucket=bucket)
+@routes.add("POST", "/history/snapshots")
+async def _create_snapshot(request: Request, store: StoreClient) -> Response:
+    bucket, name = await _read_snapshot_form(request)
+    await store.admin_request("POST", f"v1/buckets/{bucket}/snapshots", {"name": name})
+    return redirect("/history", translate("created_name", name=name), bucket=bucket)
 
-    async def _restore_file(self, request: Request, store: StoreClient) -> Response:
-        """Copy an object's past state over its current one, which needs no operator."""
-        form = await read_form(request)
-        bucket, key = form_value(form, "bucket"), unquote(form_value(form, "key"))
-        source = ObjectRef(history_bucket_name(bucket, form_value(form, "at")), key)
-        await copy_object(store, source, ObjectRef(bucket, key), replace=True)
-        note = translate("bulk.restore_one", name=key)
-        return redirect("/objects", note, bucket=bucket, prefix=parent_prefix(key))
 
-    async def _preview_page(self, request: Request, store: StoreClient) -> Response:
-        """Render what a rewind would do. `requester` is offered as a choice for `by`."""
-        query = request.query_params
-        bucket, prefix, at = (query.get(name, "") for name in ("bucket", "prefix", "at"))
-        by, with_settings = query.get("by", ""), bool(query.get("with_settings"))
-        body = _rewind_request(at, prefix, by, with_settings=with_settings)
-        wanted = tuple((name, str(value)) for name, value in body.items())
-        preview = await _get(store, bucket, "rewind-preview", RewindPreview, wanted)
-        changes = sorted(
-            preview.changes, key=lambda each: (each.action not in _FAILED_ACTIONS, each.key)
-        )
-        return self._render(
-            request,
-            "rewind_preview",
-            **moment_context(bucket, prefix, at),
-            preview=preview,
-            changes=changes[:PREVIEW_ROWS_MAX],
-            by=by,
-            requester=by or query.get("requester", ""),
-            may_be_cut="may_be_cut" in query,
-            with_settings=with_settings,
-            failed_actions=_FAILED_ACTIONS,
-        )
+@routes.add("POST", "/history/snapshots/delete")
+async def _delete_snapshot(request: Request, store: StoreClient) -> Response:
+    bucket, name = await _read_snapshot_form(request)
+    await store.admin_request("DELETE", f"v1/buckets/{bucket}/snapshots/{name}")
+    return redirect("/history", translate("deleted", name=name), bucket=bucket)
 
-    async def _start_rewind(self, request: Request, store: StoreClient) -> Response:
-        form = await read_form(request)
-        bucket = form_value(form, "bucket")
-        wanted = _rewind_request(
-            form_value(form, "at"),
-            unquote(form_value(form, "prefix")),
-            form_value(form, "by"),
-            with_settings=bool(form_value(form, "with_settings")),
-        )
-        rewind = await store.admin_request("POST", f"v1/buckets/{bucket}/rewinds", wanted)
-        return _see_rewind(bucket, rewind["id"])
 
-    async def _rewind_page(self, request: Request, store: StoreClient) -> Response:
-        """Render a rewind's progress or result. The page reloads itself while the rewind runs."""
-        bucket, number = (request.query_params.get(name, "") for name in ("bucket", "id"))
-        rewind = await _get(store, bucket, _rewind_path(number), RewindView)
-        at = rewind.snapshot or time_label(rewind.time_us)
-        page = self._render(
-            request,
-            "rewind",
-            **moment_context(bucket, rewind.prefix, at),
-            rewind=rewind,
-            state=_rewind_state(request, rewind),
-            failed_actions=_FAILED_ACTIONS,
-            undelete_notes=_undelete_notes(request),
-        )
-        if rewind.state == "running":
-            page.headers["refresh"] = "2"
-        return page
+@routes.add("POST", "/history/restore")
+async def _restore_file(request: Request, store: StoreClient) -> Response:
+    """Copy an object's past state over its current one, which needs no operator."""
+    form = await read_form(request)
+    bucket, key = form_value(form, "bucket"), unquote(form_value(form, "key"))
+    source = ObjectRef(history_bucket_name(bucket, form_value(form, "at")), key)
+    await copy_object(store, source, ObjectRef(bucket, key), replace=True)
+    note = translate("bulk.restore_one", name=key)
+    return redirect("/objects", note, bucket=bucket, prefix=parent_prefix(key))
 
-    async def _cancel_rewind(self, request: Request, store: StoreClient) -> Response:
-        form = await read_form(request)
-        bucket, number = form_value(form, "bucket"), form_value(form, "id")
-        await store.admin_request("POST", f"v1/buckets/{bucket}/{_rewind_path(number)}/cancel")
-        return _see_rewind(bucket, number)
+
+@routes.add("GET", "/history/preview")
+async def _preview_page(request: Request, store: StoreClient) -> Response:
+    """Render what a rewind would do. `requester` is offered as a choice for `by`."""
+    query = request.query_params
+    bucket, prefix, at = (query.get(name, "") for name in ("bucket", "prefix", "at"))
+    by, with_settings = query.get("by", ""), bool(query.get("with_settings"))
+    body = _rewind_request(at, prefix, by, with_settings=with_settings)
+    wanted = tuple((name, str(value)) for name, value in body.items())
+    preview = await _get(store, bucket, "rewind-preview", RewindPreview, wanted)
+    changes = sorted(
+        preview.changes, key=lambda each: (each.action not in _FAILED_ACTIONS, each.key)
+    )
+    return render(
+        request,
+        "rewind_preview",
+        **moment_context(bucket, prefix, at),
+        preview=preview,
+        changes=changes[:PREVIEW_ROWS_MAX],
+        by=by,
+        requester=by or query.get("requester", ""),
+        may_be_cut="may_be_cut" in query,
+        with_settings=with_settings,
+        failed_actions=_FAILED_ACTIONS,
+    )
+
+
+@routes.add("POST", "/history/rewind")
+async def _start_rewind(request: Request, store: StoreClient) -> Response:
+    form = await read_form(request)
+    bucket = form_value(form, "bucket")
+    wanted = _rewind_request(
+        form_value(form, "at"),
+        unquote(form_value(form, "prefix")),
+        form_value(form, "by"),
+        with_settings=bool(form_value(form, "with_settings")),
+    )
+    rewind = await store.admin_request("POST", f"v1/buckets/{bucket}/rewinds", wanted)
+    return _see_rewind(bucket, rewind["id"])
+
+
+@routes.add("GET", "/history/rewind")
+async def _rewind_page(request: Request, store: StoreClient) -> Response:
+    """Render a rewind's progress or result. The page reloads itself while the rewind runs."""
+    bucket, number = (request.query_params.get(name, "") for name in ("bucket", "id"))
+    rewind = await _get(store, bucket, _rewind_path(number), RewindView)
+    at = rewind.snapshot or time_label(rewind.time_us)
+    page = render(
+        request,
+        "rewind",
+        **moment_context(bucket, rewind.prefix, at),
+        rewind=rewind,
+        state=_rewind_state(request, rewind),
+        failed_actions=_FAILED_ACTIONS,
+        undelete_notes=_undelete_notes(request),
+    )
+    if rewind.state == "running":
+        page.headers["refresh"] = "2"
+    return page
+
+
+@routes.add("POST", "/history/cancel")
+async def _cancel_rewind(request: Request, store: StoreClient) -> Response:
+    form = await read_form(request)
+    bucket, number = form_value(form, "bucket"), form_value(form, "id")
+    await store.admin_request("POST", f"v1/buckets/{bucket}/{_rewind_path(number)}/cancel")
+    return _see_rewind(bucket, number)
 
 
 async def set_keep_days(

@@ -22,7 +22,7 @@ from ops.console.forms import (
     redirect,
     require_unchanged,
 )
-from ops.console.handlers import Renderer, Routes
+from ops.console.handlers import Routes, render
 from ops.console.own_permissions import Check, OwnPermissions, check_permissions
 from ops.console.pages.keys import list_from_iam_response
 from ops.console.pages.principals import (
@@ -38,6 +38,7 @@ from ops.console.trust import parse_trust
 from ops.console.views.policy_summary import describe_policy
 from ops.text.language import translate
 
+routes = Routes()
 PLURALS: Final = {"user": "Users", "group": "Groups", "role": "Roles", "policy": "Policies"}
 """The plural that IAM action names use for each kind of entity."""
 PAGE_ROWS: Final = 50
@@ -62,220 +63,215 @@ _FORM_ACTIONS: Final = (
 """The IAM actions that a form may invoke directly, with its fields as parameters."""
 
 
-class IdentityPages:
-    """Handlers for IAM listings, managed policies and the policy simulator."""
+@routes.add("GET", "/identity")
+async def _iam_list_page(request: Request, store: StoreClient) -> Response:
+    kind = request.query_params.get("kind", "user")
+    if kind not in PLURALS:
+        raise ConsoleError(404, "", translate("error_page.not_found"))
+    return await _render_list(request, store, kind)
 
-    def __init__(self, render: Renderer) -> None:
-        self._render = render
 
-    def routes(self) -> Routes:
-        return (
-            ("GET", "/identity", self._iam_list_page),
-            ("GET", "/identity/policy", self._show_policy),
-            ("GET", "/identity/try", self._policy_simulator_page),
-            ("POST", "/identity/change", self._run_iam_action),
-            ("POST", "/identity/policy", self._save_policy),
-            ("POST", "/identity/delete", self._delete),
-        )
+async def _render_list(
+    request: Request,
+    store: StoreClient,
+    kind: str,
+    typed: str = "",
+    error: ConsoleError | None = None,
+) -> Response:
+    """Render a page of users, groups, roles or policies. `typed` is a rejected new name."""
+    title, query = kind.capitalize(), request.query_params
+    prefix = query.get("prefix", "").strip()
+    entities, next_token = await _list_page(store, kind, prefix, query.get("after", ""))
+    clients = await list_oidc_clients(store) if kind == "role" else []
+    # A policy may allow creating only certain names, for which the listed ones are examples.
+    arns = [f"{kind}/", *(each["Arn"] for each in entities)]
+    checks: list[Check] = [*_TAB_CHECKS, ((f"Get{title}", f"Create{title}"), arns)]
+    if kind == "role":
+        checks.append((_PROVIDER_ACTIONS, ["oidc-provider/", *(each.arn for each in clients)]))
+    return render(
+        request,
+        "identity",
+        200 if error is None else error.status,
+        kind=kind,
+        plurals=PLURALS,
+        entities=entities,
+        title=title,
+        prefix=prefix,
+        is_first_page=not query.get("after"),
+        next_token=next_token,
+        oidc_clients=clients,
+        can=await check_permissions(store, *checks),
+        grant_of=lambda encoded: parse_grant(unquote(encoded)),
+        trust_of=lambda encoded: parse_trust(unquote(encoded)),
+        is_creating="create" in query,
+        typed=typed,
+        error=error,
+    )
 
-    async def _iam_list_page(self, request: Request, store: StoreClient) -> Response:
-        kind = request.query_params.get("kind", "user")
-        if kind not in PLURALS:
-            raise ConsoleError(404, "", translate("error_page.not_found"))
-        return await self._render_list(request, store, kind)
 
-    async def _render_list(
-        self,
-        request: Request,
-        store: StoreClient,
-        kind: str,
-        typed: str = "",
-        error: ConsoleError | None = None,
-    ) -> Response:
-        """Render a page of users, groups, roles or policies. `typed` is a rejected new name."""
-        title, query = kind.capitalize(), request.query_params
-        prefix = query.get("prefix", "").strip()
-        entities, next_token = await _list_page(store, kind, prefix, query.get("after", ""))
-        clients = await list_oidc_clients(store) if kind == "role" else []
-        # A policy may allow creating only certain names, for which the listed ones are examples.
-        arns = [f"{kind}/", *(each["Arn"] for each in entities)]
-        checks: list[Check] = [*_TAB_CHECKS, ((f"Get{title}", f"Create{title}"), arns)]
-        if kind == "role":
-            checks.append((_PROVIDER_ACTIONS, ["oidc-provider/", *(each.arn for each in clients)]))
-        return self._render(
-            request,
-            "identity",
-            200 if error is None else error.status,
-            kind=kind,
-            plurals=PLURALS,
-            entities=entities,
-            title=title,
-            prefix=prefix,
-            is_first_page=not query.get("after"),
-            next_token=next_token,
-            oidc_clients=clients,
-            can=await check_permissions(store, *checks),
-            grant_of=lambda encoded: parse_grant(unquote(encoded)),
-            trust_of=lambda encoded: parse_trust(unquote(encoded)),
-            is_creating="create" in query,
-            typed=typed,
-            error=error,
-        )
+@routes.add("GET", "/identity/policy")
+async def _show_policy(request: Request, store: StoreClient) -> Response:
+    arn = request.query_params.get("arn", "")
+    if not arn:
+        return _policy_page(request, buckets=await bucket_names(store))
+    return await _render_stored_policy(request, store, arn)
 
-    async def _show_policy(self, request: Request, store: StoreClient) -> Response:
-        arn = request.query_params.get("arn", "")
-        if not arn:
-            return self._policy_page(request, buckets=await bucket_names(store))
-        return await self._render_stored_policy(request, store, arn)
 
-    async def _render_stored_policy(
-        self, request: Request, store: StoreClient, arn: str, status: int = 200, **rejected: str
-    ) -> Response:
-        """Render a managed policy. `rejected` holds the `text` and `error` of a failed edit."""
-        policy = (await store.iam("GetPolicy", PolicyArn=arn))["Policy"]
-        actions = ("CreatePolicyVersion", "DeletePolicy", "ListPolicyVersions")
-        can, version, entities = await gather_allowing_denials(
-            check_permissions(store, (actions, [arn])),
-            store.iam("GetPolicyVersion", PolicyArn=arn, VersionId=policy["DefaultVersionId"]),
-            store.iam("ListEntitiesForPolicy", PolicyArn=arn),
-        )
-        text = ""
-        if not isinstance(version, ConsoleError):
-            text = decode_policy(version["PolicyVersion"]["Document"])
-        users = [
-            (kind, each[f"{title}Name"])
-            for kind, title in PRINCIPAL_KINDS.items()
-            for each in list_from_iam_response(entities, f"Policy{title}s")
-        ]
-        context = {"name": policy["PolicyName"], "text": text, "users": users, **rejected}
-        return self._policy_page(request, status, policy=policy, can=can, **context)
+async def _render_stored_policy(
+    request: Request, store: StoreClient, arn: str, status: int = 200, **rejected: str
+) -> Response:
+    """Render a managed policy. `rejected` holds the `text` and `error` of a failed edit."""
+    policy = (await store.iam("GetPolicy", PolicyArn=arn))["Policy"]
+    actions = ("CreatePolicyVersion", "DeletePolicy", "ListPolicyVersions")
+    can, version, entities = await gather_allowing_denials(
+        check_permissions(store, (actions, [arn])),
+        store.iam("GetPolicyVersion", PolicyArn=arn, VersionId=policy["DefaultVersionId"]),
+        store.iam("ListEntitiesForPolicy", PolicyArn=arn),
+    )
+    text = ""
+    if not isinstance(version, ConsoleError):
+        text = decode_policy(version["PolicyVersion"]["Document"])
+    users = [
+        (kind, each[f"{title}Name"])
+        for kind, title in PRINCIPAL_KINDS.items()
+        for each in list_from_iam_response(entities, f"Policy{title}s")
+    ]
+    context = {"name": policy["PolicyName"], "text": text, "users": users, **rejected}
+    return _policy_page(request, status, policy=policy, can=can, **context)
 
-    def _policy_page(self, request: Request, status: int = 200, **context: Any) -> Response:
-        """Render the policy editor. `context` overrides the values of a new, empty policy."""
-        new: dict[str, Any] = {"policy": None, "name": "", "text": "", "users": [], "error": ""}
-        more = {
-            "can": OwnPermissions(),
-            "example_policy": folder_policy("BUCKET", "", "read"),
-            "grant": {},
-            "buckets": [],
-            "access_levels": tuple(ACCESS_LEVELS),
-            "describe_policy": describe_policy,
-        }
-        return self._render(request, "policy", status, **{**new, **more, **context})
 
-    async def _save_policy(self, request: Request, store: StoreClient) -> Response:
-        """Create a managed policy or a new version of one. On error, redisplay the user's input."""
-        form = await read_form(request)
-        name, arn, text = (
-            form_value(form, "name").strip(),
-            form_value(form, "arn"),
-            form_value(form, "text"),
-        )
-        if "write" in form:
-            return await self._generate_policy(request, store, form, name, text)
+def _policy_page(request: Request, status: int = 200, **context: Any) -> Response:
+    """Render the policy editor. `context` overrides the values of a new, empty policy."""
+    new: dict[str, Any] = {"policy": None, "name": "", "text": "", "users": [], "error": ""}
+    more = {
+        "can": OwnPermissions(),
+        "example_policy": folder_policy("BUCKET", "", "read"),
+        "grant": {},
+        "buckets": [],
+        "access_levels": tuple(ACCESS_LEVELS),
+        "describe_policy": describe_policy,
+    }
+    return render(request, "policy", status, **{**new, **more, **context})
+
+
+@routes.add("POST", "/identity/policy")
+async def _save_policy(request: Request, store: StoreClient) -> Response:
+    """Create a managed policy or a new version of one. On error, redisplay the user's input."""
+    form = await read_form(request)
+    name, arn, text = (
+        form_value(form, "name").strip(),
+        form_value(form, "arn"),
+        form_value(form, "text"),
+    )
+    if "write" in form:
+        return await _generate_policy(request, store, form, name, text)
+    try:
+        if arn:
+            await require_unchanged(form, lambda: _default_version(store, arn))
+            await _save_default_policy_version(store, arn, text)
+        else:
+            created = await store.iam("CreatePolicy", PolicyName=name, PolicyDocument=text)
+            arn = created["Policy"]["Arn"]
+    except ConsoleError as error:
+        rejected = {"text": text, "error": str(error)}
+        if arn:
+            return await _render_stored_policy(request, store, arn, error.status, **rejected)
+        return _policy_page(request, error.status, name=name, **rejected)
+    return redirect("/identity/policy", translate("identity.policy_saved"), arn=arn)
+
+
+async def _generate_policy(
+    request: Request, store: StoreClient, form: Form, name: str, text: str
+) -> Response:
+    """Render the policy editor with a document generated for the folder given in the form."""
+    bucket, folder, level = (
+        form_value(form, field).strip() for field in ("bucket", "folder", "may")
+    )
+    grant = {"bucket": bucket, "folder": folder, "may": level}
+    try:
+        if not bucket or level not in ACCESS_LEVELS:
+            raise ConsoleError(400, "", translate("grants.incomplete"))
+        await require_bucket(store, bucket)
+    except ConsoleError as error:
+        context = {"name": name, "text": text, "grant": grant, "error": str(error)}
+        buckets = await bucket_names(store)
+        return _policy_page(request, error.status, buckets=buckets, **context)
+    folder = folder_prefix(folder)
+    return _policy_page(
+        request,
+        name=name or grant_policy_name(bucket, folder, level),
+        text=folder_policy(bucket, folder, level),
+        grant=grant,
+    )
+
+
+@routes.add("POST", "/identity/change")
+async def _run_iam_action(request: Request, store: StoreClient) -> Response:
+    """Run the IAM action that a form names. The store checks whether the user may do it."""
+    form = await read_form(request)
+    action = form_value(form, "action")
+    if action not in _FORM_ACTIONS:
+        raise ConsoleError(404, "", translate("error_page.not_found"))
+    parameters = {name: values[0] for name, values in form.items() if name[:1].isupper()}
+    note = translate(f"changes.{action}")
+    if action not in ("CreateUser", "CreateGroup"):
+        await store.iam(action, **parameters)
+        return _redirect_back(form, note)
+    kind = action.removeprefix("Create").lower()
+    name = form_value(form, f"{PRINCIPAL_KINDS[kind]}Name")
+    try:
+        await store.iam(action, **parameters)
+    except ConsoleError as error:
+        return await _render_list(request, store, kind, name, error)
+    return redirect(f"/identity/{kind}", note, name=name)
+
+
+@routes.add("POST", "/identity/delete")
+async def _delete(request: Request, store: StoreClient) -> Response:
+    """Delete a user, group, role or policy, together with everything that depends on it."""
+    form = await read_form(request)
+    kind, name = form_value(form, "kind"), form_value(form, "name")
+    if kind == "policy":
+        await _delete_policy(store, name)
+    elif kind in PRINCIPAL_KINDS:
+        await _remove_dependencies(store, kind, name)
+        await store.iam(f"Delete{PRINCIPAL_KINDS[kind]}", **{f"{PRINCIPAL_KINDS[kind]}Name": name})
+    return redirect("/identity", translate("deleted", name=name.rpartition("/")[2]), kind=kind)
+
+
+# Policy simulator
+
+
+@routes.add("GET", "/identity/try")
+async def _policy_simulator_page(request: Request, store: StoreClient) -> Response:
+    query = request.query_params
+    kind, name = query.get("kind", "user"), query.get("name", "")
+    action, bucket, key = query.get("action", ""), query.get("bucket", ""), query.get("key", "")
+    result, error = None, ""
+    principals, buckets = await _simulator_suggestions(store)
+    if name and action and bucket and kind in PRINCIPAL_KINDS:
         try:
-            if arn:
-                await require_unchanged(form, lambda: _default_version(store, arn))
-                await _save_default_policy_version(store, arn, text)
-            else:
-                created = await store.iam("CreatePolicy", PolicyName=name, PolicyDocument=text)
-                arn = created["Policy"]["Arn"]
-        except ConsoleError as error:
-            rejected = {"text": text, "error": str(error)}
-            if arn:
-                return await self._render_stored_policy(
-                    request, store, arn, error.status, **rejected
-                )
-            return self._policy_page(request, error.status, name=name, **rejected)
-        return redirect("/identity/policy", translate("identity.policy_saved"), arn=arn)
-
-    async def _generate_policy(
-        self, request: Request, store: StoreClient, form: Form, name: str, text: str
-    ) -> Response:
-        """Render the policy editor with a document generated for the folder given in the form."""
-        bucket, folder, level = (
-            form_value(form, field).strip() for field in ("bucket", "folder", "may")
-        )
-        grant = {"bucket": bucket, "folder": folder, "may": level}
-        try:
-            if not bucket or level not in ACCESS_LEVELS:
-                raise ConsoleError(400, "", translate("grants.incomplete"))
-            await require_bucket(store, bucket)
-        except ConsoleError as error:
-            context = {"name": name, "text": text, "grant": grant, "error": str(error)}
-            buckets = await bucket_names(store)
-            return self._policy_page(request, error.status, buckets=buckets, **context)
-        folder = folder_prefix(folder)
-        return self._policy_page(
-            request,
-            name=name or grant_policy_name(bucket, folder, level),
-            text=folder_policy(bucket, folder, level),
-            grant=grant,
-        )
-
-    async def _run_iam_action(self, request: Request, store: StoreClient) -> Response:
-        """Run the IAM action that a form names. The store checks whether the user may do it."""
-        form = await read_form(request)
-        action = form_value(form, "action")
-        if action not in _FORM_ACTIONS:
-            raise ConsoleError(404, "", translate("error_page.not_found"))
-        parameters = {name: values[0] for name, values in form.items() if name[:1].isupper()}
-        note = translate(f"changes.{action}")
-        if action not in ("CreateUser", "CreateGroup"):
-            await store.iam(action, **parameters)
-            return _redirect_back(form, note)
-        kind = action.removeprefix("Create").lower()
-        name = form_value(form, f"{PRINCIPAL_KINDS[kind]}Name")
-        try:
-            await store.iam(action, **parameters)
-        except ConsoleError as error:
-            return await self._render_list(request, store, kind, name, error)
-        return redirect(f"/identity/{kind}", note, name=name)
-
-    async def _delete(self, request: Request, store: StoreClient) -> Response:
-        """Delete a user, group, role or policy, together with everything that depends on it."""
-        form = await read_form(request)
-        kind, name = form_value(form, "kind"), form_value(form, "name")
-        if kind == "policy":
-            await _delete_policy(store, name)
-        elif kind in PRINCIPAL_KINDS:
-            await _remove_dependencies(store, kind, name)
-            await store.iam(
-                f"Delete{PRINCIPAL_KINDS[kind]}", **{f"{PRINCIPAL_KINDS[kind]}Name": name}
-            )
-        return redirect("/identity", translate("deleted", name=name.rpartition("/")[2]), kind=kind)
-
-    # Policy simulator
-
-    async def _policy_simulator_page(self, request: Request, store: StoreClient) -> Response:
-        query = request.query_params
-        kind, name = query.get("kind", "user"), query.get("name", "")
-        action, bucket, key = query.get("action", ""), query.get("bucket", ""), query.get("key", "")
-        result, error = None, ""
-        principals, buckets = await _simulator_suggestions(store)
-        if name and action and bucket and kind in PRINCIPAL_KINDS:
-            try:
-                result = await _simulate(store, kind, name, action, bucket, key)
-            except ConsoleError as failure:
-                error = str(failure)
-        return self._render(
-            request,
-            "simulator",
-            kind=kind,
-            name=name,
-            action=action,
-            bucket=bucket,
-            key=key,
-            result=result,
-            error=error,
-            kinds=tuple(PRINCIPAL_KINDS),
-            plurals=PLURALS,
-            can=await check_permissions(store, *_TAB_CHECKS),
-            common_actions=COMMON_ACTIONS,
-            actions=sorted(S3_ACTIONS),
-            principals=principals,
-            buckets=buckets,
-        )
+            result = await _simulate(store, kind, name, action, bucket, key)
+        except ConsoleError as failure:
+            error = str(failure)
+    return render(
+        request,
+        "simulator",
+        kind=kind,
+        name=name,
+        action=action,
+        bucket=bucket,
+        key=key,
+        result=result,
+        error=error,
+        kinds=tuple(PRINCIPAL_KINDS),
+        plurals=PLURALS,
+        can=await check_permissions(store, *_TAB_CHECKS),
+        common_actions=COMMON_ACTIONS,
+        actions=sorted(S3_ACTIONS),
+        principals=principals,
+        buckets=buckets,
+    )
 
 
 async def _list_page(

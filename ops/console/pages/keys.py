@@ -12,94 +12,88 @@ from gateway.domain.identity.iam import ACCESS_KEYS_MAX
 from gateway.metadata.keys import ROOT_ACCOUNT_ID
 from ops.console.access_grants import Grant, parse_grant
 from ops.console.forms import Form, form_value, gather_allowing_denials, read_form, redirect
-from ops.console.handlers import Renderer, Routes
+from ops.console.handlers import Routes, render
 from ops.console.own_permissions import OwnPermissions, check_permissions
 from ops.console.store import ConsoleError, StoreClient
 from ops.text.language import translate
 
+routes = Routes()
 KEY_ACTIONS: Final = ("ListAccessKeys", "CreateAccessKey", "UpdateAccessKey", "DeleteAccessKey")
 GRANTS_LISTED_MAX: Final = 10
 
 
-class KeyPages:
-    """Handlers that show and create access keys, and that manage accounts."""
+@routes.add("GET", "/keys")
+async def _own_keys_page(request: Request, store: StoreClient) -> Response:
+    """Render who is signed in and how to connect, with the keys that the user may see."""
+    caller = await store.iam("GetCallerIdentity")
+    arn = caller["Arn"]
+    role = arn.split("/")[1] if ":assumed-role/" in arn else ""
+    is_store_root = store.is_root and caller["Account"] == ROOT_ACCOUNT_ID
+    # A role has no keys, and the key of the store's root comes from its configuration.
+    can = OwnPermissions({})
+    if not role and not is_store_root:
+        can = await check_permissions(store, (KEY_ACTIONS, [arn]))
+    return render(
+        request,
+        "keys",
+        caller_arn=arn,
+        role=role,
+        is_store_root=is_store_root,
+        keys=await list_access_keys(store) if can("ListAccessKeys") else None,
+        can=can,
+        has_room_for_key=has_room_for_key,
+        own_key=store.access_key,
+        endpoint=store.public_endpoint,
+        region=store.region,
+    )
 
-    def __init__(self, render: Renderer) -> None:
-        self._render = render
 
-    def routes(self) -> Routes:
-        return (
-            ("GET", "/keys", self._own_keys_page),
-            ("POST", "/keys", self._create_key),
-            ("GET", "/accounts", self._accounts_page),
-            ("POST", "/accounts", self._create_account),
-            ("POST", "/accounts/delete", self._delete_account),
-        )
+@routes.add("POST", "/keys")
+async def _create_key(request: Request, store: StoreClient) -> Response:
+    form = await read_form(request)
+    return await create_access_key(
+        request, store, form_value(form, "UserName"), form_value(form, "until")
+    )
 
-    async def _own_keys_page(self, request: Request, store: StoreClient) -> Response:
-        """Render who is signed in and how to connect, with the keys that the user may see."""
-        caller = await store.iam("GetCallerIdentity")
-        arn = caller["Arn"]
-        role = arn.split("/")[1] if ":assumed-role/" in arn else ""
-        is_store_root = store.is_root and caller["Account"] == ROOT_ACCOUNT_ID
-        # A role has no keys, and the key of the store's root comes from its configuration.
-        can = OwnPermissions({})
-        if not role and not is_store_root:
-            can = await check_permissions(store, (KEY_ACTIONS, [arn]))
-        return self._render(
-            request,
-            "keys",
-            caller_arn=arn,
-            role=role,
-            is_store_root=is_store_root,
-            keys=await list_access_keys(store) if can("ListAccessKeys") else None,
-            can=can,
-            has_room_for_key=has_room_for_key,
-            own_key=store.access_key,
-            endpoint=store.public_endpoint,
-            region=store.region,
-        )
 
-    async def _create_key(self, request: Request, store: StoreClient) -> Response:
-        form = await read_form(request)
-        return await create_access_key(
-            self._render, request, store, form_value(form, "UserName"), form_value(form, "until")
-        )
+@routes.add("GET", "/accounts")
+async def _accounts_page(
+    request: Request,
+    store: StoreClient,
+    form: Form | None = None,
+    error: ConsoleError | None = None,
+) -> Response:
+    return render(
+        request,
+        "accounts",
+        200 if error is None else error.status,
+        accounts=await store.admin_request("GET", "v1/accounts"),
+        root_id=ROOT_ACCOUNT_ID,
+        typed={name: form_value(form or {}, name) for name in ("name", "email")},
+        error=error,
+    )
 
-    async def _accounts_page(
-        self,
-        request: Request,
-        store: StoreClient,
-        form: Form | None = None,
-        error: ConsoleError | None = None,
-    ) -> Response:
-        return self._render(
-            request,
-            "accounts",
-            200 if error is None else error.status,
-            accounts=await store.admin_request("GET", "v1/accounts"),
-            root_id=ROOT_ACCOUNT_ID,
-            typed={name: form_value(form or {}, name) for name in ("name", "email")},
-            error=error,
-        )
 
-    async def _create_account(self, request: Request, store: StoreClient) -> Response:
-        form = await read_form(request)
-        payload = {name: form_value(form, name).strip() for name in ("name", "email")}
-        try:
-            account = await store.admin_request("POST", "v1/accounts", payload)
-        except ConsoleError as error:
-            return await self._accounts_page(request, store, form, error)
-        key = {"AccessKeyId": account["access_key"], "SecretAccessKey": account["secret_key"]}
-        title = translate("accounts.created", name=account["name"])
-        return _render_new_key(self._render, request, store, key, title, "/accounts")
+@routes.add("POST", "/accounts")
+async def _create_account(request: Request, store: StoreClient) -> Response:
+    form = await read_form(request)
+    payload = {name: form_value(form, name).strip() for name in ("name", "email")}
+    try:
+        account = await store.admin_request("POST", "v1/accounts", payload)
+    except ConsoleError as error:
+        return await _accounts_page(request, store, form, error)
+    key = {"AccessKeyId": account["access_key"], "SecretAccessKey": account["secret_key"]}
+    title = translate("accounts.created", name=account["name"])
+    return _render_new_key(request, store, key, title, "/accounts")
 
-    async def _delete_account(self, request: Request, store: StoreClient) -> Response:
-        name = form_value(await read_form(request), "name")
-        if not name or "/" in name:
-            raise ConsoleError(400, "", translate("name_missing"))
-        await store.admin_request("DELETE", f"v1/accounts/{name}")
-        return redirect("/accounts", translate("deleted", name=name))
+
+@routes.add("POST", "/accounts/delete")
+async def _delete_account(request: Request, store: StoreClient) -> Response:
+    name = form_value(await read_form(request), "name")
+    if not name or "/" in name:
+        raise ConsoleError(400, "", translate("name_missing"))
+    await store.admin_request("DELETE", f"v1/accounts/{name}")
+    return redirect("/accounts", translate("deleted", name=name))
 
 
 async def list_access_keys(store: StoreClient, **user: str) -> list[dict[str, str]] | None:
@@ -120,7 +114,7 @@ def has_room_for_key(keys: Sequence[dict[str, str]] | None) -> bool:
 
 
 async def create_access_key(
-    render: Renderer, request: Request, store: StoreClient, user: str, until: str = ""
+    request: Request, store: StoreClient, user: str, until: str = ""
 ) -> Response:
     """Create an access key and render the page that shows its secret and how to use it.
 
@@ -131,16 +125,15 @@ async def create_access_key(
         principal["ExpirationDate"] = f"{until}T23:59:59Z"
     key = (await store.iam("CreateAccessKey", **principal))["AccessKey"]
     if not user:
-        return _render_new_key(render, request, store, key, translate("keys.created"), "/keys")
+        return _render_new_key(request, store, key, translate("keys.created"), "/keys")
     grants: list[Grant] = []
     with contextlib.suppress(ConsoleError):  # The secret must be shown even if this fails.
         grants = await _user_grants(store, user)
     title, back = translate("keys.created_for", name=user), f"/identity/user?name={quote(user)}"
-    return _render_new_key(render, request, store, key, title, back, grants)
+    return _render_new_key(request, store, key, title, back, grants)
 
 
 def _render_new_key(
-    render: Renderer,
     request: Request,
     store: StoreClient,
     key: dict[str, str],

@@ -17,7 +17,7 @@ from ops.console.forms import (
     set_note_cookie,
     uses_tls,
 )
-from ops.console.handlers import Renderer
+from ops.console.handlers import render
 from ops.console.session import SESSION_SECONDS, SIGN_IN_SECONDS, Session, SessionCookies
 from ops.console.sign_in import OidcSignInFlow
 from ops.console.store import ConsoleError, CredentialsInvalid, StoreClient, StoreEndpoints
@@ -39,13 +39,11 @@ class LoginPages:
 
     def __init__(
         self,
-        render: Renderer,
         endpoints: StoreEndpoints,
         sessions: SessionCookies,
         clock: Clock,
         sign_in: OidcSignInFlow | None,
     ) -> None:
-        self._render = render
         self._endpoints = endpoints
         self._sessions = sessions
         self._clock = clock
@@ -71,7 +69,7 @@ class LoginPages:
         access_key: str = "",
     ) -> Response:
         """Render the login form. `next_page` is the page to open after sign-in."""
-        return self._render(
+        return render(
             request,
             "login",
             200 if error is None else error.status,
@@ -189,9 +187,7 @@ class LoginPages:
         except ConsoleError as error:
             response = self._render_form(request, next_page, error)
         else:
-            page = self._render(
-                request, "signed_in", next_page=self._landing_page(next_page, cookie)
-            )
+            page = render(request, "signed_in", next_page=self._landing_page(next_page, cookie))
             response = self._set_session_cookie(request, page, cookie)
         response.delete_cookie(SIGN_IN_COOKIE, path=RETURN_PATH)
         return response

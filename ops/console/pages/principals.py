@@ -3,7 +3,6 @@
 import asyncio
 import itertools
 import json
-from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
@@ -27,7 +26,7 @@ from ops.console.forms import (
     redirect,
     require_unchanged,
 )
-from ops.console.handlers import Renderer, Routes
+from ops.console.handlers import Routes, date_in_days, render
 from ops.console.own_permissions import Check, OwnPermissions, check_permissions
 from ops.console.pages.keys import (
     KEY_ACTIONS,
@@ -47,6 +46,7 @@ from ops.console.trust import parse_trust, trust_policy
 from ops.text.language import translate
 from placement.runtime.clock import Clock
 
+routes = Routes()
 PRINCIPAL_KINDS: Final = {"user": "User", "group": "Group", "role": "Role"}
 """The word that IAM action names use for each kind of principal."""
 
@@ -63,195 +63,169 @@ class RejectedPolicyDocument(NamedTuple):
     error: str
 
 
-class PrincipalPages:
-    """Handlers for the page of a user, group or role."""
+@routes.add("GET", "/identity/user")
+@routes.add("GET", "/identity/group")
+@routes.add("GET", "/identity/role")
+async def _principal_page(request: Request, store: StoreClient) -> Response:
+    kind, name = request.scope["path"].rpartition("/")[2], request.query_params.get("name", "")
+    return await _render_principal(request, store, kind, name)
 
-    def __init__(self, render: Renderer, clock: Clock) -> None:
-        self._render = render
-        self._clock = clock
 
-    def routes(self) -> Routes:
-        return (
-            ("GET", "/identity/user", self._user_page),
-            ("GET", "/identity/group", self._group_page),
-            ("GET", "/identity/role", self._role_page),
-            ("POST", "/identity/grant", self._grant_folder_access),
-            ("POST", "/identity/document", self._save_document),
-        )
+async def _render_principal(
+    request: Request,
+    store: StoreClient,
+    kind: str,
+    name: str,
+    failed: RejectedPolicyDocument | None = None,
+    status: int = 200,
+) -> Response:
+    title = PRINCIPAL_KINDS[kind]
+    principal = {f"{title}Name": name}
+    described, attached, inline, managed, buckets = await gather_allowing_denials(
+        store.iam(f"Get{title}", **principal),
+        store.iam(f"ListAttached{title}Policies", **principal),
+        store.iam(f"List{title}Policies", **principal),
+        store.iam("ListPolicies", MaxItems="1000"),
+        bucket_names(store),
+    )
+    if isinstance(described, ConsoleError):
+        raise described
+    entity = described[title]
+    documents, context = await asyncio.gather(
+        gather_allowing_denials(
+            *(
+                store.iam(f"Get{title}Policy", PolicyName=policy, **principal)
+                for policy in list_from_iam_response(inline, "PolicyNames")
+            )
+        ),
+        _CONTEXT_LOADERS[kind](store, name, entity, failed),
+    )
+    inline_policies = [
+        (each["PolicyName"], text := decode_policy(each["PolicyDocument"]), parse_grant(text))
+        for each in documents
+        if not isinstance(each, ConsoleError)
+    ]
+    if failed is not None and failed.policy not in (
+        "",
+        *(policy for policy, _, _ in inline_policies),
+    ):
+        # Keep the input even if the policy was deleted.
+        inline_policies.append((failed.policy, "", None))
+    attached_policies = list_from_iam_response(attached, "AttachedPolicies")
+    attached_arns = [each["PolicyArn"] for each in attached_policies]
+    can = await check_permissions(store, *_checks(kind, entity["Arn"], attached_arns, context))
+    attachable = list_from_iam_response(managed, "Policies")
+    if len(attached_arns) >= ATTACHED_MAX or not can(f"Attach{title}Policy"):
+        attachable = []
+    return render(
+        request,
+        "principal",
+        status,
+        kind=kind,
+        title=title,
+        name=name,
+        entity=entity,
+        attached=attached_policies,
+        inline=inline_policies,
+        are_policies_hidden=any(
+            isinstance(each, ConsoleError) for each in (attached, inline, *documents)
+        ),
+        attachable=[each for each in attachable if each["Arn"] not in attached_arns],
+        can=can,
+        can_delete=_can_delete(can, title, bool(attached_arns), bool(inline_policies), context),
+        buckets=buckets,
+        suggestions_max=SUGGESTIONS_MAX,
+        access_levels=tuple(ACCESS_LEVELS),
+        failed=failed or RejectedPolicyDocument("", "", ""),
+        **context,
+    )
 
-    async def _user_page(self, request: Request, store: StoreClient) -> Response:
-        return await self._render_principal(
-            request, store, "user", request.query_params.get("name", "")
-        )
 
-    async def _group_page(self, request: Request, store: StoreClient) -> Response:
-        return await self._render_principal(
-            request, store, "group", request.query_params.get("name", "")
-        )
+@routes.add("POST", "/identity/grant")
+async def _grant_folder_access(request: Request, store: StoreClient) -> Response:
+    """Grant access to a folder by adding an inline policy to a principal.
 
-    async def _role_page(self, request: Request, store: StoreClient) -> Response:
-        return await self._render_principal(
-            request, store, "role", request.query_params.get("name", "")
-        )
+    The form on a folder's page sends the field `new`. In that case, a user who does not exist
+    is created and given an access key.
+    """
+    form = await read_form(request)
+    kind, name = form_value(form, "kind"), form_value(form, "name")
+    bucket, level, folder = (
+        form_value(form, "bucket").strip(),
+        form_value(form, "may"),
+        form_value(form, "folder"),
+    )
+    if level not in ACCESS_LEVELS or kind not in PRINCIPAL_KINDS or not bucket:
+        raise ConsoleError(400, "", translate("grants.incomplete"))
+    await require_bucket(store, bucket)
+    if "new" not in form:  # The folder was typed, not taken from a listing.
+        folder = folder_prefix(folder)
+    grant = Grant(bucket, folder, level, _last_valid_day(form, store.clock))
+    parameters = {
+        f"{PRINCIPAL_KINDS[kind]}Name": name,
+        "PolicyName": await _policy_name_for(store, kind, name, grant),
+        "PolicyDocument": folder_policy(*grant),
+    }
+    try:
+        await store.iam(f"Put{PRINCIPAL_KINDS[kind]}Policy", **parameters)
+    except ConsoleError as error:
+        if error.code != "NoSuchEntity" or kind != "user" or "new" not in form:
+            raise
+        await store.iam("CreateUser", UserName=name)
+        await store.iam("PutUserPolicy", **parameters)
+        return await create_access_key(request, store, name)
+    note = translate(
+        "grants.granted",
+        name=name,
+        level=translate(f"grants.{level}"),
+        place=f"{bucket}/{grant.folder}",
+    )
+    return redirect(f"/identity/{kind}", note, name=name)
 
-    async def _render_principal(
-        self,
-        request: Request,
-        store: StoreClient,
-        kind: str,
-        name: str,
-        failed: RejectedPolicyDocument | None = None,
-        status: int = 200,
-    ) -> Response:
-        title = PRINCIPAL_KINDS[kind]
-        principal = {f"{title}Name": name}
-        described, attached, inline, managed, buckets = await gather_allowing_denials(
-            store.iam(f"Get{title}", **principal),
-            store.iam(f"ListAttached{title}Policies", **principal),
-            store.iam(f"List{title}Policies", **principal),
-            store.iam("ListPolicies", MaxItems="1000"),
-            bucket_names(store),
-        )
-        if isinstance(described, ConsoleError):
-            raise described
-        entity = described[title]
-        documents, context = await asyncio.gather(
-            gather_allowing_denials(
-                *(
-                    store.iam(f"Get{title}Policy", PolicyName=policy, **principal)
-                    for policy in list_from_iam_response(inline, "PolicyNames")
-                )
-            ),
-            _CONTEXT_LOADERS[kind](store, name, entity, failed),
-        )
-        inline_policies = [
-            (each["PolicyName"], text := decode_policy(each["PolicyDocument"]), parse_grant(text))
-            for each in documents
-            if not isinstance(each, ConsoleError)
-        ]
-        if failed is not None and failed.policy not in (
-            "",
-            *(policy for policy, _, _ in inline_policies),
-        ):
-            # Keep the input even if the policy was deleted.
-            inline_policies.append((failed.policy, "", None))
-        attached_policies = list_from_iam_response(attached, "AttachedPolicies")
-        attached_arns = [each["PolicyArn"] for each in attached_policies]
-        can = await check_permissions(store, *_checks(kind, entity["Arn"], attached_arns, context))
-        attachable = list_from_iam_response(managed, "Policies")
-        if len(attached_arns) >= ATTACHED_MAX or not can(f"Attach{title}Policy"):
-            attachable = []
-        return self._render(
-            request,
-            "principal",
-            status,
-            kind=kind,
-            title=title,
-            name=name,
-            entity=entity,
-            attached=attached_policies,
-            inline=inline_policies,
-            are_policies_hidden=any(
-                isinstance(each, ConsoleError) for each in (attached, inline, *documents)
-            ),
-            attachable=[each for each in attachable if each["Arn"] not in attached_arns],
-            can=can,
-            can_delete=_can_delete(can, title, bool(attached_arns), bool(inline_policies), context),
-            buckets=buckets,
-            suggestions_max=SUGGESTIONS_MAX,
-            access_levels=tuple(ACCESS_LEVELS),
-            failed=failed or RejectedPolicyDocument("", "", ""),
-            **context,
-        )
 
-    async def _grant_folder_access(self, request: Request, store: StoreClient) -> Response:
-        """Grant access to a folder by adding an inline policy to a principal.
+def _last_valid_day(form: Form, clock: Clock) -> str:
+    """Return the last valid day of a grant, or "" for no expiry.
 
-        The form on a folder's page sends the field `new`. In that case, a user who does not exist
-        is created and given an access key.
-        """
-        form = await read_form(request)
-        kind, name = form_value(form, "kind"), form_value(form, "name")
-        bucket, level, folder = (
-            form_value(form, "bucket").strip(),
-            form_value(form, "may"),
-            form_value(form, "folder"),
-        )
-        if level not in ACCESS_LEVELS or kind not in PRINCIPAL_KINDS or not bucket:
-            raise ConsoleError(400, "", translate("grants.incomplete"))
-        await require_bucket(store, bucket)
-        if "new" not in form:  # The folder was typed, not taken from a listing.
-            folder = folder_prefix(folder)
-        grant = Grant(bucket, folder, level, self._last_valid_day(form))
-        parameters = {
-            f"{PRINCIPAL_KINDS[kind]}Name": name,
-            "PolicyName": await _policy_name_for(store, kind, name, grant),
-            "PolicyDocument": folder_policy(*grant),
-        }
-        try:
-            await store.iam(f"Put{PRINCIPAL_KINDS[kind]}Policy", **parameters)
-        except ConsoleError as error:
-            if error.code != "NoSuchEntity" or kind != "user" or "new" not in form:
-                raise
-            await store.iam("CreateUser", UserName=name)
-            await store.iam("PutUserPolicy", **parameters)
-            return await create_access_key(self._render, request, store, name)
-        note = translate(
-            "grants.granted",
-            name=name,
-            level=translate(f"grants.{level}"),
-            place=f"{bucket}/{grant.folder}",
-        )
-        return redirect(f"/identity/{kind}", note, name=name)
+    Raises ConsoleError if the user chose a custom date that is missing or in the past.
+    """
+    days = form_value(form, "days")
+    if days.isdecimal():
+        return date_in_days(clock, min(int(days), 3650))
+    until = form_value(form, "until") if days != "ever" else ""
+    if days == "until" and until < date_in_days(clock):
+        raise ConsoleError(400, "", translate("grants.invalid_date"))
+    return until
 
-    def _last_valid_day(self, form: Form) -> str:
-        """Return the last valid day of a grant, or "" for no expiry.
 
-        Raises ConsoleError if the user chose a custom date that is missing or in the past.
-        """
-        days = form_value(form, "days")
-        if days.isdecimal():
-            return self._date_in_days(min(int(days), 3650))
-        until = form_value(form, "until") if days != "ever" else ""
-        if days == "until" and until < self._date_in_days():
-            raise ConsoleError(400, "", translate("grants.invalid_date"))
-        return until
+@routes.add("POST", "/identity/document")
+async def _save_document(request: Request, store: StoreClient) -> Response:
+    """Save an inline policy or a trust policy. On error, redisplay the user's input.
 
-    def _date_in_days(self, days: int = 0) -> str:
-        """Return the UTC date `days` days from today, in ISO 8601 format."""
-        now = datetime.fromtimestamp(self._clock.now_ns() / 1e9, UTC)
-        return (now + timedelta(days=days)).date().isoformat()
-
-    async def _save_document(self, request: Request, store: StoreClient) -> Response:
-        """Save an inline policy or a trust policy. On error, redisplay the user's input.
-
-        The document comes from the field `text`, or is built from the trust form.
-        """
-        form = await read_form(request)
-        kind, name, policy = (
-            form_value(form, "kind"),
-            form_value(form, "name"),
-            form_value(form, "policy"),
-        )
-        if kind not in PRINCIPAL_KINDS:
-            raise ConsoleError(404, "", translate("error_page.not_found"))
-        trust = trust_from_form(form)
-        text = form_value(form, "text") if "text" in form else trust_policy(trust)
-        try:
-            await require_unchanged(form, lambda: _displayed_policy(store, kind, name, policy))
-            if policy:
-                principal = {f"{PRINCIPAL_KINDS[kind]}Name": name, "PolicyName": policy}
-                await store.iam(
-                    f"Put{PRINCIPAL_KINDS[kind]}Policy", PolicyDocument=text, **principal
-                )
-            else:
-                if "text" not in form:
-                    require_principal(trust)
-                await store.iam("UpdateAssumeRolePolicy", RoleName=name, PolicyDocument=text)
-        except ConsoleError as error:
-            failed = RejectedPolicyDocument(policy, text, str(error))
-            return await self._render_principal(request, store, kind, name, failed, error.status)
-        return redirect(f"/identity/{kind}", translate("identity.policy_saved"), name=name)
+    The document comes from the field `text`, or is built from the trust form.
+    """
+    form = await read_form(request)
+    kind, name, policy = (
+        form_value(form, "kind"),
+        form_value(form, "name"),
+        form_value(form, "policy"),
+    )
+    if kind not in PRINCIPAL_KINDS:
+        raise ConsoleError(404, "", translate("error_page.not_found"))
+    trust = trust_from_form(form)
+    text = form_value(form, "text") if "text" in form else trust_policy(trust)
+    try:
+        await require_unchanged(form, lambda: _displayed_policy(store, kind, name, policy))
+        if policy:
+            principal = {f"{PRINCIPAL_KINDS[kind]}Name": name, "PolicyName": policy}
+            await store.iam(f"Put{PRINCIPAL_KINDS[kind]}Policy", PolicyDocument=text, **principal)
+        else:
+            if "text" not in form:
+                require_principal(trust)
+            await store.iam("UpdateAssumeRolePolicy", RoleName=name, PolicyDocument=text)
+    except ConsoleError as error:
+        failed = RejectedPolicyDocument(policy, text, str(error))
+        return await _render_principal(request, store, kind, name, failed, error.status)
+    return redirect(f"/identity/{kind}", translate("identity.policy_saved"), name=name)
 
 
 def _checks(kind: str, arn: str, policies: list[str], context: dict[str, Any]) -> list[Check]:

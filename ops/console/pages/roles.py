@@ -5,12 +5,13 @@ from typing import Final, NamedTuple
 from fastapi import Request, Response
 
 from ops.console.forms import Form, form_value, gather_allowing_denials, read_form, redirect
-from ops.console.handlers import Renderer, Routes
+from ops.console.handlers import Routes, render
 from ops.console.pages.keys import list_from_iam_response
 from ops.console.store import ConsoleError, StoreClient
 from ops.console.trust import TrustedPrincipal, trust_policy
 from ops.text.language import translate
 
+routes = Routes()
 SESSION_HOURS: Final = tuple(range(1, 13))
 """The choices for a role's maximum session duration, in hours."""
 
@@ -36,83 +37,77 @@ class TrustOptions(NamedTuple):
     oidc_clients: list[OidcClient]
 
 
-class RolePages:
-    """Handlers that create roles and add or remove OpenID Connect clients."""
+@routes.add("GET", "/identity/role/new")
+async def _new_form(request: Request, store: StoreClient) -> Response:
+    return await _render_form(request, store, {})
 
-    def __init__(self, render: Renderer) -> None:
-        self._render = render
 
-    def routes(self) -> Routes:
-        return (
-            ("GET", "/identity/role/new", self._new_form),
-            ("POST", "/identity/role", self._create),
-            ("POST", "/identity/program", self._add_oidc_client),
-            ("POST", "/identity/program/delete", self._remove_oidc_client),
+async def _render_form(
+    request: Request, store: StoreClient, form: Form, error: str = "", status: int = 200
+) -> Response:
+    account = (await store.iam("GetCallerIdentity"))["Account"]
+    return render(
+        request,
+        "new_role",
+        status,
+        name=form_value(form, "name"),
+        trust=trust_from_form(form) if form else TrustedPrincipal("account", account),
+        trust_options=await load_trust_options(store, account),
+        hours=SESSION_HOURS,
+        seconds=form_value(form, "MaxSessionDuration"),
+        error=error,
+    )
+
+
+@routes.add("POST", "/identity/role")
+async def _create(request: Request, store: StoreClient) -> Response:
+    """Create a role. On error, redisplay the form with the user's input."""
+    form = await read_form(request)
+    name, trust = form_value(form, "name").strip(), trust_from_form(form)
+    try:
+        require_principal(trust)
+        await store.iam(
+            "CreateRole",
+            RoleName=name,
+            AssumeRolePolicyDocument=trust_policy(trust),
+            MaxSessionDuration=form_value(form, "MaxSessionDuration") or "3600",
         )
+    except ConsoleError as error:
+        return await _render_form(request, store, form, str(error), error.status)
+    return redirect("/identity/role", translate("changes.CreateRole"), name=name)
 
-    async def _new_form(self, request: Request, store: StoreClient) -> Response:
-        return await self._render_form(request, store, {})
 
-    async def _render_form(
-        self, request: Request, store: StoreClient, form: Form, error: str = "", status: int = 200
-    ) -> Response:
-        account = (await store.iam("GetCallerIdentity"))["Account"]
-        return self._render(
-            request,
-            "new_role",
-            status,
-            name=form_value(form, "name"),
-            trust=trust_from_form(form) if form else TrustedPrincipal("account", account),
-            trust_options=await load_trust_options(store, account),
-            hours=SESSION_HOURS,
-            seconds=form_value(form, "MaxSessionDuration"),
-            error=error,
-        )
+@routes.add("POST", "/identity/program")
+async def _add_oidc_client(request: Request, store: StoreClient) -> Response:
+    """Add a client ID to a provider, registering the provider first if necessary."""
+    form = await read_form(request)
+    url, client = form_value(form, "url").strip(), form_value(form, "client").strip()
+    try:
+        parameters = {"Url": url, "ClientIDList.member.1": client}
+        await store.iam("CreateOpenIDConnectProvider", **parameters)
+    except ConsoleError as error:
+        if error.code != "EntityAlreadyExists":
+            raise
+        arns = [each.arn for each in await list_oidc_clients(store) if each.url == url]
+        if not arns:
+            raise
+        provider = {"OpenIDConnectProviderArn": arns[0], "ClientID": client}
+        await store.iam("AddClientIDToOpenIDConnectProvider", **provider)
+    return redirect("/identity", translate("providers.added"), kind="role")
 
-    async def _create(self, request: Request, store: StoreClient) -> Response:
-        """Create a role. On error, redisplay the form with the user's input."""
-        form = await read_form(request)
-        name, trust = form_value(form, "name").strip(), trust_from_form(form)
-        try:
-            require_principal(trust)
-            await store.iam(
-                "CreateRole",
-                RoleName=name,
-                AssumeRolePolicyDocument=trust_policy(trust),
-                MaxSessionDuration=form_value(form, "MaxSessionDuration") or "3600",
-            )
-        except ConsoleError as error:
-            return await self._render_form(request, store, form, str(error), error.status)
-        return redirect("/identity/role", translate("changes.CreateRole"), name=name)
 
-    async def _add_oidc_client(self, request: Request, store: StoreClient) -> Response:
-        """Add a client ID to a provider, registering the provider first if necessary."""
-        form = await read_form(request)
-        url, client = form_value(form, "url").strip(), form_value(form, "client").strip()
-        try:
-            parameters = {"Url": url, "ClientIDList.member.1": client}
-            await store.iam("CreateOpenIDConnectProvider", **parameters)
-        except ConsoleError as error:
-            if error.code != "EntityAlreadyExists":
-                raise
-            arns = [each.arn for each in await list_oidc_clients(store) if each.url == url]
-            if not arns:
-                raise
-            provider = {"OpenIDConnectProviderArn": arns[0], "ClientID": client}
-            await store.iam("AddClientIDToOpenIDConnectProvider", **provider)
-        return redirect("/identity", translate("providers.added"), kind="role")
-
-    async def _remove_oidc_client(self, request: Request, store: StoreClient) -> Response:
-        """Remove a client ID, and delete its provider if it has no other clients."""
-        form = await read_form(request)
-        provider = {"OpenIDConnectProviderArn": form_value(form, "arn")}
-        response = await store.iam("GetOpenIDConnectProvider", **provider)
-        if set(response["ClientIDList"] or []) - {form_value(form, "client")}:
-            client = form_value(form, "client")
-            await store.iam("RemoveClientIDFromOpenIDConnectProvider", ClientID=client, **provider)
-        else:
-            await store.iam("DeleteOpenIDConnectProvider", **provider)
-        return redirect("/identity", translate("providers.removed"), kind="role")
+@routes.add("POST", "/identity/program/delete")
+async def _remove_oidc_client(request: Request, store: StoreClient) -> Response:
+    """Remove a client ID, and delete its provider if it has no other clients."""
+    form = await read_form(request)
+    provider = {"OpenIDConnectProviderArn": form_value(form, "arn")}
+    response = await store.iam("GetOpenIDConnectProvider", **provider)
+    if set(response["ClientIDList"] or []) - {form_value(form, "client")}:
+        client = form_value(form, "client")
+        await store.iam("RemoveClientIDFromOpenIDConnectProvider", ClientID=client, **provider)
+    else:
+        await store.iam("DeleteOpenIDConnectProvider", **provider)
+    return redirect("/identity", translate("providers.removed"), kind="role")
 
 
 async def list_oidc_clients(store: StoreClient) -> list[OidcClient]:

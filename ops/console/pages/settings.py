@@ -33,7 +33,7 @@ from ops.console.forms import (
     redirect,
     require_unchanged,
 )
-from ops.console.handlers import Renderer, Routes
+from ops.console.handlers import Routes, render
 from ops.console.own_permissions import OwnPermissions, check_permissions
 from ops.console.responses import SETTINGS
 from ops.console.store import ConsoleError, StoreClient
@@ -45,6 +45,7 @@ from ops.text.text_errors import describe_text_error
 from ops.text.units import size_text
 from placement.runtime.user_text import TextError, decode_text
 
+routes = Routes()
 SECTIONS: Final = {
     "access": ("policy", "publicAccessBlock", "cors", "website"),
     "protection": ("history", "versioning", "object-lock", "encryption", "replication"),
@@ -121,155 +122,146 @@ class BucketSettingView:
         return translate(f"setting.{self.name}")
 
 
-class SettingPages:
-    """Handlers that display and change bucket settings."""
+@routes.add("GET", "/settings")
+async def _show_settings(request: Request, store: StoreClient) -> Response:
+    query = request.query_params
+    bucket, edited = query.get("bucket", ""), query.get("edit", "")
+    if edited and edited not in SETTINGS:
+        raise ConsoleError(404, "", translate("error_page.not_found"))
+    return await _render_settings_page(request, store, bucket, edited=edited)
 
-    def __init__(self, render: Renderer) -> None:
-        self._render = render
 
-    def routes(self) -> Routes:
-        return (
-            ("GET", "/settings", self._show_settings),
-            ("POST", "/settings", self._save),
-            ("POST", "/documents/decode", _decode_file),
-            ("POST", "/settings/quota", self._set_quota),
-            ("POST", "/versioning", self._set_versioning),
-        )
-
-    async def _show_settings(self, request: Request, store: StoreClient) -> Response:
-        query = request.query_params
-        bucket, edited = query.get("bucket", ""), query.get("edit", "")
-        if edited and edited not in SETTINGS:
-            raise ConsoleError(404, "", translate("error_page.not_found"))
-        return await self._render_settings_page(request, store, bucket, edited=edited)
-
-    async def _render_settings_page(
-        self,
-        request: Request,
-        store: StoreClient,
-        bucket: str,
-        failed: BucketSettingView | None = None,
-        status: int = 200,
-        quota: QuotaForm | None = None,
-        edited: str = "",
-    ) -> Response:
-        """Render the overview, or the editor of the setting that is `edited` or `failed` to save."""
-        (versioning, *texts), details = await asyncio.gather(
-            gather_allowing_denials(
-                store.get_versioning(bucket),
-                *(store.get_setting(bucket, name) for name in SETTINGS),
-            ),
-            _read_details(store, bucket),
-        )
-        edited = edited if failed is None else failed.name
-        stored, settings = {}, {}
-        for name, text in zip(SETTINGS, texts, strict=True):
-            if not isinstance(text, ConsoleError):
-                stored[name] = text
-                settings[name] = _parse_setting(bucket, name, text, with_form=name == edited)
-            elif name == edited:
-                raise text
-        if failed is not None:
-            failed.seen = settings[edited].seen
-            settings[edited] = failed
-        permissions = await _check_permissions(store, bucket, stored.get("policy"))
-        is_unversioned = isinstance(versioning, str) and versioning != "Enabled"
-        context = {
-            "bucket": bucket,
-            "settings": settings,
-            "stored": stored,
-            "permissions": permissions,
-            "unavailable": _NEEDING_VERSIONING if is_unversioned else (),
-            "own_policy": CUSTOM_POLICY,
-            "describe_policy": describe_policy,
+async def _render_settings_page(
+    request: Request,
+    store: StoreClient,
+    bucket: str,
+    failed: BucketSettingView | None = None,
+    status: int = 200,
+    quota: QuotaForm | None = None,
+    edited: str = "",
+) -> Response:
+    """Render the overview, or the editor of the setting that is `edited` or `failed` to save."""
+    (versioning, *texts), details = await asyncio.gather(
+        gather_allowing_denials(
+            store.get_versioning(bucket),
+            *(store.get_setting(bucket, name) for name in SETTINGS),
+        ),
+        _read_details(store, bucket),
+    )
+    edited = edited if failed is None else failed.name
+    stored, settings = {}, {}
+    for name, text in zip(SETTINGS, texts, strict=True):
+        if not isinstance(text, ConsoleError):
+            stored[name] = text
+            settings[name] = _parse_setting(bucket, name, text, with_form=name == edited)
+        elif name == edited:
+            raise text
+    if failed is not None:
+        failed.seen = settings[edited].seen
+        settings[edited] = failed
+    permissions = await _check_permissions(store, bucket, stored.get("policy"))
+    is_unversioned = isinstance(versioning, str) and versioning != "Enabled"
+    context = {
+        "bucket": bucket,
+        "settings": settings,
+        "stored": stored,
+        "permissions": permissions,
+        "unavailable": _NEEDING_VERSIONING if is_unversioned else (),
+        "own_policy": CUSTOM_POLICY,
+        "describe_policy": describe_policy,
+    }
+    if edited:
+        is_blocked = "<BlockPublicPolicy>true<" in stored.get("publicAccessBlock", "")
+        context |= {
+            "setting": settings[edited],
+            "audiences": AUDIENCES,
+            "is_blocked": is_blocked,
         }
-        if edited:
-            is_blocked = "<BlockPublicPolicy>true<" in stored.get("publicAccessBlock", "")
-            context |= {
-                "setting": settings[edited],
-                "audiences": AUDIENCES,
-                "is_blocked": is_blocked,
-            }
-            return self._render(request, "setting", status, **context)
-        keep_seconds = await read_keep_seconds(store, bucket)
-        limits = (details["quota"] or {}) if details else None
-        visible = {*settings}
-        visible |= {"history"} if keep_seconds is not None else set()
-        visible |= {"versioning"} if isinstance(versioning, str) else set()
-        visible |= {"quota"} if limits is not None else set()
-        return self._render(
-            request,
-            "settings",
-            status,
-            sections={
-                section: shown
-                for section, names in SECTIONS.items()
-                if (shown := [name for name in names if name in visible])
-            },
-            versioning=versioning,
-            needs_versioning=any(stored.get(name) for name in _NEEDING_VERSIONING),
-            keep_seconds=keep_seconds,
-            retention=describe_retention(keep_seconds),
-            has_default_history=details.get("has_default_history", False),
-            limits=limits,
-            quota=quota or fill_quota_form(limits or {}),
-            is_empty=await _is_empty(store, bucket),
-            **context,
-        )
-
-    async def _save(self, request: Request, store: StoreClient) -> Response:
-        """Save one setting, either from its raw document (the field `text`) or from its form."""
-        form = await read_form(request)
-        bucket, name = form_value(form, "bucket"), form_value(form, "name")
-        if name not in SETTINGS:
-            raise ConsoleError(404, "", translate("error_page.not_found"))
-        setting = BucketSettingView(name, form_value(form, "text"), FORM_SCHEMAS.get(name))
-        if "text" in form:
-            setting.audience, setting.is_raw = CUSTOM_POLICY, True
-        elif setting.schema is None:
-            setting.audience = form_value(form, "audience")
-            setting.text = policy_for_access_preset(bucket, setting.audience)
-        else:
-            setting.fields = values_from_form(form, setting.schema)
-            setting.text = values_to_document(setting.fields, setting.schema)
-        try:
-            document = SettingRequest(setting.text, {})
-            if "text" in form and name != "policy":
-                document = await asyncio.to_thread(parse_setting_document, name, setting.text)
-            await require_unchanged(form, lambda: store.get_setting(bucket, name))
-            await store.set_setting(bucket, name, *document)
-        except ConsoleError as error:
-            if error.status in (403, 404, 502, 503):
-                raise
-            setting.error = f"{error} ({error.code})" if error.code else str(error)
-            _set_error_field(setting, error.store_message)
-            return await self._render_settings_page(request, store, bucket, setting, error.status)
-        note = "setting.removed" if "remove" in form else "setting.saved"
-        return redirect("/settings", translate(note, name=setting.title), bucket=bucket)
-
-    async def _set_quota(self, request: Request, store: StoreClient) -> Response:
-        form = await read_form(request)
-        bucket = form_value(form, "bucket")
-        path = f"v1/buckets/{bucket}/quota"
-        quota, limits = parse_quota_form(form)
-        if quota.error:
-            return await self._render_settings_page(request, store, bucket, None, 400, quota)
-        if any(value is not None for value in limits.values()):
-            await store.admin_request("PUT", path, limits)
-        else:
-            await store.admin_request("DELETE", path)
-        return redirect(
-            "/settings", translate("setting.saved", name=translate("quota")), bucket=bucket
-        )
-
-    async def _set_versioning(self, request: Request, store: StoreClient) -> Response:
-        form = await read_form(request)
-        bucket, is_enabled = form_value(form, "bucket"), "enabled" in form
-        await store.set_versioning(bucket, enabled=is_enabled)
-        note = translate("setting.versions_on" if is_enabled else "setting.versions_suspended")
-        return redirect("/settings", note, bucket=bucket)
+        return render(request, "setting", status, **context)
+    keep_seconds = await read_keep_seconds(store, bucket)
+    limits = (details["quota"] or {}) if details else None
+    visible = {*settings}
+    visible |= {"history"} if keep_seconds is not None else set()
+    visible |= {"versioning"} if isinstance(versioning, str) else set()
+    visible |= {"quota"} if limits is not None else set()
+    return render(
+        request,
+        "settings",
+        status,
+        sections={
+            section: shown
+            for section, names in SECTIONS.items()
+            if (shown := [name for name in names if name in visible])
+        },
+        versioning=versioning,
+        needs_versioning=any(stored.get(name) for name in _NEEDING_VERSIONING),
+        keep_seconds=keep_seconds,
+        retention=describe_retention(keep_seconds),
+        has_default_history=details.get("has_default_history", False),
+        limits=limits,
+        quota=quota or fill_quota_form(limits or {}),
+        is_empty=await _is_empty(store, bucket),
+        **context,
+    )
 
 
+@routes.add("POST", "/settings")
+async def _save(request: Request, store: StoreClient) -> Response:
+    """Save one setting, either from its raw document (the field `text`) or from its form."""
+    form = await read_form(request)
+    bucket, name = form_value(form, "bucket"), form_value(form, "name")
+    if name not in SETTINGS:
+        raise ConsoleError(404, "", translate("error_page.not_found"))
+    setting = BucketSettingView(name, form_value(form, "text"), FORM_SCHEMAS.get(name))
+    if "text" in form:
+        setting.audience, setting.is_raw = CUSTOM_POLICY, True
+    elif setting.schema is None:
+        setting.audience = form_value(form, "audience")
+        setting.text = policy_for_access_preset(bucket, setting.audience)
+    else:
+        setting.fields = values_from_form(form, setting.schema)
+        setting.text = values_to_document(setting.fields, setting.schema)
+    try:
+        document = SettingRequest(setting.text, {})
+        if "text" in form and name != "policy":
+            document = await asyncio.to_thread(parse_setting_document, name, setting.text)
+        await require_unchanged(form, lambda: store.get_setting(bucket, name))
+        await store.set_setting(bucket, name, *document)
+    except ConsoleError as error:
+        if error.status in (403, 404, 502, 503):
+            raise
+        setting.error = f"{error} ({error.code})" if error.code else str(error)
+        _set_error_field(setting, error.store_message)
+        return await _render_settings_page(request, store, bucket, setting, error.status)
+    note = "setting.removed" if "remove" in form else "setting.saved"
+    return redirect("/settings", translate(note, name=setting.title), bucket=bucket)
+
+
+@routes.add("POST", "/settings/quota")
+async def _set_quota(request: Request, store: StoreClient) -> Response:
+    form = await read_form(request)
+    bucket = form_value(form, "bucket")
+    path = f"v1/buckets/{bucket}/quota"
+    quota, limits = parse_quota_form(form)
+    if quota.error:
+        return await _render_settings_page(request, store, bucket, None, 400, quota)
+    if any(value is not None for value in limits.values()):
+        await store.admin_request("PUT", path, limits)
+    else:
+        await store.admin_request("DELETE", path)
+    return redirect("/settings", translate("setting.saved", name=translate("quota")), bucket=bucket)
+
+
+@routes.add("POST", "/versioning")
+async def _set_versioning(request: Request, store: StoreClient) -> Response:
+    form = await read_form(request)
+    bucket, is_enabled = form_value(form, "bucket"), "enabled" in form
+    await store.set_versioning(bucket, enabled=is_enabled)
+    note = translate("setting.versions_on" if is_enabled else "setting.versions_suspended")
+    return redirect("/settings", note, bucket=bucket)
+
+
+@routes.add("POST", "/documents/decode")
 async def _decode_file(request: Request, store: StoreClient) -> Response:
     """Return the text of the file in the request body, for a document editor to show."""
     data = bytearray()

@@ -8,13 +8,14 @@ from fastapi import Request, Response
 from ops.admin.shared_disks import free_and_total_bytes, shared_disk_warning
 from ops.admin.status import StatusResponse
 from ops.admin.status_details import records_text
-from ops.console.handlers import Renderer, Routes
+from ops.console.handlers import Routes, render
 from ops.console.runbooks import runbook
 from ops.console.store import ConsoleError, Query, StoreClient
 from ops.console.views.graphs import HEIGHT, traffic_graphs
 from ops.console.views.overview import active_jobs, forecast_text, recovery_job, summarize_health
 from ops.text.language import translate
 
+routes = Routes()
 SPANS: Final = ("hour", "day", "month")
 
 
@@ -26,60 +27,51 @@ class FirstSteps(NamedTuple):
     has_default_history: bool
 
 
-class OperatorPages:
-    """Handlers for the overview and runbook pages, which use the admin API."""
-
-    def __init__(self, render: Renderer) -> None:
-        self._render = render
-
-    def routes(self) -> Routes:
-        return (
-            ("GET", "/store", self._overview_page),
-            ("GET", "/runbook", self._runbook_page),
+@routes.add("GET", "/store")
+async def _overview_page(request: Request, store: StoreClient) -> Response:
+    requested_span = request.query_params.get("span")
+    span = requested_span if requested_span in SPANS else SPANS[0]
+    document = await store.admin_request("GET", "v1/status")
+    status = StatusResponse.from_json(document)
+    history: dict[str, Any] = {}
+    usage: dict[str, Any] = {}
+    if status.drives:  # otherwise the metadata is unavailable, and these would wait for it
+        history, usage = await asyncio.gather(
+            _fetch_optional(store, "v1/history", (("span", span),)),
+            _fetch_optional(store, "v1/usage"),
         )
+    free, capacity = free_and_total_bytes(status)
+    summary = summarize_health(status)
+    return render(
+        request,
+        "home",
+        usage=usage,
+        first_steps=await _fetch_first_steps(store, usage),
+        endpoint=store.public_endpoint,
+        region=store.region,
+        summary=summary,
+        records=records_text(status.records) if status.records else "",
+        warning=shared_disk_warning(status),
+        problems=[(each, runbook(each.runbook)) for each in summary.problems],
+        jobs=list(filter(None, [recovery_job(status), *active_jobs(document)])),
+        free=free,
+        capacity=capacity,
+        full_in=forecast_text(history.get("full_in_seconds")),
+        graphs=traffic_graphs(history),
+        slot_seconds=history.get("slot_seconds"),
+        spans=SPANS,
+        span=span,
+        height=HEIGHT,
+    )
 
-    async def _overview_page(self, request: Request, store: StoreClient) -> Response:
-        requested_span = request.query_params.get("span")
-        span = requested_span if requested_span in SPANS else SPANS[0]
-        document = await store.admin_request("GET", "v1/status")
-        status = StatusResponse.from_json(document)
-        history: dict[str, Any] = {}
-        usage: dict[str, Any] = {}
-        if status.drives:  # otherwise the metadata is unavailable, and these would wait for it
-            history, usage = await asyncio.gather(
-                _fetch_optional(store, "v1/history", (("span", span),)),
-                _fetch_optional(store, "v1/usage"),
-            )
-        free, capacity = free_and_total_bytes(status)
-        summary = summarize_health(status)
-        return self._render(
-            request,
-            "home",
-            usage=usage,
-            first_steps=await _fetch_first_steps(store, usage),
-            endpoint=store.public_endpoint,
-            region=store.region,
-            summary=summary,
-            records=records_text(status.records) if status.records else "",
-            warning=shared_disk_warning(status),
-            problems=[(each, runbook(each.runbook)) for each in summary.problems],
-            jobs=list(filter(None, [recovery_job(status), *active_jobs(document)])),
-            free=free,
-            capacity=capacity,
-            full_in=forecast_text(history.get("full_in_seconds")),
-            graphs=traffic_graphs(history),
-            slot_seconds=history.get("slot_seconds"),
-            spans=SPANS,
-            span=span,
-            height=HEIGHT,
-        )
 
-    async def _runbook_page(self, request: Request, store: StoreClient) -> Response:
-        name = request.query_params.get("name", "")
-        text = runbook(name)
-        if not text:
-            raise ConsoleError(404, "", translate("error_page.not_found"))
-        return self._render(request, "runbook", name=name, text=text)
+@routes.add("GET", "/runbook")
+async def _runbook_page(request: Request, store: StoreClient) -> Response:
+    name = request.query_params.get("name", "")
+    text = runbook(name)
+    if not text:
+        raise ConsoleError(404, "", translate("error_page.not_found"))
+    return render(request, "runbook", name=name, text=text)
 
 
 async def _fetch_optional(store: StoreClient, path: str, query: Query = ()) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Receives uploads from browsers: small files in one request, large files in resumable parts."""
+"""Receives uploads from uploads.js: small files in one request, large files in resumable parts."""
 
 from typing import Final
 
@@ -12,90 +12,87 @@ from ops.console.handlers import Routes
 from ops.console.store import ConsoleError, Query, StoreClient, parse_response
 from ops.text.language import translate
 
+routes = Routes()
 _FORWARDED_HEADERS: Final = ("content-type", "if-none-match")
 
 
-class UploadPages:
-    """Handlers for the requests that uploads.js sends."""
+@routes.add("PUT", "/objects")
+async def _put(request: Request, store: StoreClient) -> Response:
+    """Stream the request body to the store as one object."""
+    bucket, key, _ = _upload_parameters(request)
+    headers = _forwarded_headers(request)
+    await store.upload(bucket, key, headers, request.stream(), _content_length(request))
+    return Response(status_code=204)
 
-    def routes(self) -> Routes:
-        return (
-            ("PUT", "/objects", self._put),
-            ("POST", "/uploads", self._start_multipart_upload),
-            ("GET", "/uploads", self._list_parts),
-            ("PUT", "/uploads", self._put_part),
-            ("POST", "/uploads/complete", self._complete),
-            ("DELETE", "/uploads", self._abort),
-        )
 
-    async def _put(self, request: Request, store: StoreClient) -> Response:
-        """Stream the request body to the store as one object."""
-        bucket, key, _ = _upload_parameters(request)
-        headers = _forwarded_headers(request)
-        await store.upload(bucket, key, headers, request.stream(), _content_length(request))
-        return Response(status_code=204)
+@routes.add("POST", "/uploads")
+async def _start_multipart_upload(request: Request, store: StoreClient) -> Response:
+    """Start a multipart upload and return its ID. With If-None-Match, the key must be new."""
+    bucket, key, _ = _upload_parameters(request)
+    headers = _forwarded_headers(request)
+    if headers.pop("if-none-match", None) and await _object_exists(store, bucket, key):
+        raise ConsoleError(412, "PreconditionFailed", translate("already_exists"))
+    response = await store.request("POST", bucket, key, (("uploads", ""),), headers=headers)
+    upload = parse_response(
+        lambda body: responses.element_text(body, "UploadId", "InitiateMultipartUploadResult"),
+        response.body,
+    )
+    return JSONResponse({"upload": upload})
 
-    async def _start_multipart_upload(self, request: Request, store: StoreClient) -> Response:
-        """Start a multipart upload and return its ID. With If-None-Match, the key must be new."""
-        bucket, key, _ = _upload_parameters(request)
-        headers = _forwarded_headers(request)
-        if headers.pop("if-none-match", None) and await _object_exists(store, bucket, key):
-            raise ConsoleError(412, "PreconditionFailed", translate("already_exists"))
-        response = await store.request("POST", bucket, key, (("uploads", ""),), headers=headers)
-        upload = parse_response(
-            lambda body: responses.element_text(body, "UploadId", "InitiateMultipartUploadResult"),
-            response.body,
-        )
-        return JSONResponse({"upload": upload})
 
-    async def _list_parts(self, request: Request, store: StoreClient) -> Response:
-        """Return the size and ETag of each uploaded part, so that the browser can resume."""
-        parts = await _uploaded_parts(store, *_upload_parameters(request))
-        return JSONResponse(
-            {
-                "parts": {number: size for number, (_, size) in parts.items()},
-                "tags": {number: tag for number, (tag, _) in parts.items()},
-            }
-        )
+@routes.add("GET", "/uploads")
+async def _list_parts(request: Request, store: StoreClient) -> Response:
+    """Return the size and ETag of each uploaded part, so that the browser can resume."""
+    parts = await _uploaded_parts(store, *_upload_parameters(request))
+    return JSONResponse(
+        {
+            "parts": {number: size for number, (_, size) in parts.items()},
+            "tags": {number: tag for number, (tag, _) in parts.items()},
+        }
+    )
 
-    async def _put_part(self, request: Request, store: StoreClient) -> Response:
-        bucket, key, upload = _upload_parameters(request)
-        number = request.query_params.get("part", "")
-        query = (("partNumber", number), ("uploadId", upload))
-        tag = await store.upload(bucket, key, {}, request.stream(), _content_length(request), query)
-        return JSONResponse({"tag": tag})
 
-    async def _complete(self, request: Request, store: StoreClient) -> Response:
-        """Complete a multipart upload, after checking that its parts add up to the file's `size`.
+@routes.add("PUT", "/uploads")
+async def _put_part(request: Request, store: StoreClient) -> Response:
+    bucket, key, upload = _upload_parameters(request)
+    number = request.query_params.get("part", "")
+    query = (("partNumber", number), ("uploadId", upload))
+    tag = await store.upload(bucket, key, {}, request.stream(), _content_length(request), query)
+    return JSONResponse({"tag": tag})
 
-        The ETags in the form are used when the parts cannot be listed. That happens for upload-only
-        users, and when the browser retries after a lost response, in which case the ETags let the
-        store recognize the completed upload.
-        """
-        parameters = _upload_parameters(request)
-        form = await read_form(request)
-        tags = {int(number): form_value(form, number) for number in form if number.isdecimal()}
-        try:
-            parts = await _uploaded_parts(store, *parameters)
-        except ConsoleError as error:
-            if error.code not in ("AccessDenied", "NoSuchUpload") or not tags:
-                raise
-        else:
-            size_bytes = sum(size for _, size in parts.values())
-            if str(size_bytes) != request.query_params.get("size"):
-                raise ConsoleError(
-                    409, "", translate("objects.incomplete_upload", count=size_bytes)
-                )
-            tags = {number: tag for number, (tag, _) in parts.items()}
-        headers = _forwarded_headers(request)
-        headers.pop("content-type", None)
-        await complete_upload(store, *parameters, tags, headers)
-        return Response(status_code=204)
 
-    async def _abort(self, request: Request, store: StoreClient) -> Response:
-        bucket, key, upload = _upload_parameters(request)
-        await store.request("DELETE", bucket, key, (("uploadId", upload),))
-        return Response(status_code=204)
+@routes.add("POST", "/uploads/complete")
+async def _complete(request: Request, store: StoreClient) -> Response:
+    """Complete a multipart upload, after checking that its parts add up to the file's `size`.
+
+    The ETags in the form are used when the parts cannot be listed. That happens for upload-only
+    users, and when the browser retries after a lost response, in which case the ETags let the
+    store recognize the completed upload.
+    """
+    parameters = _upload_parameters(request)
+    form = await read_form(request)
+    tags = {int(number): form_value(form, number) for number in form if number.isdecimal()}
+    try:
+        parts = await _uploaded_parts(store, *parameters)
+    except ConsoleError as error:
+        if error.code not in ("AccessDenied", "NoSuchUpload") or not tags:
+            raise
+    else:
+        size_bytes = sum(size for _, size in parts.values())
+        if str(size_bytes) != request.query_params.get("size"):
+            raise ConsoleError(409, "", translate("objects.incomplete_upload", count=size_bytes))
+        tags = {number: tag for number, (tag, _) in parts.items()}
+    headers = _forwarded_headers(request)
+    headers.pop("content-type", None)
+    await complete_upload(store, *parameters, tags, headers)
+    return Response(status_code=204)
+
+
+@routes.add("DELETE", "/uploads")
+async def _abort(request: Request, store: StoreClient) -> Response:
+    bucket, key, upload = _upload_parameters(request)
+    await store.request("DELETE", bucket, key, (("uploadId", upload),))
+    return Response(status_code=204)
 
 
 def _upload_parameters(request: Request) -> tuple[str, str, str]:

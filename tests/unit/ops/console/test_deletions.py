@@ -9,8 +9,9 @@ from urllib.parse import urlencode
 import pytest
 from fastapi import Request, Response
 
-from ops.console.pages.identity import IdentityPages
+from ops.console.pages import identity as pages
 from ops.console.store import ConsoleError
+from tests.support.doubles.console_app import app_rendering_with
 from tests.support.doubles.console_iam import Iam, create_iam
 
 DENY = '{"Version":"2012-10-17","Statement":{"Effect":"Deny","Action":"*","Resource":"*"}}'
@@ -25,11 +26,10 @@ async def send(store: Any, address: str, **form: str) -> int:
     def show(_: Request, __: str, status: int = 200, **___: Any) -> Response:
         return Response(status_code=status)
 
-    pages: Any = IdentityPages(show)  # type: ignore[arg-type]
-    page = next(
-        page for method, path, page in pages.routes() if (method, path) == ("POST", address)
+    page = pages.routes["POST", address]
+    request = Request(
+        {"type": "http", "app": app_rendering_with(show), "method": "POST", "headers": []}, receive
     )
-    request = Request({"type": "http", "method": "POST", "headers": []}, receive)
     status: int = (await page(request, store)).status_code
     return status
 

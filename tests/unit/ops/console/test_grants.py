@@ -12,7 +12,8 @@ from ops.console.access_grants import (
     grant_policy_name,
     parse_grant,
 )
-from ops.console.pages.principals import PrincipalPages
+from ops.console.handlers import date_in_days
+from ops.console.pages import principals as pages
 from ops.console.store import ConsoleError
 from tests.support.doubles.metadata_doubles import TestClock
 
@@ -60,11 +61,10 @@ def test_grant_round_trips_through_its_policy() -> None:
 
 def test_expiry_date_must_be_today_or_later() -> None:
     clock = TestClock()
-    pages = PrincipalPages(None, clock)  # type: ignore[arg-type]
-    today = pages._date_in_days()
-    for day in ("", pages._date_in_days(-1)):
+    today = date_in_days(clock)
+    for day in ("", date_in_days(clock, -1)):
         with pytest.raises(ConsoleError, match="today or later"):
-            pages._last_valid_day({"days": ["until"], "until": [day]})
-    assert pages._last_valid_day({"days": ["until"], "until": [today]}) == today
-    assert pages._last_valid_day({"days": ["ever"], "until": [today]}) == ""
-    assert pages._last_valid_day({"days": ["7"], "until": [""]}) == pages._date_in_days(7)
+            pages._last_valid_day({"days": ["until"], "until": [day]}, clock)
+    assert pages._last_valid_day({"days": ["until"], "until": [today]}, clock) == today
+    assert pages._last_valid_day({"days": ["ever"], "until": [today]}, clock) == ""
+    assert pages._last_valid_day({"days": ["7"], "until": [""]}, clock) == date_in_days(clock, 7)

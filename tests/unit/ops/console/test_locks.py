@@ -9,9 +9,9 @@ import pytest
 from fastapi import Request
 
 from ops.console.forms import fingerprint
-from ops.console.pages.objects import ObjectPages, object_fingerprint, object_lock_form_values
+from ops.console.pages import objects as pages
+from ops.console.pages.objects import object_fingerprint, object_lock_form_values
 from ops.console.store import ConsoleError, StoreClient
-from tests.support.doubles.metadata_doubles import TestClock
 
 
 class Locked(StoreClient):
@@ -55,8 +55,7 @@ def test_only_edited_lock_fields_are_sent(
     async def receive() -> dict[str, Any]:
         return {"type": "http.request", "body": urlencode(form | typed).encode()}
 
-    pages: Any = ObjectPages(None, TestClock())  # type: ignore[arg-type]
-    page = next(page for _, path, page in pages.routes() if path == "/object/lock")
+    page: Any = pages.routes["POST", "/object/lock"]
     store = Locked()
     asyncio.run(page(Request({"type": "http", "method": "POST", "headers": []}, receive), store))
     assert store.changes == changes
@@ -65,7 +64,9 @@ def test_only_edited_lock_fields_are_sent(
 @pytest.mark.parametrize(
     ("path", "more"), [("/object/lock", object_lock_form_values({})), ("/object/tags", ())]
 )
-def test_object_replaced_since_the_page_was_opened_is_not_changed(path: str, more: object) -> None:
+def test_object_replaced_since_the_page_was_opened_is_not_changed(
+    path: str, more: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
     class Replaced(Locked):
         version = ""
 
@@ -84,9 +85,8 @@ def test_object_replaced_since_the_page_was_opened_is_not_changed(path: str, mor
     async def receive() -> dict[str, Any]:
         return {"type": "http.request", "body": urlencode(form).encode()}
 
-    pages: Any = ObjectPages(None, TestClock())  # type: ignore[arg-type]
-    pages._render_with_error = corrected
-    page = next(page for _, route, page in pages.routes() if route == path)
+    monkeypatch.setattr(pages, "_render_with_error", corrected)
+    page: Any = pages.routes["POST", path]
     request = Request({"type": "http", "method": "POST", "headers": []}, receive)
     store = Replaced()
     store.version = "2"

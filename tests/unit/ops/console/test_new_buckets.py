@@ -7,9 +7,8 @@ from urllib.parse import unquote, urlencode
 
 from fastapi import Request
 
-from ops.console.pages.buckets import BucketPages
+from ops.console.pages import buckets as pages
 from ops.console.store import ConsoleError, StoreClient
-from tests.support.doubles.metadata_doubles import TestClock
 
 
 class CreateOnlyStore(StoreClient):
@@ -32,7 +31,6 @@ def test_bucket_is_reported_as_created_even_if_its_settings_fail() -> None:
             "body": urlencode({"name": "new", "versioned": "on"}).encode(),
         }
 
-    pages: Any = BucketPages(None, TestClock())  # type: ignore[arg-type]
     store = CreateOnlyStore()
     request = Request({"type": "http", "method": "POST", "headers": []}, receive)
     response = asyncio.run(pages._create(request, store))

@@ -10,11 +10,10 @@ from fastapi import Request
 
 from ops.console.archive import safe_zip_entry_name
 from ops.console.copies import ObjectRef
-from ops.console.pages.browse import BrowsePages
+from ops.console.pages import browse as pages
 from ops.console.pages.objects import delete_prompt
 from ops.console.store import ConsoleError, StoreClient
 from ops.console.views.previews import Preview, choose_preview, decode_text
-from tests.support.doubles.metadata_doubles import TestClock
 
 
 @pytest.mark.parametrize(
@@ -45,7 +44,6 @@ def test_download_is_named_after_its_folder() -> None:
         form = {"bucket": "b", "prefix": "2026/Фото 1/", "folder": "2026/Фото 1/a/"}
         return {"type": "http.request", "body": urlencode(form).encode()}
 
-    pages: Any = BrowsePages(None, TestClock())  # type: ignore[arg-type]
     request = Request({"type": "http", "method": "POST", "headers": []}, receive)
     disposition = asyncio.run(pages._download_zip(request, Listed())).headers["content-disposition"]
     assert disposition.endswith("; filename*=UTF-8''%D0%A4%D0%BE%D1%82%D0%BE%201.zip")
@@ -117,7 +115,6 @@ def test_object_is_deleted_only_if_its_etag_is_unchanged(stored: str, is_deleted
         form = {"bucket": "b", "key": "k", "version": "", "etag": "1"}
         return {"type": "http.request", "body": urlencode(form).encode()}
 
-    pages: Any = BrowsePages(None, TestClock())  # type: ignore[arg-type]
     scope = {"type": "http", "method": "POST", "headers": [], "path_params": {"action": "delete"}}
     store = Replaced()
     if is_deleted:

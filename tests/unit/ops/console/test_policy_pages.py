@@ -11,10 +11,10 @@ from fastapi import Request
 from fastapi.responses import HTMLResponse
 
 from ops.console.app import Console
-from ops.console.pages.identity import IdentityPages
-from ops.console.pages.principals import PrincipalPages
+from ops.console.pages import identity, principals
 from ops.console.session import SessionCookies
 from ops.console.store import StoreEndpoints
+from tests.support.doubles.console_app import app_rendering_with
 from tests.support.doubles.console_iam import Iam, create_iam
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
@@ -49,10 +49,7 @@ class Browser:
             StoreEndpoints("http://h", "", "us-east-1"), sessions, clock
         )._templates
         self._store = store
-        pages = PrincipalPages(self._show, clock), IdentityPages(self._show)
-        self._routes = {
-            (method, path): page for one in pages for method, path, page in one.routes()
-        }
+        self._routes = principals.routes | identity.routes
         self.page = ""
 
     def _show(
@@ -68,7 +65,13 @@ class Browser:
         async def receive() -> dict[str, Any]:
             return {"type": "http.request", "body": text}
 
-        scope = {"type": "http", "method": method, "headers": [], "query_string": text}
+        scope: dict[str, Any] = {
+            "type": "http",
+            "method": method,
+            "headers": [],
+            "query_string": text,
+        }
+        scope |= {"path": path, "app": app_rendering_with(self._show)}
         response = await self._routes[method, path](Request(scope, receive), self._store)  # type: ignore[arg-type]
         return response.status_code
 

@@ -8,9 +8,10 @@ import pytest
 from fastapi import Request, Response
 
 from ops.console.app import Console
-from ops.console.pages.settings import SettingPages
+from ops.console.pages import settings as pages
 from ops.console.session import SessionCookies
 from ops.console.store import StoreClient, StoreEndpoints
+from tests.support.doubles.console_app import app_rendering_with
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
 TAG = "<Tagging><TagSet><Tag><Key>{}</Key><Value></Value></Tag></TagSet></Tagging>"
@@ -58,9 +59,9 @@ def test_enabling_object_lock_requires_confirmation(lock: str) -> None:
         page = templates.get_template(f"{template}.html").render(common | context)
         return Response(status_code=status)
 
-    pages: Any = SettingPages(show)  # type: ignore[arg-type]
     scope = {
         "type": "http",
+        "app": app_rendering_with(show),
         "method": "GET",
         "headers": [],
         "query_string": b"bucket=b&edit=object-lock",
@@ -76,8 +77,6 @@ async def test_saving_a_setting_does_not_overwrite_a_concurrent_change() -> None
         settings.update(context["settings"])
         return Response(status_code=status)
 
-    pages: Any = SettingPages(show)  # type: ignore[arg-type]
-    routes = {method: page for method, path, page in pages.routes() if path == "/settings"}
     store = Bucket()
 
     async def request(method: str, **form: str) -> int:
@@ -86,11 +85,14 @@ async def test_saving_a_setting_does_not_overwrite_a_concurrent_change() -> None
 
         scope = {
             "type": "http",
+            "app": app_rendering_with(show),
             "method": method,
             "headers": [],
             "query_string": b"bucket=b&edit=tagging",
         }
-        status: int = (await routes[method](Request(scope, receive), store)).status_code
+        status: int = (
+            await pages.routes[method, "/settings"](Request(scope, receive), store)
+        ).status_code
         return status
 
     await request("GET")

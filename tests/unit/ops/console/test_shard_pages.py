@@ -7,9 +7,10 @@ from typing import Any
 from fastapi import Request, Response
 
 from ops.console.app import Console
-from ops.console.pages.objects import ObjectPages
+from ops.console.pages import objects as pages
 from ops.console.session import SessionCookies
 from ops.console.store import StoreClient, StoreEndpoints
+from tests.support.doubles.console_app import app_rendering_with
 from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
 
 
@@ -37,11 +38,16 @@ def test_parts_keep_their_numbers_on_the_next_page() -> None:
         html = templates.get_template(f"{template}.html").render(common | context)
         return Response(status_code=status)
 
-    pages = ObjectPages(show, clock)  # type: ignore[arg-type]
     numbers = []
     query = "bucket=b&key=k"
     while query:
-        scope = {"type": "http", "method": "GET", "headers": [], "query_string": query.encode()}
+        scope = {
+            "type": "http",
+            "app": app_rendering_with(show),
+            "method": "GET",
+            "headers": [],
+            "query_string": query.encode(),
+        }
         asyncio.run(pages._shards_page(Request(scope), Parts()))
         numbers += re.findall(r"Part (\d):", html)
         query = "".join(re.findall(r'"/object/places\?([^"]+)"', html)).replace("&amp;", "&")

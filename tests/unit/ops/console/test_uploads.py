@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 import pytest
 from fastapi import Request
 
-from ops.console.pages.uploads import UploadPages
+from ops.console.pages import uploads as pages
 from ops.console.store import ConsoleError, StoreClient
 
 PARTS = {"1": '"a"', "2": '"b"'}
@@ -36,7 +36,7 @@ def complete(form: dict[str, str]) -> int:
 
     query = b"bucket=b&key=k&upload=u&size=2"
     scope = {"type": "http", "method": "POST", "headers": [], "query_string": query}
-    response = asyncio.run(UploadPages()._complete(Request(scope, receive), CompletedUploadStore()))
+    response = asyncio.run(pages._complete(Request(scope, receive), CompletedUploadStore()))
     return response.status_code
 
 
