@@ -7,7 +7,7 @@ from typing import Final
 
 from ops.console import responses
 from ops.console.bulk import BulkJob
-from ops.console.store import ConsoleError, StoreClient, parse_response
+from ops.console.store import ConsoleError, StoreClient, nonempty_query
 
 CHUNK_SIZE_BYTES: Final = 1 << 20
 """The number of bytes of an object that one range request fetches."""
@@ -116,13 +116,9 @@ async def _folder_objects(
 ) -> AsyncIterator[responses.ListedObject]:
     token = ""
     while True:
-        query = (
-            *(("list-type", "2"), ("encoding-type", "url"), ("prefix", folder)),
-            *((("continuation-token", token),) if token else ()),
-        )
-        page = parse_response(
-            responses.parse_folder, (await store.request("GET", bucket, query=query)).body
-        )
+        query = (("list-type", "2"), ("encoding-type", "url"), ("prefix", folder))
+        position = nonempty_query({"continuation-token": token})
+        page = await store.get(responses.parse_folder, query + position, bucket)
         for each in page.objects:
             yield each
         token = page.next_token

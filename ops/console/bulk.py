@@ -21,7 +21,7 @@ from ops.console.copies import (
     newest_delete_markers,
 )
 from ops.console.errors import describe_error
-from ops.console.store import ConsoleError, StoreClient, parse_response
+from ops.console.store import ConsoleError, StoreClient, nonempty_query, parse_response
 from ops.console.undo import Deletion, find_deleted
 from ops.text.language import translate
 
@@ -169,11 +169,9 @@ async def _process_versions(
     query = (
         *(("versions", ""), ("encoding-type", "url"), ("max-keys", str(DELETES_PER_STEP))),
         ("prefix", folder),
-        *((("key-marker", cursor.key),) if cursor.key else ()),
-        *((("version-id-marker", cursor.version),) if cursor.version else ()),
+        *nonempty_query({"key-marker": cursor.key, "version-id-marker": cursor.version}),
     )
-    response = await store.request("GET", job.bucket, query=query)
-    versions, (key, version) = parse_response(responses.parse_all_versions, response.body)
+    versions, (key, version) = await store.get(responses.parse_all_versions, query, job.bucket)
     if job.action == "restore" and key and len({each.key for each in versions}) > 1:
         # The last key's versions may continue on the next page, so leave that key for the next
         # step.
@@ -274,8 +272,6 @@ async def _run_concurrently_and_count(
 async def _abort_uploads(store: StoreClient, bucket: str, folder: str) -> None:
     """Abort the incomplete multipart uploads in a folder, which use space but are not listed."""
     query = (("uploads", ""), ("encoding-type", "url"), ("prefix", folder))
-    while uploads := parse_response(
-        responses.parse_uploads, (await store.request("GET", bucket, query=query)).body
-    ):
+    while uploads := await store.get(responses.parse_uploads, query, bucket):
         for key, upload in uploads:
             await store.request("DELETE", bucket, key, (("uploadId", upload),))

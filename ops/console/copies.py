@@ -1,5 +1,8 @@
 """Copies, moves and restores objects on the server side. No data passes through the console."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import takewhile
 from typing import Final, NamedTuple
 from urllib.parse import quote, urlencode
 
@@ -41,14 +44,12 @@ async def copy_object(
     size_bytes = int(source_headers.get("content-length", "0"))
     headers = {"x-amz-copy-source": _copy_source(source), **precondition}
     headers |= _restored_headers(source, source_headers)
-    try:
+    with explain_conflict("object.already_exists", target.key, code="PreconditionFailed"):
         if size_bytes <= PART_SIZE_BYTES:
             response = await store.request("PUT", target.bucket, target.key, headers=headers)
             _require_success(response.body)
         else:
             await _copy_in_parts(store, source, target, source_headers, precondition)
-    except ConsoleError as error:
-        raise _explain_conflict(error, target) from error
 
 
 async def move_object(store: StoreClient, source: ObjectRef, target: ObjectRef) -> None:
@@ -57,20 +58,14 @@ async def move_object(store: StoreClient, source: ObjectRef, target: ObjectRef) 
     if source.bucket == target.bucket and not is_folder:
         headers = {"x-amz-rename-source": "/" + quote(source.key), "if-none-match": "*"}
         query = (("renameObject", ""),)
-        try:
+        with explain_conflict("object.already_exists", target.key, code="PreconditionFailed"):
             await store.request("PUT", target.bucket, target.key, query, headers=headers)
-        except ConsoleError as error:
-            raise _explain_conflict(error, target) from error
         return
     source_headers = await store.head_object(*source)
     await copy_object(store, source, target)
-    try:
+    # If the source was overwritten after the copy, deleting it would lose data.
+    with explain_conflict("object.replaced_during_move"):
         await store.delete(source.bucket, source.key, etag=source_headers["etag"])
-    except ConsoleError as error:
-        if error.code != "PreconditionFailed":
-            raise
-        # The source was overwritten after the copy, so deleting it would lose data.
-        raise ConsoleError(409, "", translate("object.replaced_during_move")) from error
 
 
 async def make_version_current(
@@ -97,12 +92,7 @@ def newest_delete_markers(
     versions: tuple[responses.ListedObject, ...],
 ) -> list[responses.ListedObject]:
     """Return the delete markers at the start of a key's versions, given newest first."""
-    markers = []
-    for each in versions:
-        if not each.is_marker:
-            break
-        markers.append(each)
-    return markers
+    return list(takewhile(lambda each: each.is_marker, versions))
 
 
 async def _copy_in_parts(
@@ -120,11 +110,7 @@ async def _copy_in_parts(
     if tags := await store.get_tags(*source):
         headers["x-amz-tagging"] = urlencode(tags)
     destination = target.bucket, target.key
-    initiated = await store.request("POST", *destination, (("uploads", ""),), headers=headers)
-    upload = parse_response(
-        lambda body: responses.element_text(body, "UploadId", "InitiateMultipartUploadResult"),
-        initiated.body,
-    )
+    upload = await start_upload(store, *destination, headers)
     try:
         part_etags = {}
         size_bytes = int(source_headers["content-length"])
@@ -136,12 +122,8 @@ async def _copy_in_parts(
                 "x-amz-copy-source-range": f"bytes={begin}-{end}",
                 "x-amz-copy-source-if-match": source_headers["etag"],
             }
-            try:
+            with explain_conflict("errors.OperationAborted"):
                 response = await store.request("PUT", *destination, query, headers=part_headers)
-            except ConsoleError as error:
-                if error.code != "PreconditionFailed":
-                    raise
-                raise ConsoleError(409, "", translate("errors.OperationAborted")) from error
             _require_success(response.body)
             part_etags[number] = parse_response(
                 lambda body: responses.element_text(body, "ETag", "CopyPartResult"), response.body
@@ -150,6 +132,13 @@ async def _copy_in_parts(
     except ConsoleError:
         await store.request("DELETE", *destination, (("uploadId", upload),))
         raise
+
+
+async def start_upload(store: StoreClient, bucket: str, key: str, headers: dict[str, str]) -> str:
+    """Start a multipart upload, and return its ID."""
+    response = await store.request("POST", bucket, key, (("uploads", ""),), headers=headers)
+    root = "InitiateMultipartUploadResult"
+    return parse_response(lambda xml: responses.element_text(xml, "UploadId", root), response.body)
 
 
 async def complete_upload(
@@ -187,7 +176,12 @@ def _require_success(body: bytes) -> None:
         raise ConsoleError(409 if code == "PreconditionFailed" else 500, code, message)
 
 
-def _explain_conflict(error: ConsoleError, target: ObjectRef) -> ConsoleError:
-    if error.code != "PreconditionFailed":
-        return error
-    return ConsoleError(409, error.code, translate("object.already_exists", name=target.key))
+@contextmanager
+def explain_conflict(text: str, name: str = "", *, code: str = "") -> Iterator[None]:
+    """Report a failed precondition as a 409. `text` is the key of a message about `name`."""
+    try:
+        yield
+    except ConsoleError as error:
+        if error.code != "PreconditionFailed":
+            raise
+        raise ConsoleError(409, code, translate(text, name=name)) from error

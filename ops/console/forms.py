@@ -5,7 +5,7 @@ import re
 from collections.abc import Awaitable, Callable
 from hashlib import sha256
 from typing import Any, Final
-from urllib.parse import parse_qsl, quote, unquote, urlencode
+from urllib.parse import parse_qs, quote, unquote, urlencode
 
 from fastapi import Request, Response
 from fastapi.responses import RedirectResponse
@@ -25,22 +25,29 @@ NOTE_LENGTH_MAX: Final = 600
 Form = dict[str, list[str]]
 
 
-async def read_form(request: Request) -> Form:
-    """Parse a URL-encoded request body. Raises ConsoleError if it is too large."""
+async def read_body(request: Request, too_large: str) -> bytes:
+    """Read a request's body. Raises ConsoleError with the text `too_large` beyond the limit."""
     body = b""
     async for chunk in request.stream():
         body += chunk
         if len(body) > FORM_SIZE_BYTES_MAX:
-            raise ConsoleError(413, "", translate("error_page.too_large"))
-    form: Form = {}
-    for name, value in parse_qsl(body.decode(errors="replace"), keep_blank_values=True):
-        form.setdefault(name, []).append(value)
-    return form
+            raise ConsoleError(413, "", too_large)
+    return body
+
+
+async def read_form(request: Request) -> Form:
+    """Parse a URL-encoded request body. Raises ConsoleError if it is too large."""
+    body = await read_body(request, translate("error_page.too_large"))
+    return parse_qs(body.decode(errors="replace"), keep_blank_values=True)
 
 
 def form_value(form: Form, name: str) -> str:
     """Return the first value of a form field, or "" if the field is absent."""
     return form.get(name, [""])[0]
+
+
+def form_values(form: Form, *names: str) -> list[str]:
+    return [form_value(form, name) for name in names]
 
 
 def fingerprint(text: str) -> str:
@@ -56,15 +63,15 @@ async def require_unchanged(form: Form, load_current: Callable[[], Awaitable[str
 
 def redirect(page: str, note: str, **query: str) -> Response:
     """Redirect to a page with the given query parameters, and show `note` on that page."""
-    return set_note_cookie(_see_other(page, query), note)
+    return set_note_cookie(see_other(page, **query), note)
 
 
 def redirect_with_failure(page: str, note: str, **query: str) -> Response:
     """Redirect to a page, and show `note` there as a failure until the user dismisses it."""
-    return set_note_cookie(_see_other(page, query), note, is_failure=True)
+    return set_note_cookie(see_other(page, **query), note, is_failure=True)
 
 
-def _see_other(page: str, query: dict[str, str]) -> Response:
+def see_other(page: str, **query: object) -> Response:
     return RedirectResponse(f"{page}?{urlencode(query)}" if query else page, 303)
 
 

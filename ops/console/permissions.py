@@ -2,19 +2,21 @@
 
 Each write probe carries a precondition that cannot hold, so it changes nothing. The store responds
 with AccessDenied only if the user lacks the permission.
+
+The simulator of `own_permissions` cannot replace the probes. It knows neither ACLs nor a bucket's
+owner, and it knows a bucket's policy only if the user may read that policy.
 """
 
 import asyncio
 import contextlib
-from collections.abc import Mapping
-from typing import Final, NamedTuple
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Final, NamedTuple, TypeVar
 from urllib.parse import unquote
 
 from gateway.domain.policy.named_folders import Folder
 from gateway.s3.history_names import history_bucket_name, time_label
 from ops.console.handlers import breadcrumbs
-from ops.console.store import ConsoleError, StoreClient
-from placement.runtime.clock import Clock
+from ops.console.store import ConsoleError, StoreClient, or_default
 
 FAILING_PRECONDITION: Final = {"if-match": '"0"'}
 """A precondition that always fails, because no object has this ETag."""
@@ -29,6 +31,10 @@ _ACTIONS: Final = (
     *("s3:PutObjectRetention", "s3:PutObjectLegalHold", "s3:DeleteObjectVersion"),
 )
 """The actions that cannot be probed without side effects, so the user's policies decide."""
+
+
+T = TypeVar("T")
+R = TypeVar("R")
 
 
 class OwnAccess(NamedTuple):
@@ -79,15 +85,20 @@ async def describe_own_access(store: StoreClient) -> OwnAccess:
     )
 
 
-async def accessible_folders(store: StoreClient, access: OwnAccess) -> list[Folder]:
-    """Return the folders from the user's policies that exist and can be opened now."""
+async def probe_each(probe: Callable[[T], Awaitable[R]], items: Iterable[T]) -> list[R]:
+    """Return the result for each item, running at most `CONCURRENCY` probes at a time."""
     semaphore = asyncio.Semaphore(CONCURRENCY)
 
-    async def probe(folder: Folder) -> bool:
+    async def run(item: T) -> R:
         async with semaphore:
-            return await can_open(store, *folder)
+            return await probe(item)
 
-    results = await asyncio.gather(*map(probe, access.folders))
+    return await asyncio.gather(*map(run, items))
+
+
+async def accessible_folders(store: StoreClient, access: OwnAccess) -> list[Folder]:
+    """Return the folders from the user's policies that exist and can be opened now."""
+    results = await probe_each(lambda folder: can_open(store, *folder), access.folders)
     return [folder for folder, is_open in zip(access.folders, results, strict=True) if is_open]
 
 
@@ -109,7 +120,7 @@ async def probe_permissions(store: StoreClient, bucket: str, key: str) -> Permis
         _can_read(store, bucket, key, is_folder=probed != key),
         _is_allowed(store, "PUT", bucket, probed),
         _is_allowed(store, "DELETE", bucket, probed),
-        _can_read_settings(store, bucket),
+        _succeeds(store.get_versioning(bucket)),
         describe_own_access(store),
     )
     # If the user's own policies allow no uploads, then a bucket policy does, and may allow more.
@@ -142,23 +153,16 @@ async def can_list(store: StoreClient, bucket: str, prefix: str, *, deleted: boo
     """Return whether the user can list a folder, including its versions if `deleted` is set."""
     if store.is_root:
         return True
-    try:
-        await store.list_folder(bucket, prefix, "", deleted=deleted, limit=1)
-    except ConsoleError:
-        return False
-    return True
+    return await _succeeds(store.list_folder(bucket, prefix, "", deleted=deleted, limit=1))
 
 
-async def can_open_history(store: StoreClient, clock: Clock, bucket: str, prefix: str) -> bool:
+async def can_open_history(store: StoreClient, bucket: str, prefix: str) -> bool:
     """Return whether the user can read a folder's history or, as the operator, turn it on."""
     if store.is_operator:
         return True
-    label = time_label(clock.now_ns() // 1000 - _PROBE_AGE_US)
-    try:
-        await store.list_folder(history_bucket_name(bucket, label), prefix, "", limit=0)
-    except ConsoleError:
-        return False
-    return True
+    label = time_label(store.clock.now_ns() // 1000 - _PROBE_AGE_US)
+    past_bucket = history_bucket_name(bucket, label)
+    return await _succeeds(store.list_folder(past_bucket, prefix, "", limit=0))
 
 
 async def _is_allowed(store: StoreClient, method: str, bucket: str, key: str) -> bool:
@@ -208,9 +212,5 @@ async def _sample_keys(store: StoreClient, bucket: str, prefix: str) -> set[str]
     return set()
 
 
-async def _can_read_settings(store: StoreClient, bucket: str) -> bool:
-    try:
-        await store.get_versioning(bucket)
-    except ConsoleError:
-        return False
-    return True
+async def _succeeds(read: Awaitable[object]) -> bool:
+    return await or_default(read, None) is not None

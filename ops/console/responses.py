@@ -71,7 +71,7 @@ def parse_buckets(body: bytes) -> tuple[tuple[Bucket, ...], str]:
     buckets = tuple(
         Bucket(fields["Name"], fields["CreationDate"])
         for node in _children(root, "Buckets")
-        for fields in map(_child_texts, _children(node, "Bucket"))
+        for fields in _entries(node, "Bucket")
     )
     return buckets, _child_texts(root).get("ContinuationToken", "")
 
@@ -80,9 +80,7 @@ def parse_folder(body: bytes) -> FolderPage:
     """Parse a ListObjectsV2 response that was requested with `encoding-type=url`."""
     root = parse_document(body, "ListBucketResult")
     return FolderPage(
-        tuple(
-            unquote_plus(_child_texts(node)["Prefix"]) for node in _children(root, "CommonPrefixes")
-        ),
+        tuple(unquote_plus(each["Prefix"]) for each in _entries(root, "CommonPrefixes")),
         tuple(_parse_entry(node) for node in _children(root, "Contents")),
         _child_texts(root).get("NextContinuationToken", ""),
     )
@@ -109,9 +107,7 @@ def parse_latest_versions(body: bytes) -> FolderPage:
     """
     root = parse_document(body, "ListVersionsResult")
     return FolderPage(
-        tuple(
-            unquote_plus(_child_texts(node)["Prefix"]) for node in _children(root, "CommonPrefixes")
-        ),
+        tuple(unquote_plus(each["Prefix"]) for each in _entries(root, "CommonPrefixes")),
         tuple(each for each in _parse_version_entries(root) if each.is_latest),
         unquote_plus(_child_texts(root).get("NextKeyMarker", "")),
     )
@@ -119,9 +115,7 @@ def parse_latest_versions(body: bytes) -> FolderPage:
 
 def parse_delete_errors(body: bytes) -> tuple[tuple[str, str, str], ...]:
     """Parse a DeleteObjects response into the key, error code and message of each failure."""
-    entries = (
-        _child_texts(node) for node in _children(parse_document(body, "DeleteResult"), "Error")
-    )
+    entries = _entries(parse_document(body, "DeleteResult"), "Error")
     return tuple((each["Key"], each.get("Code", ""), each.get("Message", "")) for each in entries)
 
 
@@ -129,7 +123,7 @@ def parse_parts(body: bytes) -> tuple[dict[int, tuple[str, int]], str]:
     """Parse a ListParts response into (ETag, size) by part number, and the next page's marker."""
     root = parse_document(body, "ListPartsResult")
     texts = _child_texts(root)
-    entries = (_child_texts(node) for node in _children(root, "Part"))
+    entries = _entries(root, "Part")
     parts = {int(each["PartNumber"]): (each["ETag"], int(each["Size"])) for each in entries}
     has_more = texts.get("IsTruncated") == "true"
     return parts, texts.get("NextPartNumberMarker", "") if has_more else ""
@@ -137,10 +131,7 @@ def parse_parts(body: bytes) -> tuple[dict[int, tuple[str, int]], str]:
 
 def parse_uploads(body: bytes) -> tuple[tuple[str, str], ...]:
     """Parse a ListMultipartUploads response into (key, upload ID) pairs."""
-    entries = (
-        _child_texts(node)
-        for node in _children(parse_document(body, "ListMultipartUploadsResult"), "Upload")
-    )
+    entries = _entries(parse_document(body, "ListMultipartUploadsResult"), "Upload")
     return tuple((unquote_plus(each["Key"]), each["UploadId"]) for each in entries)
 
 
@@ -164,13 +155,17 @@ def parse_tags(body: bytes) -> tuple[tuple[str, str], ...]:
     return tuple(
         (fields["Key"], fields["Value"])
         for node in _children(parse_document(body, "Tagging"), "TagSet")
-        for fields in map(_child_texts, _children(node, "Tag"))
+        for fields in _entries(node, "Tag")
     )
 
 
 def parse_versioning(body: bytes) -> str:
     """Parse a GetBucketVersioning response: "Enabled", "Suspended", or "" if never enabled."""
     return _child_texts(parse_document(body, "VersioningConfiguration")).get("Status", "")
+
+
+def parse_is_public(body: bytes) -> bool:
+    return element_text(body, "IsPublic", "PolicyStatus") == "true"
 
 
 def format_setting(body: bytes) -> str:
@@ -236,6 +231,10 @@ def object_from_headers(key: str, headers: dict[str, str]) -> ListedObject:
 
 def _children(parent: Any, name: str) -> Iterator[Any]:
     return (child for child in parent if name_of(child) == name)
+
+
+def _entries(parent: Any, name: str) -> Iterator[dict[str, str]]:
+    return map(_child_texts, _children(parent, name))
 
 
 def _child_texts(parent: Any) -> dict[str, str]:

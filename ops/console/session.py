@@ -16,7 +16,7 @@ SIGN_IN_SECONDS: Final = 600
 """The time that a user has to sign in at the identity provider."""
 _SESSION: Final = b"console session"
 _SIGN_IN: Final = b"console sign-in"
-T = TypeVar("T")
+T = TypeVar("T", "Session", "PendingSignIn")
 
 
 class Session(msgspec.Struct, frozen=True, array_like=True):
@@ -84,10 +84,7 @@ class SessionCookies:
 
     def find(self, cookie: str) -> Session | None:
         """Decrypt a session cookie. Return None if it is invalid or has expired."""
-        session = self._unseal(cookie, Session, _SESSION)
-        return (
-            session if session is not None and session.expires_ms > self._clock.now_ms() else None
-        )
+        return self._unseal(cookie, Session, _SESSION)
 
     def encrypt_pending_sign_in(self, pending: PendingSignIn) -> str:
         """Return the cookie value for a pending sign-in, valid for SIGN_IN_SECONDS."""
@@ -96,10 +93,7 @@ class SessionCookies:
 
     def decrypt_pending_sign_in(self, cookie: str) -> PendingSignIn | None:
         """Decrypt a pending sign-in cookie. Return None if it is invalid or has expired."""
-        pending = self._unseal(cookie, PendingSignIn, _SIGN_IN)
-        return (
-            pending if pending is not None and pending.expires_ms > self._clock.now_ms() else None
-        )
+        return self._unseal(cookie, PendingSignIn, _SIGN_IN)
 
     def _seal(self, value: msgspec.Struct, purpose: bytes) -> str:
         sealed = self._sealing.seal(msgspec.msgpack.encode(value), purpose, self._randomness)
@@ -108,6 +102,7 @@ class SessionCookies:
     def _unseal(self, cookie: str, kind: type[T], purpose: bytes) -> T | None:
         try:
             plaintext = self._sealing.open(urlsafe_b64decode(cookie), purpose)
-            return msgspec.msgpack.decode(plaintext, type=kind)
+            value = msgspec.msgpack.decode(plaintext, type=kind)
         except (binascii.Error, ValueError, SecretDecryptionFailed, msgspec.MsgspecError):
             return None
+        return value if value.expires_ms > self._clock.now_ms() else None

@@ -2,7 +2,7 @@
 
 import contextlib
 import json
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import replace
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode, urlsplit
@@ -47,6 +47,7 @@ PREVIEW_URL_STABLE_SECONDS: Final = 600
 """How long a preview keeps its URL, so that browsers revalidate it instead of loading it again."""
 Query = tuple[tuple[str, str], ...]
 T = TypeVar("T")
+D = TypeVar("D")
 _HEAD_ERROR_CODES: Final = {403: "AccessDenied", 404: "NoSuchKey", 405: "MethodNotAllowed"}
 """The error code to assume for each status of a HEAD response, which has no body."""
 
@@ -146,20 +147,22 @@ class StoreClient:
             response_size_bytes_max=RESPONSE_SIZE_BYTES_MAX,
         )
 
+    async def get(
+        self, parser: Callable[[bytes], T], query: Query, bucket: str | None, key: str | None = None
+    ) -> T:
+        """Send a GET request to the S3 port, and parse the body of its response."""
+        return parse_response(parser, (await self.request("GET", bucket, key, query=query)).body)
+
     # Buckets
 
     async def list_buckets(
         self, prefix: str = "", token: str = "", limit: int = 1
     ) -> tuple[tuple[Bucket, ...], str]:
         """Return one page of the account's buckets, and the next page's token if there is one."""
-        query = (
-            ("max-buckets", str(limit)),
-            *((("prefix", prefix),) if prefix else ()),
-            *((("continuation-token", token),) if token else ()),
+        query = nonempty_query(
+            {"max-buckets": str(limit), "prefix": prefix, "continuation-token": token}
         )
-        return parse_response(
-            responses.parse_buckets, (await self.request("GET", query=query)).body
-        )
+        return await self.get(responses.parse_buckets, query, None)
 
     async def create_bucket(self, name: str, *, locked: bool) -> None:
         """Create a bucket, failing if it exists. `locked` enables object lock and versioning."""
@@ -171,23 +174,13 @@ class StoreClient:
         headers = {"x-amz-bucket-object-lock-enabled": "true"} if locked else {}
         await self.request("PUT", name, headers=headers)
 
-    async def delete_bucket(self, name: str) -> None:
-        await self.request("DELETE", name)
-
     async def get_versioning(self, bucket: str) -> str:
         """Return a bucket's versioning state: "Enabled", "Suspended", or "" if never enabled."""
-        response = await self.request("GET", bucket, query=(("versioning", ""),))
-        return parse_response(responses.parse_versioning, response.body)
+        return await self.get(responses.parse_versioning, (("versioning", ""),), bucket)
 
     async def is_public(self, bucket: str) -> bool:
         """Return whether a bucket's policy or ACL grants access to everyone."""
-        response = await self.request("GET", bucket, query=(("policyStatus", ""),))
-        return (
-            parse_response(
-                lambda body: responses.element_text(body, "IsPublic", "PolicyStatus"), response.body
-            )
-            == "true"
-        )
+        return await self.get(responses.parse_is_public, (("policyStatus", ""),), bucket)
 
     async def set_versioning(self, bucket: str, *, enabled: bool) -> None:
         """Enable or suspend versioning. Once enabled, it cannot be turned off completely."""
@@ -198,12 +191,11 @@ class StoreClient:
     async def get_setting(self, bucket: str, name: str) -> str:
         """Return a bucket configuration as indented text, or "" if it is not set."""
         try:
-            response = await self.request("GET", bucket, query=((name, ""),))
+            return await self.get(responses.format_setting, ((name, ""),), bucket)
         except ConsoleError as error:
             if error.status == 404 and error.code != "NoSuchBucket":
                 return ""
             raise
-        return parse_response(responses.format_setting, response.body)
 
     async def set_setting(
         self, bucket: str, name: str, text: str, headers: Mapping[str, str] | None = None
@@ -243,16 +235,12 @@ class StoreClient:
         query += () if is_flat else (("delimiter", "/"),)
         if deleted:
             query += ("versions", ""), *((("key-marker", token),) if token else ())
-            return parse_response(
-                responses.parse_latest_versions,
-                (await self.request("GET", bucket, query=query)).body,
-            )
+            return await self.get(responses.parse_latest_versions, query, bucket)
         query += (("list-type", "2"),)
         after = "start-after" if is_flat else "continuation-token"
         for _ in range(EMPTY_PAGES_MAX):
             position = ((after, token),) if token else ()
-            response = await self.request("GET", bucket, query=query + position)
-            page = parse_response(responses.parse_folder, response.body)
+            page = await self.get(responses.parse_folder, query + position, bucket)
             if page.objects or page.prefixes or not page.next_token:
                 break
             after, token = "continuation-token", page.next_token
@@ -269,8 +257,7 @@ class StoreClient:
             *(("max-keys", str(PAGE_KEYS)), ("prefix", key)),
             *((("key-marker", key), ("version-id-marker", after)) if after else ()),
         )
-        response = await self.request("GET", bucket, query=query)
-        return parse_response(lambda body: responses.parse_key_versions(body, key), response.body)
+        return await self.get(lambda body: responses.parse_key_versions(body, key), query, bucket)
 
     async def head_object(self, bucket: str, key: str, version: str) -> dict[str, str]:
         """Return the response headers of HeadObject, including checksums."""
@@ -281,10 +268,8 @@ class StoreClient:
         return response.headers
 
     async def get_tags(self, bucket: str, key: str, version: str) -> tuple[tuple[str, str], ...]:
-        response = await self.request(
-            "GET", bucket, key, (("tagging", ""), *version_query(version))
-        )
-        return parse_response(responses.parse_tags, response.body)
+        query = (("tagging", ""), *version_query(version))
+        return await self.get(responses.parse_tags, query, bucket, key)
 
     async def upload(
         self,
@@ -362,11 +347,6 @@ class StoreClient:
         return self._session.is_root
 
     @property
-    def is_temporary(self) -> bool:
-        """Whether the credentials are temporary, in which case presigned URLs expire with them."""
-        return bool(self._session.token)
-
-    @property
     def region(self) -> str:
         return self._endpoints.region
 
@@ -391,12 +371,8 @@ class StoreClient:
         client = self._create_client(self._endpoints.endpoint, credentials)
         form = urlencode({"Action": action, "Version": version, **parameters}).encode()
         headers = {"content-type": "application/x-www-form-urlencoded"}
-        try:
-            response = await client.request("POST", "", headers=headers, body=form)
-        except RemoteRequestError as error:
-            raise ConsoleError(502, "", translate("store_unreachable", reason=error)) from error
-        finally:
-            client.close()
+        with contextlib.closing(client):
+            response = await _send(client.request("POST", "", headers=headers, body=form))
         if response.status >= 300:
             code, message = parse_error(response.body)
             if is_trust_policy and message == INVALID:
@@ -417,14 +393,10 @@ class StoreClient:
         credentials = self._credentials._replace(region=ADMIN_REGION)
         client = self._create_client(self._endpoints.admin_url, credentials)
         body = b"" if payload is None else json.dumps(payload).encode()
-        try:
-            response = await client.request(
-                method, "api", path, query, {"content-type": "application/json"}, body
-            )
-        except RemoteRequestError as error:
-            raise ConsoleError(502, "", translate("admin_unreachable", reason=error)) from error
-        finally:
-            client.close()
+        with contextlib.closing(client):
+            headers = {"content-type": "application/json"}
+            request = client.request(method, "api", path, query, headers, body)
+            response = await _send(request, "admin_unreachable")
         if response.status >= 300:
             details: Any = None
             with contextlib.suppress(ValueError):  # A proxy may send an HTML error page.
@@ -455,18 +427,38 @@ class StoreClient:
         Pass None, not "", for an absent `bucket` or `key`.
         """
         _require_names(bucket, key)
-        try:
-            response = await self._s3.request(
-                method, bucket or "", key or "", query, headers, body, size_bytes
-            )
-        except RemoteRequestError as error:
-            raise ConsoleError(502, "", translate("store_unreachable", reason=error)) from error
+        response = await _send(
+            self._s3.request(method, bucket or "", key or "", query, headers, body, size_bytes)
+        )
         if response.status >= 300:
             code, message = parse_error(response.body)
             raise _error_for(
                 response.status, code or _HEAD_ERROR_CODES.get(response.status, ""), message
             )
         return response
+
+
+async def or_default(request: Awaitable[T], default: D, *, on: str | int = "") -> T | D:
+    """Return a request's result, or `default` if it raises ConsoleError.
+
+    With `on`, only that error code or HTTP status gives the default, and other errors are raised.
+    """
+    try:
+        return await request
+    except ConsoleError as error:
+        if on and on not in (error.code, error.status):
+            raise
+        return default
+
+
+async def _send(
+    request: Awaitable[RemoteResponse], text: str = "store_unreachable"
+) -> RemoteResponse:
+    """Await a response. `text` is the key of the message for a port that cannot be reached."""
+    try:
+        return await request
+    except RemoteRequestError as error:
+        raise ConsoleError(502, "", translate(text, reason=error)) from error
 
 
 def _error_for(status: int, code: str, message: str) -> ConsoleError | CredentialsInvalid:
@@ -484,6 +476,10 @@ def _check_policy(text: str, validate: PolicyValidator) -> str:
 
 def _policy_error(reason: str) -> ConsoleError:
     return ConsoleError(400, "", translate("errors.MalformedPolicy", message=reason))
+
+
+def nonempty_query(parameters: Mapping[str, str]) -> Query:
+    return tuple((name, value) for name, value in parameters.items() if value)
 
 
 def version_query(version: str) -> Query:

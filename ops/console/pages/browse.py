@@ -5,20 +5,22 @@ from collections.abc import AsyncIterator
 from contextlib import closing
 from dataclasses import replace
 from typing import Any, Final
-from urllib.parse import quote, unquote, urlencode
+from urllib.parse import quote, unquote
 
 from fastapi import Request, Response
-from fastapi.responses import JSONResponse, RedirectResponse, StreamingResponse
+from fastapi.responses import JSONResponse, StreamingResponse
 
 from ops.console.access_grants import ACCESS_LEVELS, folder_prefix
 from ops.console.archive import stream_zip
 from ops.console.bulk import ACTIONS, BulkJob, StepResult, run_bulk_job_step
+from ops.console.copies import explain_conflict
 from ops.console.forms import (
     Form,
     form_value,
     is_script_request,
     read_form,
     redirect,
+    see_other,
     set_note_cookie,
 )
 from ops.console.handlers import Routes, breadcrumbs, parent_prefix, render
@@ -37,7 +39,7 @@ from ops.console.search import (
     search_folder,
     sort_key,
 )
-from ops.console.store import PAGE_KEYS, ConsoleError, StoreClient
+from ops.console.store import PAGE_KEYS, ConsoleError, StoreClient, or_default
 from ops.console.undo import (
     UNDO_COOKIE,
     digest_selection,
@@ -72,11 +74,8 @@ async def _folder_page(request: Request, store: StoreClient) -> Response:
     is remembered for other folders.
     """
     if folder_name := request.query_params.get("folder"):
-        query = {
-            "bucket": request.query_params.get("bucket", ""),
-            "prefix": folder_prefix(folder_name),
-        }
-        return RedirectResponse(f"/objects?{urlencode(query)}", 303)
+        bucket = request.query_params.get("bucket", "")
+        return see_other("/objects", bucket=bucket, prefix=folder_prefix(folder_name))
     view, token = _parse_view(request), request.query_params.get("token", "")
     is_part = "part" in request.query_params
     path = breadcrumbs(view.prefix)
@@ -129,7 +128,7 @@ async def _folder_page(request: Request, store: StoreClient) -> Response:
         delete_effect=describe_deletion(versioning, keep_seconds),
         deletion="" if deletion and await is_undo_denied(store, deletion) else deletion,
         can_see_deleted=sees_deleted,
-        has_history=not is_part and await can_open_history(store, store.clock, view.bucket, here),
+        has_history=not is_part and await can_open_history(store, view.bucket, here),
         user_names=users,
         access_levels=tuple(ACCESS_LEVELS),
         has_deleted=is_empty and await _has_versions(store, view.bucket, view.prefix),
@@ -159,12 +158,8 @@ async def _folder_size(request: Request, store: StoreClient) -> Response:
 @routes.add("GET", "/folders/buckets")
 async def _destination_buckets(request: Request, store: StoreClient) -> Response:
     """Return the bucket names that the copy dialog suggests, as JSON."""
-    try:
-        buckets, _ = await store.list_buckets(limit=SUGGESTIONS_MAX)
-    except ConsoleError as error:
-        if error.code != "AccessDenied":
-            raise
-        buckets = ()
+    listing = store.list_buckets(limit=SUGGESTIONS_MAX)
+    buckets, _ = await or_default(listing, ((), ""), on="AccessDenied")
     return JSONResponse([bucket.name for bucket in buckets])
 
 
@@ -193,11 +188,8 @@ async def _create_folder(request: Request, store: StoreClient) -> Response:
     if not name:
         raise ConsoleError(400, "", translate("name_missing"))
     folder = f"{prefix}{name}/"
-    try:
-        await store.request("PUT", bucket, folder, headers={"if-none-match": "*"})
-    except ConsoleError as error:
-        if error.code != "PreconditionFailed":
-            raise
+    creation = store.request("PUT", bucket, folder, headers={"if-none-match": "*"})
+    await or_default(creation, None, on="PreconditionFailed")
     return redirect("/objects", translate("created_name", name=name), bucket=bucket, prefix=folder)
 
 
@@ -273,14 +265,10 @@ async def _delete_by_version_or_etag(
 ) -> Response:
     """Delete a specific version, or the current object only if it still has the given ETag."""
     key = job.keys[0] if job.keys else ""
-    try:
+    with explain_conflict("object.not_deleted", key):
         is_marker = await store.delete(
             job.bucket, key, version, etag="" if version else f'"{etag}"'
         )
-    except ConsoleError as error:
-        if error.code != "PreconditionFailed":
-            raise
-        raise ConsoleError(409, "", translate("object.not_deleted", name=key)) from error
     note = translate("objects.marker_removed" if version and is_marker else "deleted", name=key)
     return redirect("/objects", note, bucket=job.bucket, prefix=job.base)
 
@@ -394,25 +382,16 @@ async def _user_names(store: StoreClient, *, needed: bool) -> list[str]:
     """Return user names to suggest in the grant form, or none if the session cannot list users."""
     if not store.can_manage_users or not needed:
         return []
-    try:
-        response = await store.iam("ListUsers", MaxItems=str(SUGGESTIONS_MAX))
-    except ConsoleError:
-        return []
-    return [each["UserName"] for each in response["Users"] or []]
+    response = await or_default(store.iam("ListUsers", MaxItems=str(SUGGESTIONS_MAX)), None)
+    return [each["UserName"] for each in response["Users"]] if response else []
 
 
 async def _versioning(store: StoreClient, bucket: str, *, needed: bool) -> str | None:
     """Return "Enabled", "Suspended", "" if versioning was never enabled, or None if unknown."""
-    try:
-        return await store.get_versioning(bucket) if needed else None
-    except ConsoleError:
-        return None
+    return await or_default(store.get_versioning(bucket), None) if needed else None
 
 
 async def _has_versions(store: StoreClient, bucket: str, prefix: str) -> bool:
     """Return whether a folder contains anything when deleted objects are included."""
-    try:
-        page = await store.list_folder(bucket, prefix, "", deleted=True)
-    except ConsoleError:
-        return False
-    return bool(page.prefixes or page.objects)
+    page = await or_default(store.list_folder(bucket, prefix, "", deleted=True), None)
+    return bool(page and (page.prefixes or page.objects))

@@ -13,12 +13,11 @@ from ops.console.pages.history import KEEP_DAYS, set_keep_days
 from ops.console.permissions import accessible_folders, describe_own_access
 from ops.console.responses import Bucket
 from ops.console.search import SCAN_SECONDS
-from ops.console.store import ConsoleError, StoreClient
+from ops.console.store import ConsoleError, StoreClient, or_default
 from ops.console.views.bucket_columns import load_bucket_columns
 from ops.console.views.bucket_history import describe_default, read_default_keep_seconds
 from ops.console.views.quotas import parse_size_limit
 from ops.text.language import translate
-from placement.runtime.clock import Clock
 
 routes = Routes()
 PAGE_BUCKETS: Final = 50
@@ -68,7 +67,7 @@ async def _bucket_list_page(request: Request, store: StoreClient) -> Response:
             names = (each["name"] for each in sizes["buckets"])
             buckets = tuple(Bucket(name, "") for name in names if prefix in name)
         else:
-            buckets, next_token = await _search_buckets(store, store.clock, prefix, token)
+            buckets, next_token = await _search_buckets(store, prefix, token)
     except ConsoleError as failure:
         error = failure
         buckets = tuple(Bucket(each.bucket, "") for each in folders if not each.prefix)
@@ -96,15 +95,20 @@ async def _bucket_details(request: Request, store: StoreClient) -> Response:
 
 
 @routes.add("GET", "/buckets/new")
-async def _new_bucket_form(request: Request, store: StoreClient) -> Response:
-    actions = (await describe_own_access(store)).actions
+async def _new_bucket_form(
+    request: Request,
+    store: StoreClient,
+    form: Form | None = None,
+    error: ConsoleError | None = None,
+) -> Response:
     return render(
         request,
         "new_bucket",
-        form={},
-        error="",
-        field="",
-        actions=actions,
+        200 if error is None else error.status,
+        form={key: values[0] for key, values in (form or {}).items()},
+        error=str(error or ""),
+        field="" if error is None else _ERROR_FIELDS.get(error.code, "name"),
+        actions=(await describe_own_access(store)).actions,
         keep_days=KEEP_DAYS[0],
         default_history=await _describe_default_history(store),
     )
@@ -121,19 +125,7 @@ async def _create(request: Request, store: StoreClient) -> Response:
             await store.admin_request("GET", "v1/schemes", query=(("scheme", scheme),))
         await store.create_bucket(name, locked="locked" in form)
     except ConsoleError as failure:
-        field = _ERROR_FIELDS.get(failure.code, "name")
-        entered = {key: values[0] for key, values in form.items()}
-        return render(
-            request,
-            "new_bucket",
-            failure.status,
-            form=entered,
-            error=str(failure),
-            field=field,
-            keep_days=KEEP_DAYS[0],
-            default_history=await _describe_default_history(store),
-            actions=(await describe_own_access(store)).actions,
-        )
+        return await _new_bucket_form(request, store, form, failure)
     try:
         await _apply_initial_settings(store, name, form, quota)
     except ConsoleError as failure:
@@ -148,21 +140,19 @@ async def _create(request: Request, store: StoreClient) -> Response:
 @routes.add("POST", "/buckets/delete")
 async def _delete(request: Request, store: StoreClient) -> Response:
     name = form_value(await read_form(request), "bucket")
-    await store.delete_bucket(name)
+    await store.request("DELETE", name)
     return redirect("/", translate("deleted", name=name))
 
 
 async def _describe_default_history(store: StoreClient) -> str:
     """Describe the store's default history, or return "" if it is off or unknown."""
-    try:
-        seconds = await read_default_keep_seconds(store) if store.is_operator else 0
-    except ConsoleError:
-        return ""  # Buckets can also be created while the admin port is unavailable.
+    # Buckets can also be created while the admin port is unavailable.
+    seconds = await or_default(read_default_keep_seconds(store), 0) if store.is_operator else 0
     return describe_default(seconds) if seconds else ""
 
 
 async def _search_buckets(
-    store: StoreClient, clock: Clock, text: str, token: str
+    store: StoreClient, text: str, token: str
 ) -> tuple[tuple[Bucket, ...], str]:
     """Return one page of matching buckets, and the token of the next page.
 
@@ -174,13 +164,13 @@ async def _search_buckets(
         matches, next_token = await store.list_buckets(text, token, PAGE_BUCKETS)
         if next_token or not text:
             return matches, next_token
-    after, deadline = token.removeprefix(SCAN_MARKER), clock.monotonic() + SCAN_SECONDS
+    after, deadline = token.removeprefix(SCAN_MARKER), store.clock.monotonic() + SCAN_SECONDS
     while True:
         page, after = await store.list_buckets("", after, SCAN_PAGE_SIZE)
         matches += tuple(
             each for each in page if text in each.name and not each.name.startswith(text)
         )
-        if not after or len(matches) >= PAGE_BUCKETS or clock.monotonic() >= deadline:
+        if not after or len(matches) >= PAGE_BUCKETS or store.clock.monotonic() >= deadline:
             return matches, after and SCAN_MARKER + after
 
 

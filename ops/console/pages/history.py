@@ -3,15 +3,13 @@
 A moment, `at`, is a snapshot's name or a time's label.
 """
 
-import asyncio
 from datetime import UTC
 from itertools import compress
 from typing import Any, Final, TypeVar
-from urllib.parse import unquote, urlencode
+from urllib.parse import unquote
 
 import msgspec
 from fastapi import Request, Response
-from fastapi.responses import RedirectResponse
 
 from gateway.metadata.history_format.setting_changes import SETTINGS
 from gateway.s3.headers import parse_digits
@@ -31,11 +29,11 @@ from ops.admin.bucket_history.models import (
 )
 from ops.config.past_times import parse_past_time_us
 from ops.console.copies import ObjectRef, copy_object
-from ops.console.forms import form_value, read_form, redirect
+from ops.console.forms import form_value, form_values, read_form, redirect, see_other
 from ops.console.handlers import Routes, breadcrumbs, parent_prefix, render
-from ops.console.permissions import CONCURRENCY, probe_permissions
+from ops.console.permissions import probe_each, probe_permissions
 from ops.console.responses import FolderPage
-from ops.console.store import ConsoleError, Query, StoreClient
+from ops.console.store import ConsoleError, Query, StoreClient, or_default
 from ops.console.views.activity import SPAN_SECONDS, Activity, read_activity
 from ops.console.views.bucket_history import describe_settings
 from ops.console.views.graphs import HEIGHT
@@ -61,8 +59,7 @@ async def _past_folder_page(request: Request, store: StoreClient) -> Response:
     here = path[-1][1] if path else ""
     if typed := query.get("time"):
         at = time_label(parse_typed_time_us(typed, store.clock))
-        target = {"bucket": bucket, "prefix": here, "at": at}
-        return RedirectResponse(f"/history?{urlencode(target)}", 303)
+        return see_other("/history", bucket=bucket, prefix=here, at=at)
     history = await _read_history(store, bucket)
     folder = None
     if at and (history is None or history.keep_seconds):
@@ -184,15 +181,12 @@ async def _preview_page(request: Request, store: StoreClient) -> Response:
 @routes.add("POST", "/history/rewind")
 async def _start_rewind(request: Request, store: StoreClient) -> Response:
     form = await read_form(request)
-    bucket = form_value(form, "bucket")
-    wanted = _rewind_request(
-        form_value(form, "at"),
-        unquote(form_value(form, "prefix")),
-        form_value(form, "by"),
-        with_settings=bool(form_value(form, "with_settings")),
+    bucket, at, prefix, by, settings = form_values(
+        form, "bucket", "at", "prefix", "by", "with_settings"
     )
+    wanted = _rewind_request(at, unquote(prefix), by, with_settings=bool(settings))
     rewind = await store.admin_request("POST", f"v1/buckets/{bucket}/rewinds", wanted)
-    return _see_rewind(bucket, rewind["id"])
+    return see_other("/history/rewind", bucket=bucket, id=rewind["id"])
 
 
 @routes.add("GET", "/history/rewind")
@@ -220,7 +214,7 @@ async def _cancel_rewind(request: Request, store: StoreClient) -> Response:
     form = await read_form(request)
     bucket, number = form_value(form, "bucket"), form_value(form, "id")
     await store.admin_request("POST", f"v1/buckets/{bucket}/{_rewind_path(number)}/cancel")
-    return _see_rewind(bucket, number)
+    return see_other("/history/rewind", bucket=bucket, id=number)
 
 
 async def set_keep_days(
@@ -256,20 +250,15 @@ async def _read_snapshot_form(request: Request) -> tuple[str, str]:
 
 async def _find_gone(store: StoreClient, bucket: str, past: FolderPage) -> set[str]:
     """Return the keys and subfolders of a past page that the bucket is known not to have now."""
-    semaphore = asyncio.Semaphore(CONCURRENCY)
 
     async def is_gone(name: str) -> bool:
-        try:
-            async with semaphore:
-                found = (await store.list_folder(bucket, name, "", is_flat=True, limit=1)).objects
-        except ConsoleError as error:
-            if error.code != "AccessDenied":
-                raise
+        listing = store.list_folder(bucket, name, "", is_flat=True, limit=1)
+        if (page := await or_default(listing, None, on="AccessDenied")) is None:
             return False
-        return not found or (name not in past.prefixes and found[0].key != name)
+        return not page.objects or (name not in past.prefixes and page.objects[0].key != name)
 
     names = [*past.prefixes, *(each.key for each in past.objects)]
-    return set(compress(names, await asyncio.gather(*map(is_gone, names))))
+    return set(compress(names, await probe_each(is_gone, names)))
 
 
 def moment_context(bucket: str, prefix: str, at: str) -> dict[str, Any]:
@@ -329,10 +318,6 @@ def _rewind_path(number: str) -> str:
     if not (number.isascii() and number.isdecimal()):
         raise ConsoleError(404, "", translate("error_page.not_found"))
     return f"rewinds/{number}"
-
-
-def _see_rewind(bucket: str, number: object) -> Response:
-    return RedirectResponse(f"/history/rewind?{urlencode({'bucket': bucket, 'id': number})}", 303)
 
 
 async def _get(store: StoreClient, bucket: str, path: str, kind: type[T], query: Query = ()) -> T:

@@ -17,6 +17,7 @@ from ops.console.access_grants import (
 from ops.console.forms import (
     Form,
     form_value,
+    form_values,
     gather_allowing_denials,
     read_form,
     redirect,
@@ -158,11 +159,8 @@ def _policy_page(request: Request, status: int = 200, **context: Any) -> Respons
 async def _save_policy(request: Request, store: StoreClient) -> Response:
     """Create a managed policy or a new version of one. On error, redisplay the user's input."""
     form = await read_form(request)
-    name, arn, text = (
-        form_value(form, "name").strip(),
-        form_value(form, "arn"),
-        form_value(form, "text"),
-    )
+    name = form_value(form, "name").strip()
+    arn, text = form_values(form, "arn", "text")
     if "write" in form:
         return await _generate_policy(request, store, form, name, text)
     try:

@@ -14,7 +14,7 @@ from ops.console.access_grants import Grant, parse_grant
 from ops.console.forms import Form, form_value, gather_allowing_denials, read_form, redirect
 from ops.console.handlers import Routes, render
 from ops.console.own_permissions import OwnPermissions, check_permissions
-from ops.console.store import ConsoleError, StoreClient
+from ops.console.store import ConsoleError, StoreClient, or_default
 from ops.text.language import translate
 
 routes = Routes()
@@ -98,14 +98,8 @@ async def _delete_account(request: Request, store: StoreClient) -> Response:
 
 async def list_access_keys(store: StoreClient, **user: str) -> list[dict[str, str]] | None:
     """Return a user's access keys, by default the signed-in user's, or None if that is denied."""
-    try:
-        return (await store.iam("ListAccessKeys", MaxItems="1000", **user))[
-            "AccessKeyMetadata"
-        ] or []
-    except ConsoleError as error:
-        if error.status != 403:
-            raise
-        return None
+    response = await or_default(store.iam("ListAccessKeys", MaxItems="1000", **user), None, on=403)
+    return None if response is None else response["AccessKeyMetadata"] or []
 
 
 def has_room_for_key(keys: Sequence[dict[str, str]] | None) -> bool:

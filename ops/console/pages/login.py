@@ -20,7 +20,13 @@ from ops.console.forms import (
 from ops.console.handlers import render
 from ops.console.session import SESSION_SECONDS, SIGN_IN_SECONDS, Session, SessionCookies
 from ops.console.sign_in import OidcSignInFlow
-from ops.console.store import ConsoleError, CredentialsInvalid, StoreClient, StoreEndpoints
+from ops.console.store import (
+    ConsoleError,
+    CredentialsInvalid,
+    StoreClient,
+    StoreEndpoints,
+    or_default,
+)
 from ops.text.language import translate
 from placement.runtime.clock import Clock
 
@@ -102,7 +108,8 @@ class LoginPages:
         store = StoreClient(self._endpoints, session, self._clock)
         try:
             _, is_operator, can_manage_users, caller = await asyncio.gather(
-                _verify_credentials(store),
+                # AccessDenied means that the key itself is valid.
+                or_default(store.list_buckets(), None, on="AccessDenied"),
                 _is_permitted(store.admin_request("GET", "v1/settings")),
                 _is_permitted(store.iam("ListUsers", MaxItems="1")),
                 _caller_name(store),
@@ -127,9 +134,7 @@ class LoginPages:
 
         Return None if the permissions cannot be determined.
         """
-        try:
-            cookie = await self._create_session(session)
-        except ConsoleError:
+        if (cookie := await or_default(self._create_session(session), None)) is None:
             return None
         return self._set_session_cookie(
             request, RedirectResponse(current_page_url(request), 303), cookie
@@ -200,15 +205,6 @@ class LoginPages:
         response = set_note_cookie(RedirectResponse("/login", 303), note)
         response.delete_cookie(SESSION_COOKIE)
         return response
-
-
-async def _verify_credentials(store: StoreClient) -> None:
-    """Raise an error if the store does not recognize the session's credentials."""
-    try:
-        await store.list_buckets()
-    except ConsoleError as error:
-        if error.code != "AccessDenied":  # AccessDenied means that the key itself is valid.
-            raise
 
 
 async def _is_permitted(request: Awaitable[Any]) -> bool:

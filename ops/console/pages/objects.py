@@ -20,6 +20,7 @@ from ops.console.copies import ObjectRef, copy_object, make_version_current, mov
 from ops.console.forms import (
     Form,
     form_value,
+    form_values,
     gather_allowing_denials,
     read_form,
     redirect,
@@ -278,10 +279,8 @@ async def _set_lock(request: Request, store: StoreClient) -> Response:
     """
     form = await read_form(request)
     ref = _object_ref(form)
-    mode, until, hold = (form_value(form, name) for name in ("mode", "until", "hold"))
-    was_mode, was_until, was_hold = (
-        form_value(form, name) for name in ("was_mode", "was_until", "was_hold")
-    )
+    mode, until, hold = form_values(form, "mode", "until", "hold")
+    was_mode, was_until, was_hold = form_values(form, "was_mode", "was_until", "was_hold")
 
     async def current_state() -> str:
         headers = await store.head_object(*ref)
@@ -386,6 +385,5 @@ async def _put_subresource(
 
 
 def _object_ref(form: Form) -> ObjectRef:
-    return ObjectRef(
-        form_value(form, "bucket"), unquote(form_value(form, "key")), form_value(form, "version")
-    )
+    bucket, key, version = form_values(form, "bucket", "key", "version")
+    return ObjectRef(bucket, unquote(key), version)

@@ -21,6 +21,7 @@ from ops.console.access_grants import (
 from ops.console.forms import (
     Form,
     form_value,
+    form_values,
     gather_allowing_denials,
     read_form,
     redirect,
@@ -41,7 +42,7 @@ from ops.console.pages.roles import (
     require_principal,
     trust_from_form,
 )
-from ops.console.store import ConsoleError, StoreClient
+from ops.console.store import ConsoleError, StoreClient, or_default
 from ops.console.trust import parse_trust, trust_policy
 from ops.text.language import translate
 from placement.runtime.clock import Clock
@@ -149,12 +150,8 @@ async def _grant_folder_access(request: Request, store: StoreClient) -> Response
     is created and given an access key.
     """
     form = await read_form(request)
-    kind, name = form_value(form, "kind"), form_value(form, "name")
-    bucket, level, folder = (
-        form_value(form, "bucket").strip(),
-        form_value(form, "may"),
-        form_value(form, "folder"),
-    )
+    kind, name, level, folder = form_values(form, "kind", "name", "may", "folder")
+    bucket = form_value(form, "bucket").strip()
     if level not in ACCESS_LEVELS or kind not in PRINCIPAL_KINDS or not bucket:
         raise ConsoleError(400, "", translate("grants.incomplete"))
     await require_bucket(store, bucket)
@@ -204,11 +201,7 @@ async def _save_document(request: Request, store: StoreClient) -> Response:
     The document comes from the field `text`, or is built from the trust form.
     """
     form = await read_form(request)
-    kind, name, policy = (
-        form_value(form, "kind"),
-        form_value(form, "name"),
-        form_value(form, "policy"),
-    )
+    kind, name, policy = form_values(form, "kind", "name", "policy")
     if kind not in PRINCIPAL_KINDS:
         raise ConsoleError(404, "", translate("error_page.not_found"))
     trust = trust_from_form(form)
@@ -377,10 +370,7 @@ async def require_bucket(store: StoreClient, name: str) -> None:
 
 async def bucket_names(store: StoreClient) -> list[str]:
     """Return bucket names to suggest in a form, or an empty list if listing is denied."""
-    try:
-        buckets, _ = await store.list_buckets(limit=SUGGESTIONS_MAX)
-    except ConsoleError:
-        return []
+    buckets, _ = await or_default(store.list_buckets(limit=SUGGESTIONS_MAX), ((), ""))
     return [each.name for each in buckets]
 
 

@@ -38,24 +38,24 @@ class TrustOptions(NamedTuple):
 
 
 @routes.add("GET", "/identity/role/new")
-async def _new_form(request: Request, store: StoreClient) -> Response:
-    return await _render_form(request, store, {})
-
-
-async def _render_form(
-    request: Request, store: StoreClient, form: Form, error: str = "", status: int = 200
+async def _new_role_form(
+    request: Request,
+    store: StoreClient,
+    form: Form | None = None,
+    error: ConsoleError | None = None,
 ) -> Response:
+    form = form or {}
     account = (await store.iam("GetCallerIdentity"))["Account"]
     return render(
         request,
         "new_role",
-        status,
+        200 if error is None else error.status,
         name=form_value(form, "name"),
         trust=trust_from_form(form) if form else TrustedPrincipal("account", account),
         trust_options=await load_trust_options(store, account),
         hours=SESSION_HOURS,
         seconds=form_value(form, "MaxSessionDuration"),
-        error=error,
+        error=str(error or ""),
     )
 
 
@@ -73,7 +73,7 @@ async def _create(request: Request, store: StoreClient) -> Response:
             MaxSessionDuration=form_value(form, "MaxSessionDuration") or "3600",
         )
     except ConsoleError as error:
-        return await _render_form(request, store, form, str(error), error.status)
+        return await _new_role_form(request, store, form, error)
     return redirect("/identity/role", translate("changes.CreateRole"), name=name)
 
 

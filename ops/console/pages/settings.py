@@ -29,6 +29,7 @@ from ops.console.forms import (
     fingerprint,
     form_value,
     gather_allowing_denials,
+    read_body,
     read_form,
     redirect,
     require_unchanged,
@@ -36,7 +37,7 @@ from ops.console.forms import (
 from ops.console.handlers import Routes, render
 from ops.console.own_permissions import OwnPermissions, check_permissions
 from ops.console.responses import SETTINGS
-from ops.console.store import ConsoleError, StoreClient
+from ops.console.store import ConsoleError, StoreClient, or_default
 from ops.console.views.bucket_history import describe_retention, read_keep_seconds
 from ops.console.views.policy_summary import describe_policy
 from ops.console.views.quotas import QuotaForm, fill_quota_form, parse_quota_form
@@ -264,14 +265,9 @@ async def _set_versioning(request: Request, store: StoreClient) -> Response:
 @routes.add("POST", "/documents/decode")
 async def _decode_file(request: Request, store: StoreClient) -> Response:
     """Return the text of the file in the request body, for a document editor to show."""
-    data = bytearray()
-    async for chunk in request.stream():
-        data += chunk
-        if len(data) > FORM_SIZE_BYTES_MAX:
-            size = size_text(FORM_SIZE_BYTES_MAX)
-            raise ConsoleError(413, "", translate("json_errors.too_large", size=size))
+    too_large = translate("json_errors.too_large", size=size_text(FORM_SIZE_BYTES_MAX))
     try:
-        return PlainTextResponse(decode_text(bytes(data)))
+        return PlainTextResponse(decode_text(await read_body(request, too_large)))
     except TextError as error:
         raise ConsoleError(400, "", describe_text_error(error)) from None
 
@@ -293,13 +289,9 @@ async def _check_permissions(
 
 async def _is_empty(store: StoreClient, bucket: str) -> bool | None:
     """Return whether a bucket has no versions or delete markers, or None if listing is denied."""
-    try:
-        page = await store.list_folder(bucket, "", "", deleted=True, is_flat=True, limit=1)
-    except ConsoleError as error:
-        if error.status != 403:
-            raise
-        return None
-    return not page.objects
+    listing = store.list_folder(bucket, "", "", deleted=True, is_flat=True, limit=1)
+    page = await or_default(listing, None, on=403)
+    return None if page is None else not page.objects
 
 
 async def _read_details(store: StoreClient, bucket: str) -> dict[str, Any]:

@@ -6,10 +6,10 @@ from fastapi import Request, Response
 from fastapi.responses import JSONResponse
 
 from ops.console import responses
-from ops.console.copies import complete_upload
+from ops.console.copies import complete_upload, start_upload
 from ops.console.forms import form_value, read_form
 from ops.console.handlers import Routes
-from ops.console.store import ConsoleError, Query, StoreClient, parse_response
+from ops.console.store import ConsoleError, StoreClient, nonempty_query
 from ops.text.language import translate
 
 routes = Routes()
@@ -32,12 +32,7 @@ async def _start_multipart_upload(request: Request, store: StoreClient) -> Respo
     headers = _forwarded_headers(request)
     if headers.pop("if-none-match", None) and await _object_exists(store, bucket, key):
         raise ConsoleError(412, "PreconditionFailed", translate("already_exists"))
-    response = await store.request("POST", bucket, key, (("uploads", ""),), headers=headers)
-    upload = parse_response(
-        lambda body: responses.element_text(body, "UploadId", "InitiateMultipartUploadResult"),
-        response.body,
-    )
-    return JSONResponse({"upload": upload})
+    return JSONResponse({"upload": await start_upload(store, bucket, key, headers)})
 
 
 @routes.add("GET", "/uploads")
@@ -115,9 +110,7 @@ async def _object_exists(store: StoreClient, bucket: str, key: str) -> bool:
     try:
         await store.head_object(bucket, key, "")
     except ConsoleError as error:
-        if error.status == 404:
-            return False
-        if error.status != 403:  # Upload-only users get the conflict at completion.
+        if error.status not in (403, 404):  # Upload-only users get the conflict at completion.
             raise
         return False
     return True
@@ -130,12 +123,8 @@ async def _uploaded_parts(
     parts: dict[int, tuple[str, int]] = {}
     marker = ""
     while True:
-        query: Query = (("uploadId", upload),)
-        if marker:
-            query = (*query, ("part-number-marker", marker))
-        page, marker = parse_response(
-            responses.parse_parts, (await store.request("GET", bucket, key, query)).body
-        )
+        query = (("uploadId", upload), *nonempty_query({"part-number-marker": marker}))
+        page, marker = await store.get(responses.parse_parts, query, bucket, key)
         parts |= page
         if not marker:
             return parts

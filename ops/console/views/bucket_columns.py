@@ -1,6 +1,5 @@
 """Loads and formats the columns of the bucket list, as far as the user may see them."""
 
-import asyncio
 import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -11,7 +10,7 @@ from gateway.operations.buckets.buckets import (
     SIZE_HEADER,
     USAGE_HEADER,
 )
-from ops.console.permissions import CONCURRENCY, can_open
+from ops.console.permissions import can_open, probe_each
 from ops.console.store import ConsoleError, StoreClient
 from ops.console.views.quotas import quota_usage_text
 from ops.text.language import number_text, translate
@@ -29,13 +28,8 @@ async def load_bucket_columns(store: StoreClient, names: Sequence[str]) -> dict[
     if store.is_operator and names:
         with contextlib.suppress(ConsoleError):  # Without the admin port, S3 has most columns.
             return await _load_from_admin_api(store, names)
-    semaphore = asyncio.Semaphore(CONCURRENCY)
-
-    async def load(name: str) -> Columns:
-        async with semaphore:
-            return await _load_from_s3(store, name)
-
-    return dict(zip(names, await asyncio.gather(*map(load, names)), strict=True))
+    columns = await probe_each(lambda name: _load_from_s3(store, name), names)
+    return dict(zip(names, columns, strict=True))
 
 
 async def _load_from_admin_api(store: StoreClient, names: Sequence[str]) -> dict[str, Columns]:
