@@ -4,18 +4,20 @@ import asyncio
 import os
 import resource
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from cryptography import x509
 
+from gateway.metadata.identities.misspelled_policies import find_misspelled_policies
+from gateway.metadata.records import RecordError
+from gateway.metadata.store import Metadata
+from ops.admin.backend.backend import AdminBackend
 from ops.admin.doctor import DoctorInputs, FilesystemInfo
-from ops.admin.status import StatusResponse
+from ops.admin.status import status_response
 from ops.config.process_settings import ProcessSettings
-from ops.health.inputs import ObservedDatabase
-from ops.monitoring.metrics import CommitCounts, DriveCounts
 from ops.runtime.mounts import read_mounts
-from placement.errors import PeerUnavailable
+from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.runtime.clock import SystemClock
 from placement.runtime.system_calls import is_clock_synchronized
 from placement.runtime.user_files import read_pem_file
@@ -25,36 +27,27 @@ NODE_TIMEOUT_SECONDS: Final = 3.0
 _LOOPBACK: Final = ("127.0.0.1", "localhost", "::1")
 
 
-async def gather_doctor_inputs(
-    settings: ProcessSettings,
-    status: StatusResponse,
-    *,
-    database: ObservedDatabase,
-    nodes: Mapping[str, NodeInterface],
-    etcd_version: str,
-    drives: Iterable[DriveCounts],
-    commits: Iterable[CommitCounts],
-    regions: Mapping[str, str],
-    misspelled_policies: Iterable[str],
-    is_default_keep_undecided: bool,
-) -> DoctorInputs:
+async def gather_doctor_inputs(backend: AdminBackend) -> DoctorInputs:
     """Measure the nodes and this machine. Each node gets `NODE_TIMEOUT_SECONDS` to respond."""
-    if settings.cluster is None:
-        nodes = {}  # the storage process of `serve` shares this machine's clock, and has no network
+    settings, metadata, status = backend.settings, backend.clients.metadata, await backend.status()
+    responds = status.inputs.is_metadata_readable
+    # The storage process of `serve` shares this machine's clock, and has no network.
+    nodes = {} if settings.cluster is None else dict(backend.clients.live_nodes)
     results = await asyncio.gather(*(_measure_node(node) for node in nodes.values()))
     timings = dict(zip(nodes, results, strict=True))
-    own = [one for one in commits if one.kind == "metadata"]
+    drives = await backend.drive_counts() if responds else ()
+    own = [one for one in (await backend.counts(status)).commits if one.kind == "metadata"]
     clocks = {
         name: one.clock_offset
         for name, one in timings.items()
         if one and one.clock_offset is not None
     }
     return DoctorInputs(
-        status=status,
-        database=database,
+        status=status_response(status),
+        database=status.inputs.database,
         clock_is_kept=is_clock_synchronized(),
         clocks=clocks,
-        etcd_version=etcd_version,
+        etcd_version=await backend.deployment.etcd_version(),
         drive_flush_seconds={
             drive.drive: (drive.operations.get("flush", 0.0), drive.seconds.get("flush", 0.0))
             for drive in drives
@@ -63,9 +56,9 @@ async def gather_doctor_inputs(
         commit_seconds=sum(one.seconds for one in own),
         round_trips={name: one.round_trip if one else None for name, one in timings.items()},
         certificates=days_until_certificates_expire(settings, _now_seconds()),
-        regions=regions,
-        is_default_keep_undecided=is_default_keep_undecided,
-        misspelled_policies=tuple(misspelled_policies),
+        regions=await backend.deployment.regions() if responds else {},
+        is_default_keep_undecided=metadata.quotas.settings.default_keep_seconds is None,
+        misspelled_policies=tuple(await _check_policies(metadata)) if responds else (),
         disks=tuple(_measure_filesystems(settings)),
         descriptors_max=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
         is_open_without_tls=bool(
@@ -75,6 +68,17 @@ async def gather_doctor_inputs(
             and not settings.trusted_proxies
         ),
     )
+
+
+async def _check_policies(metadata: Metadata) -> list[str]:
+    """Describe the policies of all accounts that restrict an action which does not exist."""
+    found = []
+    try:
+        for account in await metadata.accounts.list():
+            found += await find_misspelled_policies(metadata.identities, account.account_id)
+    except (MetastoreUnavailable, RecordError, ValueError) as error:
+        found.append(f"the policies cannot be checked: {error}")
+    return found
 
 
 class _NodeTiming(NamedTuple):

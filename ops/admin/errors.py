@@ -60,6 +60,10 @@ def unavailable(error: Exception) -> AdminError:
     return AdminError(503, "ServiceUnavailable", str(error), "store_unavailable")
 
 
+def invalid_input(message: str, reason: str, /, **values: int | str) -> AdminError:
+    return AdminError(400, "InvalidInput", message, reason, **values)
+
+
 def no_such_bucket(name: str) -> AdminError:
     return AdminError(
         404, "NoSuchBucket", f"There is no bucket {name}.", "no_such_bucket", bucket=name
@@ -69,4 +73,4 @@ def no_such_bucket(name: str) -> AdminError:
 def invalid_cursor() -> AdminError:
     """Return the error for an invalid pagination cursor in the `after` parameter."""
     message = "`after` is not valid. Pass the value that the previous page returned."
-    return AdminError(400, "InvalidInput", message, "invalid_cursor")
+    return invalid_input(message, "invalid_cursor")

@@ -2,50 +2,36 @@
 
 import contextlib
 import heapq
-from collections.abc import Awaitable, Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
-from gateway.domain.encryption import AES256
 from gateway.domain.quotas import ZERO_USAGE, Quota
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import decode_bucket_entry
 from gateway.metadata.entries import BucketEntry
-from gateway.metadata.errors import (
-    BucketBusy,
-    NoSuchAccount,
-    NoSuchBucket,
-    QuotaInvalid,
-    TooMuchContention,
-)
 from gateway.metadata.history_format.history_keys import head_key
 from gateway.metadata.history_format.history_records import decode_head
 from gateway.metadata.limit_changes import (
-    change_settings,
     read_quota,
-    read_store_settings,
     read_usage,
     set_account_quota,
     set_bucket_quota,
 )
 from gateway.metadata.limit_records import QuotaRecord, StoreSettings, UsageRecord
-from gateway.metadata.records import AccountRecord, RecordError, decode
+from gateway.metadata.records import RecordError, decode
 from gateway.metadata.settings.quotas import Quotas
 from gateway.metadata.store import Metadata
-from ops.admin.bucket_sizes import BucketSizes, StoreUsage, bucket_sizes, store_usage
-from ops.admin.errors import AdminError, unavailable
 from ops.keeper.bucket_history.account_limits import changes_max
 from ops.keeper.buckets.counts import BucketCount
 from ops.keeper.gc.orphan_ledger import retention_hours
-from ops.keeper.gc.orphan_rules import RETENTION_HOURS_MAX
 from ops.keeper.job_status import RetainedAmount
 from ops.monitoring.metrics import BucketGauges
-from placement.errors import MetastoreUnavailable, OutcomeUnknown
-from placement.metastore.interface import KeyValue, Range
+from placement.metastore.interface import Range
 from placement.metastore.pages import get_all
-from placement.recovery_speed import RecoverySpeed, parse_recovery_speed
+from placement.recovery_speed import parse_recovery_speed
 from placement.runtime.clock import Clock
 
 BUCKETS_PER_PAGE: Final = 500
@@ -56,7 +42,6 @@ COUNT_NOW_OBJECTS_MAX: Final = 10_000
 BUCKET_METRICS_MAX: Final = 1000
 """The maximum number of buckets with their own metrics. Each adds at least two series."""
 NO_ENCRYPTION: Final = "none"
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,19 +130,11 @@ class SettingsView:
 
 
 class QuotaService:
-    """Reports bucket usage, and manages quotas and settings. All methods raise AdminError."""
+    """Reports bucket usage, and manages quotas."""
 
     def __init__(self, metadata: Metadata, clock: Clock) -> None:
         self._metadata = metadata
         self._clock = clock
-
-    async def sizes(self, names: Collection[str]) -> BucketSizes:
-        """Return the sizes of the named buckets, or of the largest if no names are given."""
-        now_seconds = self._clock.now_ns() / 1e9
-        return await _with_admin_errors(bucket_sizes(self._metadata, now_seconds, names))
-
-    async def usage(self) -> StoreUsage:
-        return await _with_admin_errors(store_usage(self._metadata))
 
     async def buckets(self, after: str) -> BucketPage:
         """Return the page of all accounts' buckets that follows the bucket named `after`."""
@@ -165,15 +142,19 @@ class QuotaService:
         request = Range(
             min(start, keys.DELETED_BUCKETS), keys.DELETED_BUCKETS, limit=BUCKETS_PER_PAGE
         )
-        page = await _with_admin_errors(self._metadata.metastore.range(request))
+        page = await self._metadata.metastore.range(request)
         entries = [decode_bucket_entry(kv.key[len(keys.BUCKETS) :].decode(), kv) for kv in page.kvs]
-        usages = await self._read_many([keys.usage(each.bucket_id) for each in entries])
-        quotas = await self._read_many([keys.bucket_quota_key(each.bucket_id) for each in entries])
+        usages = await get_all(
+            self._metadata.metastore, [keys.usage(each.bucket_id) for each in entries]
+        )
+        quotas = await get_all(
+            self._metadata.metastore, [keys.bucket_quota_key(each.bucket_id) for each in entries]
+        )
         views = [
             _to_bucket_view(
                 entry,
                 None if quota is None else decode(QuotaRecord, quota.value).quota,
-                None if usage is None else _tracked_usage(decode(UsageRecord, usage.value)),
+                None if usage is None else _to_usage(decode(UsageRecord, usage.value)),
             )
             for entry, usage, quota in zip(entries, usages, quotas, strict=True)
         ]
@@ -191,7 +172,7 @@ class QuotaService:
     async def _read_retained(self, bucket_ids: Sequence[bytes]) -> dict[bytes, RetainedAmount]:
         """Return what the histories of these buckets hold, by bucket id."""
         retained = {}
-        heads = await self._read_many([head_key(each) for each in bucket_ids])
+        heads = await get_all(self._metadata.metastore, [head_key(each) for each in bucket_ids])
         for bucket_id, found in zip(bucket_ids, heads, strict=True):
             if found is not None:
                 with contextlib.suppress(RecordError):  # health reports a damaged head
@@ -199,23 +180,19 @@ class QuotaService:
                     retained[bucket_id] = RetainedAmount(head.records, head.size_bytes)
         return retained
 
-    async def _view(
-        self, entry: BucketEntry, quota: Quota | None, held: BucketUsage | None
-    ) -> BucketView:
+    async def bucket(self, name: str, *, may_count: bool) -> BucketView:
+        """Return a bucket with its quota, and with its usage once the keeper has counted it.
+
+        With `may_count`, a small bucket without a quota is counted now, as is an uncounted one.
+        """
+        entry = await self._metadata.buckets.read_unchecked(name)
+        quota = await read_quota(self._metadata, keys.bucket_quota_key(entry.bucket_id))
+        usage = await read_usage(self._metadata, entry.bucket_id)
+        held = None if usage is None else _to_usage(usage)
+        is_due = usage is None or (quota is None and usage.amount.objects <= COUNT_NOW_OBJECTS_MAX)
+        if may_count and is_due:
+            held = await self._count_usage(entry)
         return (await self._with_retained([entry], [_to_bucket_view(entry, quota, held)]))[0]
-
-    async def _read_many(self, wanted: list[bytes]) -> list[KeyValue | None]:
-        return await _with_admin_errors(get_all(self._metadata.metastore, wanted))
-
-    async def bucket(self, name: str) -> BucketView:
-        """Return a bucket. A small bucket without a quota is counted now, as is an uncounted one."""
-        entry = await _with_admin_errors(self._metadata.buckets.read_unchecked(name))
-        key = keys.bucket_quota_key(entry.bucket_id)
-        quota = await _with_admin_errors(read_quota(self._metadata, key))
-        usage = await _with_admin_errors(read_usage(self._metadata, entry.bucket_id))
-        if usage is None or (quota is None and usage.amount.objects <= COUNT_NOW_OBJECTS_MAX):
-            return await self._view(entry, quota, await self._count_usage(entry))
-        return await self._view(entry, quota, _tracked_usage(usage))
 
     async def _count_usage(self, entry: BucketEntry) -> BucketUsage:
         count = BucketCount(bytes(entry.bucket_id), entry.name, entry.record.owner, {})
@@ -225,34 +202,24 @@ class QuotaService:
             if self._clock.monotonic() > until:
                 source = "at least"
                 break
-            count.read(await _with_admin_errors(self._metadata.metastore.range(request)))
+            count.read(await self._metadata.metastore.range(request))
         return _to_usage(count.usage(0, self._clock.now_ms()), source)
 
-    async def set_bucket_quota(self, name: str, limit: QuotaLimits | None) -> BucketView:
+    async def set_bucket_quota(self, name: str, limit: Quota | None) -> BucketView:
         """Set a bucket's quota, or remove it if `limit` is None."""
-        await _with_admin_errors(set_bucket_quota(self._metadata, name, _to_quota(limit)))
-        entry = await _with_admin_errors(self._metadata.buckets.read_unchecked(name))
-        return _to_bucket_view(entry, _to_quota(limit), None)
+        await set_bucket_quota(self._metadata, name, limit)
+        entry = await self._metadata.buckets.read_unchecked(name)
+        return _to_bucket_view(entry, limit, None)
 
-    async def bucket_quota(self, name: str) -> BucketView:
-        """Return a bucket with its quota, and with its usage once the keeper has counted it."""
-        entry = await _with_admin_errors(self._metadata.buckets.read_unchecked(name))
-        key = keys.bucket_quota_key(entry.bucket_id)
-        quota = await _with_admin_errors(read_quota(self._metadata, key))
-        usage = await _with_admin_errors(read_usage(self._metadata, entry.bucket_id))
-        return await self._view(entry, quota, None if usage is None else _tracked_usage(usage))
-
-    async def set_account_quota(self, name: str, limit: QuotaLimits | None) -> AccountView:
+    async def set_account_quota(self, name: str, limit: Quota | None) -> AccountView:
         """Set the quota for all buckets of an account together, or remove it if `limit` is None."""
-        await _with_admin_errors(set_account_quota(self._metadata, name, _to_quota(limit)))
+        await set_account_quota(self._metadata, name, limit)
         return await self.account_quota(name)
 
     async def account_quota(self, name: str) -> AccountView:
-        record: AccountRecord = await _with_admin_errors(
-            self._metadata.accounts.get_by_name_or_id(name)
-        )
+        record = await self._metadata.accounts.get_by_name_or_id(name)
         key = keys.account_quota_key(record.account_id)
-        quota = await _with_admin_errors(read_quota(self._metadata, key))
+        quota = await read_quota(self._metadata, key)
         held, owned = ZERO_USAGE, []
         for bucket_id, usage in self._metadata.quotas.usage.items():
             if usage.owner == record.account_id:
@@ -269,64 +236,6 @@ class QuotaService:
             *held,
             retained if histories else None,
         )
-
-    async def settings(self) -> SettingsView:
-        return _to_settings_view(await _with_admin_errors(read_store_settings(self._metadata)))
-
-    async def set_settings(
-        self,
-        default_encryption: str | None,
-        bucket_metrics: int | None,
-        orphan_retention_hours: float | None = None,
-        recovery_speed: RecoverySpeed | None = None,
-        *,
-        default_keep_seconds: int | None = None,
-        history_max_bytes: int | None = None,
-        history_max_changes: int | None = None,
-    ) -> SettingsView:
-        """Change the settings whose arguments are not None.
-
-        Call `BucketHistoryService.allow_default` before turning the default history on.
-        """
-        if default_encryption not in (None, NO_ENCRYPTION, AES256):
-            raise AdminError(
-                400,
-                "InvalidInput",
-                "default_encryption must be AES256 or none.",
-                "invalid_encryption",
-            )
-        if bucket_metrics is not None and not 0 <= bucket_metrics <= BUCKET_METRICS_MAX:
-            raise AdminError(
-                400,
-                "InvalidInput",
-                f"bucket_metrics must be between 0 and {BUCKET_METRICS_MAX}.",
-                "invalid_bucket_metrics",
-                most=BUCKET_METRICS_MAX,
-            )
-        if not 0 <= (orphan_retention_hours or 0) <= RETENTION_HOURS_MAX:
-            raise AdminError(
-                400,
-                "InvalidInput",
-                f"The orphan retention must be between 0 and {RETENTION_HOURS_MAX} hours.",
-                "invalid_orphan_retention",
-                most=int(RETENTION_HOURS_MAX),
-            )
-
-        values = {
-            "default_encryption": "" if default_encryption == NO_ENCRYPTION else default_encryption,
-            "bucket_metrics": bucket_metrics,
-            "orphan_retention_hours": orphan_retention_hours,
-            "recovery_speed": None if recovery_speed is None else recovery_speed.value,
-            "default_keep_seconds": default_keep_seconds,
-            "history_max_bytes": history_max_bytes,
-            "history_max_changes": history_max_changes,
-        }
-        given = {name: value for name, value in values.items() if value is not None}
-
-        def change(now: StoreSettings) -> StoreSettings:
-            return msgspec.structs.replace(now, **given)
-
-        return _to_settings_view(await _with_admin_errors(change_settings(self._metadata, change)))
 
 
 def largest_buckets(quotas: Quotas) -> tuple[BucketGauges, ...]:
@@ -352,25 +261,6 @@ def largest_buckets(quotas: Quotas) -> tuple[BucketGauges, ...]:
     return tuple(found)
 
 
-async def _with_admin_errors(work: Awaitable[T]) -> T:
-    """Await a metadata operation, and convert its errors to AdminError."""
-    try:
-        return await work
-    except (NoSuchBucket, NoSuchAccount) as error:
-        raise AdminError(
-            404,
-            "NoSuchEntity",
-            str(error),
-            "no_such_bucket" if isinstance(error, NoSuchBucket) else "no_such_account",
-        ) from error
-    except QuotaInvalid as error:
-        raise AdminError(400, "InvalidInput", str(error), "invalid_quota") from error
-    except (BucketBusy, TooMuchContention) as error:
-        raise AdminError(409, "ConcurrentModification", str(error), "contended") from error
-    except (MetastoreUnavailable, OutcomeUnknown) as error:
-        raise unavailable(error) from error
-
-
 def _to_bucket_view(
     entry: BucketEntry, quota: Quota | None, held: BucketUsage | None
 ) -> BucketView:
@@ -389,32 +279,15 @@ def _to_bucket_view(
     )
 
 
-def _tracked_usage(usage: UsageRecord) -> BucketUsage:
-    return _to_usage(usage, "followed")
-
-
-def _to_usage(usage: UsageRecord, source: str) -> BucketUsage:
-    return BucketUsage(
-        source=source,
-        counted_ms=usage.counted_ms,
-        objects=usage.objects,
-        size_bytes=usage.size_bytes,
-        noncurrent=usage.noncurrent,
-        noncurrent_bytes=usage.noncurrent_bytes,
-        parts=usage.parts,
-        parts_bytes=usage.parts_bytes,
-    )
-
-
-def _to_quota(limit: QuotaLimits | None) -> Quota | None:
-    return None if limit is None else Quota(limit.max_bytes, limit.max_objects)
+def _to_usage(usage: UsageRecord, source: str = "followed") -> BucketUsage:
+    return msgspec.convert(msgspec.structs.asdict(usage) | {"source": source}, BucketUsage)
 
 
 def _to_limits(quota: Quota | None) -> QuotaLimits | None:
     return None if quota is None else QuotaLimits(*quota)
 
 
-def _to_settings_view(settings: StoreSettings) -> SettingsView:
+def settings_view(settings: StoreSettings) -> SettingsView:
     return SettingsView(
         settings.default_encryption or NO_ENCRYPTION,
         settings.bucket_metrics,

@@ -18,11 +18,11 @@ from gateway.metadata.records import BlobRef, BucketRecord, ObjectRecord, decode
 from gateway.metadata.unreadable import record_or_placeholder
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.manifest import decode_parts
-from ops.admin.errors import invalid_cursor, no_such_bucket, unavailable
+from ops.admin.errors import invalid_cursor, no_such_bucket
 from ops.keeper.repair.shard_scan import PAGE_RECORDS, LocatedBlob, merge_locations, scan_versions
 from ops.store.clients import Clients
 from placement.cluster_map import MapDrive
-from placement.errors import MetastoreUnavailable, PeerUnavailable
+from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import KeyValue, Range, prefix_end
 from placement.metastore.pages import iter_keys, iter_pages_with_prefix
@@ -183,26 +183,21 @@ class LostObjectFinder:
         position = ScanPosition.parse(after)
         clock = self._clients.clock
         until = clock.monotonic() + PAGE_SECONDS
-        try:
-            checker = _VersionLossChecker(
-                self._clients, {r.drive: r for r in await self._reports()}
-            )
-            lost: list[LostObject] = []
-            examined = 0
+        checker = _VersionLossChecker(self._clients, {r.drive: r for r in await self._reports()})
+        lost: list[LostObject] = []
+        examined = 0
+        began = clock.monotonic()
+        async for batch in self._iter_version_batches(
+            position, bucket, keys.escape(prefix.encode())
+        ):
+            lost += await checker.find_lost(batch.versions)
+            examined += len(batch.versions)
+            is_full = examined >= OBJECTS_PER_PAGE or len(lost) >= LOST_PER_PAGE
+            if is_full or clock.monotonic() >= until:
+                return LostObjectsPage(tuple(lost), examined, batch.after.text, checker.silent)
+            await clock.sleep(clock.monotonic() - began)
             began = clock.monotonic()
-            async for batch in self._iter_version_batches(
-                position, bucket, keys.escape(prefix.encode())
-            ):
-                lost += await checker.find_lost(batch.versions)
-                examined += len(batch.versions)
-                is_full = examined >= OBJECTS_PER_PAGE or len(lost) >= LOST_PER_PAGE
-                if is_full or clock.monotonic() >= until:
-                    return LostObjectsPage(tuple(lost), examined, batch.after.text, checker.silent)
-                await clock.sleep(clock.monotonic() - began)
-                began = clock.monotonic()
-            return LostObjectsPage(tuple(lost), examined, "", checker.silent)
-        except (MetastoreUnavailable, PeerUnavailable) as error:
-            raise unavailable(error) from error
+        return LostObjectsPage(tuple(lost), examined, "", checker.silent)
 
     async def _iter_version_batches(
         self, position: ScanPosition, wanted: str, prefix: bytes

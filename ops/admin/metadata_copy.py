@@ -38,73 +38,67 @@ class SnapshotPartData(msgspec.Struct, frozen=True):
     data: bytes
 
 
-class MetadataSnapshotReader:
-    """Reads the newest metadata snapshot of a running store. All methods raise AdminError."""
-
-    def __init__(self, clients: Clients) -> None:
-        self._clients = clients
-
-    async def parts(self) -> SnapshotIndex:
-        """Return the snapshot's identity and its parts in order."""
-        plan = await self._load_restore_plan()
-        end = plan.end
-        machines = await self._clients.membership.range(Range(MACHINES, prefix_end(MACHINES)))
-        records = [decode_membership(MachineRecord, kv.value) for kv in machines.kvs]
-        return SnapshotIndex(
-            cluster_id=end.cluster_id.hex(),
-            incarnation=end.incarnation,
-            revision=end.last_revision,
-            as_of_ms=end.as_of_ms,
-            machines=machine_addresses(records),
-            parts=[
-                BackupPart(
-                    number=part.number,
-                    part=part.part,
-                    digest=part.digest.hex(),
-                    record=encode(part).hex(),
-                )
-                for part in plan.parts
-            ],
-        )
-
-    async def part(self, number: int, part: int) -> SnapshotPartData:
-        (found,) = await self._clients.metastore.get_many([keys.snapshot_part_key(number, part)])
-        if found is None:
-            raise AdminError(
-                404,
-                "NoSuchEntity",
-                "A newer metadata snapshot has replaced this one. Start the backup again.",
-                "snapshot_replaced",
+async def read_snapshot_index(clients: Clients) -> SnapshotIndex:
+    """Return the newest snapshot's identity and its parts in order. Raises AdminError."""
+    plan = await _load_restore_plan(clients)
+    end = plan.end
+    machines = await clients.membership.range(Range(MACHINES, prefix_end(MACHINES)))
+    records = [decode_membership(MachineRecord, kv.value) for kv in machines.kvs]
+    return SnapshotIndex(
+        cluster_id=end.cluster_id.hex(),
+        incarnation=end.incarnation,
+        revision=end.last_revision,
+        as_of_ms=end.as_of_ms,
+        machines=machine_addresses(records),
+        parts=[
+            BackupPart(
+                number=part.number,
+                part=part.part,
+                digest=part.digest.hex(),
+                record=encode(part).hex(),
             )
-        try:
-            data = await self._clients.objects.read_bytes(decode(SnapshotPart, found.value).data)
-        except ObjectsError as error:
-            raise AdminError(
-                503,
-                "ServiceUnavailable",
-                f"The metadata snapshot cannot be read now: {error}.",
-                "snapshot_unreadable",
-            ) from error
-        return SnapshotPartData(data)
+            for part in plan.parts
+        ],
+    )
 
-    async def _load_restore_plan(self) -> RestorePlan:
-        found = []
-        pages = iter_pages_with_prefix(
-            self._clients.metastore, keys.SNAPSHOT_PARTS, page_keys=PAGE_KEYS
+
+async def read_snapshot_part(clients: Clients, number: int, part: int) -> SnapshotPartData:
+    (found,) = await clients.metastore.get_many([keys.snapshot_part_key(number, part)])
+    if found is None:
+        raise AdminError(
+            404,
+            "NoSuchEntity",
+            "A newer metadata snapshot has replaced this one. Start the backup again.",
+            "snapshot_replaced",
         )
-        async for page in pages:
-            for kv in page.kvs:
-                try:
-                    found.append(decode(SnapshotPart, kv.value))
-                except RecordError:
-                    continue  # the plan works without this part, or there is no plan
-        plan = next(candidate_plans(found), None)
-        if plan is None:
-            raise AdminError(
-                409,
-                "NotReady",
-                "The metadata has not been copied to the drives yet. That takes some seconds "
-                "after the first start.",
-                "no_snapshot",
-            )
-        return plan
+    try:
+        data = await clients.objects.read_bytes(decode(SnapshotPart, found.value).data)
+    except ObjectsError as error:
+        raise AdminError(
+            503,
+            "ServiceUnavailable",
+            f"The metadata snapshot cannot be read now: {error}.",
+            "snapshot_unreadable",
+        ) from error
+    return SnapshotPartData(data)
+
+
+async def _load_restore_plan(clients: Clients) -> RestorePlan:
+    found = []
+    pages = iter_pages_with_prefix(clients.metastore, keys.SNAPSHOT_PARTS, page_keys=PAGE_KEYS)
+    async for page in pages:
+        for kv in page.kvs:
+            try:
+                found.append(decode(SnapshotPart, kv.value))
+            except RecordError:
+                continue  # the plan works without this part, or there is no plan
+    plan = next(candidate_plans(found), None)
+    if plan is None:
+        raise AdminError(
+            409,
+            "NotReady",
+            "The metadata has not been copied to the drives yet. That takes some seconds "
+            "after the first start.",
+            "no_snapshot",
+        )
+    return plan

@@ -1,6 +1,6 @@
-"""Collects finished requests from a gateway's workers, for `ostraka admin trace` and `top`."""
+"""Merges the finished requests of a gateway's workers, for `ostraka admin trace` and `top`."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Sequence
 
 import msgspec
 
@@ -8,13 +8,10 @@ from gateway.app import HEALTH
 from gateway.http.request_watch import (
     OperationStats,
     TracedRequest,
-    TraceFilter,
-    TracePoll,
     TraceSample,
 )
 from gateway.minio_admin.service import MINIO_ADMIN
 from ops.monitoring.metrics import DriveCounts
-from ops.runtime.verbs import WorkerVerb
 
 
 class TracedRequests(msgspec.Struct, frozen=True):
@@ -52,32 +49,17 @@ class RequestTallies(msgspec.Struct, frozen=True):
     drives: tuple[DriveCounts, ...]
 
 
-class RequestTrace:
-    """Reports the S3 requests that finished since a client, named by `watcher`, last polled."""
+def merge_requests(samples: Sequence[TraceSample]) -> TracedRequests:
+    requests = [request for sample in samples for request in sample.requests]
+    requests.sort(key=lambda request: request.at_ms)
+    return TracedRequests(requests, sum(sample.lost for sample in samples))
 
-    def __init__(
-        self,
-        call_workers: Callable[[int, bytes], Awaitable[list[memoryview]]],
-        drive_counts: Callable[[], Awaitable[tuple[DriveCounts, ...]]],
-    ) -> None:
-        self._call_workers = call_workers
-        self._drive_counts = drive_counts
 
-    async def requests(self, watcher: str, selection: TraceFilter) -> TracedRequests:
-        samples = await self._collect_samples(TracePoll(watcher, False, selection))
-        requests = [request for sample in samples for request in sample.requests]
-        requests.sort(key=lambda request: request.at_ms)
-        return TracedRequests(requests, sum(sample.lost for sample in samples))
-
-    async def tallies(self, watcher: str) -> RequestTallies:
-        totals: dict[tuple[str, str], RequestTally] = {}
-        for sample in await self._collect_samples(TracePoll(watcher, True)):
-            for operation, named, counts in sample.stats:
-                # The paths of MinIO's own APIs begin with /minio, which is not a bucket.
-                bucket = "" if operation in (HEALTH, MINIO_ADMIN) else named
-                totals.setdefault((operation, bucket), RequestTally(operation, bucket)).add(counts)
-        return RequestTallies(list(totals.values()), await self._drive_counts())
-
-    async def _collect_samples(self, query: TracePoll) -> list[TraceSample]:
-        responses = await self._call_workers(WorkerVerb.TRACE, msgspec.msgpack.encode(query))
-        return [msgspec.msgpack.decode(response, type=TraceSample) for response in responses]
+def merge_tallies(samples: Sequence[TraceSample]) -> list[RequestTally]:
+    totals: dict[tuple[str, str], RequestTally] = {}
+    for sample in samples:
+        for operation, named, counts in sample.stats:
+            # The paths of MinIO's own APIs begin with /minio, which is not a bucket.
+            bucket = "" if operation in (HEALTH, MINIO_ADMIN) else named
+            totals.setdefault((operation, bucket), RequestTally(operation, bucket)).add(counts)
+    return list(totals.values())

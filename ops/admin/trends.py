@@ -30,21 +30,12 @@ class HistoryResponse(msgspec.Struct, frozen=True):
     full_in_seconds: float | None
 
 
-class TrendReader:
-    """Reads the traffic and size samples that gateways and the keeper have recorded."""
-
-    def __init__(self, metastore: Metastore, clock: Clock) -> None:
-        self._metastore = metastore
-        self._clock = clock
-
-    async def read(self, span: str) -> HistoryResponse:
-        """Return the trends of the last hour, day or month. Raises AdminError."""
-        if span not in SPANS:
-            message = f"The span must be one of {', '.join(SPANS)}."
-            raise AdminError(400, "InvalidArgument", message, "invalid_span", span=span)
-        traffic = await read_traffic(self._metastore, SPANS[span])
-        (space,) = await self._metastore.get_many([keys.SPACE])
-        rates = RateSeries(*rates_of(SPANS[span], traffic, self._clock.now_ns() / 1e9))
-        return HistoryResponse(
-            SPANS[span].slot_seconds, rates, full_in_seconds(decode_samples(space))
-        )
+async def read_trends(metastore: Metastore, clock: Clock, span: str) -> HistoryResponse:
+    """Return the trends of the last hour, day or month. Raises AdminError."""
+    if span not in SPANS:
+        message = f"The span must be one of {', '.join(SPANS)}."
+        raise AdminError(400, "InvalidArgument", message, "invalid_span", span=span)
+    traffic = await read_traffic(metastore, SPANS[span])
+    (space,) = await metastore.get_many([keys.SPACE])
+    rates = RateSeries(*rates_of(SPANS[span], traffic, clock.now_ns() / 1e9))
+    return HistoryResponse(SPANS[span].slot_seconds, rates, full_in_seconds(decode_samples(space)))

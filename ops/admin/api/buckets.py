@@ -1,14 +1,47 @@
 """Admin routes for buckets, quotas, schemes and the store's settings."""
 
+from collections.abc import Callable
+from functools import partial
+
+import msgspec
 from pydantic import BaseModel, Field
 
-from gateway.domain.quotas import QUOTA_MAX
+from gateway.domain.encryption import AES256
+from gateway.domain.quotas import QUOTA_MAX, Quota
+from gateway.domain.storage_classes import reason_class_cannot_have_scheme
+from gateway.metadata import limit_changes
+from gateway.metadata.entries import BucketEntry
+from gateway.metadata.errors import (
+    BucketBusy,
+    NoSuchBucket,
+)
 from gateway.s3.history_names import KEEP_SECONDS_MAX
 from ops.admin.api.routing import Backend, signed_router
-from ops.admin.bucket_sizes import BucketSizes, StoreUsage
-from ops.admin.limits import AccountView, BucketPage, BucketView, QuotaLimits, SettingsView
+from ops.admin.bucket_sizes import BucketSizes, StoreUsage, bucket_sizes, store_usage
+from ops.admin.errors import AdminError, invalid_input, no_such_bucket, unavailable
+from ops.admin.limits import (
+    BUCKET_METRICS_MAX,
+    NO_ENCRYPTION,
+    AccountView,
+    BucketPage,
+    BucketView,
+    SettingsView,
+    settings_view,
+)
 from ops.admin.storage_schemes import BucketScheme, ClassSchemes, ValidScheme
+from ops.errors import OperationFailed
+from ops.keeper.gc.orphan_rules import RETENTION_HOURS_MAX
+from ops.store.clients import Clients
+from ops.store.map_store import MapStore
+from placement.cluster_map import ClusterMap
+from placement.map_changes import (
+    MapChangeError,
+    require_scheme_fits,
+    with_storage_class_retired,
+    with_storage_class_scheme,
+)
 from placement.recovery_speed import RecoverySpeed
+from placement.schemes import Scheme
 
 router = signed_router("buckets")
 
@@ -47,31 +80,32 @@ async def list_buckets(backend: Backend, after: str = "") -> BucketPage:
 @router.get("/buckets/{name}")
 async def get_bucket(backend: Backend, name: str) -> BucketView:
     """Return a bucket and its usage."""
-    return await backend.limits.bucket(name)
+    return await backend.limits.bucket(name, may_count=True)
 
 
 @router.get("/bucket-sizes")
 async def list_bucket_sizes(backend: Backend, buckets: str = "") -> BucketSizes:
     """Return the size and growth of the comma-separated buckets, or else of the largest."""
-    return await backend.limits.sizes(buckets.split(",") if buckets else ())
+    names = buckets.split(",") if buckets else ()
+    return await bucket_sizes(backend.clients.metadata, backend.clients.clock.now_ns() / 1e9, names)
 
 
 @router.get("/usage")
 async def get_usage(backend: Backend) -> StoreUsage:
     """Return the total size and the numbers of objects and buckets."""
-    return await backend.limits.usage()
+    return await store_usage(backend.clients.metadata)
 
 
 @router.get("/buckets/{name}/quota")
 async def get_bucket_quota(backend: Backend, name: str) -> BucketView:
     """Return a bucket's quota, and its usage once the keeper has counted it."""
-    return await backend.limits.bucket_quota(name)
+    return await backend.limits.bucket(name, may_count=False)
 
 
 @router.put("/buckets/{name}/quota")
 async def set_bucket_quota(backend: Backend, name: str, new: SetQuotaRequest) -> BucketView:
     """Set a bucket's quota."""
-    return await backend.limits.set_bucket_quota(name, QuotaLimits(new.max_bytes, new.max_objects))
+    return await backend.limits.set_bucket_quota(name, Quota(new.max_bytes, new.max_objects))
 
 
 @router.delete("/buckets/{name}/quota")
@@ -89,7 +123,7 @@ async def get_account_quota(backend: Backend, name: str) -> AccountView:
 @router.put("/accounts/{name}/quota")
 async def set_account_quota(backend: Backend, name: str, new: SetQuotaRequest) -> AccountView:
     """Set the quota for all buckets of an account together."""
-    return await backend.limits.set_account_quota(name, QuotaLimits(new.max_bytes, new.max_objects))
+    return await backend.limits.set_account_quota(name, Quota(new.max_bytes, new.max_objects))
 
 
 @router.delete("/accounts/{name}/quota")
@@ -101,7 +135,7 @@ async def clear_account_quota(backend: Backend, name: str) -> AccountView:
 @router.get("/settings")
 async def get_settings(backend: Backend) -> SettingsView:
     """Return the store-wide settings."""
-    return await backend.limits.settings()
+    return settings_view(await limit_changes.read_store_settings(backend.clients.metadata))
 
 
 @router.put("/settings")
@@ -109,40 +143,126 @@ async def change_settings(backend: Backend, new: UpdateSettingsRequest) -> Setti
     """Change the given store-wide settings."""
     if new.default_keep_seconds:
         await backend.bucket_history.allow_default()
-    return await backend.limits.set_settings(**new.model_dump())
+    _check_settings(new)
+    given = new.model_dump(mode="json", exclude_none=True)
+    if new.default_encryption == NO_ENCRYPTION:
+        given["default_encryption"] = ""
+    change = partial(msgspec.structs.replace, **given)
+    return settings_view(await limit_changes.change_settings(backend.clients.metadata, change))
+
+
+def _check_settings(new: UpdateSettingsRequest) -> None:
+    if new.default_encryption not in (None, NO_ENCRYPTION, AES256):
+        raise invalid_input("default_encryption must be AES256 or none.", "invalid_encryption")
+    if not 0 <= (new.bucket_metrics or 0) <= BUCKET_METRICS_MAX:
+        message = f"bucket_metrics must be between 0 and {BUCKET_METRICS_MAX}."
+        raise invalid_input(message, "invalid_bucket_metrics", most=BUCKET_METRICS_MAX)
+    if not 0 <= (new.orphan_retention_hours or 0) <= RETENTION_HOURS_MAX:
+        message = f"The orphan retention must be between 0 and {RETENTION_HOURS_MAX} hours."
+        raise invalid_input(message, "invalid_orphan_retention", most=int(RETENTION_HOURS_MAX))
 
 
 @router.get("/storage-classes")
 async def list_class_schemes(backend: Backend) -> ClassSchemes:
     """Return the default scheme and the schemes of storage classes."""
-    return await backend.schemes.classes()
+    return _to_class_schemes(await _read_cluster_map(backend.clients))
 
 
 @router.put("/storage-classes/{name}")
 async def set_class_scheme(backend: Backend, name: str, new: SetSchemeRequest) -> ClassSchemes:
     """Set the scheme for new objects of a storage class."""
-    return await backend.schemes.set_class_scheme(name, new.scheme)
+    if (reason := reason_class_cannot_have_scheme(name)) is not None:
+        raise invalid_input(f"{reason}.", "invalid_storage_class", name=name)
+    wanted = _parse_scheme(new.scheme)
+    return await _edit_map(
+        backend.clients, lambda now: with_storage_class_scheme(now, name, wanted)
+    )
 
 
 @router.delete("/storage-classes/{name}")
 async def unset_class_scheme(backend: Backend, name: str) -> ClassSchemes:
     """Stop accepting new objects in a storage class."""
-    return await backend.schemes.unset_class(name)
+    if (await _read_cluster_map(backend.clients)).schemes.for_class(name) is None:
+        message = f"Storage class {name} has no scheme."
+        raise AdminError(404, "NoSuchEntity", message, "class_without_scheme", name=name)
+    return await _edit_map(backend.clients, lambda now: with_storage_class_retired(now, name))
 
 
 @router.get("/schemes")
 async def check_scheme(backend: Backend, scheme: str) -> ValidScheme:
     """Check that the store has enough drives for a scheme."""
-    return await backend.schemes.validate(scheme)
+    return ValidScheme(str(await _parse_and_check(backend.clients, scheme)))
 
 
 @router.get("/bucket-schemes/{bucket}")
 async def get_bucket_scheme(backend: Backend, bucket: str) -> BucketScheme:
     """Return the scheme of a bucket's new STANDARD objects."""
-    return await backend.schemes.bucket(bucket)
+    try:
+        entry = await backend.clients.metadata.buckets.read_unchecked(bucket)
+    except NoSuchBucket as error:
+        raise no_such_bucket(bucket) from error
+    return await _bucket_scheme(backend.clients, entry)
 
 
 @router.put("/bucket-schemes/{bucket}")
 async def set_bucket_scheme(backend: Backend, bucket: str, new: SetSchemeRequest) -> BucketScheme:
     """Set the scheme of a bucket's new STANDARD objects."""
-    return await backend.schemes.set_bucket_scheme(bucket, new.scheme)
+    wanted = await _parse_and_check(backend.clients, new.scheme) if new.scheme else None
+    widths = None if wanted is None else (wanted.k, wanted.m)
+    try:
+        entry = await backend.clients.metadata.buckets.change_unchecked(
+            bucket, lambda record: msgspec.structs.replace(record, scheme=widths)
+        )
+    except NoSuchBucket as error:
+        raise no_such_bucket(bucket) from error
+    except BucketBusy as error:
+        message = f"Bucket {bucket} is being changed by other requests. Try again."
+        raise AdminError(409, "OperationAborted", message, "contended", bucket=bucket) from error
+    return await _bucket_scheme(backend.clients, entry)
+
+
+async def _parse_and_check(clients: Clients, scheme: str) -> Scheme:
+    wanted = _parse_scheme(scheme)
+    try:
+        require_scheme_fits(await _read_cluster_map(clients), wanted)
+    except MapChangeError as error:
+        raise AdminError.from_coded_error(409, "SchemeRefused", error, "scheme_rejected") from error
+    return wanted
+
+
+async def _bucket_scheme(clients: Clients, entry: BucketEntry) -> BucketScheme:
+    own = entry.record.scheme
+    default = str((await _read_cluster_map(clients)).scheme)
+    scheme = default if own is None else str(Scheme(*own))
+    return BucketScheme(entry.name, scheme, own is not None)
+
+
+async def _read_cluster_map(clients: Clients) -> ClusterMap:
+    cluster, _ = await MapStore(clients.metastore).current()
+    if cluster is None:
+        raise AdminError(503, "ServiceUnavailable", "There is no cluster map yet.", "no_map")
+    return cluster
+
+
+async def _edit_map(clients: Clients, edit: Callable[[ClusterMap], ClusterMap]) -> ClassSchemes:
+    try:
+        new = await MapStore(clients.metastore).change(edit)
+        # This process sees the change at once, and the others through their watches.
+        await clients.topology.refresh()
+    except MapChangeError as error:
+        raise AdminError.from_coded_error(409, "SchemeRefused", error, "scheme_rejected") from error
+    except OperationFailed as error:
+        raise unavailable(error) from error
+    return _to_class_schemes(new)
+
+
+def _parse_scheme(text: str) -> Scheme:
+    try:
+        return Scheme.parse(text)
+    except ValueError as error:
+        raise invalid_input(f"{error}.", "invalid_scheme", scheme=text) from error
+
+
+def _to_class_schemes(cluster: ClusterMap) -> ClassSchemes:
+    classes = {name: str(scheme) for name, scheme in cluster.classes}
+    return ClassSchemes(str(cluster.scheme), classes)

@@ -1,15 +1,24 @@
 """Admin routes that report on a store: status, time, history, requests, shards and backups."""
 
-from gateway.http.request_watch import TraceFilter
+from gateway.http.request_watch import (
+    TraceFilter,
+    TracePoll,
+)
 from ops.admin.api.routing import Backend, signed_router
 from ops.admin.doctor import DoctorReport, applicable_checks, give_advice, run_checks
+from ops.admin.doctor_inputs import gather_doctor_inputs
 from ops.admin.lost_objects import LostObjectsPage
-from ops.admin.metadata_copy import SnapshotIndex, SnapshotPartData
+from ops.admin.metadata_copy import (
+    SnapshotIndex,
+    SnapshotPartData,
+    read_snapshot_index,
+    read_snapshot_part,
+)
 from ops.admin.object_locate import ShardsPage
-from ops.admin.request_trace import RequestTallies, TracedRequests
+from ops.admin.request_trace import RequestTallies, TracedRequests, merge_requests, merge_tallies
 from ops.admin.status import StatusResponse, status_response
 from ops.admin.store_time import ClockReport, read_clock_report
-from ops.admin.trends import HistoryResponse
+from ops.admin.trends import HistoryResponse, read_trends
 
 router = signed_router("diagnostics")
 
@@ -23,7 +32,7 @@ async def get_status(backend: Backend) -> StatusResponse:
 @router.get("/doctor")
 async def run_doctor(backend: Backend) -> DoctorReport:
     """Run the checks of `ostraka admin doctor`."""
-    inputs = await backend.measure_doctor_inputs()
+    inputs = await gather_doctor_inputs(backend)
     now_seconds = backend.clients.clock.machine_ns() / 1e9
     return DoctorReport(
         run_checks(inputs),
@@ -50,7 +59,7 @@ async def confirm_clock(backend: Backend) -> ClockReport:
 @router.get("/history")
 async def get_history(backend: Backend, span: str = "hour") -> HistoryResponse:
     """Return the traffic of the last hour, day or month."""
-    return await backend.trends.read(span)
+    return await read_trends(backend.clients.metastore, backend.clients.clock, span)
 
 
 @router.get("/requests")
@@ -63,15 +72,15 @@ async def trace_requests(
     slower_ms: float = 0.0,
 ) -> TracedRequests:
     """List the requests since the previous call with the same `watcher`, a name of your choice."""
-    return await backend.trace.requests(
-        watcher[:64], TraceFilter(bucket, prefix, status, slower_ms)
-    )
+    poll = TracePoll(watcher[:64], False, TraceFilter(bucket, prefix, status, slower_ms))
+    return merge_requests(await backend.traffic.workers.trace(poll))
 
 
 @router.get("/request-counts")
 async def count_requests(backend: Backend, watcher: str) -> RequestTallies:
     """Count the requests since the previous call with the same `watcher`, a name of your choice."""
-    return await backend.trace.tallies(watcher[:64])
+    samples = await backend.traffic.workers.trace(TracePoll(watcher[:64], True))
+    return RequestTallies(merge_tallies(samples), await backend.drive_counts())
 
 
 @router.get("/lost-objects")
@@ -93,10 +102,10 @@ async def locate_shards(
 @router.get("/metadata-copy")
 async def get_snapshot_index(backend: Backend) -> SnapshotIndex:
     """List the parts of the newest metadata snapshot, for a backup."""
-    return await backend.metadata_copy.parts()
+    return await read_snapshot_index(backend.clients)
 
 
 @router.get("/metadata-copy-part")
 async def get_snapshot_part(backend: Backend, number: int, part: int) -> SnapshotPartData:
     """Return one part of a metadata snapshot."""
-    return await backend.metadata_copy.part(number, part)
+    return await read_snapshot_part(backend.clients, number, part)

@@ -2,11 +2,15 @@
 
 from typing import Any
 
+import msgspec
 from pydantic import BaseModel, Field
 
-from ops.admin.accounts import Account
+from gateway.domain.identity.iam import IamError
+from gateway.iam.operator_actions import run_operator_action
+from ops.admin.accounts import Account, MasterKey, account_view, master_key_view
+from ops.admin.api.rejections import as_rejections
 from ops.admin.api.routing import Backend, signed_router
-from ops.admin.master_keys import MasterKey
+from ops.admin.errors import AdminError
 
 router = signed_router("identities")
 
@@ -37,42 +41,52 @@ class MasterKeyRequest(BaseModel, extra="forbid"):
 @router.get("/accounts")
 async def list_accounts(backend: Backend) -> list[Account]:
     """List all accounts, without their secrets."""
-    return await backend.accounts.list_accounts()
+    return [account_view(record) for record in await backend.clients.metadata.accounts.list()]
 
 
 @router.post("/accounts", status_code=201)
 async def create_account(backend: Backend, new: CreateAccountRequest) -> Account:
     """Create an account with one access key. Only this response contains the secret key."""
-    return await backend.accounts.create_account(
-        new.name, new.email, new.access_key, new.secret_key
+    with as_rejections(name=new.name):
+        created = await backend.clients.metadata.accounts.create(**new.model_dump())
+    return msgspec.structs.replace(
+        account_view(created.record), access_key=created.access_key, secret_key=created.secret_key
     )
 
 
 @router.delete("/accounts/{name}", status_code=204)
 async def delete_account(backend: Backend, name: str) -> None:
     """Delete an account that owns no buckets."""
-    await backend.accounts.delete_account(name)
+    with as_rejections(name=name):
+        await backend.clients.metadata.accounts.delete(name)
 
 
 @router.post("/iam")
 async def run_iam_action(backend: Backend, call: IamActionRequest) -> dict[str, Any]:
     """Run an IAM action as an account's root user, and return the members of IAM's result."""
-    return await backend.accounts.run_iam_action(call.account, call.action, call.parameters)
+    metadata = backend.clients.metadata
+    try:
+        with as_rejections(name=call.account):
+            result = await run_operator_action(metadata, call.account, call.action, call.parameters)
+    except IamError as error:
+        code, status = error.code.value
+        raise AdminError(status, code, error.message, "iam_rejected", action=call.action) from error
+    return dict(result or {})
 
 
 @router.get("/kms-keys")
 async def list_master_keys(backend: Backend) -> list[MasterKey]:
     """List the master keys of the local key ring."""
-    return await backend.master_keys.list_keys()
+    return [master_key_view(info) for info in await backend.clients.keys.list()]
 
 
 @router.post("/kms-keys", status_code=201)
 async def create_master_key(backend: Backend, new: MasterKeyRequest) -> MasterKey:
     """Create a master key in the local key ring."""
-    return await backend.master_keys.create_key(new.key_id)
+    return master_key_view(await backend.clients.keys.create(new.key_id))
 
 
 @router.post("/kms-key-rotations", status_code=201)
 async def rotate_master_key(backend: Backend, key: MasterKeyRequest) -> MasterKey:
     """Add a version to a master key. Existing objects stay readable."""
-    return await backend.master_keys.rotate_key(key.key_id)
+    return master_key_view(await backend.clients.keys.rotate(key.key_id))

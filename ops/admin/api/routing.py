@@ -16,6 +16,7 @@ from fastapi.routing import APIRoute
 
 from ops.admin.api.audited_names import format_audited_entities
 from ops.admin.api.auth import authenticate, read_body, require_signed_body
+from ops.admin.api.rejections import as_rejections
 from ops.admin.api.root_keys import RememberedRootKeys
 from ops.admin.backend.backend import AdminBackend
 from ops.admin.errors import AdminError, ErrorResponse
@@ -75,7 +76,8 @@ class SignedRoute(APIRoute):
 
         @functools.wraps(function)
         async def encode(**arguments: Any) -> Response:
-            result = await function(**arguments)
+            with as_rejections():
+                result = await function(**arguments)
             if result is None:
                 return Response(status_code=status)
             return Response(msgspec.json.encode(result), status, media_type=JSON)

@@ -2,10 +2,14 @@
 
 from pydantic import BaseModel, Field
 
-from gateway.metadata.settings.remotes import REGION_DEFAULT
+from gateway.domain.broker_addresses import broker_system_for_url
+from gateway.metadata.settings.remotes import (
+    REGION_DEFAULT,
+)
+from ops.admin.api.rejections import as_rejections
 from ops.admin.api.routing import Backend, signed_router
-from ops.admin.destinations import DestinationView
-from ops.admin.remotes import RemoteView
+from ops.admin.targets import DestinationView, RemoteView, destination_view, remote_view
+from ops.keeper.notifications.brokers.clients import require_client_library
 
 router = signed_router("targets")
 
@@ -38,44 +42,49 @@ class CreateRemoteRequest(BaseModel, extra="forbid"):
 @router.get("/destinations")
 async def list_destinations(backend: Backend) -> list[DestinationView]:
     """List the destinations of event notifications."""
-    return await backend.destinations.list()
+    return [destination_view(each) for each in await backend.clients.metadata.destinations.list()]
 
 
 @router.post("/destinations", status_code=201)
 async def create_destination(backend: Backend, new: CreateDestinationRequest) -> DestinationView:
     """Create or replace a destination of event notifications."""
-    return await backend.destinations.create(
-        new.name, new.url, new.authorization, replace=new.replace
-    )
+    destinations = backend.clients.metadata.destinations
+    with as_rejections(name=new.name):
+        if system := broker_system_for_url(new.url):
+            require_client_library(system)
+        return destination_view(await destinations.create(**new.model_dump()))
 
 
 @router.delete("/destinations/{name}", status_code=204)
 async def delete_destination(backend: Backend, name: str) -> None:
     """Delete a destination and its queued events."""
-    await backend.destinations.delete(name)
+    with as_rejections(name=name):
+        await backend.clients.metadata.destinations.delete(name)
 
 
 @router.get("/remotes")
 async def list_remotes(backend: Backend) -> list[RemoteView]:
     """List the remote stores that buckets can replicate to."""
-    return await backend.remotes.list()
+    return [remote_view(each) for each in await backend.clients.metadata.remotes.list()]
 
 
 @router.post("/remotes", status_code=201)
 async def create_remote(backend: Backend, new: CreateRemoteRequest) -> RemoteView:
     """Create or replace a replication remote."""
-    return await backend.remotes.create(
-        new.name,
-        new.url,
-        new.access_key,
-        new.secret_key,
-        new.region,
-        account=new.account,
-        replace=new.replace,
-    )
+    metadata = backend.clients.metadata
+    if new.account:
+        with as_rejections(name=new.account):
+            account_id = (await metadata.accounts.get_by_name_or_id(new.account)).account_id
+    else:  # a replacement stays restricted to the same account
+        known = await metadata.remotes.read(new.name)
+        account_id = "" if known is None else known.account_id
+    with as_rejections(name=new.name):
+        fields = new.model_dump(exclude={"account"})
+        return remote_view(await metadata.remotes.create(**fields, account_id=account_id))
 
 
 @router.delete("/remotes/{name}", status_code=204)
 async def delete_remote(backend: Backend, name: str) -> None:
     """Delete a replication remote."""
-    await backend.remotes.delete(name)
+    with as_rejections(name=name):
+        await backend.clients.metadata.remotes.delete(name)

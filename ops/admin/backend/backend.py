@@ -4,26 +4,16 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 
-from ops.admin.accounts import AccountService
 from ops.admin.backend.deployment import Deployment
 from ops.admin.backend.traffic import WorkerTraffic
 from ops.admin.bucket_history.changes import ChangeService
 from ops.admin.bucket_history.deleted_buckets import DeletedBucketService
 from ops.admin.bucket_history.rewinds import RewindService
 from ops.admin.bucket_history.settings import BucketHistoryService
-from ops.admin.destinations import DestinationService
-from ops.admin.doctor import DoctorInputs
-from ops.admin.doctor_inputs import gather_doctor_inputs
 from ops.admin.limits import QuotaService, largest_buckets
 from ops.admin.lost_objects import LostObjectFinder
-from ops.admin.master_keys import MasterKeyService
-from ops.admin.metadata_copy import MetadataSnapshotReader
 from ops.admin.object_locate import ShardLocator
-from ops.admin.remotes import RemoteService
-from ops.admin.request_trace import RequestTrace
-from ops.admin.status import Status, status_response
-from ops.admin.storage_schemes import StorageSchemeService
-from ops.admin.trends import TrendReader
+from ops.admin.status import Status
 from ops.canary.result import CanaryResult
 from ops.config.process_settings import ProcessSettings
 from ops.health.assess import assess
@@ -34,7 +24,7 @@ from placement.recovery_speed import RecoverySpeed, parse_recovery_speed
 
 
 class AdminBackend:
-    """Computes a store's status, metrics and doctor inputs, and holds the services of the routes."""
+    """Computes a store's status and metrics, and holds the services of the routes."""
 
     def __init__(
         self,
@@ -47,27 +37,19 @@ class AdminBackend:
     ) -> None:
         self.clients = clients
         self.deployment = deployment
-        self._settings = settings
+        self.settings = settings
         self._watch = watch
         self._canary_result = canary_result
         self.traffic = traffic or WorkerTraffic(settings, clients)
         self._workers = self.traffic.workers
         self._assess_lock = asyncio.Lock()
-        self.accounts = AccountService(clients)
-        self.master_keys = MasterKeyService(clients)
         self.limits = QuotaService(clients.metadata, clients.clock)
         self.bucket_history = BucketHistoryService(clients)
         self.bucket_changes = ChangeService(clients.metadata, clients.clock)
         self.rewinds = RewindService(clients.metadata, clients.clock)
         self.deleted_buckets = DeletedBucketService(clients.metadata, clients.clock)
-        self.schemes = StorageSchemeService(clients)
-        self.destinations = DestinationService(clients.metadata)
-        self.remotes = RemoteService(clients.metadata)
         self.lost_objects = LostObjectFinder(clients, deployment.reports)
         self.object_shards = ShardLocator(clients, deployment.reports)
-        self.metadata_copy = MetadataSnapshotReader(clients)
-        self.trace = RequestTrace(self._workers.call_all, self._drive_counts)
-        self.trends = TrendReader(clients.metastore, clients.clock)
 
     async def close(self) -> None:
         """Save the traffic counts, stop background work and close the connections to the workers."""
@@ -98,11 +80,9 @@ class AdminBackend:
     def _recovery_speed(self) -> RecoverySpeed:
         return parse_recovery_speed(self.clients.metadata.quotas.settings.recovery_speed)
 
-    async def counts(self) -> StoreCounts:
-        """Return all values for `/metrics`."""
-        return await self._collect_store_counts(await self.status())
-
-    async def _collect_store_counts(self, status: Status) -> StoreCounts:
+    async def counts(self, status: Status | None = None) -> StoreCounts:
+        """Return all values for `/metrics`. Pass the `status` if it is already known."""
+        status = status or await self.status()
         requests, processes = await asyncio.gather(
             self._workers.request_counts(), self._workers.process_counts()
         )
@@ -130,23 +110,5 @@ class AdminBackend:
         counts.processes = tuple(sorted(counts.processes, key=lambda process: process.name))
         return counts
 
-    async def measure_doctor_inputs(self) -> DoctorInputs:
-        """Measure everything that `ostraka admin doctor` checks."""
-        status = await self.status()
-        responds = status.inputs.is_metadata_readable
-        return await gather_doctor_inputs(
-            self._settings,
-            status_response(status),
-            database=status.inputs.database,
-            nodes=self.clients.live_nodes,
-            etcd_version=await self.deployment.etcd_version(),
-            drives=await self._drive_counts() if responds else (),
-            commits=(await self._collect_store_counts(status)).commits,
-            regions=await self.deployment.regions() if responds else {},
-            misspelled_policies=await self.accounts.find_misspelled_policies() if responds else (),
-            is_default_keep_undecided=self.clients.metadata.quotas.settings.default_keep_seconds
-            is None,
-        )
-
-    async def _drive_counts(self) -> tuple[DriveCounts, ...]:
+    async def drive_counts(self) -> tuple[DriveCounts, ...]:
         return await self.deployment.drive_counts(await self._workers.request_counts())

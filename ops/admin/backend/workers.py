@@ -5,6 +5,10 @@ from typing import TypeVar
 
 import msgspec
 
+from gateway.http.request_watch import (
+    TracePoll,
+    TraceSample,
+)
 from gateway.metrics import RequestCounts
 from ops.config.process_settings import ProcessSettings
 from ops.monitoring.process_counters import RequestTotals
@@ -31,9 +35,8 @@ class GatewayWorkers:
 
     async def any_responds(self) -> bool:
         """Return True if any worker responds, or if this process is configured without workers."""
-        return (
-            bool(await self.call_all(WorkerVerb.REQUEST_COUNTS, b"")) or not self._settings.workers
-        )
+        counts = await self._query_each(WorkerVerb.REQUEST_COUNTS, RequestCounts)
+        return any(counts) or not self._settings.workers
 
     async def request_counts(self) -> RequestCounts:
         """Return the request counters of all workers, including those that have exited."""
@@ -44,29 +47,24 @@ class GatewayWorkers:
         return self._totals.total()
 
     async def process_counts(self) -> list[ProcessResourceUsage]:
-        return [
-            one
-            for one in await self._query_each(WorkerVerb.PROCESS_STATS, ProcessResourceUsage)
-            if one is not None
-        ]
+        responses = await self._query_each(WorkerVerb.PROCESS_STATS, ProcessResourceUsage)
+        return [one for one in responses if one is not None]
 
-    async def call_all(self, verb: int, request: bytes) -> list[memoryview]:
-        return [one for one in await self._call_each(verb, request) if one is not None]
+    async def trace(self, poll: TracePoll) -> list[TraceSample]:
+        """Return each worker's requests that finished since the same watcher last polled."""
+        samples = await self._query_each(
+            WorkerVerb.TRACE, TraceSample, msgspec.msgpack.encode(poll)
+        )
+        return [one for one in samples if one is not None]
 
-    async def _query_each(self, verb: int, model: type[T]) -> list[T | None]:
-        responses = await self._call_each(verb, b"")
-        return [
-            None if one is None else msgspec.msgpack.decode(one, type=model) for one in responses
-        ]
-
-    async def _call_each(self, verb: int, request: bytes) -> list[memoryview | None]:
-        async def call(number: int) -> memoryview | None:
+    async def _query_each(self, verb: int, model: type[T], request: bytes = b"") -> list[T | None]:
+        async def call(number: int) -> T | None:
             try:
                 worker = await self._connect(number)
                 reply = await worker.call(verb, request, timeout_seconds=WORKER_TIMEOUT_SECONDS)
             except PeerUnavailable:
                 return None
-            return reply.header
+            return msgspec.msgpack.decode(reply.header, type=model)
 
         return await asyncio.gather(*map(call, range(self._settings.workers)))
 

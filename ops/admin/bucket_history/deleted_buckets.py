@@ -26,11 +26,11 @@ from gateway.metadata.records import BucketRecord, encode
 from gateway.metadata.rewind.settings import without_name_bound_settings
 from gateway.metadata.store import Metadata
 from gateway.s3.addressing import is_bucket_name, parse_regional_bucket_name
-from ops.admin.bucket_history.errors import as_admin_errors, invalid_input
+from ops.admin.bucket_history.errors import as_admin_errors
 from ops.admin.bucket_history.final_deletes import PAUSE_US_MAX, find_final_deletes
 from ops.admin.bucket_history.models import RewindRequest, datetime_of
 from ops.admin.bucket_history.rewinds import plan_rewind
-from ops.admin.errors import AdminError
+from ops.admin.errors import AdminError, invalid_input
 from ops.keeper.bucket_history.expiry_rules import has_future_dates
 from placement.metastore.interface import (
     DeleteRange,

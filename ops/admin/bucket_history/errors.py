@@ -57,7 +57,3 @@ def rewind_running(bucket: str) -> AdminError:
         f" {bucket}`, or stop it by adding `--cancel`."
     )
     return AdminError(409, "RewindRunning", message, "rewind_running", bucket=bucket)
-
-
-def invalid_input(message: str, reason: str) -> AdminError:
-    return AdminError(400, "InvalidInput", message, reason)

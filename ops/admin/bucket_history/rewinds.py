@@ -39,7 +39,7 @@ from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.rewind.planner import ITEMS_PER_CALL, Restore, RestorePlanner
 from gateway.metadata.rewind.settings import SettingsPlan, plan_settings
 from gateway.metadata.store import Metadata
-from ops.admin.bucket_history.errors import as_admin_errors, invalid_input, rewind_running
+from ops.admin.bucket_history.errors import as_admin_errors, rewind_running
 from ops.admin.bucket_history.models import (
     PlannedChange,
     RewindPreview,
@@ -50,7 +50,7 @@ from ops.admin.bucket_history.models import (
     SkippedKey,
     datetime_of,
 )
-from ops.admin.errors import AdminError, invalid_cursor
+from ops.admin.errors import AdminError, invalid_cursor, invalid_input
 from ops.keeper.batches import chunks
 from ops.keeper.bucket_history import expiry_rules
 from ops.keeper.bucket_history.rewind import count_restores, iter_ended_rewinds

@@ -4,8 +4,7 @@ from typing import Annotated, Final
 
 import typer
 
-from ops.admin.accounts import Account
-from ops.admin.master_keys import MasterKey
+from ops.admin.accounts import Account, MasterKey
 from ops.cli.admin.options import AdminOptions, command, named_resource_path
 from ops.cli.admin.output import print_deleted, print_items, print_json, print_table, time_text
 

@@ -6,8 +6,7 @@ from typing import Annotated, Final
 import typer
 
 from gateway.metadata.settings.remotes import REGION_DEFAULT
-from ops.admin.destinations import DestinationView
-from ops.admin.remotes import RemoteView
+from ops.admin.targets import DestinationView, RemoteView
 from ops.cli.admin.options import AdminOptions, command, named_resource_path
 from ops.cli.admin.output import print_deleted, print_items
 from placement.runtime.user_files import read_secret_file

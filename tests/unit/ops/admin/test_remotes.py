@@ -12,7 +12,7 @@ from gateway.metadata.settings.remotes import (
     RemoteInvalid,
     RemoteRecord,
 )
-from ops.admin.remotes import RemoteService
+from ops.admin.targets import remote_view
 from placement.metastore.interface import Range
 from tests.support.doubles.metadata_doubles import Rig
 
@@ -96,6 +96,5 @@ async def test_number_of_remotes_is_limited() -> None:
 
 
 async def test_reported_arn_names_a_bucket_of_the_remote() -> None:
-    remotes = RemoteService(Rig().metadata)
-    view = await remotes.create("other", URL, "AKIA", "secret", "us-east-1", replace=False)
+    view = remote_view(await Rig().metadata.remotes.create("other", URL, "AKIA", "secret"))
     assert parse_destination_arn(view.arn) == ReplicationTarget("other", "BUCKET")
