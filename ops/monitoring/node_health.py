@@ -1,12 +1,11 @@
 """Health and metrics on the admin port of `ostraka node`."""
 
-import dataclasses
 from collections.abc import Awaitable, Callable
 
 import msgspec
 
 from ops.monitoring.drive_counts import drive_counts, shard_commits
-from ops.monitoring.metrics import NodeCounts, render_node_metrics
+from ops.monitoring.metrics import StoreCounts, render_node_metrics
 from ops.monitoring.process_counters import MonotonicCounters
 from ops.runtime.process_metrics import ProcessWatch
 from storage_node.interface import LOST, DriveReport
@@ -46,16 +45,12 @@ class NodeHealth:
 
     async def metrics(self) -> bytes:
         """Render the node's metrics. Drives are labeled NODE:PATH, as gateways label them."""
-        counts = NodeCounts(self.name, (), (), (), (self._watch.counts(),))
+        counts = StoreCounts(node=self.name, processes=(self._watch.counts(),))
         if self.node is not None and self.name:
-            reports = tuple(self._with_node_name(report) for report in self.node.reports())
+            counts.drives = tuple(self._with_node_name(report) for report in self.node.reports())
             stats = self.node.stats()
-            counts = dataclasses.replace(
-                counts,
-                drives=reports,
-                drive_counts=tuple(drive_counts(reports, stats, self._grown)),
-                commits=(shard_commits(stats, self._grown),),
-            )
+            counts.drive_counts = tuple(drive_counts(counts.drives, stats, self._grown))
+            counts.commits = (shard_commits(stats, self._grown),)
         return render_node_metrics(counts)
 
     def _with_node_name(self, report: DriveReport) -> DriveReport:
