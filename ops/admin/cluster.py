@@ -8,7 +8,7 @@ from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from ops.config.credentials import Credentials
 from ops.config.process_settings import ClusterSettings
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.store.cluster_settings import open_cluster
 from ops.store.map_store import MapStore
 from placement.cluster_map import PARTITIONS_DEFAULT, ClusterMap
@@ -36,10 +36,8 @@ async def init(
     `discard_data`. Raises OperationFailed and MapChangeError.
     """
     clock, randomness = SystemClock(), SystemRandomness()
-    try:
+    with convert_errors(MembershipError, MetastoreUnavailable, to=OperationFailed):
         stores = await open_cluster(settings, clock, randomness)
-    except (MembershipError, MetastoreUnavailable) as error:
-        raise OperationFailed(str(error)) from error
     membership, metastore, _ = stores
     try:
         maps = MapStore(metastore)
@@ -61,10 +59,8 @@ async def init(
             randomness=randomness,
             sealing_key=SealingKey(settings.cluster_key),
         )
-        try:
+        with convert_errors(MetadataError, to=OperationFailed):
             await metadata.accounts.ensure_root(credentials.access_key, credentials.secret_key)
-        except MetadataError as error:
-            raise OperationFailed(str(error)) from error
         if not await maps.replace(new, 0):
             raise OperationFailed("the cluster has a map already")
         return new

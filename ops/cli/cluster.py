@@ -27,6 +27,7 @@ from ops.config.port_options import (
     TlsKey,
     Vault,
 )
+from ops.errors import convert_errors
 from ops.processes.output import configure_logging
 from ops.processes.writer.options import WriterOptions
 
@@ -116,7 +117,7 @@ def node(
     from placement.rpc.handshake import parse_address
 
     configure_logging(logs, "node")
-    try:
+    with convert_errors(ValueError, to=ConfigError):
         listen_host, listen_port = parse_address(listen)
         if advertise is None and listen_host in ("0.0.0.0", "::"):  # noqa: S104 - only compared, not bound
             raise ConfigError(
@@ -140,8 +141,6 @@ def node(
             if admin_port is None
             else open_port(bind, admin_port, "--admin-port"),
         )
-    except ValueError as error:
-        raise ConfigError(str(error)) from None
     raise typer.Exit(run_cluster_process("node", partial(run_node, options)))
 
 
@@ -163,10 +162,8 @@ def gateway(
     from ops.processes.gateway_command import run_gateway
 
     configure_logging(logs, "gateway")
-    try:
+    with convert_errors(ValueError, to=ConfigError):
         settings, config = cluster.settings_with(database), s3.to_config(bind, port, admin_port)
-    except ValueError as error:
-        raise ConfigError(str(error)) from None
     raise typer.Exit(run_gateway(settings, config, min(max(leave_wait, 0.0), 300.0)))
 
 
@@ -212,10 +209,8 @@ def keeper(
         encrypt_at_rest=encrypt_at_rest,
         vault=vault,
     )
-    try:
+    with convert_errors(ValueError, to=ConfigError):
         settings = cluster.settings_with(database)
         writer_settings = writer.settings(settings)
         options = keeper_options(settings, s3, bind, admin_port, grace, socket.gethostname())
-    except ValueError as error:
-        raise ConfigError(str(error)) from None
     raise typer.Exit(run_keeper_and_writer(options, writer_settings))

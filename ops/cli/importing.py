@@ -17,7 +17,7 @@ from ops.config.errors import ConfigError
 from ops.config.gateway import check_base_url
 from ops.config.mistyped_paths import expand_ranges
 from ops.config.quantities import parse_size
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.importing.endpoints import REGION, Endpoint, Keys, read_profile_keys
 from ops.store.running_store import find_running_stores
 from placement.runtime.malloc import tune_allocator
@@ -218,10 +218,8 @@ def _parse_buckets(values: list[str]) -> dict[str, str]:
 
 
 def _expand_drives(patterns: list[str]) -> tuple[Path, ...]:
-    try:
+    with convert_errors(ValueError, to=ConfigError, about="--source-drive"):
         return tuple(Path(one) for each in patterns for one in expand_ranges(each, _DRIVES_MAX))
-    except ValueError as error:
-        raise ConfigError(f"--source-drive: {error}") from None
 
 
 def _find_destination(directory: Path | None, endpoint: str, ca_file: Path | None) -> Endpoint:
@@ -265,10 +263,8 @@ def _checked_ca_file(file: Path | None) -> str:
 def _parse_bandwidth(text: str) -> int:
     if not text:
         return 0
-    try:
+    with convert_errors(ValueError, to=ConfigError, about="--bandwidth"):
         bytes_per_second = parse_size(text.removesuffix("/s"))
-    except ValueError as error:
-        raise ConfigError(f"--bandwidth: {error}") from None
     if bytes_per_second < _BANDWIDTH_BYTES_MIN:
         raise ConfigError("--bandwidth must be at least 10kB. Give a unit, as in 50MB")
     return bytes_per_second

@@ -19,7 +19,7 @@ from ops.config.environment import DIRECTORY
 from ops.config.errors import ConfigError
 from ops.config.log_options import LogOptions
 from ops.config.port_options import S3Options
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.machine.directory import DIRECTORY_DEFAULT, MachineDirectory, MachineSettings
 from ops.machine.options import (
     MachineOptions,
@@ -275,7 +275,7 @@ def _load_machine(
     """Load the settings that `ostraka up` stored in a directory. Raises ConfigError."""
     from ops.store.file_owner import switch_to_directory_owner
 
-    try:
+    with convert_errors(OSError, to=ConfigError):
         switch_to_directory_owner(directory)
         machine_directory = MachineDirectory(directory)
         settings = machine_directory.settings()
@@ -284,8 +284,6 @@ def _load_machine(
                 f"{directory} holds no machine of a cluster. Set --dir to the directory that "
                 "`ostraka up` uses"
             )
-    except OSError as error:
-        raise ConfigError(str(error)) from None
     return machine_directory, settings
 
 
@@ -294,10 +292,8 @@ def invite(directory: Dir = DIRECTORY_DEFAULT) -> None:
     from ops.machine.set_up import new_token
 
     machine_directory, settings = _load_machine(directory)
-    try:
+    with convert_errors(OSError, to=OperationFailed):
         token = new_token(machine_directory, settings)
-    except OSError as error:
-        raise OperationFailed(str(error)) from None
     print_status(f"ostraka up --join {token} --drive …")
 
 
@@ -306,10 +302,8 @@ def root_keys(directory: Dir = DIRECTORY_DEFAULT) -> None:
     from ops.cli.admin.cluster_gateway import read_root_credentials
 
     _load_machine(directory)
-    try:
+    with convert_errors(ConfigError, to=OperationFailed):
         root = read_root_credentials(directory)
-    except ConfigError as error:
-        raise OperationFailed(str(error)) from None
     print_status(json.dumps({"access_key": root.access_key, "secret_key": str(root.secret_key)}))
 
 
@@ -323,7 +317,5 @@ def leave(directory: Dir = DIRECTORY_DEFAULT) -> None:
     machine_directory, settings = _load_machine(
         directory, may_have_left=True
     )  # the last step may be unfinished
-    try:
+    with convert_errors(ConfigError, PlacementError, to=OperationFailed):
         asyncio.run(leave_cluster(machine_directory, settings, print_status))
-    except (ConfigError, PlacementError) as error:
-        raise OperationFailed(str(error)) from None

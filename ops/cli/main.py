@@ -24,6 +24,7 @@ from ops.config.initial_buckets import BucketOption, parse_initial_buckets
 from ops.config.log_options import LogOptions
 from ops.config.port_options import AdminPort, Bind, Port, S3Options, SignInFile
 from ops.config.serve import ServeConfig, drive_settings
+from ops.errors import convert_errors
 from ops.processes.output import configure_logging
 from placement.schemes import Scheme
 
@@ -154,7 +155,7 @@ def serve(
     from ops.processes.serve import run_store  # slow to import
 
     configure_logging(logs, "serve")
-    try:
+    with convert_errors(ValueError, to=ConfigError):
         credentials = credentials_for_store(os.environ)
         config = ServeConfig(
             directory=_parse_directory(directory),
@@ -169,8 +170,6 @@ def serve(
             cluster_key=_read_cluster_key(cluster_key_file) if cluster_key_file else None,
             gateway=s3.to_config(bind, port, admin_port),
         )
-    except ValueError as error:
-        raise ConfigError(str(error)) from None
     raise typer.Exit(run_store(config, credentials))
 
 

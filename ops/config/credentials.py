@@ -21,6 +21,7 @@ from ops.config.environment import (
     reject_unknown_variables,
 )
 from ops.config.errors import ConfigError
+from ops.errors import convert_errors
 from placement.runtime.user_files import UserFileError, read_secret_file, read_text_file
 
 _SECRET_KEY = re.compile(r"[!-~]{8,128}")
@@ -144,10 +145,8 @@ def read_authorization_header(file: Path | None) -> Secret:
     """Read an Authorization header from a one-line file, or return "" without a file."""
     if file is None:
         return NO_SECRET
-    try:
+    with convert_errors(UserFileError, to=ConfigError):
         text = read_text_file(file).lstrip()
-    except UserFileError as error:
-        raise ConfigError(str(error)) from None
     if not text or not text.isprintable() or not text.isascii():
         raise ConfigError(f"{file} must hold one line, like: Bearer TOKEN")
     return Secret(text)

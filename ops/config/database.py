@@ -17,6 +17,7 @@ from ops.config.environment import (
     METADATA_PASSWORD_FILE,
 )
 from ops.config.errors import ConfigError
+from ops.errors import convert_errors
 from placement.metastore.postgres.address import (
     TLS_FILE_PARAMETERS,
     DatabaseAddress,
@@ -105,10 +106,8 @@ class DatabaseOptions:
         """Return the certificates in the CA file, or "" without one. Raises ConfigError."""
         if self.metadata_ca is None:
             return ""
-        try:
+        with convert_errors(UserFileError, to=ConfigError):
             return read_pem_file(self.metadata_ca).decode(errors="replace")
-        except UserFileError as error:
-            raise ConfigError(str(error)) from None
 
 
 def require_tls_files(address: DatabaseAddress) -> None:
@@ -129,10 +128,8 @@ def database_address(url: str, password: str, ca_file: str) -> DatabaseAddress:
     """Return a database's validated address, if its driver is installed. Raises ConfigError."""
     if ca_file:
         url += f"{'&' if '?' in url else '?'}sslrootcert={quote(ca_file)}"
-    try:
+    with convert_errors(ValueError, to=ConfigError, about="--metadata"):
         address = parse_database_url(url, password)
-    except ValueError as error:
-        raise ConfigError(f"--metadata: {error}") from None
     if ca_file:
         address = _with_host_name_check(address)
     if importlib.util.find_spec("asyncpg") is None:

@@ -17,6 +17,7 @@ from ops.config.gateway import GatewayConfig, check_base_url
 from ops.config.initial_buckets import InitialBucket, parse_initial_buckets
 from ops.config.mistyped_paths import describe_minio_conflict, expand_ranges
 from ops.config.serve import DRIVES_MAX, DriveSetting, ServeConfig
+from ops.errors import convert_errors
 from placement.runtime.user_files import UserFileError, read_secret_file
 from storage_node.formats.identity import IDENTITY_NAME
 
@@ -180,12 +181,10 @@ def _find_directories(given: Sequence[str], variables: MinioVariables) -> list[P
         raise ConfigError("the data directory is missing. Give it like this: ostraka server /data")
     if url := next((word for word in words if "://" in word), None):
         raise _build_cluster_error(url)
-    try:
+    with convert_errors(ValueError, to=ConfigError):
         paths = [
             Path(os.path.abspath(p)) for word in words for p in expand_ranges(word, DRIVES_MAX)
         ]
-    except ValueError as error:
-        raise ConfigError(str(error)) from None
     if len(set(paths)) < len(paths):
         raise ConfigError("a directory is given twice. Give each only once")
     for path in paths:

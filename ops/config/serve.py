@@ -10,6 +10,7 @@ from ops.config.gateway import GatewayConfig, check_base_url, check_ports
 from ops.config.initial_buckets import InitialBucket
 from ops.config.mistyped_paths import expand_ranges
 from ops.config.sign_in_settings import SignInSettings
+from ops.errors import convert_errors
 from placement.schemes import Scheme, default_scheme
 
 DRIVES_DEFAULT = 6
@@ -94,10 +95,8 @@ def drive_settings(
     if any(not path or "\0" in path for path in paths):
         raise ConfigError("--drive must name a directory")
     if paths:
-        try:
+        with convert_errors(ValueError, to=ConfigError, about="--drive"):
             named = [one for path in paths for one in expand_ranges(path, DRIVES_MAX)]
-        except ValueError as error:
-            raise ConfigError(f"--drive: {error}") from None
         return tuple(DriveSetting(os.path.abspath(path), may_adopt=False) for path in named)
     if count is None:
         return ()

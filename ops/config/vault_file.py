@@ -12,6 +12,7 @@ import msgspec
 from gateway.http_client.client import is_loopback_http
 from gateway.kms.settings import DEFAULT_KEY, VaultSettings
 from ops.config.errors import ConfigError
+from ops.errors import convert_errors
 from placement.runtime.user_files import UserFileError, read_json_file
 
 
@@ -32,11 +33,9 @@ def read_vault_file(path: Path | None) -> VaultSettings | None:
         content = read_json_file(path, _VaultFile)
     except UserFileError as error:
         raise ConfigError(f"--vault {path}: {error.reason}") from error
-    try:
+    with convert_errors(ValueError, to=ConfigError, about=f"--vault {path}"):
         parts = urlsplit(content.url)
         host = parts.hostname or ""
-    except ValueError as error:
-        raise ConfigError(f"--vault {path}: {error}") from error
     if parts.scheme not in ("http", "https") or not host:
         raise ConfigError(f"--vault {path}: {content.url!r} is not an http or https address")
     if parts.scheme == "http" and not is_loopback_http(parts):

@@ -19,7 +19,7 @@ from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
 from ops.config.environment import CLUSTER_KEY_FILE
 from ops.config.errors import ConfigError
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.rebuild.backup_file import (
     CREDENTIALS_NAME,
     KEY_NAME,
@@ -61,11 +61,9 @@ def create(
         raise OperationFailed(
             f"the directory {file.absolute().parent} does not exist: create it first"
         )
-    try:
+    with convert_errors(OSError, to=ConfigError):
         store = find_admin_port(options.url, options.directory).store
         secrets = _read_secret_files(store, cluster_key_file, options.directory)
-    except OSError as error:
-        raise ConfigError(str(error)) from None
     about = options.request(BackupManifest, "GET", "/api/v1/metadata-copy")
 
     def parts() -> Iterator[bytes]:
@@ -74,10 +72,8 @@ def create(
             path = path_with_query("/api/v1/metadata-copy-part", named)
             yield options.request(SnapshotPartData, "GET", path).data
 
-    try:
+    with convert_errors(MetastoreUnavailable, OSError, to=OperationFailed):
         written = write_and_test_backup(file, about, parts(), secrets)
-    except (MetastoreUnavailable, OSError) as error:
-        raise OperationFailed(str(error)) from None
     _print_summary(file, about, written, as_json=options.as_json)
 
 
@@ -89,12 +85,10 @@ def check(
     as_json: Json = False,
 ) -> None:
     """Test a backup by restoring it into a temporary directory next to it."""
-    try:
+    with convert_errors(MetastoreUnavailable, OSError, to=OperationFailed):
         written = _test_restore(file)
         backup = BackupFile(file)
         backup.close()
-    except (MetastoreUnavailable, OSError) as error:
-        raise OperationFailed(str(error)) from None
     _print_summary(file, backup.manifest, written, as_json=as_json)
 
 
@@ -119,15 +113,13 @@ def restore(
     If the directory of `serve` or `up` still has its metadata but has lost its cluster key, this
     command restores only the key. It keeps the metadata, which is newer than the backup.
     """
-    try:
+    with convert_errors(MetastoreUnavailable, OSError, to=OperationFailed):
         if directory is None:
             written = _restore_cluster(file, cluster)
             document: dict[str, object] = {"keys": written}
             lines = [f"{written} keys are back: start the nodes, then gateways and keepers"]
         else:
             document, lines = _restore_directory(file, directory.absolute())
-    except (MetastoreUnavailable, OSError) as error:
-        raise OperationFailed(str(error)) from None
     typer.echo(json.dumps(document) if as_json else "\n".join(lines))
 
 
@@ -137,10 +129,8 @@ def _restore_directory(file: Path, directory: Path) -> tuple[dict[str, object], 
 
     with closing(BackupFile(file)) as backup:
         switch_to_directory_owner(directory)
-        try:
+        with convert_errors(ConfigError, to=OperationFailed):
             result = restore_directory(backup, directory)
-        except ConfigError as error:
-            raise OperationFailed(str(error)) from None
     lines = []
     if result.former_key is not None:
         lines.append(f"{KEY_NAME} was not this store's key: it is kept as {result.former_key}")

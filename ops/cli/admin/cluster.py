@@ -22,7 +22,7 @@ from ops.cli.option_groups import with_option_groups
 from ops.config.credentials import credentials_for_store
 from ops.config.errors import ConfigError
 from ops.config.option_types import duration_option
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.store.clients import Clients
 from ops.store.directory import write_durably
 from ops.store.root_credentials import new_credentials
@@ -80,7 +80,7 @@ def init(
 ) -> None:
     """Create the first cluster map from the registered drives, and the root account."""
     settings = cluster.settings()
-    try:
+    with convert_errors(ValueError, to=ConfigError):
         given = credentials_for_store(os.environ)
         wanted = Scheme.parse(scheme) if scheme else None
         if partitions not in PARTITION_COUNTS:
@@ -89,8 +89,6 @@ def init(
             )
         if credentials_file is not None:
             _require_creatable_file(credentials_file)
-    except ValueError as error:
-        raise ConfigError(str(error)) from None
     credentials = given or new_credentials(SystemRandomness())
     new = run(
         lambda: cluster_admin.init(
@@ -276,10 +274,8 @@ def set_scheme(
     as_json: Json = False,
 ) -> None:
     """Set the default scheme of new objects. Stored objects keep theirs."""
-    try:
+    with convert_errors(ValueError, to=ConfigError):
         wanted = Scheme.parse(scheme)
-    except ValueError as error:
-        raise ConfigError(str(error)) from None
 
     def edit(now: ClusterMap, *_: object) -> ClusterMap:
         if wanted.m < now.scheme.m:

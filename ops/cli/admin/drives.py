@@ -25,7 +25,7 @@ from ops.cli.admin.output import print_json, print_message, print_table
 from ops.cli.cluster_options import ClusterOptions
 from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
-from ops.store.directory import StoreDirectoryError, open_directory, write_marker
+from ops.store.directory import open_directory, write_marker
 from ops.store.drive_reports import USABLE_CONDITIONS
 from ops.store.file_owner import switch_to_directory_owner
 from ops.store.running_store import find_running_stores
@@ -248,10 +248,7 @@ def _mark_lost_in_stopped_store(path: Path, wanted: Sequence[str], *, dry_run: b
     if not (path / "ostraka.json").exists():
         raise OperationFailed(f"{path} is not a store: it has no ostraka.json")
     switch_to_directory_owner(path)
-    try:
-        directory = open_directory(path.absolute(), (), SystemRandomness())
-    except StoreDirectoryError as error:
-        raise OperationFailed(str(error)) from error
+    directory = open_directory(path.absolute(), (), SystemRandomness())
     try:
         named = {os.path.realpath(drive): drive for drive in wanted}
         drives = []

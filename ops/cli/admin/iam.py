@@ -26,7 +26,7 @@ from ops.cli.admin.output import (
 )
 from ops.config.errors import ConfigError
 from ops.config.quantities import parse_deadline
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.text.policies import (
     PolicyRejected,
     PolicyValidator,
@@ -173,10 +173,8 @@ def _read_policy(file: Path, validate: PolicyValidator = validate_identity_polic
 
 def _format_expiration(until: str) -> str:
     """Convert `--until` to an ISO 8601 time. Raises OperationFailed."""
-    try:
+    with convert_errors(ValueError, to=OperationFailed, about="--until"):
         return parse_deadline(until, SystemClock().now_ns() / 1e9).isoformat()
-    except ValueError as error:
-        raise OperationFailed(f"--until: {error}") from None
 
 
 @command(user_app, "create")

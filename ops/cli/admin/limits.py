@@ -21,6 +21,7 @@ from ops.config.keep_times import keep_text
 from ops.config.option_types import duration_option, size_option
 from ops.config.port_options import DefaultKeep, parse_default_keep
 from ops.config.quantities import parse_size
+from ops.errors import convert_errors
 from ops.keeper.job_status import RetainedAmount
 from ops.text.units import size_text
 from placement.recovery_speed import RecoverySpeed
@@ -272,10 +273,8 @@ def _build_quota_commands(
             raise ConfigError(
                 "give --max-bytes, --max-objects or both; to remove a quota, use `clear`"
             )
-        try:
+        with convert_errors(ValueError, to=ConfigError):
             size_bytes = None if max_bytes is None else parse_size(max_bytes)
-        except ValueError as error:
-            raise ConfigError(str(error)) from None
         if max_objects is not None and max_objects < 0:
             raise ConfigError("--max-objects must not be negative")
         send(options, "PUT", name, QuotaLimits(size_bytes, max_objects))

@@ -24,7 +24,7 @@ from ops.cli.admin.options import AdminOptions, command, path_with_query
 from ops.cli.admin.output import print_json, print_message, print_table
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.progress import ProgressDisplay
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.store.clients import Clients
 from ops.text.units import size_text
 
@@ -109,10 +109,8 @@ async def _locate_directly(clients: Clients, query: dict[str, str]) -> list[Loca
     blobs: list[LocatedBlob] = []
     after = ""
     while True:
-        try:
+        with convert_errors(AdminError, to=OperationFailed):
             page = await shards.page(**query, after=after)
-        except AdminError as error:
-            raise OperationFailed(str(error)) from error
         blobs += page.blobs
         if not (after := page.after):
             return blobs

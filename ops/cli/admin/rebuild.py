@@ -20,7 +20,7 @@ from ops.cli.progress import ProgressDisplay
 from ops.config.environment import DIRECTORY
 from ops.config.option_types import duration_option
 from ops.config.process_settings import ClusterSettings
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.runtime.documentation import page_path
 from ops.store.file_owner import switch_to_directory_owner
 from ops.store.running_store import find_running_stores
@@ -103,10 +103,8 @@ def keep(
     """
     from ops.rebuild.embedded.lineage_choice import record_choice
 
-    try:
+    with convert_errors(OSError, to=OperationFailed):
         record_choice(directory.absolute(), drive)
-    except OSError as error:
-        raise OperationFailed(str(error)) from None
     chosen = str((drive or directory).absolute())
     if as_json:
         typer.echo(json.dumps({"keep": chosen}))

@@ -20,6 +20,7 @@ from ops.cli.admin.options import AdminOptions, path_with_query
 from ops.cli.admin.output import escape_unprintable, print_json, print_message, print_table
 from ops.config.errors import ConfigError
 from ops.config.past_times import parse_past_time_us
+from ops.errors import convert_errors
 from ops.text.units import size_text
 
 
@@ -72,14 +73,12 @@ def _parse_times(
     options: AdminOptions, bucket: str, texts: dict[str, str | None]
 ) -> dict[str, str]:
     now_us = options.request(BucketHistoryView, "GET", bucket_path(bucket, "history")).now_us
-    try:
+    with convert_errors(ValueError, to=ConfigError):
         times = {
             name: parse_past_time_us(text, now_us, option=f"--{name}")
             for name, text in texts.items()
             if text is not None
         }
-    except ValueError as error:
-        raise ConfigError(str(error)) from None
     if times.get("since", 0) > times.get("until", now_us):
         raise ConfigError("--since is in the future, or after --until")
     return {f"{name}_us": str(time_us) for name, time_us in times.items()}

@@ -28,7 +28,7 @@ from ops.cli.admin.options import AdminOptions, path_with_query
 from ops.cli.admin.output import escape_unprintable, print_json, print_message, print_table
 from ops.config.errors import ConfigError
 from ops.config.past_times import parse_past_time_us
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.text.units import size_text
 
 _DELETED: Final = "/api/v1/deleted-buckets"
@@ -73,10 +73,8 @@ def undelete_bucket(
     if new_name == "":
         raise ConfigError("--as is empty; give a name, or leave the option out")
     deleted, now_us = _find_one(options, bucket, bucket_id)
-    try:
+    with convert_errors(ValueError, to=ConfigError):
         time_us = None if to is None else parse_past_time_us(to, now_us)
-    except ValueError as error:
-        raise ConfigError(str(error)) from None
     path = f"{_DELETED}/{deleted.id}/undelete"
     body = {
         "name": escape_unprintable(new_name or ""),
