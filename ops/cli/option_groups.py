@@ -24,7 +24,7 @@ def with_option_groups(command: Callable[..., T]) -> Callable[..., T]:
             inspect.Parameter(
                 field.name,
                 inspect.Parameter.KEYWORD_ONLY,
-                default=_default_of(field.default),
+                default=inspect.Parameter.empty if field.default is MISSING else field.default,
                 annotation=field.type,
             )
             for field in fields(group)
@@ -42,8 +42,3 @@ def with_option_groups(command: Callable[..., T]) -> Callable[..., T]:
     wrapper.__signature__ = inspect.Signature(expanded)  # type: ignore[attr-defined]
     wrapper.__annotations__ = {p.name: p.annotation for p in expanded}
     return wrapper
-
-
-def _default_of(default: object) -> object:
-    """Convert a dataclass field's default into a parameter's default."""
-    return inspect.Parameter.empty if default is MISSING else default

@@ -95,13 +95,16 @@ def _read_key(environ: Mapping[str, str], variable: str, file_variable: str) -> 
         return environ[variable].rstrip() if variable in environ else None
     if variable in environ:
         raise ConfigError(f"{variable} and {file_variable} are both set. Unset one of them")
+    return read_named_secret(file, file_variable)
+
+
+def read_named_secret(file: str | Path, source: str) -> str:
+    """Read a secret from the file that the option or variable `source` names. Raises ConfigError."""
     try:
         return read_secret_file(file)
     except UserFileError as error:
-        # Do not echo the path, which may be the key itself by mistake.
-        raise ConfigError(
-            f"the file that {file_variable} names cannot be read: {error.reason}"
-        ) from None
+        # Do not echo the path, which may be the secret itself by mistake.
+        raise ConfigError(f"the file that {source} names cannot be read: {error.reason}") from None
 
 
 def credentials_for_store(environ: Mapping[str, str]) -> Credentials | None:

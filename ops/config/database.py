@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 import typer
 
+from ops.config.credentials import read_named_secret
 from ops.config.environment import (
     METADATA,
     METADATA_CA,
@@ -25,7 +26,7 @@ from placement.metastore.postgres.address import (
     split_password,
 )
 from placement.runtime.tls import TlsFiles, client_context
-from placement.runtime.user_files import UserFileError, read_pem_file, read_secret_file
+from placement.runtime.user_files import UserFileError, read_pem_file
 
 REQUIREMENT: Final = "asyncpg>=0.32"
 """The pip requirement of the driver. A test compares it with pyproject.toml's extra."""
@@ -88,14 +89,8 @@ class DatabaseOptions:
         if os.environ.get(METADATA_PASSWORD):
             passwords[METADATA_PASSWORD] = os.environ[METADATA_PASSWORD].rstrip("\r\n")
         if self.metadata_password_file is not None:
-            try:
-                password = read_secret_file(self.metadata_password_file)
-            except UserFileError as error:
-                # Do not echo the path, which may be the password by mistake.
-                raise ConfigError(
-                    f"the file that --metadata-password-file names cannot be read: {error.reason}"
-                ) from None
-            passwords["--metadata-password-file"] = password
+            option = "--metadata-password-file"
+            passwords[option] = read_named_secret(self.metadata_password_file, option)
         if len(passwords) > 1:
             raise ConfigError(
                 f"the database's password is given by {' and '.join(passwords)}. Keep only one"

@@ -11,14 +11,18 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from gateway.s3.addressing import is_bucket_name
-from ops.config.credentials import Credentials, credentials_from_environment, validate_credentials
+from ops.config.credentials import (
+    Credentials,
+    credentials_from_environment,
+    read_named_secret,
+    validate_credentials,
+)
 from ops.config.errors import ConfigError
 from ops.config.gateway import GatewayConfig, check_base_url
 from ops.config.initial_buckets import InitialBucket, parse_initial_buckets
 from ops.config.mistyped_paths import describe_minio_conflict, expand_ranges
 from ops.config.serve import DRIVES_MAX, DriveSetting, ServeConfig
 from ops.errors import convert_errors
-from placement.runtime.user_files import UserFileError, read_secret_file
 from storage_node.formats.identity import IDENTITY_NAME
 
 BITNAMI_VOLUME: Final = "/bitnami/minio/data"
@@ -163,13 +167,7 @@ def _read_credentials(variables: MinioVariables) -> Credentials | None:
 def _read_key(variables: MinioVariables, name: str) -> str:
     if not (file := variables.get(f"{name}_FILE")):
         return variables.get(name)
-    try:
-        return read_secret_file(SECRETS / file)
-    except UserFileError as error:
-        # Do not echo the path, which may be the key itself by mistake.
-        raise ConfigError(
-            f"the file that {name}_FILE names cannot be read: {error.reason}"
-        ) from None
+    return read_named_secret(SECRETS / file, f"{name}_FILE")
 
 
 def _find_directories(given: Sequence[str], variables: MinioVariables) -> list[Path]:

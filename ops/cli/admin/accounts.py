@@ -5,8 +5,8 @@ from typing import Annotated, Final
 import typer
 
 from ops.admin.accounts import Account, MasterKey
-from ops.cli.admin.options import AdminOptions, command, named_resource_path
-from ops.cli.admin.output import print_deleted, print_items, print_json, print_table, time_text
+from ops.cli.admin.options import AdminOptions, command
+from ops.cli.admin.output import print_items, print_json, print_table, time_text
 
 _ACCOUNTS: Final = "/api/v1/accounts"
 _COLUMNS: Final = {
@@ -40,14 +40,13 @@ def create_account(
 @command(account_app, "list")
 def list_accounts(options: AdminOptions) -> None:
     """List accounts."""
-    print_items(options.request(list[Account], "GET", _ACCOUNTS), _COLUMNS, as_json=options.as_json)
+    print_items(options.get(list[Account], _ACCOUNTS), _COLUMNS, as_json=options.as_json)
 
 
 @command(account_app, "delete")
 def delete_account(options: AdminOptions, name: AccountName) -> None:
     """Delete an account that owns no buckets."""
-    options.send("DELETE", named_resource_path(_ACCOUNTS, name))
-    print_deleted(name, as_json=options.as_json)
+    options.delete(_ACCOUNTS, name)
 
 
 @command(kms_key_app, "create")
@@ -67,7 +66,7 @@ def create_key(
 @command(kms_key_app, "list")
 def list_keys(options: AdminOptions) -> None:
     """List master keys. The store uses ostraka/sse-s3 for SSE-S3."""
-    _print_keys(options, options.request(list[MasterKey], "GET", "/api/v1/kms-keys"))
+    _print_keys(options, options.get(list[MasterKey], "/api/v1/kms-keys"))
 
 
 @command(kms_key_app, "rotate")

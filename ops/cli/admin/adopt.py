@@ -4,7 +4,6 @@ The command writes to the new drive itself, because only root can give it to the
 """
 
 import asyncio
-import json
 import os
 import socket
 import time
@@ -31,7 +30,7 @@ from ops.cli.admin.client import find_admin_port
 from ops.cli.admin.cluster_gateway import selected_cluster
 from ops.cli.admin.direct import run
 from ops.cli.admin.options import AdminOptions
-from ops.cli.admin.output import print_message
+from ops.cli.admin.output import print_outcome
 from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
@@ -72,17 +71,13 @@ def adopt(
         cluster = selected_cluster(options.directory)
         if cluster is not None:
             settings = cluster.settings
-            new = run(lambda: adopt_in_cluster(settings, folder, no_mount=no_mount))
+            new = run(adopt_in_cluster(settings, folder, no_mount=no_mount))
         else:
             new = _adopt_in_store(options, folder, no_mount=no_mount)
     except OSError as error:
         raise OperationFailed(f"{folder} cannot be used: {error.strerror}") from None
-    if options.as_json:
-        typer.echo(json.dumps({"path": str(folder), "id": new.hex()}))
-    else:
-        print_message(
-            f"{folder} is in use; `ostraka admin status` shows what is still to be rebuilt"
-        )
+    message = f"{folder} is in use; `ostraka admin status` shows what is still to be rebuilt"
+    print_outcome({"path": str(folder), "id": new.hex()}, message, as_json=options.as_json)
 
 
 def _adopt_in_store(options: AdminOptions, folder: Path, *, no_mount: bool) -> DriveId:
@@ -92,7 +87,7 @@ def _adopt_in_store(options: AdminOptions, folder: Path, *, no_mount: bool) -> D
         raise ConfigError("give --dir DIR: this command needs the directory of `serve`")
 
     def current_status() -> DriveStatus:
-        drives = options.request(StatusResponse, "GET", "/api/v1/status").drives
+        drives = options.get(StatusResponse, "/api/v1/status").drives
         return next(d for d in drives if os.path.realpath(d.path) == os.path.realpath(folder))
 
     store = load_directory(store_directory)

@@ -13,10 +13,9 @@ from ops.admin.metadata_copy import SnapshotPartData
 from ops.cli.admin.client import find_admin_port
 from ops.cli.admin.cluster_gateway import find_gateway
 from ops.cli.admin.direct import run
-from ops.cli.admin.options import AdminOptions, Json, command, path_with_query
-from ops.cli.admin.output import print_message, time_text
+from ops.cli.admin.options import AdminOptions, Json, command
+from ops.cli.admin.output import print_outcome, time_text
 from ops.cli.cluster_options import ClusterOptions
-from ops.cli.option_groups import with_option_groups
 from ops.config.environment import CLUSTER_KEY_FILE
 from ops.config.errors import ConfigError
 from ops.errors import OperationFailed, convert_errors
@@ -35,6 +34,9 @@ from placement.errors import MetastoreUnavailable
 backup_app = typer.Typer(
     help="Back up and restore metadata and keys. Objects stay on the drives.", no_args_is_help=True
 )
+ExistingBackup = Annotated[
+    Path, typer.Argument(metavar="FILE", help="A file from `ostraka admin backup create`.")
+]
 KeyFile = Annotated[
     Path | None,
     typer.Option(
@@ -64,13 +66,12 @@ def create(
     with convert_errors(OSError, to=ConfigError):
         store = find_admin_port(options.url, options.directory).store
         secrets = _read_secret_files(store, cluster_key_file, options.directory)
-    about = options.request(BackupManifest, "GET", "/api/v1/metadata-copy")
+    about = options.get(BackupManifest, "/api/v1/metadata-copy")
 
     def parts() -> Iterator[bytes]:
         for part in about.parts:
             named = {"number": str(part.number), "part": str(part.part)}
-            path = path_with_query("/api/v1/metadata-copy-part", named)
-            yield options.request(SnapshotPartData, "GET", path).data
+            yield options.get(SnapshotPartData, "/api/v1/metadata-copy-part", **named).data
 
     with convert_errors(MetastoreUnavailable, OSError, to=OperationFailed):
         written = write_and_test_backup(file, about, parts(), secrets)
@@ -78,12 +79,7 @@ def create(
 
 
 @backup_app.command()
-def check(
-    file: Annotated[
-        Path, typer.Argument(metavar="FILE", help="A file from `ostraka admin backup create`.")
-    ],
-    as_json: Json = False,
-) -> None:
+def check(file: ExistingBackup, as_json: Json = False) -> None:
     """Test a backup by restoring it into a temporary directory next to it."""
     with convert_errors(MetastoreUnavailable, OSError, to=OperationFailed):
         written = _test_restore(file)
@@ -92,13 +88,10 @@ def check(
     _print_summary(file, backup.manifest, written, as_json=as_json)
 
 
-@backup_app.command()
-@with_option_groups
+@command(backup_app, "restore")
 def restore(
     cluster: ClusterOptions,
-    file: Annotated[
-        Path, typer.Argument(metavar="FILE", help="A file from `ostraka admin backup create`.")
-    ],
+    file: ExistingBackup,
     directory: Annotated[
         Path | None,
         typer.Argument(
@@ -158,7 +151,7 @@ def _restore_cluster(file: Path, cluster: ClusterOptions) -> int:
 
     with closing(BackupFile(file)) as backup:
         settings = cluster.settings()
-        return run(lambda: restore_cluster(backup, settings))
+        return run(restore_cluster(backup, settings))
 
 
 def _read_secret_files(
@@ -209,11 +202,9 @@ def _test_restore(file: Path) -> int:
 def _print_summary(file: Path, about: BackupManifest, written: int, *, as_json: bool) -> None:
     size = file.stat().st_size
     summary = {"file": str(file), "as_of_ms": about.as_of_ms, "keys": written, "size_bytes": size}
-    if as_json:
-        typer.echo(json.dumps(summary))
-        return
     when = time_text(about.as_of_ms)
-    print_message(
+    message = (
         f"{file} ({size_text(size)}) holds the metadata as of {when} and the store's keys;"
         f" a trial restored {written:,} metadata records"
     )
+    print_outcome(summary, message, as_json=as_json)

@@ -17,8 +17,8 @@ from ops.cli.admin.drives import Drives, DryRun, call_drive_service, change_driv
 from ops.cli.admin.metadata_move import move
 from ops.cli.admin.options import AdminOptions, Json, command
 from ops.cli.admin.output import print_json, print_message, print_table
+from ops.cli.admin.schemes import SchemeArgument
 from ops.cli.cluster_options import ClusterOptions
-from ops.cli.option_groups import with_option_groups
 from ops.config.credentials import credentials_for_store
 from ops.config.errors import ConfigError
 from ops.config.option_types import duration_option
@@ -91,7 +91,7 @@ def init(
             _require_creatable_file(credentials_file)
     credentials = given or new_credentials(SystemRandomness())
     new = run(
-        lambda: cluster_admin.init(
+        cluster_admin.init(
             settings,
             credentials,
             scheme=wanted,
@@ -135,8 +135,7 @@ def _require_creatable_file(file: Path) -> None:
         raise ConfigError(f"{file} cannot be written: its directory is missing or not writable")
 
 
-@node_app.command("list")
-@with_option_groups
+@command(node_app, "list")
 def list_nodes(cluster: ClusterOptions, as_json: Json = False) -> None:
     """List the registered nodes, and the offline nodes that have drives in the map."""
     rows = run_in_cluster(cluster, _read_node_rows)
@@ -174,8 +173,7 @@ def _node_row(name: str, record: NodeRecord | None, drives: list[DriveView]) -> 
     return NodeRow(name, record.address, record.host, record.zone, state, len(own))
 
 
-@map_app.command("show")
-@with_option_groups
+@command(map_app, "show")
 def show_map(cluster: ClusterOptions, as_json: Json = False) -> None:
     """Show the newest cluster map."""
 
@@ -235,8 +233,7 @@ def show_map(cluster: ClusterOptions, as_json: Json = False) -> None:
         print_message(f"warning: {warning}")
 
 
-@map_app.command("balance")
-@with_option_groups
+@command(map_app, "balance")
 def balance_map(cluster: ClusterOptions, dry_run: DryRun = False, as_json: Json = False) -> None:
     """Balance the map, so that every drive holds about its weight's share.
 
@@ -264,15 +261,8 @@ def plan_map(
     change_drives(options, cluster, request, dry_run=True)
 
 
-@scheme_app.command("set")
-@with_option_groups
-def set_scheme(
-    cluster: ClusterOptions,
-    scheme: Annotated[
-        str, typer.Argument(metavar="K+M", help="Data and parity shards per object, such as 4+2.")
-    ],
-    as_json: Json = False,
-) -> None:
+@command(scheme_app, "set")
+def set_scheme(cluster: ClusterOptions, scheme: SchemeArgument, as_json: Json = False) -> None:
     """Set the default scheme of new objects. Stored objects keep theirs."""
     with convert_errors(ValueError, to=ConfigError):
         wanted = Scheme.parse(scheme)
@@ -298,8 +288,7 @@ metadata_app = typer.Typer(
 metadata_app.command("move")(move)
 
 
-@metadata_app.command("add-checksums")
-@with_option_groups
+@command(metadata_app, "add-checksums")
 def add_checksums(cluster: ClusterOptions, as_json: Json = False) -> None:
     """Add checksums to the records of an upgraded cluster.
 
@@ -312,7 +301,7 @@ def add_checksums(cluster: ClusterOptions, as_json: Json = False) -> None:
     def report(rewritten: int) -> None:
         print_message(f"{rewritten} records so far", err=True)
 
-    rewritten = run(lambda: record_checksums.upgrade_cluster_to_checksums(settings, report))
+    rewritten = run(record_checksums.upgrade_cluster_to_checksums(settings, report))
     typer.echo(
         json.dumps({"rewritten": rewritten})
         if as_json

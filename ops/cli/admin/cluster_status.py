@@ -58,12 +58,12 @@ def read_status(settings: ClusterSettings) -> StatusResponse:
                 await canary.close()
                 await deployment.close()
 
-    return run(work)
+    return run(work())
 
 
 def read_status_if_metadata_down(settings: ClusterSettings) -> Status | None:
     """Return the cluster's status if etcd or PostgreSQL is unavailable, and otherwise None."""
-    return run(lambda: _probe_outage(settings))
+    return run(_probe_outage(settings))
 
 
 async def _probe_outage(settings: ClusterSettings) -> Status | None:

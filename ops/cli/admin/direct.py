@@ -1,8 +1,8 @@
 """Helpers for commands that bypass the admin port and use etcd, nodes or drives directly."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar
 
 from ops.cli.cluster_options import ClusterOptions
 from ops.config.errors import ConfigError
@@ -14,14 +14,10 @@ from placement.errors import PlacementError
 T = TypeVar("T")
 
 
-def run(work: Callable[[], Awaitable[T]]) -> T:
+def run(work: Coroutine[Any, Any, T]) -> T:
     """Run a command's coroutine. Raises OperationFailed for any expected error."""
-
-    async def main() -> T:
-        return await work()
-
     try:
-        return asyncio.run(main())
+        return asyncio.run(work)
     except TimeoutError:
         raise OperationFailed("the operation timed out") from None
     except (ConfigError, PlacementError) as error:
@@ -36,4 +32,4 @@ def run_in_cluster(cluster: ClusterOptions, work: Callable[[Clients], Awaitable[
         async with cluster_session(settings) as clients:
             return await work(clients)
 
-    return run(connected)
+    return run(connected())

@@ -29,7 +29,7 @@ def doctor(options: AdminOptions) -> None:
         # No other check can run: root's credentials are among the records.
         _print_findings(health_findings(outage.health), ["etcd"], as_json=options.as_json)
         raise typer.Exit(1)
-    report = options.request(DoctorReport, "GET", "/api/v1/doctor")
+    report = options.get(DoctorReport, "/api/v1/doctor")
     findings = report.findings
     ahead = report.now_seconds - SystemClock().now_ns() / 1e9
     if abs(ahead) > CLOCK_SECONDS_MAX:
@@ -58,7 +58,7 @@ def _print_findings(findings: list[Finding], checks: Sequence[str], *, as_json: 
 @command(clock_app, "show")
 def show_clock(options: AdminOptions) -> None:
     """Show the clock, and the times by which the store dates and expires data."""
-    _print_clock(options.request(ClockReport, "GET", "/api/v1/clock"), as_json=options.as_json)
+    _print_clock(options.get(ClockReport, "/api/v1/clock"), as_json=options.as_json)
 
 
 @command(clock_app, "confirm")
@@ -70,7 +70,7 @@ def confirm_clock(
 ) -> None:
     """Declare the clock right after a jump or a shutdown, so that expiry catches up at once."""
     if not yes:
-        report = options.request(ClockReport, "GET", "/api/v1/clock")
+        report = options.get(ClockReport, "/api/v1/clock")
         confirm_loss(
             f"The clock says {local_time_text(report.clock_us)}. Everything that expires by then"
             " will be deleted or unlocked."

@@ -22,7 +22,7 @@ from ops.cli.admin.output import (
     print_fields,
     print_items,
     print_json,
-    print_message,
+    print_outcome,
 )
 from ops.config.errors import ConfigError
 from ops.config.quantities import parse_deadline
@@ -144,10 +144,7 @@ class IamOptions(AdminOptions):
         print_fields((_label_of(name), _value_text(value)) for name, value in entity.items())
 
     def print_done(self, message: str) -> None:
-        if self.as_json:
-            print_json({"done": message})
-        else:
-            print_message(message)
+        print_outcome({"done": message}, message, as_json=self.as_json)
 
 
 def _label_of(member: str) -> str:

@@ -14,7 +14,8 @@ from ops.admin.limits import (
     QuotaLimits,
     SettingsView,
 )
-from ops.cli.admin.options import AdminOptions, command, named_resource_path, path_with_query
+from ops.cli.admin.bucket_history.prompts import Bucket
+from ops.cli.admin.options import AdminOptions, command, named_resource_path
 from ops.cli.admin.output import print_json, print_table, time_text
 from ops.config.errors import ConfigError
 from ops.config.keep_times import keep_text
@@ -59,13 +60,10 @@ class DefaultToSetCommandGroup(TyperGroup):
 @command(bucket_app, "list")
 def list_buckets(options: AdminOptions) -> None:
     """List buckets with their sizes, object counts and how long they keep history."""
-    buckets: list[BucketView] = []
-    more = True
-    while more:
-        path = path_with_query(_BUCKETS, {"after": buckets[-1].name if buckets else ""})
-        page = options.request(BucketPage, "GET", path)
-        buckets += page.buckets
-        more = page.more
+    pages = options.pages(
+        BucketPage, _BUCKETS, {}, lambda page: page.buckets[-1].name if page.more else None
+    )
+    buckets = [bucket for page in pages for bucket in page.buckets]
     if options.as_json:
         print_json(buckets)
         return
@@ -87,22 +85,16 @@ def list_buckets(options: AdminOptions) -> None:
 
 
 @command(bucket_app, "show")
-def show_bucket(
-    options: AdminOptions,
-    bucket: Annotated[str, typer.Argument(metavar="BUCKET", help="Name of the bucket.")],
-) -> None:
+def show_bucket(options: AdminOptions, bucket: Bucket) -> None:
     """Show a bucket's settings and usage."""
-    _print_response(
-        options,
-        options.request(BucketView, "GET", named_resource_path(_BUCKETS, bucket)),
-        _bucket_lines,
-    )
+    view = options.get(BucketView, named_resource_path(_BUCKETS, bucket))
+    _print_response(options, view, _bucket_lines)
 
 
 @command(settings_app, "show")
 def show_settings(options: AdminOptions) -> None:
     """Show the store-wide settings."""
-    _print_response(options, options.request(SettingsView, "GET", _SETTINGS), _settings_lines)
+    _print_response(options, options.get(SettingsView, _SETTINGS), _settings_lines)
 
 
 @command(settings_app, "set")

@@ -72,7 +72,7 @@ def move(
         finally:
             await stores.close()
 
-    progress = run(work)
+    progress = run(work())
     if as_json:
         print_json(progress)
     else:

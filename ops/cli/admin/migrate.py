@@ -60,14 +60,12 @@ def migrate(
         cluster_key_file=path / "cluster.key",
     ).settings()
     if cancel:
-        run(lambda: migration.cancel_migration(path, settings))
+        run(migration.cancel_migration(path, settings))
         _show_cancelled(path, as_json=as_json)
         return
     place = migration.FailureDomains(host_label or socket.gethostname(), zone)
     done = run(
-        lambda: migration.migrate(
-            path, settings, place, lambda message: print_message(message, err=True)
-        )
+        migration.migrate(path, settings, place, lambda message: print_message(message, err=True))
     )
     if as_json:
         typer.echo(json.dumps(done.to_json()))

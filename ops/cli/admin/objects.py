@@ -4,7 +4,7 @@ import json
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import asdict
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import typer
 
@@ -18,9 +18,9 @@ from ops.admin.object_locate import (
     ShardLocator,
     ShardsPage,
 )
-from ops.cli.admin.client import TIMEOUT_SECONDS
+from ops.cli.admin.bucket_history.prompts import Bucket
 from ops.cli.admin.direct import run_in_cluster
-from ops.cli.admin.options import AdminOptions, command, path_with_query
+from ops.cli.admin.options import AdminOptions, command
 from ops.cli.admin.output import print_json, print_message, print_table
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.progress import ProgressDisplay
@@ -29,14 +29,13 @@ from ops.store.clients import Clients
 from ops.text.units import size_text
 
 app = typer.Typer(help="Locate shards and find unreadable objects.", no_args_is_help=True)
-Page = TypeVar("Page", ShardsPage, LostObjectsPage)
 
 
 @command(app, "locate")
 def locate(
     options: AdminOptions,
     cluster: ClusterOptions,
-    bucket: Annotated[str, typer.Argument(metavar="BUCKET", help="Name of the bucket.")],
+    bucket: Bucket,
     key: Annotated[str, typer.Argument(metavar="KEY", help="Key of the object.")],
     version_id: Annotated[str, typer.Option(help="Version ID. Default: the current version.")] = "",
 ) -> None:
@@ -49,7 +48,13 @@ def locate(
         blobs = run_in_cluster(cluster, lambda clients: _locate_directly(clients, query))
     else:
         timeout = PAGE_SECONDS + 2 * VERIFY_SECONDS
-        pages = _fetch_pages(options, ShardsPage, "/api/v1/object-shards", query, timeout)
+        pages = options.pages(
+            ShardsPage,
+            "/api/v1/object-shards",
+            query,
+            lambda page: page.after,
+            timeout_seconds=timeout,
+        )
         blobs = [blob for page in pages for blob in page.blobs]
     if options.as_json:
         print_json(blobs)
@@ -84,24 +89,8 @@ def list_lost(
     This looks up the shards of every object on the nodes, so it can take a long time.
     """
     query = {"bucket": bucket, "prefix": prefix}
-    pages = _fetch_pages(options, LostObjectsPage, "/api/v1/lost-objects", query, TIMEOUT_SECONDS)
+    pages = options.pages(LostObjectsPage, "/api/v1/lost-objects", query, lambda page: page.after)
     (_print_lost_as_json if options.as_json else _print_lost)(pages)
-
-
-def _fetch_pages(
-    options: AdminOptions,
-    model: type[Page],
-    path: str,
-    query: dict[str, str],
-    timeout_seconds: float,
-) -> Iterator[Page]:
-    after = ""
-    while True:
-        target = path_with_query(path, query | {"after": after})
-        page = options.request(model, "GET", target, None, timeout_seconds)
-        yield page
-        if not (after := page.after):
-            return
 
 
 async def _locate_directly(clients: Clients, query: dict[str, str]) -> list[LocatedBlob]:

@@ -1,6 +1,7 @@
 """Options that `ostraka admin` commands share."""
 
-from collections.abc import Callable, Mapping
+import json
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
@@ -30,7 +31,7 @@ Json = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 def path_with_query(path: str, parameters: Mapping[str, str]) -> str:
     """Append a query to a path, encoding spaces as %20 as the signature requires."""
-    return f"{path}?{urlencode(parameters, quote_via=quote)}"
+    return f"{path}?{urlencode(parameters, quote_via=quote)}" if parameters else path
 
 
 T = TypeVar("T")
@@ -78,6 +79,32 @@ class AdminOptions:
                 f"the admin port sent an unexpected response ({error}): check that --url names an"
                 " admin port, and that it runs the same release as this command"
             ) from None
+
+    def get(self, model: type[T], path: str, **query: str) -> T:
+        return self.request(model, "GET", path_with_query(path, query))
+
+    def pages(
+        self,
+        model: type[T],
+        path: str,
+        query: Mapping[str, str],
+        cursor_of: Callable[[T], str | None],
+        *,
+        parameter: str = "after",
+        timeout_seconds: float = TIMEOUT_SECONDS,
+    ) -> Iterator[T]:
+        """Yield the pages of a listing, sending each one's cursor as `parameter` until one has none."""
+        while True:
+            page = self.request(model, "GET", path_with_query(path, query), None, timeout_seconds)
+            yield page
+            if not (cursor := cursor_of(page)):
+                return
+            query = {**query, parameter: cursor}
+
+    def delete(self, collection: str, name: str) -> None:
+        """Delete a named resource, and print the confirmation."""
+        self.send("DELETE", named_resource_path(collection, name))
+        typer.echo(json.dumps({"deleted": name}) if self.as_json else f"deleted {name}")
 
 
 def command(

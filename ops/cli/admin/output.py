@@ -69,8 +69,12 @@ def _cell_text(value: object) -> str:
     return "" if value is None else str(value)
 
 
-def print_deleted(name: str, *, as_json: bool) -> None:
-    typer.echo(json.dumps({"deleted": name}) if as_json else f"deleted {name}")
+def print_outcome(result: object, message: str, *, as_json: bool) -> None:
+    """Print a command's result as JSON, or else the message that describes it."""
+    if as_json:
+        print_json(result)
+    else:
+        print_message(message)
 
 
 def escape_unprintable(text: str) -> str:

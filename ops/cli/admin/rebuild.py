@@ -12,10 +12,9 @@ from typing import Annotated, Any
 import typer
 
 from ops.cli.admin.direct import run
-from ops.cli.admin.options import Json
-from ops.cli.admin.output import escape_unprintable, print_message, time_text
+from ops.cli.admin.options import Json, command
+from ops.cli.admin.output import escape_unprintable, print_message, print_outcome, time_text
 from ops.cli.cluster_options import ClusterOptions
-from ops.cli.option_groups import with_option_groups
 from ops.cli.progress import ProgressDisplay
 from ops.config.environment import DIRECTORY
 from ops.config.option_types import duration_option
@@ -77,7 +76,7 @@ def rebuild_directory(
 
     switch_to_directory_owner(directory)
     _print_rebuild(
-        run(lambda: work(directory.absolute(), missing, _print_progress)).to_json(), as_json=as_json
+        run(work(directory.absolute(), missing, _print_progress)).to_json(), as_json=as_json
     )
 
 
@@ -106,14 +105,11 @@ def keep(
     with convert_errors(OSError, to=OperationFailed):
         record_choice(directory.absolute(), drive)
     chosen = str((drive or directory).absolute())
-    if as_json:
-        typer.echo(json.dumps({"keep": chosen}))
-    else:
-        print_message(f"the next start of `ostraka serve` continues from the state of {chosen}")
+    message = f"the next start of `ostraka serve` continues from the state of {chosen}"
+    print_outcome({"keep": chosen}, message, as_json=as_json)
 
 
-@rebuild_app.command("cluster")
-@with_option_groups
+@command(rebuild_app, "cluster")
 def rebuild_cluster(
     cluster: ClusterOptions,
     drive: Annotated[
@@ -132,7 +128,7 @@ def rebuild_cluster(
     from ops.rebuild.targets import rebuild_cluster as work
 
     settings = cluster.settings()
-    restored = run(lambda: work(settings, drive.absolute(), drives, wait, _print_progress))
+    restored = run(work(settings, drive.absolute(), drives, wait, _print_progress))
     _print_rebuild(restored.to_json(), as_json=as_json)
 
 
@@ -153,8 +149,7 @@ def _print_rebuild(restored: dict[str, int], *, as_json: bool) -> None:
     print_message(DELETION_HELD_MESSAGE)
 
 
-@rebuild_app.command("later")
-@with_option_groups
+@command(rebuild_app, "later")
 def later(
     cluster: ClusterOptions,
     put_back: Annotated[
@@ -280,7 +275,7 @@ def list_or_restore_orphans(
         except PeerUnavailable as error:
             raise OperationFailed(f"{error}. Start that node, and repeat the command") from error
 
-    return run(work_on_all_nodes)
+    return run(work_on_all_nodes())
 
 
 def _show_scanned(display: ProgressDisplay, counts: RestoreCounts, total: int, count: int) -> None:
@@ -307,8 +302,7 @@ def _print_object(item: dict[str, Any], *, as_json: bool) -> None:
     )
 
 
-@rebuild_app.command("confirm")
-@with_option_groups
+@command(rebuild_app, "confirm")
 def confirm(
     cluster: ClusterOptions, directory: RunningStoreDir = None, as_json: Json = False
 ) -> None:
@@ -324,7 +318,7 @@ def confirm(
         async with connect_store(*store) as clients:
             return (await work(clients.metastore)).incarnation
 
-    incarnation = run(confirmed)
+    incarnation = run(confirmed())
     typer.echo(
         json.dumps({"incarnation": incarnation})
         if as_json
@@ -337,8 +331,7 @@ orphans_app = typer.Typer(
 )
 
 
-@orphans_app.command("list")
-@with_option_groups
+@command(orphans_app, "list")
 def list_orphans(
     cluster: ClusterOptions, directory: RunningStoreDir = None, as_json: Json = False
 ) -> None:
@@ -348,8 +341,7 @@ def list_orphans(
         print_message(f"{counts.found} found")
 
 
-@orphans_app.command("restore")
-@with_option_groups
+@command(orphans_app, "restore")
 def restore_orphans(
     cluster: ClusterOptions,
     only: Annotated[
@@ -371,8 +363,7 @@ def restore_orphans(
         print_message(f"{counts.found} found, {counts.restored} restored, {counts.skipped} skipped")
 
 
-@orphans_app.command("resume")
-@with_option_groups
+@command(orphans_app, "resume")
 def resume_orphan_sweep(
     cluster: ClusterOptions, directory: RunningStoreDir = None, as_json: Json = False
 ) -> None:
@@ -392,5 +383,5 @@ def resume_orphan_sweep(
         async with connect_store(*store) as clients:
             await resume_sweep(clients.metastore)
 
-    run(resume_in_store)
+    run(resume_in_store())
     typer.echo(json.dumps({"resumed": True}) if as_json else "the sweep is resumed")

@@ -72,9 +72,7 @@ def trace(
     }
 
     def update(_: float) -> None:
-        response = options.request(
-            TracedRequests, "GET", path_with_query("/api/v1/requests", parameters)
-        )
+        response = options.get(TracedRequests, "/api/v1/requests", **parameters)
         for request in response.requests:
             typer.echo(
                 json.dumps(msgspec.to_builtins(request))
@@ -99,13 +97,13 @@ def top(
     In a cluster this covers the requests of one gateway.
     """
     path = path_with_query("/api/v1/request-counts", {"watcher": SystemRandomness().token(8).hex()})
-    before = options.request(RequestTallies, "GET", path).drives
+    before = options.get(RequestTallies, path).drives
 
     def update(seconds: float) -> None:
         nonlocal before
         if not seconds:
             return
-        response = options.request(RequestTallies, "GET", path)
+        response = options.get(RequestTallies, path)
         sample = TopScreenSample(
             response.tallies, drive_activity_between(before, response.drives), round(seconds, 3)
         )

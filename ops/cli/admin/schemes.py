@@ -5,12 +5,16 @@ from typing import Annotated
 import typer
 
 from ops.admin.storage_schemes import BucketScheme, ClassSchemes
+from ops.cli.admin.bucket_history.prompts import Bucket
 from ops.cli.admin.options import AdminOptions, command, named_resource_path
-from ops.cli.admin.output import print_json, print_message, print_table
+from ops.cli.admin.output import print_json, print_outcome, print_table
 
 DEFAULT = "default"
 _CLASSES = "/api/v1/storage-classes"
 
+SchemeArgument = Annotated[
+    str, typer.Argument(metavar="K+M", help="Data and parity shards per object, such as 4+2.")
+]
 Class = Annotated[
     str,
     typer.Argument(
@@ -23,13 +27,7 @@ class_app = typer.Typer(help="Manage the schemes of storage classes.", no_args_i
 
 
 @command(class_app, "set")
-def set_class(
-    options: AdminOptions,
-    name: Class,
-    scheme: Annotated[
-        str, typer.Argument(metavar="K+M", help="Data and parity shards per object, such as 4+2.")
-    ],
-) -> None:
+def set_class(options: AdminOptions, name: Class, scheme: SchemeArgument) -> None:
     """Give a storage class a scheme. Stored objects keep theirs."""
     path = named_resource_path(_CLASSES, name)
     _print_classes(options, options.request(ClassSchemes, "PUT", path, {"scheme": scheme}))
@@ -45,12 +43,12 @@ def unset_class(options: AdminOptions, name: Class) -> None:
 @command(class_app, "list")
 def list_classes(options: AdminOptions) -> None:
     """List the storage classes that have a scheme, and the default scheme."""
-    _print_classes(options, options.request(ClassSchemes, "GET", _CLASSES))
+    _print_classes(options, options.get(ClassSchemes, _CLASSES))
 
 
 def bucket_scheme(
     options: AdminOptions,
-    name: Annotated[str, typer.Argument(metavar="BUCKET", help="Name of the bucket.")],
+    name: Bucket,
     scheme: Annotated[
         str | None,
         typer.Argument(
@@ -62,15 +60,13 @@ def bucket_scheme(
     """Show or set the scheme of a bucket's new STANDARD objects. Stored objects keep theirs."""
     path = named_resource_path("/api/v1/bucket-schemes", name)
     if scheme is None:
-        result = options.request(BucketScheme, "GET", path)
+        result = options.get(BucketScheme, path)
     else:
         document = {"scheme": "" if scheme == DEFAULT else scheme}
         result = options.request(BucketScheme, "PUT", path, document)
-    if options.as_json:
-        print_json(result)
-        return
     whose = "its own" if result.own else "the default"
-    print_message(f"bucket {result.bucket}: scheme {result.scheme} ({whose})")
+    message = f"bucket {result.bucket}: scheme {result.scheme} ({whose})"
+    print_outcome(result, message, as_json=options.as_json)
 
 
 def _print_classes(options: AdminOptions, schemes: ClassSchemes) -> None:

@@ -54,7 +54,7 @@ def status(
     try:
         while True:
             if cluster is None:
-                response = options.request(StatusResponse, "GET", "/api/v1/status")
+                response = options.get(StatusResponse, "/api/v1/status")
             else:  # this works without a gateway
                 response = read_status(cluster)
             response = add_target_to_commands(response, options.url, options.directory)

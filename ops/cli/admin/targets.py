@@ -7,8 +7,8 @@ import typer
 
 from gateway.metadata.settings.remotes import REGION_DEFAULT
 from ops.admin.targets import DestinationView, RemoteView
-from ops.cli.admin.options import AdminOptions, command, named_resource_path
-from ops.cli.admin.output import print_deleted, print_items
+from ops.cli.admin.options import AdminOptions, command
+from ops.cli.admin.output import print_items
 from placement.runtime.user_files import read_secret_file
 
 _DESTINATION_PATH = "/api/v1/destinations"
@@ -56,11 +56,8 @@ def create_destination(
 @command(destination_app, "list")
 def list_destinations(options: AdminOptions) -> None:
     """List notification destinations."""
-    print_items(
-        options.request(list[DestinationView], "GET", _DESTINATION_PATH),
-        _DESTINATION_COLUMNS,
-        as_json=options.as_json,
-    )
+    found = options.get(list[DestinationView], _DESTINATION_PATH)
+    print_items(found, _DESTINATION_COLUMNS, as_json=options.as_json)
 
 
 @command(destination_app, "delete")
@@ -69,8 +66,7 @@ def delete_destination(
     name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the destination.")],
 ) -> None:
     """Delete a destination with its waiting events. Rules that still name it send nothing."""
-    options.send("DELETE", named_resource_path(_DESTINATION_PATH, name))
-    print_deleted(name, as_json=options.as_json)
+    options.delete(_DESTINATION_PATH, name)
 
 
 _REMOTE_PATH = "/api/v1/remotes"
@@ -129,11 +125,8 @@ def create_remote(
 @command(remote_app, "list")
 def list_remotes(options: AdminOptions) -> None:
     """List replication remotes."""
-    print_items(
-        options.request(list[RemoteView], "GET", _REMOTE_PATH),
-        _REMOTE_COLUMNS,
-        as_json=options.as_json,
-    )
+    found = options.get(list[RemoteView], _REMOTE_PATH)
+    print_items(found, _REMOTE_COLUMNS, as_json=options.as_json)
 
 
 @command(remote_app, "delete")
@@ -142,5 +135,4 @@ def delete_remote(
     name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the remote.")],
 ) -> None:
     """Delete a remote. Rules that still name it replicate nothing."""
-    options.send("DELETE", named_resource_path(_REMOTE_PATH, name))
-    print_deleted(name, as_json=options.as_json)
+    options.delete(_REMOTE_PATH, name)

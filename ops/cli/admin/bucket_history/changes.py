@@ -16,7 +16,7 @@ from ops.cli.admin.bucket_history.prompts import (
     join_requesters,
     rewind_command,
 )
-from ops.cli.admin.options import AdminOptions, path_with_query
+from ops.cli.admin.options import AdminOptions
 from ops.cli.admin.output import escape_unprintable, print_json, print_message, print_table
 from ops.config.errors import ConfigError
 from ops.config.past_times import parse_past_time_us
@@ -64,7 +64,9 @@ def list_changes(
     if cursor:
         query["cursor"] = cursor
     if summary:
-        _print_summary(options, bucket, find_bursts(_read_slots(options, bucket, query)))
+        path = bucket_path(bucket, "activity")
+        pages = options.pages(ActivityPage, path, query, lambda page: page.next, parameter="cursor")
+        _print_summary(options, bucket, find_bursts(slot for page in pages for slot in page.slots))
     else:
         _print_changes(options, bucket, query | {"wait": str(follow)}, follow=follow)
 
@@ -72,7 +74,7 @@ def list_changes(
 def _parse_times(
     options: AdminOptions, bucket: str, texts: dict[str, str | None]
 ) -> dict[str, str]:
-    now_us = options.request(BucketHistoryView, "GET", bucket_path(bucket, "history")).now_us
+    now_us = options.get(BucketHistoryView, bucket_path(bucket, "history")).now_us
     with convert_errors(ValueError, to=ConfigError):
         times = {
             name: parse_past_time_us(text, now_us, option=f"--{name}")
@@ -82,16 +84,6 @@ def _parse_times(
     if times.get("since", 0) > times.get("until", now_us):
         raise ConfigError("--since is in the future, or after --until")
     return {f"{name}_us": str(time_us) for name, time_us in times.items()}
-
-
-def _read_slots(options: AdminOptions, bucket: str, query: dict[str, str]) -> Iterator[Burst]:
-    path = bucket_path(bucket, "activity")
-    while True:
-        page = options.request(ActivityPage, "GET", path_with_query(path, query))
-        yield from page.slots
-        if page.next is None:
-            return
-        query = query | {"cursor": page.next}
 
 
 def _print_summary(options: AdminOptions, bucket: str, bursts: list[Burst]) -> None:
@@ -134,7 +126,7 @@ def _print_changes(
     try:
         with suppress(KeyboardInterrupt):
             while True:
-                page = options.request(FeedPage, "GET", path_with_query(path, query))
+                page = options.get(FeedPage, path, **query)
                 is_last = not (follow or page.more)
                 if not options.as_json:
                     if follow and is_first:

@@ -24,8 +24,14 @@ from ops.cli.admin.bucket_history.prompts import (
     rewind_command,
 )
 from ops.cli.admin.bucket_history.rewind import follow_rewind, print_rewind_result
-from ops.cli.admin.options import AdminOptions, path_with_query
-from ops.cli.admin.output import escape_unprintable, print_json, print_message, print_table
+from ops.cli.admin.options import AdminOptions
+from ops.cli.admin.output import (
+    escape_unprintable,
+    print_json,
+    print_message,
+    print_outcome,
+    print_table,
+)
 from ops.config.errors import ConfigError
 from ops.config.past_times import parse_past_time_us
 from ops.errors import OperationFailed, convert_errors
@@ -88,7 +94,7 @@ def undelete_bucket(
     rewind = None
     if undeleted.rewind_id is not None:
         path = bucket_path(undeleted.bucket, f"rewinds/{undeleted.rewind_id}")
-        rewind = follow_rewind(options, options.request(RewindView, "GET", path))
+        rewind = follow_rewind(options, options.get(RewindView, path))
     if options.as_json:
         print_json({"undeleted": undeleted, "rewind": rewind})
     elif rewind is not None:
@@ -109,22 +115,15 @@ def discard_bucket(
             f" {size_text(deleted.size_bytes)} of objects. It can then no longer be undeleted."
         )
     options.send("DELETE", f"{_DELETED}/{deleted.id}")
-    if options.as_json:
-        print_json(deleted)
-    else:
-        print_message(f"discarded bucket {deleted.name}; its space returns over the next minutes")
+    message = f"discarded bucket {deleted.name}; its space returns over the next minutes"
+    print_outcome(deleted, message, as_json=options.as_json)
 
 
 def _read_all(options: AdminOptions) -> tuple[list[DeletedBucketView], int]:
     """Return all deleted buckets in the order of their deletion, and the store's time."""
-    buckets: list[DeletedBucketView] = []
-    after: str | None = ""
-    while after is not None:
-        path = path_with_query(_DELETED, {"after": after})
-        page = options.request(DeletedBucketPage, "GET", path)
-        buckets += page.buckets
-        after = page.next
-    return sorted(buckets, key=lambda each: each.deleted_us), page.now_us
+    pages = list(options.pages(DeletedBucketPage, _DELETED, {}, lambda page: page.next))
+    buckets = (bucket for page in pages for bucket in page.buckets)
+    return sorted(buckets, key=lambda each: each.deleted_us), pages[-1].now_us
 
 
 def _find_one(

@@ -29,7 +29,7 @@ from ops.cli.admin.bucket_history.prompts import (
     rewind_command,
 )
 from ops.cli.admin.client import AdminRequestError
-from ops.cli.admin.options import AdminOptions, path_with_query
+from ops.cli.admin.options import AdminOptions
 from ops.cli.admin.output import escape_unprintable, print_json, print_message
 from ops.cli.progress import ProgressDisplay
 from ops.config.errors import ConfigError
@@ -133,7 +133,7 @@ def _given_fields(request: RewindRequest) -> dict[str, object]:
 
 
 def _find_latest(options: AdminOptions, bucket: str, *, must_run: bool) -> RewindView:
-    rewinds = options.request(list[RewindView], "GET", bucket_path(bucket, "rewinds"))
+    rewinds = options.get(list[RewindView], bucket_path(bucket, "rewinds"))
     for rewind in rewinds:
         if rewind.state == RUNNING:
             return rewind
@@ -148,11 +148,9 @@ def _parse_target(options: AdminOptions, bucket: str, text: str) -> RewindReques
     """Read `--to` as a snapshot if the bucket has one of that name, and otherwise as a time."""
     if is_snapshot_name(text):
         path = bucket_path(bucket, "snapshots")
-        if any(
-            each.name == text for each in options.request(list[BucketSnapshotView], "GET", path)
-        ):
+        if any(each.name == text for each in options.get(list[BucketSnapshotView], path)):
             return RewindRequest(snapshot=text)
-    history = options.request(BucketHistoryView, "GET", bucket_path(bucket, "history"))
+    history = options.get(BucketHistoryView, bucket_path(bucket, "history"))
     try:
         time_us = parse_past_time_us(text, history.now_us)
     except ValueError as error:
@@ -181,13 +179,11 @@ def _describe(bucket: str, request: RewindRequest | RewindView, time_us: int) ->
 def _print_preview(options: AdminOptions, bucket: str, request: RewindRequest) -> None:
     """Print the changes page by page, so that their number does not matter."""
     query = {name: str(value) for name, value in _given_fields(request).items()}
-    totals, after, separator = RewindTotals(), "", ""
-    while True:
-        path = path_with_query(bucket_path(bucket, "rewind-preview"), query | {"after": after})
-        page = options.request(RewindPreview, "GET", path)
-        if not after and options.as_json:
+    totals, separator, path = RewindTotals(), "", bucket_path(bucket, "rewind-preview")
+    for index, page in enumerate(options.pages(RewindPreview, path, query, lambda page: page.next)):
+        if index == 0 and options.as_json:
             typer.echo(f'{{"dry_run": true, "time_us": {page.time_us}, "changes": [', nl=False)
-        elif not after:
+        elif index == 0:
             subject = _describe(bucket, replace(request, by=page.by), page.time_us)
             print_message(f"dry run: rewind of {subject}")
         for change in page.changes:
@@ -198,9 +194,6 @@ def _print_preview(options: AdminOptions, bucket: str, request: RewindRequest) -
                 version = f" ({change.version_id or 'null'})" if change.action == "version" else ""
                 typer.echo(f"{change.action:8} {escape_unprintable(change.key)}{version}")
         totals = RewindTotals(*map(sum, zip(astuple(totals), astuple(page.totals), strict=True)))
-        if page.next is None:
-            break
-        after = page.next
     if page.has_future_dates:
         print_message(_FUTURE_DATES, err=True)
     if options.as_json:
@@ -224,7 +217,7 @@ def follow_rewind(options: AdminOptions, rewind: RewindView) -> RewindView:
                 display.update(_progress_text(rewind))
                 time.sleep(pause)
                 pause = min(pause * 1.5, _POLL_SECONDS_MAX)
-                rewind = following.request(RewindView, "GET", path)
+                rewind = following.get(RewindView, path)
     except KeyboardInterrupt:
         typer.echo("\nthe rewind continues; follow it, or add --cancel to stop it:", err=True)
         typer.echo(f"  {rewind_command(options, rewind.bucket)}", err=True)

@@ -14,10 +14,9 @@ from ops.cli.admin.bucket_history.prompts import (
     local_time_text,
 )
 from ops.cli.admin.client import AdminRequestError
-from ops.cli.admin.options import AdminOptions, command, named_resource_path
+from ops.cli.admin.options import AdminOptions, command
 from ops.cli.admin.output import (
     escape_unprintable,
-    print_deleted,
     print_fields,
     print_json,
     print_message,
@@ -68,7 +67,7 @@ def bucket_history(
     """Show a bucket's history, or set how long it is kept. A bucket with history can be rewound."""
     path = bucket_path(bucket, "history")
     if keep is None:
-        history = options.request(BucketHistoryView, "GET", path)
+        history = options.get(BucketHistoryView, path)
     else:
         body = {"keep_seconds": parse_keep("--keep", keep), "discard": yes}
         try:
@@ -146,7 +145,7 @@ def create_snapshot(options: AdminOptions, bucket: Bucket, name: Snapshot) -> No
 @command(snapshot_app, "list")
 def list_snapshots(options: AdminOptions, bucket: Bucket) -> None:
     """List a bucket's snapshots, and the bucket names under which S3 clients read them."""
-    snapshots = options.request(list[BucketSnapshotView], "GET", bucket_path(bucket, "snapshots"))
+    snapshots = options.get(list[BucketSnapshotView], bucket_path(bucket, "snapshots"))
     if options.as_json:
         print_json(snapshots)
         return
@@ -159,5 +158,4 @@ def list_snapshots(options: AdminOptions, bucket: Bucket) -> None:
 @command(snapshot_app, "delete")
 def delete_snapshot(options: AdminOptions, bucket: Bucket, name: Snapshot) -> None:
     """Delete a snapshot. Data that only this snapshot keeps is then reclaimed."""
-    options.send("DELETE", named_resource_path(bucket_path(bucket, "snapshots"), name))
-    print_deleted(name, as_json=options.as_json)
+    options.delete(bucket_path(bucket, "snapshots"), name)
