@@ -7,8 +7,7 @@ from ops.admin.observations import NodeSurveyor
 from ops.build import Feature, supports_feature
 from ops.store.clients import Clients
 from placement.cluster_map import DriveState
-from placement.membership.records import MACHINES, MachineRecord, decode
-from placement.metastore.interface import Range, prefix_end
+from placement.membership.records import read_machines
 
 _NAMES_MAX = 10
 
@@ -22,8 +21,7 @@ async def require_support(clients: Clients, feature: Feature, title: str) -> Non
     if clients.member is None:
         return
     builds = (await NodeSurveyor(clients).survey()).versions
-    page = await clients.membership.range(Range(MACHINES, prefix_end(MACHINES)))
-    machines = [decode(MachineRecord, kv.value) for kv in page.kvs]
+    machines = (await read_machines(clients.membership)).values()
     registered = clients.member.view.nodes
     placed = {one.node for one in clients.topology.map.drives if one.state is not DriveState.OUT}
     hosts = {node.host for node in registered.values()}

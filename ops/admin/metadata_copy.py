@@ -13,9 +13,7 @@ from ops.config.cluster_ports import machine_addresses
 from ops.rebuild.backup_file import BackupPart
 from ops.rebuild.plan import RestorePlan, candidate_plans
 from ops.store.clients import Clients
-from placement.membership.records import MACHINES, MachineRecord
-from placement.membership.records import decode as decode_membership
-from placement.metastore.interface import Range, prefix_end
+from placement.membership.records import read_machines
 from placement.metastore.pages import iter_pages_with_prefix
 
 PAGE_KEYS: Final = 256
@@ -42,8 +40,7 @@ async def read_snapshot_index(clients: Clients) -> SnapshotIndex:
     """Return the newest snapshot's identity and its parts in order. Raises AdminError."""
     plan = await _load_restore_plan(clients)
     end = plan.end
-    machines = await clients.membership.range(Range(MACHINES, prefix_end(MACHINES)))
-    records = [decode_membership(MachineRecord, kv.value) for kv in machines.kvs]
+    records = (await read_machines(clients.membership)).values()
     return SnapshotIndex(
         cluster_id=end.cluster_id.hex(),
         incarnation=end.incarnation,

@@ -111,26 +111,14 @@ class ShardLocator:
         except NoSuchBucket as error:
             raise no_such_bucket(bucket) from error
         if found is None or found.record.delete_marker:
+            names = {"bucket": bucket, "key": key}
+            if not version_id:
+                message = f"There is no object {key} in {bucket}."
+                raise AdminError(404, "NoSuchKey", message, "no_such_object", **names)
             what = "a delete marker" if found is not None else "missing"
-            raise (
-                AdminError(
-                    404,
-                    "NoSuchVersion",
-                    f"Version {version_id} of {key} in {bucket} is {what}.",
-                    "no_such_version",
-                    bucket=bucket,
-                    key=key,
-                    version_id=version_id,
-                )
-                if version_id
-                else AdminError(
-                    404,
-                    "NoSuchKey",
-                    f"There is no object {key} in {bucket}.",
-                    "no_such_object",
-                    bucket=bucket,
-                    key=key,
-                )
+            message = f"Version {version_id} of {key} in {bucket} is {what}."
+            raise AdminError(
+                404, "NoSuchVersion", message, "no_such_version", **names, version_id=version_id
             )
         try:
             require_readable(found)

@@ -1,9 +1,9 @@
 """Finds drives that share a disk, which fail together and whose space counts only once."""
 
-from collections.abc import Sequence
 from typing import Final
 
 from ops.admin.status import DriveStatus, StatusResponse
+from ops.health.text import join_first
 from ops.text.language import translate
 
 _GONE: Final = ("missing", "failed")
@@ -29,9 +29,10 @@ def shared_disk_warning(status: StatusResponse) -> str:
     if len(shared[0]) == len(used):
         return translate("warnings.one_disk")
     worst = max(shared, key=len)
-    warning = translate("warnings.shared_disk", named=_join_paths(worst))
+    named = join_first(worst, _NAMED_MAX)
+    warning = translate("warnings.shared_disk", named=named)
     if len(shared) > 1:
-        warning = translate("warnings.shared_disks", number=len(shared), named=_join_paths(worst))
+        warning = translate("warnings.shared_disks", number=len(shared), named=named)
     if len(worst) > status.tolerance:
         warning = f"{warning} {translate('warnings.shared_disk_data_loss')}"
     return warning
@@ -42,9 +43,3 @@ def _drives_in_use(status: StatusResponse) -> list[DriveStatus]:
     return [
         drive for drive in status.drives if drive.state not in _GONE and drive.map_state == "up"
     ]
-
-
-def _join_paths(paths: Sequence[str]) -> str:
-    named = ", ".join(paths[:_NAMED_MAX])
-    more = len(paths) - _NAMED_MAX
-    return translate("health.and_more", named=named, number=more) if more > 0 else named

@@ -252,13 +252,9 @@ def progress_text(job: JobStatus) -> str:
     """Describe a background job's remaining work and rate. Return "" if it has no backlog."""
     if not isinstance(job, JobRateStatus) or not (job.left or job.eta_seconds):
         return ""
-
-    def amount(count: float) -> str:
-        return size_text(count) if job.unit == "bytes" else amount_text(count, job.unit)
-
-    parts = [f"{amount(job.left)} left"] if job.left else []
+    parts = [f"{amount_text(job.left, job.unit)} left"] if job.left else []
     if job.per_second >= 1:
-        parts.append(f"{amount(job.per_second)} per second")
+        parts.append(f"{amount_text(job.per_second, job.unit)} per second")
     if job.eta_seconds:
         parts.append(f"done in {duration_text(job.eta_seconds)}")
     return f"{', '.join(parts)}."

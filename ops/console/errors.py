@@ -1,10 +1,7 @@
 """Translates the store's errors and notices into the user's language."""
 
 import re
-from collections.abc import Iterable, Mapping
-from typing import Any, Final
-
-import msgspec
+from typing import Final
 
 from ops.admin.errors import Notice
 from ops.text.language import has_translation, translate
@@ -42,10 +39,3 @@ def notice_text(notice: Notice) -> str:
         return translate(f"drive_notices.{notice.code}", **notice.values)
     except KeyError:
         return notice.message
-
-
-def parse_notices(document: Mapping[str, Any], name: str, english: Iterable[str]) -> list[Notice]:
-    """Return a response's notices. Gateways of earlier releases send only the `english` texts."""
-    if (notices := document.get(name)) is None:
-        return [Notice("", text) for text in english if text]
-    return msgspec.convert(notices if isinstance(notices, list) else [notices], list[Notice])

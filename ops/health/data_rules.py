@@ -21,7 +21,7 @@ def readability_problems(
 ) -> Iterator[Problem]:
     """Yield the reasons why objects cannot be read now, or could not be after a restart."""
     keeper, list_lost = inputs.keeper, admin_command(inputs, "object", "lost")
-    offline = [drive.summary for drive in drives if not drive.is_readable]
+    offline = [drive for drive in drives if not drive.is_readable]
     if placement_margin < 0:
         yield problem(
             Code.TOO_MANY_DRIVES_OFFLINE, drives=offline, command=list_lost, total=len(drives)

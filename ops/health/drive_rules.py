@@ -7,7 +7,7 @@ from itertools import groupby
 from ops.health.drives import Drive
 from ops.health.inputs import NOT_ON_NODE, HealthInputs, LocalMetadata
 from ops.health.problems import Code, problem
-from ops.health.result import AffectedDrive, Problem
+from ops.health.result import Problem
 from placement.cluster_map import ClusterMap, DriveState
 from placement.map_changes import auto_out_blocker
 from storage_node.interface import DriveCondition
@@ -30,7 +30,7 @@ def drive_problems(
     yield from _slowness_problems(inputs, drives)
     yield from _space_problems(inputs, cluster, drives)
     if recovering := [d for d in drives if d.report.condition is DriveCondition.RECOVERING]:
-        yield problem(Code.DRIVES_RECOVERING, drives=_affected_drive_summaries(recovering))
+        yield problem(Code.DRIVES_RECOVERING, drives=recovering)
     yield from _drive_removal_problems(inputs, cluster, drives, is_readable=is_readable)
 
 
@@ -51,7 +51,7 @@ def _lost_drive_problem(inputs: HealthInputs, drive: Drive, *, may_replace: bool
     good.
     """
     if drive.report.reason == NOT_ON_NODE:
-        return problem(Code.DRIVE_NOT_FOUND, drives=[drive.summary], node=drive.place.node)
+        return problem(Code.DRIVE_NOT_FOUND, drives=[drive], node=drive.place.node)
     is_local = isinstance(inputs.metadata, LocalMetadata)
     path = drive.report.path.removeprefix("" if is_local else f"{drive.place.node}:")
     machine = "" if is_local else drive.place.host
@@ -60,26 +60,25 @@ def _lost_drive_problem(inputs: HealthInputs, drive: Drive, *, may_replace: bool
         if drive.report.condition is DriveCondition.FAILED:  # something is at that path
             aside = shlex.join(("mv", path, f"{path}.old"))
             command = ("sh", "-c", f"{aside}; {shlex.join(command)}")
-        return problem(Code.DRIVE_DIRECTORY_LOST, drives=[drive.summary], command=command)
+        return problem(Code.DRIVE_DIRECTORY_LOST, drives=[drive], command=command)
     empty = inputs.empty_directories.get(drive.place.drive_id)
     if empty is None or not may_replace:
-        return problem(Code.DRIVE_OFFLINE, drives=[drive.summary], machine=machine, path=path)
+        return problem(Code.DRIVE_OFFLINE, drives=[drive], machine=machine, path=path)
     if not empty.is_mount and not empty.is_on_same_filesystem:
-        return problem(Code.DRIVE_UNMOUNTED, drives=[drive.summary], machine=machine, path=path)
+        return problem(Code.DRIVE_UNMOUNTED, drives=[drive], machine=machine, path=path)
     options = () if empty.is_mount else ("--no-mount",)
     command = admin_command(inputs, "drive", "adopt", path, *options)
-    return problem(Code.DRIVE_EMPTY, drives=[drive.summary], machine=machine, command=command)
+    return problem(Code.DRIVE_EMPTY, drives=[drive], machine=machine, command=command)
 
 
 def _slowness_problems(inputs: HealthInputs, drives: Sequence[Drive]) -> Iterator[Problem]:
     online = [drive for drive in drives if not drive.is_lost and not drive.is_declared_lost]
     for node in inputs.slow_hardware.nodes:
         if own := [drive for drive in online if drive.place.node == node]:
-            summaries = _affected_drive_summaries(own)
-            yield problem(Code.NODE_SLOW, drives=summaries, node=node, host=own[0].place.host)
+            yield problem(Code.NODE_SLOW, drives=own, node=node, host=own[0].place.host)
     for drive in online:
         if drive.place.drive_id in inputs.slow_hardware.drives:
-            yield problem(Code.DRIVE_SLOW, drives=[drive.summary])
+            yield problem(Code.DRIVE_SLOW, drives=[drive])
 
 
 def _offline_node_problems(inputs: HealthInputs, silent: Sequence[Drive]) -> Iterator[Problem]:
@@ -87,9 +86,7 @@ def _offline_node_problems(inputs: HealthInputs, silent: Sequence[Drive]) -> Ite
     for node, group in groupby(by_node, lambda drive: drive.place.node):
         drives = list(group)
         code = Code.NODE_UNREACHABLE if node in inputs.node_runs.by_node else Code.NODE_OFFLINE
-        yield problem(
-            code, drives=_affected_drive_summaries(drives), node=node, host=drives[0].place.host
-        )
+        yield problem(code, drives=drives, node=node, host=drives[0].place.host)
 
 
 def _node_replacement_advice(
@@ -108,9 +105,7 @@ def _node_replacement_advice(
         yield problem(Code.MACHINE_NEEDED, left=left, scheme=str(cluster.scheme))
     elif auto_out_blocker(cluster, lost_ids) is None:
         command = admin_command(inputs, "drive", "out", *_short_ids(silent))
-        yield problem(
-            Code.DRIVES_REPLACEABLE, drives=_affected_drive_summaries(silent), command=command
-        )
+        yield problem(Code.DRIVES_REPLACEABLE, drives=silent, command=command)
 
 
 def _drive_out_advice(inputs: HealthInputs, cluster: ClusterMap, lost: Sequence[Drive]) -> Problem:
@@ -120,7 +115,7 @@ def _drive_out_advice(inputs: HealthInputs, cluster: ClusterMap, lost: Sequence[
         scheme = cluster.scheme
         return problem(Code.DRIVE_NEEDED, left=left, needed=scheme.width, scheme=str(scheme))
     command = admin_command(inputs, "drive", "out", *_short_ids(lost))
-    return problem(Code.DRIVES_OPTIONAL, drives=_affected_drive_summaries(lost), command=command)
+    return problem(Code.DRIVES_OPTIONAL, drives=lost, command=command)
 
 
 def _count_remaining_drives(cluster: ClusterMap, lost: Sequence[Drive]) -> int:
@@ -140,9 +135,7 @@ def _space_problems(
         yield problem(Code.TOO_FEW_WRITABLE_DRIVES, count=writable, needed=needed)
     if full:
         code = Code.OUT_OF_SPACE if writable < needed <= writable + len(full) else Code.DRIVES_FULL
-        yield problem(
-            code, drives=_affected_drive_summaries(full), command=command, total=len(in_use)
-        )
+        yield problem(code, drives=full, command=command, total=len(in_use))
 
 
 def _drive_removal_problems(
@@ -157,9 +150,7 @@ def _drive_removal_problems(
         emptied = []
     if unfinished := [drive for drive in draining if drive not in emptied]:
         shards = sum(drive.summary.shards for drive in unfinished)
-        yield problem(
-            Code.DRIVES_DRAINING, drives=_affected_drive_summaries(unfinished), shards=shards
-        )
+        yield problem(Code.DRIVES_DRAINING, drives=unfinished, shards=shards)
     elif cluster.open_epochs:
         yield problem(Code.SHARDS_MOVING)
     rebuilt = [
@@ -167,13 +158,7 @@ def _drive_removal_problems(
     ]
     if (removable := [*emptied, *rebuilt]) and is_readable and not cluster.open_epochs:
         command = admin_command(inputs, "drive", "remove", *_short_ids(removable))
-        yield problem(
-            Code.DRIVES_REMOVABLE, drives=_affected_drive_summaries(removable), command=command
-        )
-
-
-def _affected_drive_summaries(drives: Sequence[Drive]) -> list[AffectedDrive]:
-    return [drive.summary for drive in drives]
+        yield problem(Code.DRIVES_REMOVABLE, drives=removable, command=command)
 
 
 def _short_ids(drives: Sequence[Drive]) -> list[str]:

@@ -4,7 +4,8 @@ from collections.abc import Sequence
 from enum import Flag, StrEnum, auto
 from typing import Final, NamedTuple
 
-from ops.health.result import AffectedDrive, Problem, Severity
+from ops.health.drives import Drive
+from ops.health.result import Problem, Severity
 
 
 class Code(StrEnum):
@@ -230,7 +231,7 @@ def problem(
     code: Code,
     *,
     severity: Severity | None = None,
-    drives: Sequence[AffectedDrive] = (),
+    drives: Sequence[Drive] = (),
     command: Sequence[str] = (),
     machine: str = "",
     **values: int | str,
@@ -241,7 +242,7 @@ def problem(
         code=code.value,
         severity=severity or kind.severity,
         values=values,
-        drives=tuple(drives),
+        drives=tuple(drive.summary for drive in drives),
         command=tuple(command),
         machine=machine,
         runbook=kind.runbook,

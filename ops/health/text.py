@@ -6,7 +6,7 @@ from typing import Final
 from ops.health.problems import Code
 from ops.health.result import AffectedDrive, Health, Problem, Severity, State
 from ops.text.language import has_translation, translate
-from ops.text.units import duration_text
+from ops.text.units import duration_text, size_text
 
 _DRIVES_NAMED_MAX: Final = 3
 
@@ -15,7 +15,7 @@ def message_of(problem: Problem) -> str:
     """Return a problem's message in the current language, or in English for an unknown code."""
     values: dict[str, object] = {
         "count": len(problem.drives),
-        "drives": _join_drives(problem.drives),
+        "drives": join_first([_drive_text(drive) for drive in problem.drives], _DRIVES_NAMED_MAX),
     }
     for name, value in problem.values.items():
         is_duration = name.endswith("_seconds") and isinstance(value, int)
@@ -81,9 +81,9 @@ def tolerance_text(health: Health) -> str:
     return " ".join(sentences)
 
 
-def _join_drives(drives: Sequence[AffectedDrive]) -> str:
-    named = ", ".join(map(_drive_text, drives[:_DRIVES_NAMED_MAX]))
-    more = len(drives) - _DRIVES_NAMED_MAX
+def join_first(names: Sequence[str], count: int) -> str:
+    """List the first `count` names, and say how many more there are."""
+    named, more = ", ".join(names[:count]), len(names) - count
     return translate("health.and_more", named=named, number=more) if more > 0 else named
 
 
@@ -96,5 +96,7 @@ def _drive_text(drive: AffectedDrive) -> str:
 
 def amount_text(count: float, unit: str) -> str:
     """Format a count in the unit that a background job reports."""
+    if unit == "bytes":
+        return size_text(count)
     key = f"units.{unit}"
     return translate(key, count=round(count)) if has_translation(key) else f"{count:,.0f} {unit}"

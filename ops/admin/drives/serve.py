@@ -7,6 +7,7 @@ and the storage process then updates the cluster map to match.
 import asyncio
 import os
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -27,7 +28,7 @@ from ops.admin.drives.models import DriveChange
 from ops.admin.drives.plans import MapChangePlan
 from ops.admin.drives.service import DriveService
 from ops.admin.drives.shares import map_with_extra_drive
-from ops.admin.drives.views import DriveView, find_drives
+from ops.admin.drives.views import DriveView, drive_view, find_drives
 from ops.errors import OperationFailed
 from ops.keeper.job_status import JobStatuses
 from ops.runtime.verbs import StorageVerb
@@ -61,25 +62,11 @@ class ServeDriveService(DriveService):
     async def _read_drive_views(self) -> list[DriveView]:
         entries = {drive.drive_id: drive for drive in self._clients.topology.map.drives}
         reports = await self._clients.node.reports()
-        return [
-            DriveView(
-                drive=report.drive,
-                slot=None if (entry := entries.get(report.drive)) is None else entry.slot,
-                node="",
-                host="",
-                zone="",
-                path=report.path,
-                state="new" if entry is None else entry.state.value,
-                condition=report.condition.value,
-                capacity_bytes=report.capacity_bytes,
-                free_bytes=report.free_bytes,
-                shards=report.shards,
-                reason=report.reason,
-                repairs=report.repairs,
-                device=report.device,
-            )
-            for report in reports
-        ]
+        views = []
+        for report in reports:
+            view = drive_view(report.drive, entries.get(report.drive), None, report)
+            views.append(replace(view, node="", host="", zone="", path=report.path))
+        return views
 
     async def _read_job_statuses(self) -> JobStatuses:
         return self._job_statuses()

@@ -94,7 +94,7 @@ async def cluster_drives(clients: Clients) -> list[DriveView]:
     records = clients.member.view.drives
     entries = {entry.drive_id: entry for entry in clients.topology.map.drives}
     return [
-        _build_drive_view(drive, entries.get(drive), records.get(drive), reports.get(drive))
+        drive_view(drive, entries.get(drive), records.get(drive), reports.get(drive))
         for drive in (*entries, *sorted(records.keys() - entries.keys()))
     ]
 
@@ -132,7 +132,7 @@ async def _node_reports(clients: Clients) -> dict[DriveId, DriveReport]:
     }
 
 
-def _build_drive_view(
+def drive_view(
     drive: DriveId, entry: MapDrive | None, record: DriveRecord | None, report: DriveReport | None
 ) -> DriveView:
     if report is not None:
@@ -140,13 +140,12 @@ def _build_drive_view(
     else:
         condition = "away" if record is None else "silent"
     location = record or entry
-    assert location is not None
     return DriveView(
         drive=drive,
         slot=None if entry is None else entry.slot,
-        node=location.node,
-        host=location.host,
-        zone=location.zone,
+        node=location.node if location else "",
+        host=location.host if location else "",
+        zone=location.zone if location else "",
         path=record.path if record else "",
         state="new" if entry is None else entry.state.value,
         condition=condition,

@@ -7,9 +7,10 @@ import msgspec
 from fastapi import Request, Response
 
 from ops.admin.drives.models import DriveList
+from ops.admin.errors import Notice
 from ops.admin.shared_disks import shared_disk_warning
 from ops.admin.status import StatusResponse
-from ops.console.errors import notice_text, parse_notices
+from ops.console.errors import notice_text
 from ops.console.forms import form_value, read_form, redirect
 from ops.console.handlers import Routes, render
 from ops.console.store import ConsoleError, StoreClient
@@ -84,6 +85,9 @@ async def _preview_drive_change(request: Request, store: StoreClient) -> Respons
             raise
         return _render_drives(request, drive_list, status, new_path, error)
     machines = group_by_machine(drive_list, status.drives)
+    # Gateways of earlier releases send only English texts, without notices.
+    english = [Notice("", text) for text in plan["warnings"] if text]
+    notices = msgspec.convert(plan["notices"], list[Notice]) if "notices" in plan else english
     return render(
         request,
         "drive_plan",
@@ -92,11 +96,7 @@ async def _preview_drive_change(request: Request, store: StoreClient) -> Respons
         name=drive_names(machines, query.getlist("drive")) or ", ".join(query.getlist("drive")),
         new=drive_names(machines, (query.get("new", ""),)),
         plan=plan,
-        warnings=[
-            notice_text(each)
-            for each in parse_notices(plan, "notices", plan["warnings"])
-            if each.message not in drive_list.warnings
-        ],
+        warnings=[notice_text(each) for each in notices if each.message not in drive_list.warnings],
         duration=duration_text(max(plan["seconds"], 60)),
         is_preview_only=change not in APPLICABLE_CHANGES,
         before=draw_ring(machines, ()),

@@ -142,8 +142,8 @@ def active_jobs(status: Mapping[str, Any]) -> list[JobProgress]:
             continue
         unit = progress.get("unit", "")
         until = duration_text(progress["eta_seconds"]) if progress.get("eta_seconds") else ""
-        rate_text = translate("home.rate", amount=_format_amount(rate, unit)) if rate >= 2 else ""
-        left_text = translate("home.left", amount=_format_amount(left, unit)) if left else ""
+        rate_text = translate("home.rate", amount=amount_text(rate, unit)) if rate >= 2 else ""
+        left_text = translate("home.left", amount=amount_text(left, unit)) if left else ""
         jobs.append(
             JobProgress(
                 translate(f"background_jobs.{name}"),
@@ -154,10 +154,6 @@ def active_jobs(status: Mapping[str, Any]) -> list[JobProgress]:
             )
         )
     return jobs
-
-
-def _format_amount(count: float, unit: str) -> str:
-    return size_text(count) if unit == "bytes" else amount_text(count, unit)
 
 
 def forecast_text(seconds: float | None) -> str:
