@@ -5,11 +5,7 @@ from collections.abc import Sequence
 import msgspec
 
 from gateway.app import HEALTH
-from gateway.http.request_watch import (
-    OperationStats,
-    TracedRequest,
-    TraceSample,
-)
+from gateway.http.request_watch import OperationStats, TracedRequest, TraceSample
 from gateway.minio_admin.service import MINIO_ADMIN
 from ops.monitoring.metrics import DriveCounts
 

@@ -4,9 +4,7 @@ from dataclasses import dataclass
 
 from gateway.domain.notifications import destination_arn
 from gateway.metadata.settings.destinations import DestinationRecord
-from gateway.metadata.settings.remotes import (
-    RemoteRecord,
-)
+from gateway.metadata.settings.remotes import RemoteRecord
 
 
 @dataclass(frozen=True, slots=True)

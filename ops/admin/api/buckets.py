@@ -11,10 +11,7 @@ from gateway.domain.quotas import QUOTA_MAX, Quota
 from gateway.domain.storage_classes import reason_class_cannot_have_scheme
 from gateway.metadata import limit_changes
 from gateway.metadata.entries import BucketEntry
-from gateway.metadata.errors import (
-    BucketBusy,
-    NoSuchBucket,
-)
+from gateway.metadata.errors import BucketBusy, NoSuchBucket
 from gateway.s3.history_names import KEEP_SECONDS_MAX
 from ops.admin.api.routing import Backend, signed_router
 from ops.admin.bucket_sizes import BucketSizes, StoreUsage, bucket_sizes, store_usage

@@ -1,9 +1,6 @@
 """Admin routes that report on a store: status, time, history, requests, shards and backups."""
 
-from gateway.http.request_watch import (
-    TraceFilter,
-    TracePoll,
-)
+from gateway.http.request_watch import TraceFilter, TracePoll
 from ops.admin.api.routing import Backend, signed_router
 from ops.admin.doctor import DoctorReport, applicable_checks, give_advice, run_checks
 from ops.admin.doctor_inputs import gather_doctor_inputs

@@ -3,9 +3,7 @@
 from pydantic import BaseModel, Field
 
 from gateway.domain.broker_addresses import broker_system_for_url
-from gateway.metadata.settings.remotes import (
-    REGION_DEFAULT,
-)
+from gateway.metadata.settings.remotes import REGION_DEFAULT
 from ops.admin.api.rejections import as_rejections
 from ops.admin.api.routing import Backend, signed_router
 from ops.admin.targets import DestinationView, RemoteView, destination_view, remote_view

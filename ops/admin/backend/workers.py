@@ -5,10 +5,7 @@ from typing import TypeVar
 
 import msgspec
 
-from gateway.http.request_watch import (
-    TracePoll,
-    TraceSample,
-)
+from gateway.http.request_watch import TracePoll, TraceSample
 from gateway.metrics import RequestCounts
 from ops.config.process_settings import ProcessSettings
 from ops.monitoring.process_counters import RequestTotals

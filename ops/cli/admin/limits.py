@@ -14,8 +14,7 @@ from ops.admin.limits import (
     QuotaLimits,
     SettingsView,
 )
-from ops.cli.admin.bucket_history.prompts import Bucket
-from ops.cli.admin.options import AdminOptions, command, named_resource_path
+from ops.cli.admin.options import AdminOptions, Bucket, command, named_resource_path
 from ops.cli.admin.output import print_json, print_table, time_text
 from ops.config.errors import ConfigError
 from ops.config.keep_times import keep_text

@@ -18,9 +18,8 @@ from ops.admin.object_locate import (
     ShardLocator,
     ShardsPage,
 )
-from ops.cli.admin.bucket_history.prompts import Bucket
 from ops.cli.admin.direct import run_in_cluster
-from ops.cli.admin.options import AdminOptions, command
+from ops.cli.admin.options import AdminOptions, Bucket, command
 from ops.cli.admin.output import print_json, print_message, print_table
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.progress import ProgressDisplay

@@ -26,6 +26,7 @@ Dir = Annotated[
         "that runs on this machine, unless the environment has credentials.",
     ),
 ]
+Bucket = Annotated[str, typer.Argument(metavar="BUCKET", help="Name of the bucket.")]
 Json = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 

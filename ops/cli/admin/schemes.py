@@ -5,8 +5,7 @@ from typing import Annotated
 import typer
 
 from ops.admin.storage_schemes import BucketScheme, ClassSchemes
-from ops.cli.admin.bucket_history.prompts import Bucket
-from ops.cli.admin.options import AdminOptions, command, named_resource_path
+from ops.cli.admin.options import AdminOptions, Bucket, command, named_resource_path
 from ops.cli.admin.output import print_json, print_outcome, print_table
 
 DEFAULT = "default"

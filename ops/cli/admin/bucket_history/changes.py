@@ -10,13 +10,12 @@ from gateway.metadata.bucket_history.change_feed import FeedChange, FeedPage
 from ops.admin.bucket_history.activity import ActivityPage, Burst, find_bursts
 from ops.admin.bucket_history.models import BucketHistoryView
 from ops.cli.admin.bucket_history.prompts import (
-    Bucket,
     bucket_path,
     exact_time_text,
     join_requesters,
     rewind_command,
 )
-from ops.cli.admin.options import AdminOptions
+from ops.cli.admin.options import AdminOptions, Bucket
 from ops.cli.admin.output import escape_unprintable, print_json, print_message, print_table
 from ops.config.errors import ConfigError
 from ops.config.past_times import parse_past_time_us

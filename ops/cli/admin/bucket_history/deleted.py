@@ -13,7 +13,6 @@ from ops.admin.bucket_history.deleted_buckets import (
 )
 from ops.admin.bucket_history.models import RewindView
 from ops.cli.admin.bucket_history.prompts import (
-    Bucket,
     UndoneRequesters,
     WithSettings,
     Yes,
@@ -24,7 +23,7 @@ from ops.cli.admin.bucket_history.prompts import (
     rewind_command,
 )
 from ops.cli.admin.bucket_history.rewind import follow_rewind, print_rewind_result
-from ops.cli.admin.options import AdminOptions
+from ops.cli.admin.options import AdminOptions, Bucket
 from ops.cli.admin.output import (
     escape_unprintable,
     print_json,

@@ -13,7 +13,6 @@ from ops.cli.admin.output import escape_unprintable, print_message
 from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
 
-Bucket = Annotated[str, typer.Argument(metavar="BUCKET", help="Name of the bucket.")]
 UndoneRequesters = Annotated[
     list[str] | None,
     typer.Option(

@@ -20,7 +20,6 @@ from ops.admin.bucket_history.models import (
     datetime_of,
 )
 from ops.cli.admin.bucket_history.prompts import (
-    Bucket,
     UndoneRequesters,
     WithSettings,
     bucket_path,
@@ -29,7 +28,7 @@ from ops.cli.admin.bucket_history.prompts import (
     rewind_command,
 )
 from ops.cli.admin.client import AdminRequestError
-from ops.cli.admin.options import AdminOptions
+from ops.cli.admin.options import AdminOptions, Bucket
 from ops.cli.admin.output import escape_unprintable, print_json, print_message
 from ops.cli.progress import ProgressDisplay
 from ops.config.errors import ConfigError

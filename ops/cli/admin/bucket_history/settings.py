@@ -6,15 +6,9 @@ from typing import Annotated, Any, Final
 import typer
 
 from ops.admin.bucket_history.models import BucketHistoryView, BucketSnapshotView, PurgedKey
-from ops.cli.admin.bucket_history.prompts import (
-    Bucket,
-    Yes,
-    bucket_path,
-    confirm_loss,
-    local_time_text,
-)
+from ops.cli.admin.bucket_history.prompts import Yes, bucket_path, confirm_loss, local_time_text
 from ops.cli.admin.client import AdminRequestError
-from ops.cli.admin.options import AdminOptions, command
+from ops.cli.admin.options import AdminOptions, Bucket, command
 from ops.cli.admin.output import (
     escape_unprintable,
     print_fields,
