@@ -21,6 +21,7 @@ from ops.config.environment import (
     reject_unknown_variables,
 )
 from ops.config.errors import ConfigError
+from ops.errors import convert_errors
 from placement.runtime.user_files import UserFileError, read_secret_file, read_text_file
 
 _SECRET_KEY = re.compile(r"[!-~]{8,128}")
@@ -94,13 +95,16 @@ def _read_key(environ: Mapping[str, str], variable: str, file_variable: str) -> 
         return environ[variable].rstrip() if variable in environ else None
     if variable in environ:
         raise ConfigError(f"{variable} and {file_variable} are both set. Unset one of them")
+    return read_named_secret(file, file_variable)
+
+
+def read_named_secret(file: str | Path, source: str) -> str:
+    """Read a secret from the file that the option or variable `source` names. Raises ConfigError."""
     try:
         return read_secret_file(file)
     except UserFileError as error:
-        # Do not echo the path, which may be the key itself by mistake.
-        raise ConfigError(
-            f"the file that {file_variable} names cannot be read: {error.reason}"
-        ) from None
+        # Do not echo the path, which may be the secret itself by mistake.
+        raise ConfigError(f"the file that {source} names cannot be read: {error.reason}") from None
 
 
 def credentials_for_store(environ: Mapping[str, str]) -> Credentials | None:
@@ -144,10 +148,8 @@ def read_authorization_header(file: Path | None) -> Secret:
     """Read an Authorization header from a one-line file, or return "" without a file."""
     if file is None:
         return NO_SECRET
-    try:
+    with convert_errors(UserFileError, to=ConfigError):
         text = read_text_file(file).lstrip()
-    except UserFileError as error:
-        raise ConfigError(str(error)) from None
     if not text or not text.isprintable() or not text.isascii():
         raise ConfigError(f"{file} must hold one line, like: Bearer TOKEN")
     return Secret(text)

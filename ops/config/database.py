@@ -10,6 +10,7 @@ from urllib.parse import quote
 
 import typer
 
+from ops.config.credentials import read_named_secret
 from ops.config.environment import (
     METADATA,
     METADATA_CA,
@@ -17,6 +18,7 @@ from ops.config.environment import (
     METADATA_PASSWORD_FILE,
 )
 from ops.config.errors import ConfigError
+from ops.errors import convert_errors
 from placement.metastore.postgres.address import (
     TLS_FILE_PARAMETERS,
     DatabaseAddress,
@@ -24,7 +26,7 @@ from placement.metastore.postgres.address import (
     split_password,
 )
 from placement.runtime.tls import TlsFiles, client_context
-from placement.runtime.user_files import UserFileError, read_pem_file, read_secret_file
+from placement.runtime.user_files import UserFileError, read_pem_file
 
 REQUIREMENT: Final = "asyncpg>=0.32"
 """The pip requirement of the driver. A test compares it with pyproject.toml's extra."""
@@ -87,14 +89,8 @@ class DatabaseOptions:
         if os.environ.get(METADATA_PASSWORD):
             passwords[METADATA_PASSWORD] = os.environ[METADATA_PASSWORD].rstrip("\r\n")
         if self.metadata_password_file is not None:
-            try:
-                password = read_secret_file(self.metadata_password_file)
-            except UserFileError as error:
-                # Do not echo the path, which may be the password by mistake.
-                raise ConfigError(
-                    f"the file that --metadata-password-file names cannot be read: {error.reason}"
-                ) from None
-            passwords["--metadata-password-file"] = password
+            option = "--metadata-password-file"
+            passwords[option] = read_named_secret(self.metadata_password_file, option)
         if len(passwords) > 1:
             raise ConfigError(
                 f"the database's password is given by {' and '.join(passwords)}. Keep only one"
@@ -105,10 +101,8 @@ class DatabaseOptions:
         """Return the certificates in the CA file, or "" without one. Raises ConfigError."""
         if self.metadata_ca is None:
             return ""
-        try:
+        with convert_errors(UserFileError, to=ConfigError):
             return read_pem_file(self.metadata_ca).decode(errors="replace")
-        except UserFileError as error:
-            raise ConfigError(str(error)) from None
 
 
 def require_tls_files(address: DatabaseAddress) -> None:
@@ -129,10 +123,8 @@ def database_address(url: str, password: str, ca_file: str) -> DatabaseAddress:
     """Return a database's validated address, if its driver is installed. Raises ConfigError."""
     if ca_file:
         url += f"{'&' if '?' in url else '?'}sslrootcert={quote(ca_file)}"
-    try:
+    with convert_errors(ValueError, to=ConfigError, about="--metadata"):
         address = parse_database_url(url, password)
-    except ValueError as error:
-        raise ConfigError(f"--metadata: {error}") from None
     if ca_file:
         address = _with_host_name_check(address)
     if importlib.util.find_spec("asyncpg") is None:

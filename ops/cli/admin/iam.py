@@ -22,11 +22,11 @@ from ops.cli.admin.output import (
     print_fields,
     print_items,
     print_json,
-    print_message,
+    print_outcome,
 )
 from ops.config.errors import ConfigError
 from ops.config.quantities import parse_deadline
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.text.policies import (
     PolicyRejected,
     PolicyValidator,
@@ -144,10 +144,7 @@ class IamOptions(AdminOptions):
         print_fields((_label_of(name), _value_text(value)) for name, value in entity.items())
 
     def print_done(self, message: str) -> None:
-        if self.as_json:
-            print_json({"done": message})
-        else:
-            print_message(message)
+        print_outcome({"done": message}, message, as_json=self.as_json)
 
 
 def _label_of(member: str) -> str:
@@ -173,10 +170,8 @@ def _read_policy(file: Path, validate: PolicyValidator = validate_identity_polic
 
 def _format_expiration(until: str) -> str:
     """Convert `--until` to an ISO 8601 time. Raises OperationFailed."""
-    try:
+    with convert_errors(ValueError, to=OperationFailed, about="--until"):
         return parse_deadline(until, SystemClock().now_ns() / 1e9).isoformat()
-    except ValueError as error:
-        raise OperationFailed(f"--until: {error}") from None
 
 
 @command(user_app, "create")

@@ -12,15 +12,14 @@ from typing import Annotated, Any
 import typer
 
 from ops.cli.admin.direct import run
-from ops.cli.admin.options import Json
-from ops.cli.admin.output import escape_unprintable, print_message, time_text
+from ops.cli.admin.options import Json, command
+from ops.cli.admin.output import escape_unprintable, print_message, print_outcome, time_text
 from ops.cli.cluster_options import ClusterOptions
-from ops.cli.option_groups import with_option_groups
 from ops.cli.progress import ProgressDisplay
 from ops.config.environment import DIRECTORY
 from ops.config.option_types import duration_option
 from ops.config.process_settings import ClusterSettings
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.runtime.documentation import page_path
 from ops.store.file_owner import switch_to_directory_owner
 from ops.store.running_store import find_running_stores
@@ -77,7 +76,7 @@ def rebuild_directory(
 
     switch_to_directory_owner(directory)
     _print_rebuild(
-        run(lambda: work(directory.absolute(), missing, _print_progress)).to_json(), as_json=as_json
+        run(work(directory.absolute(), missing, _print_progress)).to_json(), as_json=as_json
     )
 
 
@@ -103,19 +102,14 @@ def keep(
     """
     from ops.rebuild.embedded.lineage_choice import record_choice
 
-    try:
+    with convert_errors(OSError, to=OperationFailed):
         record_choice(directory.absolute(), drive)
-    except OSError as error:
-        raise OperationFailed(str(error)) from None
     chosen = str((drive or directory).absolute())
-    if as_json:
-        typer.echo(json.dumps({"keep": chosen}))
-    else:
-        print_message(f"the next start of `ostraka serve` continues from the state of {chosen}")
+    message = f"the next start of `ostraka serve` continues from the state of {chosen}"
+    print_outcome({"keep": chosen}, message, as_json=as_json)
 
 
-@rebuild_app.command("cluster")
-@with_option_groups
+@command(rebuild_app, "cluster")
 def rebuild_cluster(
     cluster: ClusterOptions,
     drive: Annotated[
@@ -134,7 +128,7 @@ def rebuild_cluster(
     from ops.rebuild.targets import rebuild_cluster as work
 
     settings = cluster.settings()
-    restored = run(lambda: work(settings, drive.absolute(), drives, wait, _print_progress))
+    restored = run(work(settings, drive.absolute(), drives, wait, _print_progress))
     _print_rebuild(restored.to_json(), as_json=as_json)
 
 
@@ -155,8 +149,7 @@ def _print_rebuild(restored: dict[str, int], *, as_json: bool) -> None:
     print_message(DELETION_HELD_MESSAGE)
 
 
-@rebuild_app.command("later")
-@with_option_groups
+@command(rebuild_app, "later")
 def later(
     cluster: ClusterOptions,
     put_back: Annotated[
@@ -282,7 +275,7 @@ def list_or_restore_orphans(
         except PeerUnavailable as error:
             raise OperationFailed(f"{error}. Start that node, and repeat the command") from error
 
-    return run(work_on_all_nodes)
+    return run(work_on_all_nodes())
 
 
 def _show_scanned(display: ProgressDisplay, counts: RestoreCounts, total: int, count: int) -> None:
@@ -309,8 +302,7 @@ def _print_object(item: dict[str, Any], *, as_json: bool) -> None:
     )
 
 
-@rebuild_app.command("confirm")
-@with_option_groups
+@command(rebuild_app, "confirm")
 def confirm(
     cluster: ClusterOptions, directory: RunningStoreDir = None, as_json: Json = False
 ) -> None:
@@ -326,7 +318,7 @@ def confirm(
         async with connect_store(*store) as clients:
             return (await work(clients.metastore)).incarnation
 
-    incarnation = run(confirmed)
+    incarnation = run(confirmed())
     typer.echo(
         json.dumps({"incarnation": incarnation})
         if as_json
@@ -339,8 +331,7 @@ orphans_app = typer.Typer(
 )
 
 
-@orphans_app.command("list")
-@with_option_groups
+@command(orphans_app, "list")
 def list_orphans(
     cluster: ClusterOptions, directory: RunningStoreDir = None, as_json: Json = False
 ) -> None:
@@ -350,8 +341,7 @@ def list_orphans(
         print_message(f"{counts.found} found")
 
 
-@orphans_app.command("restore")
-@with_option_groups
+@command(orphans_app, "restore")
 def restore_orphans(
     cluster: ClusterOptions,
     only: Annotated[
@@ -373,8 +363,7 @@ def restore_orphans(
         print_message(f"{counts.found} found, {counts.restored} restored, {counts.skipped} skipped")
 
 
-@orphans_app.command("resume")
-@with_option_groups
+@command(orphans_app, "resume")
 def resume_orphan_sweep(
     cluster: ClusterOptions, directory: RunningStoreDir = None, as_json: Json = False
 ) -> None:
@@ -394,5 +383,5 @@ def resume_orphan_sweep(
         async with connect_store(*store) as clients:
             await resume_sweep(clients.metastore)
 
-    run(resume_in_store)
+    run(resume_in_store())
     typer.echo(json.dumps({"resumed": True}) if as_json else "the sweep is resumed")

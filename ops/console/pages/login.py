@@ -17,10 +17,16 @@ from ops.console.forms import (
     set_note_cookie,
     uses_tls,
 )
-from ops.console.handlers import Renderer
+from ops.console.handlers import render
 from ops.console.session import SESSION_SECONDS, SIGN_IN_SECONDS, Session, SessionCookies
 from ops.console.sign_in import OidcSignInFlow
-from ops.console.store import ConsoleError, CredentialsInvalid, StoreClient, StoreEndpoints
+from ops.console.store import (
+    ConsoleError,
+    CredentialsInvalid,
+    StoreClient,
+    StoreEndpoints,
+    or_default,
+)
 from ops.text.language import translate
 from placement.runtime.clock import Clock
 
@@ -39,13 +45,11 @@ class LoginPages:
 
     def __init__(
         self,
-        render: Renderer,
         endpoints: StoreEndpoints,
         sessions: SessionCookies,
         clock: Clock,
         sign_in: OidcSignInFlow | None,
     ) -> None:
-        self._render = render
         self._endpoints = endpoints
         self._sessions = sessions
         self._clock = clock
@@ -71,7 +75,7 @@ class LoginPages:
         access_key: str = "",
     ) -> Response:
         """Render the login form. `next_page` is the page to open after sign-in."""
-        return self._render(
+        return render(
             request,
             "login",
             200 if error is None else error.status,
@@ -104,7 +108,8 @@ class LoginPages:
         store = StoreClient(self._endpoints, session, self._clock)
         try:
             _, is_operator, can_manage_users, caller = await asyncio.gather(
-                _verify_credentials(store),
+                # AccessDenied means that the key itself is valid.
+                or_default(store.list_buckets(), None, on="AccessDenied"),
                 _is_permitted(store.admin_request("GET", "v1/settings")),
                 _is_permitted(store.iam("ListUsers", MaxItems="1")),
                 _caller_name(store),
@@ -129,9 +134,7 @@ class LoginPages:
 
         Return None if the permissions cannot be determined.
         """
-        try:
-            cookie = await self._create_session(session)
-        except ConsoleError:
+        if (cookie := await or_default(self._create_session(session), None)) is None:
             return None
         return self._set_session_cookie(
             request, RedirectResponse(current_page_url(request), 303), cookie
@@ -189,9 +192,7 @@ class LoginPages:
         except ConsoleError as error:
             response = self._render_form(request, next_page, error)
         else:
-            page = self._render(
-                request, "signed_in", next_page=self._landing_page(next_page, cookie)
-            )
+            page = render(request, "signed_in", next_page=self._landing_page(next_page, cookie))
             response = self._set_session_cookie(request, page, cookie)
         response.delete_cookie(SIGN_IN_COOKIE, path=RETURN_PATH)
         return response
@@ -204,15 +205,6 @@ class LoginPages:
         response = set_note_cookie(RedirectResponse("/login", 303), note)
         response.delete_cookie(SESSION_COOKIE)
         return response
-
-
-async def _verify_credentials(store: StoreClient) -> None:
-    """Raise an error if the store does not recognize the session's credentials."""
-    try:
-        await store.list_buckets()
-    except ConsoleError as error:
-        if error.code != "AccessDenied":  # AccessDenied means that the key itself is valid.
-            raise
 
 
 async def _is_permitted(request: Awaitable[Any]) -> bool:

@@ -6,18 +6,11 @@ from typing import Annotated, Any, Final
 import typer
 
 from ops.admin.bucket_history.models import BucketHistoryView, BucketSnapshotView, PurgedKey
-from ops.cli.admin.bucket_history.prompts import (
-    Bucket,
-    Yes,
-    bucket_path,
-    confirm_loss,
-    local_time_text,
-)
+from ops.cli.admin.bucket_history.prompts import Yes, bucket_path, confirm_loss, local_time_text
 from ops.cli.admin.client import AdminRequestError
-from ops.cli.admin.options import AdminOptions, command, named_resource_path
+from ops.cli.admin.options import AdminOptions, Bucket, command
 from ops.cli.admin.output import (
     escape_unprintable,
-    print_deleted,
     print_fields,
     print_json,
     print_message,
@@ -68,7 +61,7 @@ def bucket_history(
     """Show a bucket's history, or set how long it is kept. A bucket with history can be rewound."""
     path = bucket_path(bucket, "history")
     if keep is None:
-        history = options.request(BucketHistoryView, "GET", path)
+        history = options.get(BucketHistoryView, path)
     else:
         body = {"keep_seconds": parse_keep("--keep", keep), "discard": yes}
         try:
@@ -146,7 +139,7 @@ def create_snapshot(options: AdminOptions, bucket: Bucket, name: Snapshot) -> No
 @command(snapshot_app, "list")
 def list_snapshots(options: AdminOptions, bucket: Bucket) -> None:
     """List a bucket's snapshots, and the bucket names under which S3 clients read them."""
-    snapshots = options.request(list[BucketSnapshotView], "GET", bucket_path(bucket, "snapshots"))
+    snapshots = options.get(list[BucketSnapshotView], bucket_path(bucket, "snapshots"))
     if options.as_json:
         print_json(snapshots)
         return
@@ -159,5 +152,4 @@ def list_snapshots(options: AdminOptions, bucket: Bucket) -> None:
 @command(snapshot_app, "delete")
 def delete_snapshot(options: AdminOptions, bucket: Bucket, name: Snapshot) -> None:
     """Delete a snapshot. Data that only this snapshot keeps is then reclaimed."""
-    options.send("DELETE", named_resource_path(bucket_path(bucket, "snapshots"), name))
-    print_deleted(name, as_json=options.as_json)
+    options.delete(bucket_path(bucket, "snapshots"), name)
