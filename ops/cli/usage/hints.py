@@ -46,6 +46,10 @@ def explain_usage_error(root: Command, argv: Sequence[str], error: Any) -> str:
     if command.children and call.rest and not call.rest[0].startswith("-"):
         return _unknown_command(root, command, call.rest[0])
     if name := getattr(error, "option_name", ""):
+        # The parser reads `-json` as the short option `-j`.
+        for word in (each.partition("=")[0] for each in call.rest):
+            if word[:2] == name and (word == "-help" or command.find_option(f"-{word}")):
+                return f"{command.name} has no option {word}: did you mean -{word}?"
         return _misused_option(command, name)
     if getattr(error, "param", None) is not None:
         name = parameter_name(error.param)

@@ -28,6 +28,7 @@ def test_hints_name_the_right_form(hint):
         ("mb photos", "`aws s3 mb s3://BUCKET`"),
         ("admin --dir d stauts", "did you mean status?"),
         ("admin --dir d --jsno status", "did you mean --json?"),
+        ("admin --dir d status -json", "did you mean --json?"),
         ("admin --dir d", "needs a command: see `ostraka admin --help`"),
         ("admin --", "needs a command: see `ostraka admin --help`"),
         ("admin status --dir", "--dir needs a value: --dir DIR"),
