@@ -48,7 +48,7 @@ from placement.metastore.interface import (
     key_unchanged_condition,
     prefix_end,
 )
-from placement.runtime.clock import Clock, aligned_pause
+from placement.runtime.clock import Clock, pause_until_tick
 from placement.runtime.quiet_watch import SAFETY_POLL_SECONDS
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 from placement.schemes import Scheme, widest_scheme_that_fits
@@ -640,7 +640,7 @@ class Topology:
 
     async def _poll_forever(self) -> None:
         while True:
-            await self._clock.sleep(aligned_pause(self._clock, POLL_SECONDS))
+            await self._clock.sleep(pause_until_tick(self._clock.monotonic(), POLL_SECONDS))
             await self.poll_due_nodes()
 
 

@@ -12,7 +12,7 @@ import msgspec
 
 from ops.keeper.job_status import JobStatus
 from placement.errors import MetastoreUnavailable, PeerUnavailable
-from placement.runtime.clock import Clock, aligned_pause, pause_until_tick
+from placement.runtime.clock import Clock, pause_until_tick
 from placement.runtime.quiet_watch import SAFETY_POLL_SECONDS
 from placement.runtime.supervised_tasks import is_being_cancelled
 
@@ -91,7 +91,7 @@ class Keeper:
                 self._failures[job.name].recovered = True
             pause = (self._clock.monotonic() - begun) * job.rest_factor
             if not more:
-                pause = aligned_pause(self._clock, max(pause, job.every_seconds))
+                pause += pause_until_tick(self._clock.monotonic() + pause, job.every_seconds)
             await self._clock.sleep(pause)
             if not more and job.is_idle is not None and job.is_idle(begun):
                 woken = asyncio.Event()

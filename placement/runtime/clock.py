@@ -86,18 +86,6 @@ class SystemRandomness:
         return secrets.randbits(53) / (1 << 53)
 
 
-def aligned_pause(clock: Clock, seconds: float) -> float:
-    """Return a pause of about `seconds` that ends at the same moment as other aligned pauses.
-
-    Periodic work then shares one wake-up and one batch of requests. The pause ends on a whole
-    second of the monotonic clock or, if it is shorter than a second, on a multiple of its length.
-    """
-    if not (tick := min(seconds, 1.0)):
-        return 0.0
-    now = clock.monotonic()
-    return round((now + seconds) / tick) * tick - now
-
-
 def call_at_tick(seconds: float, callback: Callable[[], object]) -> asyncio.TimerHandle:
     """Run `callback` on the event loop after `pause_until_tick`."""
     loop = asyncio.get_running_loop()
@@ -110,5 +98,7 @@ def pause_until_tick(now: float, seconds: float) -> float:
     Timers with a fixed rate then wake a machine's processes together. A multiple that is only a few
     milliseconds away is skipped, because the timer that was set for it may have fired early.
     """
+    if not seconds:
+        return 0.0
     margin = min(seconds / 10, 0.005)
     return seconds - (now + margin) % seconds + margin

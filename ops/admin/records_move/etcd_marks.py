@@ -11,7 +11,7 @@ from placement.errors import MetastoreUnavailable
 from placement.ids import Epoch
 from placement.membership.location import MovePhase, read_location
 from placement.metastore.interface import Metastore, Put
-from placement.runtime.clock import Clock, aligned_pause
+from placement.runtime.clock import Clock, pause_until_tick
 
 _UNREADABLE_EPOCH = Epoch((1 << 63) - 1)
 UNREADABLE_MAP = Put(keys.map_epoch_key(_UNREADABLE_EPOCH), b"\xffthe records are in PostgreSQL")
@@ -37,7 +37,7 @@ async def tend_etcd(etcd: Metastore, clock: Clock) -> None:
     """
     delete_at = clock.monotonic() + DELETE_AFTER_SECONDS
     while True:
-        await clock.sleep(aligned_pause(clock, CHECK_SECONDS))
+        await clock.sleep(pause_until_tick(clock.monotonic(), CHECK_SECONDS))
         try:
             if (await read_location(etcd)).phase is not MovePhase.MOVED:
                 break

@@ -46,7 +46,7 @@ from placement.metastore.interface import (
 )
 from placement.metastore.postgres.loading import DatabaseLoader
 from placement.metastore.postgres.server import PostgresDatabase
-from placement.runtime.clock import Clock, Randomness, aligned_pause
+from placement.runtime.clock import Clock, Randomness, pause_until_tick
 
 POLL_SECONDS = 1.0
 log = logging.getLogger("ostraka.metadata")
@@ -115,7 +115,7 @@ async def _wait_for_request(etcd: Metastore, clock: Clock, randomness: Randomnes
         if not await has_buckets(etcd) and await etcd.get_many([keys.MIGRATION]) == (None,):
             await request_move(etcd, randomness)
         else:
-            await clock.sleep(aligned_pause(clock, POLL_SECONDS))
+            await clock.sleep(pause_until_tick(clock.monotonic(), POLL_SECONDS))
 
 
 async def _find_outdated_processes(settings: ClusterSettings, etcd: Metastore) -> str:

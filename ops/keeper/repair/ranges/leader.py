@@ -24,7 +24,7 @@ from ops.keeper.repair.ranges.terms import MayDelete, RangeTerm
 from placement.errors import PeerUnavailable
 from placement.ids import Partition
 from placement.metastore.interface import Metastore
-from placement.runtime.clock import Clock, aligned_pause
+from placement.runtime.clock import Clock, pause_until_tick
 from placement.runtime.supervised_tasks import cancel_and_wait
 from storage_node.interface import NodeInterface, NodeTooOld
 
@@ -138,7 +138,9 @@ class RangeLeader:
         self._woken.clear()
         await self.update()
         began, was_busy = self._clock.monotonic(), bool(self._passes)
-        pause = aligned_pause(self._clock, POLL_SECONDS if self.is_busy else IDLE_POLL_SECONDS)
+        pause = pause_until_tick(
+            self._clock.monotonic(), POLL_SECONDS if self.is_busy else IDLE_POLL_SECONDS
+        )
         with suppress(TimeoutError):
             async with asyncio.timeout(pause):
                 await self._woken.wait()

@@ -11,7 +11,7 @@ from ops.keeper.target_workers import PAUSE_SECONDS, TargetWorkers
 from ops.processes import keeper_command
 from ops.processes.keeper_command import ClusterJobs
 from placement.membership.leadership import NO_TERM
-from placement.runtime.clock import aligned_pause
+from placement.runtime.clock import pause_until_tick
 from tests.support.doubles.metadata_doubles import TestClock
 from tests.support.waiting import eventually_async
 
@@ -107,8 +107,8 @@ async def test_former_leader_sends_nothing_more(monkeypatch: pytest.MonkeyPatch)
     assert (work.await_count, drop.await_count) == (1, 1)
 
 
-@pytest.mark.parametrize(("seconds", "end"), [(0.0, 0.0), (0.5, 100.5), (1.0, 101.0), (60, 160.0)])
+@pytest.mark.parametrize(("seconds", "end"), [(0.0, 0.0), (0.5, 100.5), (1.0, 101.0), (60, 120.0)])
 def test_pauses_that_begin_at_different_times_end_together(seconds: float, end: float) -> None:
     for now in (99.999, 100.0, 100.2):
-        pause = aligned_pause(MagicMock(monotonic=MagicMock(return_value=now)), seconds)
+        pause = pause_until_tick(now, seconds)
         assert now + pause == pytest.approx(end or now)

@@ -167,7 +167,7 @@ async def test_a_node_that_hangs_does_not_hold_up_the_others(
 async def test_a_reconnected_node_is_used_before_the_next_poll(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("gateway.objects.topology.aligned_pause", lambda *_: 3600)
+    monkeypatch.setattr("gateway.objects.topology.pause_until_tick", lambda *_: 3600)
     rig = await Rig().open()
     rig.topology.record_unreachable("n2")
     rig.topology.record_connected("n2")
