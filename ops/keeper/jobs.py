@@ -37,11 +37,12 @@ from ops.keeper.repair.epoch_closing import (
 )
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.ranges.records import REQUESTS
+from ops.keeper.repair.ranges.roster import REPAIR
 from ops.keeper.repair.repair import Repair, RepairCoordination
 from ops.keeper.repair.scheme_change import ObjectReencoder
 from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.keeper.replication.replicator import Replicator, remote_client_factory
-from ops.keeper.runner import Job, Keeper
+from ops.keeper.runner import Job
 from ops.keeper.scrub.scrub import Scrub
 from ops.keeper.speeds import monitor as speeds
 from ops.store.clients import Clients, build_context
@@ -314,42 +315,43 @@ class BackgroundJobs:
             and watch.is_quiet_since(begun)
         )
 
-    def jobs(self) -> list[Job]:
-        jobs = self._create_jobs()
-        conditions = {
-            "repair": self._idle_without(
-                keys.DAMAGE, changes=[keys.REBUILT], has_work=self.repair.scan.has_work
-            ),
-            # A damage mark leads to a request, which a job that is awake takes up at once.
-            "ranges": self._idle_without(
-                REQUESTS, keys.DAMAGE, has_work=self.repair.ranges.has_work
-            ),
-            "quarantine": lambda begun: (
-                not self.repair.quarantine.waiting
-                and self._clients.topology.are_nodes_quiet_since(begun)
-            ),
-            "garbage": self._idle_without(keys.GARBAGE),
-            "re-encoding": self._idle_without(keys.REDUCED_WIDTH),
-            "bucket-history": self._idle_without(
-                keys.HISTORY_HEADS, has_work=self.bucket_history.has_work
-            ),
-            "rewinds": self._idle_without(keys.RUNNING_REWINDS),
-            "notifications": self._idle_without(keys.EVENTS),
-            "replication": self._idle_without(keys.REPLICATIONS, keys.BACKFILLS),
-            "moves": self._clients.topology.is_steady_since,
-        }
-        for job in jobs:
-            job.is_idle = conditions.get(job.name)
-        return jobs
+    def _is_quarantine_idle(self, begun: float) -> bool:
+        topology = self._clients.topology
+        return not self.repair.quarantine.waiting and topology.are_nodes_quiet_since(begun)
 
-    def _create_jobs(self) -> list[Job]:
+    def jobs(self) -> list[Job]:
+        """Return the jobs. Moves and the census need the shard scan of the same keeper."""
+        idle_without, scan, ranges = self._idle_without, self.repair.scan, self.repair.ranges
+        collect_garbage = self._guard_with_trusted_metadata(self.garbage.work)
+        is_steady_since = self._clients.topology.is_steady_since
         jobs = [
-            Job("repair", self._repair, every_seconds=0.5),
-            Job("ranges", self.repair.ranges.work, every_seconds=0.0, rest_factor=0.0),
-            Job("quarantine", self.repair.quarantine.work, every_seconds=0.5),
-            Job("census", self.repair.scan.redundancy.work, every_seconds=5.0),
-            Job("garbage", self._guard_with_trusted_metadata(self.garbage.work), every_seconds=3.0),
-            Job("re-encoding", self.reencode.work, every_seconds=1.0),
+            Job(
+                "repair",
+                self._repair,
+                every_seconds=0.5,
+                is_idle=idle_without(keys.DAMAGE, changes=[keys.REBUILT], has_work=scan.has_work),
+            ),
+            Job(
+                "ranges",
+                ranges.work,
+                every_seconds=0.0,
+                rest_factor=0.0,
+                # A damage mark leads to a request, which a job that is awake takes up at once.
+                is_idle=idle_without(REQUESTS, keys.DAMAGE, has_work=ranges.has_work),
+                election=REPAIR,
+                on_every_keeper=True,
+            ),
+            Job(
+                "quarantine",
+                self.repair.quarantine.work,
+                every_seconds=0.5,
+                is_idle=self._is_quarantine_idle,
+                election=REPAIR,
+                on_every_keeper=True,
+            ),
+            Job("census", scan.redundancy.work, every_seconds=5.0, election=REPAIR),
+            Job("garbage", collect_garbage, every_seconds=3.0, is_idle=idle_without(keys.GARBAGE)),
+            Job("re-encoding", self.reencode.work, 1.0, is_idle=idle_without(keys.REDUCED_WIDTH)),
             Job(
                 "sweep",
                 self._sweep,
@@ -389,22 +391,30 @@ class BackgroundJobs:
                 self.bucket_history.work,
                 every_seconds=1.0,
                 drop=self.bucket_history.forget,
+                is_idle=idle_without(keys.HISTORY_HEADS, has_work=self.bucket_history.has_work),
             ),
-            Job("rewinds", self.rewinds.work, REWIND_POLL_SECONDS),
+            Job(
+                "rewinds",
+                self.rewinds.work,
+                REWIND_POLL_SECONDS,
+                is_idle=idle_without(keys.RUNNING_REWINDS),
+            ),
             Job("inventories", self.inventories.work, self.inventories.every_seconds),
             Job(
                 "notifications",
                 self._deliver_notifications,
                 every_seconds=1.0,
                 drop=self.notifications.close,
+                is_idle=idle_without(keys.EVENTS),
             ),
             Job(
                 "replication",
                 self.replications.work,
                 every_seconds=1.0,
                 drop=self.replications.close,
+                is_idle=idle_without(keys.REPLICATIONS, keys.BACKFILLS),
             ),
-            Job("moves", self.moves.work, every_seconds=1.0),
+            Job("moves", self.moves.work, 1.0, is_idle=is_steady_since, election=REPAIR),
         ]
         if isinstance(clock := self._clients.clock, StoreClock):  # simulations have their own time
             jobs.append(Job("time", clock.work, every_seconds=1.0))
@@ -420,7 +430,3 @@ class BackgroundJobs:
         await self.replications.close()
         await self._event_targets.close()
         await self.accounting.close()
-
-    def keeper(self) -> Keeper:
-        """Return a runner for the jobs of `serve`, which need no leadership."""
-        return Keeper(self.jobs(), self._clients.clock, self.failures)

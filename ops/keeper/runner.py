@@ -36,6 +36,9 @@ class Job(msgspec.Struct):
     `is_idle` receives the monotonic time at which the last step began, and returns whether another
     step would still find nothing to do. It must not do I/O. An idle job runs only every
     `SAFETY_POLL_SECONDS`.
+
+    In a cluster, the winner of the election named `election`, by default the job's name, publishes
+    the job's status. Only that keeper runs the job, unless it is `on_every_keeper`.
     """
 
     name: str
@@ -45,18 +48,28 @@ class Job(msgspec.Struct):
     drop: Callable[[], Awaitable[None]] | None = None
     rest_factor: float = REST_FACTOR
     step_aside_seconds: Callable[[], float] | None = None
-    is_idle: Callable[[float], bool] | None = None
+    is_idle: Callable[[float], bool] = lambda _: False
+    election: str = ""
+    on_every_keeper: bool = False
+
+    def __post_init__(self) -> None:
+        self.election = self.election or self.name
 
 
 class Keeper:
     """Runs each background job in its own task."""
 
     def __init__(
-        self, jobs: list[Job], clock: Clock, failures: dict[str, JobStatus] | None = None
+        self,
+        jobs: list[Job],
+        clock: Clock,
+        failures: dict[str, JobStatus] | None = None,
+        may_sleep: Callable[[Job, float], bool] = lambda job, begun: job.is_idle(begun),
     ) -> None:
         """Record the failures of each job in `failures`, under the job's name."""
         self._failures = {} if failures is None else failures
         self._jobs = jobs
+        self._may_sleep = may_sleep
         self._clock = clock
         self._sleepers: dict[asyncio.Event, Callable[[], bool]] = {}
         """The event that wakes each sleeping job, and whether that job is still idle."""
@@ -65,8 +78,7 @@ class Keeper:
         async with asyncio.TaskGroup() as group:
             for job in self._jobs:
                 group.create_task(self._run_job_loop(job), name=job.name)
-            if any(job.is_idle for job in self._jobs):
-                group.create_task(self._wake_jobs(), name="waking jobs")
+            group.create_task(self._wake_jobs(), name="waking jobs")
 
     async def _run_job_loop(self, job: Job) -> None:
         await self._clock.sleep(job.first_after_seconds)
@@ -93,9 +105,9 @@ class Keeper:
             if not more:
                 pause += pause_until_tick(self._clock.monotonic() + pause, job.every_seconds)
             await self._clock.sleep(pause)
-            if not more and job.is_idle is not None and job.is_idle(begun):
+            if not more and self._may_sleep(job, begun):
                 woken = asyncio.Event()
-                self._sleepers[woken] = partial(job.is_idle, begun)
+                self._sleepers[woken] = partial(self._may_sleep, job, begun)
                 await woken.wait()
 
     async def _wake_jobs(self) -> None:

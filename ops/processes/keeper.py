@@ -14,6 +14,7 @@ from ops.admin.bucket_history.store_default import DefaultKeepOption
 from ops.canary.canary import Canary
 from ops.config.process_settings import ProcessSettings
 from ops.keeper.jobs import BackgroundJobs
+from ops.keeper.runner import Keeper
 from ops.processes.audit import open_audit_log, reopen_on_sighup
 from ops.runtime.process_metrics import ProcessWatch
 from ops.store.clients import connect
@@ -67,7 +68,7 @@ async def run_keeper(
         settings.trusted_proxies,
     )
     canary.start()
-    working = asyncio.create_task(duties.keeper().run())
+    working = asyncio.create_task(Keeper(duties.jobs(), clients.clock, duties.failures).run())
     try:
         await port.start()
         ready()

@@ -6,6 +6,7 @@ import logging
 import socket
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 
@@ -46,18 +47,6 @@ from placement.runtime.supervised_tasks import gather_all
 
 CHECK_SECONDS = 1.0
 PUBLISH_SECONDS = 2.0
-ON_EVERY_KEEPER = ("ranges", "quarantine")
-"""The jobs that have no single leader, because the keepers share the ranges of partitions."""
-SHARED_LEADERS = {"moves": REPAIR, "census": REPAIR}
-"""Maps each job without a leader of its own to the job whose leader runs it. Moves and the
-redundancy count both rely on the results of the same keeper's shard scan.
-"""
-PUBLISHED_WITH = (
-    SHARED_LEADERS
-    | {"last-seen": "sightings"}
-    | dict.fromkeys(("history", "progress", "drive watch", *ON_EVERY_KEEPER), REPAIR)
-)
-"""Maps a job to the job whose leader publishes its status, where the two differ."""
 log = logging.getLogger("ostraka.keeper")
 
 
@@ -126,6 +115,10 @@ class ClusterJobs:
         self._leadership = leadership
         self._terms: dict[str, int] = {}
         """For each job, the leadership term in which this keeper last started it."""
+        self._has_worked: set[str] = set()
+        """The jobs whose last step this keeper ran as their leader."""
+        self._elections = {"last-seen": "sightings"}
+        """The election whose winner publishes each job's status."""
         maps = MapStore(clients.metastore)
         self.departures = OfflineDriveMonitor(
             clients.membership, maps, clients.member.view, clients.clock, grace_seconds
@@ -144,64 +137,50 @@ class ClusterJobs:
         self.compaction = revision_compaction.RevisionCompaction(clients.membership, clients.clock)
 
     def keeper(self) -> Keeper:
+        everywhere = partial(Job, election=REPAIR, on_every_keeper=True)
         jobs = [
-            self._wake_with_roster(job)
-            if job.name in ON_EVERY_KEEPER
-            else self._require_leadership(job)
-            for job in self.duties.jobs()
+            *self.duties.jobs(),
+            # Every keeper compacts. A full etcd grants no leases, so a restarted keeper could not
+            # become the leader just when compaction is needed.
+            everywhere("history", self.compaction.work, revision_compaction.EVERY_SECONDS),
+            # Every keeper tracks offline drives, so that a new leader does not restart the grace
+            # period.
+            Job(
+                "departures",
+                self._run_offline_drives_job,
+                every_seconds=1.0,
+                is_idle=lambda _: not self.departures.has_work(),
+                on_every_keeper=True,
+            ),
+            everywhere("progress", self._publish_job_statuses, PUBLISH_SECONDS),
+            # Every keeper records when drives were last seen, in case the leader fails together
+            # with them.
+            everywhere("drive watch", self.duties.last_seen.poll, SIGHTING_SECONDS),
         ]
-        # Every keeper compacts. A full etcd grants no leases, so a restarted keeper could not
-        # become the leader just when compaction is needed.
-        compaction = Job(
-            "history", self.compaction.work, every_seconds=revision_compaction.EVERY_SECONDS
-        )
-        # Every keeper tracks offline drives, so that a new leader does not restart the grace
-        # period.
-        departures = Job(
-            "departures",
-            self._run_offline_drives_job,
-            every_seconds=1.0,
-            is_idle=self._are_departures_idle,
-        )
-        publishing = Job("progress", self._publish_job_statuses, every_seconds=PUBLISH_SECONDS)
-        # Every keeper records when drives were last seen, in case the leader fails together with
-        # them.
-        watching = Job("drive watch", self.duties.last_seen.poll, every_seconds=SIGHTING_SECONDS)
-        return Keeper(
-            [*jobs, compaction, departures, publishing, watching],
-            self._clients.clock,
-            self.duties.failures,
-        )
+        self._elections.update({job.name: job.election for job in jobs})
+        jobs = [job if job.on_every_keeper else self._require_leadership(job) for job in jobs]
+        return Keeper(jobs, self._clients.clock, self.duties.failures, self._may_sleep)
 
-    def _wake_with_roster(self, job: Job) -> Job:
-        """Make a job that the keepers share also wake when one of them joins or leaves."""
-        if (is_idle := job.is_idle) is not None:
-            job.is_idle = lambda begun: is_idle(begun) and self._is_settled_since(REPAIR, begun)
-        return job
-
-    def _is_settled_since(self, name: str, moment: float) -> bool:
-        """Return whether neither the drives nor the leaders have changed since `moment`.
+    def _may_sleep(self, job: Job, begun: float) -> bool:
+        """Return whether a job has no work here, and neither drives nor leaders have changed.
 
         The machine that takes a leader with it may also silence the watch of the leaders, so its
         drives count too.
         """
-        is_steady = self._clients.topology.is_steady_since(moment)
-        return is_steady and self._leadership.is_settled_since(name, moment)
+        if job.on_every_keeper:
+            is_idle = job.is_idle(begun)
+        elif self._leadership.term(job.election) == NO_TERM:
+            is_idle = job.name not in self._has_worked  # else its work must be dropped first
+        else:
+            is_idle = job.name in self._has_worked and job.is_idle(begun)
+        is_steady = self._clients.topology.is_steady_since(begun)
+        return is_idle and is_steady and self._leadership.is_settled_since(job.election, begun)
 
     def _require_leadership(self, job: Job) -> Job:
-        work, is_idle, name = job.work, job.is_idle, SHARED_LEADERS.get(job.name, job.name)
-        has_worked = False
-
-        def is_idle_or_follower(begun: float) -> bool:
-            if self._leadership.term(name) == NO_TERM:
-                is_waiting = not has_worked  # else its work must be dropped first
-            else:
-                is_waiting = has_worked and is_idle is not None and is_idle(begun)
-            return is_waiting and self._is_settled_since(name, begun)
+        work, name = job.work, job.election
 
         async def led() -> bool | None:
-            nonlocal has_worked
-            has_worked = False
+            self._has_worked.discard(job.name)
             if job.drop is not None and self._leadership.term(name) != self._terms.get(name):
                 await job.drop()  # another keeper may have taken the work over
             if not await self._leadership.leads(name) or not await self._prepare_job_for_term(name):
@@ -210,14 +189,14 @@ class ClusterJobs:
             if job.name == "moves" and not await self._fence.is_intact():
                 await self._leadership.resign(name)  # no epoch could be closed in this term
                 return False
-            has_more, has_worked = await self._run_while_leader(name, work), True
+            has_more = await self._run_while_leader(name, work)
+            self._has_worked.add(job.name)
             if job.step_aside_seconds and (seconds := job.step_aside_seconds()):
                 await self._leadership.resign(name)
                 await self._clients.clock.sleep(seconds)
             return has_more
 
-        job.work, job.is_idle = led, is_idle_or_follower
-        return job
+        return msgspec.structs.replace(job, work=led)
 
     async def _prepare_job_for_term(self, name: str) -> bool:
         """Prepare a job for this keeper's leadership term, and return False if the term has ended.
@@ -271,9 +250,6 @@ class ClusterJobs:
             if leads:
                 await self.duties.snapshot.finish()
 
-    def _are_departures_idle(self, begun: float) -> bool:
-        return not self.departures.has_work() and self._is_settled_since("departures", begun)
-
     async def _run_offline_drives_job(self) -> None:
         leads = await self._leadership.leads("departures")
         await self.departures.work(decides=leads)
@@ -283,7 +259,7 @@ class ClusterJobs:
         await gather_all(
             self._leadership.publish(name, msgspec.json.encode(status))
             for name, status in self.duties.statuses().items()
-            if PUBLISHED_WITH.get(name, name) in self._leadership.held
+            if self._elections.get(name, name) in self._leadership.held
         )
 
 

@@ -76,7 +76,7 @@ def test_status_shows_a_jobs_failures_and_last_error(monkeypatch):
 
 def test_every_job_has_a_status_for_its_failures():
     source = inspect.getsource(jobs_module) + inspect.getsource(keeper_command)
-    names = set(re.findall(r'\bJob\(\s*"([^"]+)"', source))
+    names = set(re.findall(r'\b(?:Job|everywhere)\(\s*"([^"]+)"', source))
     statuses = JobStatuses()
     for name in names:
         statuses.add_failures(name, JobStatus(1))
