@@ -113,7 +113,6 @@ class Canary:
         self._task: asyncio.Task[None] | None = None
         self._seen_records: set[tuple[bytes, int]] = set()
         self._next_search = 0.0
-        self._is_closed = False
 
     def start(self) -> None:
         """Start the periodic write, read and delete in the background, unless the canary is off."""
@@ -122,7 +121,6 @@ class Canary:
 
     async def close(self) -> None:
         """Stop the canary, briefly waiting for its requests so that no object is left behind."""
-        self._is_closed = True
         if self._task is not None:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
@@ -133,8 +131,7 @@ class Canary:
 
     def start_and_report(self) -> CanaryResult:
         """Return `result`, and start the canary if nobody has needed it so far."""
-        if not self._is_closed:
-            self.start()
+        self.start()
         return self.result()
 
     def result(self) -> CanaryResult:

@@ -82,7 +82,7 @@ from placement.metastore.key_watch import KeyWatch
 from placement.rpc.handshake import format_address
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.quiet_watch import SAFETY_POLL_SECONDS
-from placement.runtime.supervised_tasks import gather_all
+from placement.runtime.supervised_tasks import gather_all, run_until_first_ends
 from placement.runtime.tls import TlsFiles, client_context
 from placement.schemes import Scheme
 
@@ -107,18 +107,11 @@ async def run_agent(
     settings = directory.settings()
     assert settings is not None
     state = StateFile(directory)
-    works = (
+    await run_until_first_ends(
         _reconcile_and_admit(directory, settings, state),
         maintain_etcd(directory, settings, state),
         stop.wait(),
     )
-    tasks = [asyncio.ensure_future(work) for work in works]
-    await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-    for task in tasks:
-        task.cancel()
-    for outcome in await asyncio.gather(*tasks, return_exceptions=True):
-        if isinstance(outcome, Exception):
-            raise outcome
 
 
 async def _reconcile_and_admit(

@@ -1,5 +1,6 @@
 """Opens the admin API of a cluster's gateway and of a cluster's keeper."""
 
+import contextlib
 import socket
 
 from gateway.http.audit_log import AuditLog
@@ -8,8 +9,12 @@ from ops.admin.api.root_keys import RememberedRootKeys
 from ops.admin.api.routing import BackendReadinessGate
 from ops.admin.api.server import AdminPortServer
 from ops.admin.backend.backend import AdminBackend
+from ops.admin.backend.cluster import ClusterDeployment
+from ops.canary.canary import Canary
 from ops.config.process_settings import ProcessSettings
 from ops.processes.audit import open_audit_log, reopen_on_sighup
+from ops.runtime.process_metrics import ProcessWatch
+from ops.store.clients import Clients
 
 
 class AdminApiPort(AdminPortServer):
@@ -20,6 +25,8 @@ class AdminApiPort(AdminPortServer):
 
     def __init__(self, settings: ProcessSettings, listener: socket.socket) -> None:
         self._settings = settings
+        self._watch = ProcessWatch(settings.role).start()
+        self._resources = contextlib.AsyncExitStack()
         self.gate = BackendReadinessGate()
         self._audit_log: AuditLog | None = None
         super().__init__(
@@ -30,19 +37,30 @@ class AdminApiPort(AdminPortServer):
             settings.trusted_proxies,
         )
 
-    def admit(self, backend: AdminBackend) -> None:
-        """Open the audit log, then start accepting signed admin requests. SIGHUP reopens the
-        log.
+    def admit(self, clients: Clients) -> None:
+        """Open the audit log and accept signed requests. `stop` closes `clients`.
+
+        The canary of a process without workers starts when its result is first requested.
         """
-        self._audit_log = open_audit_log(self._settings, backend.clients)
+        settings, on_stop = self._settings, self._resources.push_async_callback
+        on_stop(clients.close)
+        canary = Canary(clients, settings.encryption)
+        on_stop(canary.close)
+        deployment = ClusterDeployment(clients)
+        backend = AdminBackend(settings, clients, deployment, self._watch, canary.start_and_report)
+        on_stop(backend.close)
+        if settings.workers:
+            canary.start()
+            backend.traffic.start()
+        self._audit_log = open_audit_log(settings, clients)
+        if self._audit_log is not None:
+            on_stop(self._audit_log.lines.close)
         reopen_on_sighup(self._audit_log)
-        if backend.clients.member is not None:
-            self.gate.root_keys = RememberedRootKeys(backend.clients)
+        self.gate.root_keys = RememberedRootKeys(clients)
+        on_stop(self.gate.root_keys.close)
         self.gate.backend = backend
 
     async def stop(self) -> None:
+        self._watch.stop()
         await super().stop()
-        if self.gate.root_keys is not None:
-            await self.gate.root_keys.close()
-        if self._audit_log is not None:
-            await self._audit_log.lines.close()
+        await self._resources.aclose()

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from ops.admin.api.server import AdminPortServer
 from ops.config.errors import ConfigError, build_listen_error
 from ops.config.gateway import local_client_url
+from ops.config.process_settings import ProcessSettings
 from ops.config.sign_in_settings import SignInSettings
 from ops.console.app import Console
 from ops.console.session import SessionCookies
@@ -57,6 +58,28 @@ def run_console_command(config: ConsoleConfig) -> None:
         )
 
     run_process(main, STOP_SIGNALS)
+
+
+async def run_console(
+    settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
+) -> None:
+    """Serve the web console until `stop` is set."""
+    place = StoreEndpoints(
+        settings.endpoint,
+        settings.admin_url,
+        settings.region,
+        public_endpoint=settings.public_endpoint,
+        pinned_certificate=settings.tls_cert,
+    )
+    await serve_console(
+        place,
+        settings.cluster_key,  # a stable key, so that sessions survive a restart
+        socket.socket(fileno=settings.console_fd),
+        (settings.tls_cert, settings.tls_key),
+        stop,
+        ready,
+        settings.sign_in,
+    )
 
 
 async def serve_console(

@@ -35,47 +35,39 @@ def run_gateway(cluster: ClusterSettings, config: GatewayConfig, leave_seconds: 
         print_error(str(error))
         return 1
     with temporary_run_directory() as run:
-        return _supervise(cluster, config, leave_seconds, run, ports)
-
-
-def _supervise(
-    cluster: ClusterSettings,
-    config: GatewayConfig,
-    leave_seconds: float,
-    run: str,
-    ports: ListeningPorts,
-) -> int:
-    settings = msgspec.structs.replace(
-        process_settings(config, "admin", cluster.cluster_key),
-        run=run,
-        cluster=cluster,
-    )
-    admin = ports.admin.fileno()
-    children = [
-        build_child_for_role("admin", msgspec.structs.replace(settings, admin_fd=admin), (admin,)),
-        *ports.worker_children(settings),
-    ]
-    supervisor = Supervisor(children, print_error)
-    try:
-        print_status(
-            f"admin {config.local_client_url(ports.admin.getsockname()[1])} (health, metrics)"
+        settings = msgspec.structs.replace(
+            process_settings(config, "admin", cluster.cluster_key),
+            run=run,
+            cluster=cluster,
         )
-        supervisor.start(math.inf)  # the workers wait for the cluster
-        print_website_url(config, ports)
-        print_status(f"ready {config.local_client_url(ports.s3[0].getsockname()[1])}")
-        notify(READY)
-        supervisor.run()
-        print_status("stopping")
-        notify(STOPPING)
-        for child in children:
-            supervisor.send_signal(child.name, signal.SIGUSR1)
-        time.sleep(leave_seconds)
-        ports.stop_accepting()
-        return 0
-    except StartInterrupted:
-        return 0
-    except StartFailed as error:
-        print_error(str(error))
-        return 1
-    finally:
-        supervisor.stop()
+        admin = ports.admin.fileno()
+        children = [
+            build_child_for_role(
+                "admin", msgspec.structs.replace(settings, admin_fd=admin), (admin,)
+            ),
+            *ports.worker_children(settings),
+        ]
+        supervisor = Supervisor(children, print_error)
+        try:
+            print_status(
+                f"admin {config.local_client_url(ports.admin.getsockname()[1])} (health, metrics)"
+            )
+            supervisor.start(math.inf)  # the workers wait for the cluster
+            print_website_url(config, ports)
+            print_status(f"ready {config.local_client_url(ports.s3[0].getsockname()[1])}")
+            notify(READY)
+            supervisor.run()
+            print_status("stopping")
+            notify(STOPPING)
+            for child in children:
+                supervisor.send_signal(child.name, signal.SIGUSR1)
+            time.sleep(leave_seconds)
+            ports.stop_accepting()
+            return 0
+        except StartInterrupted:
+            return 0
+        except StartFailed as error:
+            print_error(str(error))
+            return 1
+        finally:
+            supervisor.stop()

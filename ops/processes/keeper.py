@@ -1,7 +1,6 @@
 """The keeper process of `serve`, which runs the background jobs and the admin port."""
 
 import asyncio
-import contextlib
 import socket
 from collections.abc import Callable
 from functools import partial
@@ -21,6 +20,7 @@ from ops.store.clients import connect
 from ops.store.map_store import MapStore
 from ops.store.requested_scheme import apply_scheme
 from placement.runtime.cpu_pressure import CpuPressureMeter
+from placement.runtime.supervised_tasks import run_until_first_ends
 from placement.schemes import Scheme
 
 BUFFERS = 2
@@ -68,20 +68,15 @@ async def run_keeper(
         settings.trusted_proxies,
     )
     canary.start()
-    working = asyncio.create_task(Keeper(duties.jobs(), clients.clock, duties.failures).run())
     try:
         await port.start()
         ready()
-        await port.serve_until(stop, working)
-        if working.done():
-            working.result()
+        keeper = Keeper(duties.jobs(), clients.clock, duties.failures)
+        await run_until_first_ends(port.serve_until(stop), keeper.run())
     finally:
         watch.stop()
         default_keep.stop()
         await canary.close()  # before the last changes are copied to the drives
-        working.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await working
         if stop.is_set():
             await duties.last_seen.finish()
             await duties.snapshot.finish()

@@ -10,9 +10,6 @@ from functools import partial
 
 import msgspec
 
-from ops.admin.backend.backend import AdminBackend
-from ops.admin.backend.cluster import ClusterDeployment
-from ops.canary.canary import Canary
 from ops.config.errors import ConfigError
 from ops.config.port_options import S3Options
 from ops.config.process_settings import (
@@ -36,14 +33,13 @@ from ops.processes.admin_port import AdminApiPort
 from ops.processes.keeper import BUFFERS
 from ops.processes.output import print_status, set_log_role
 from ops.processes.sockets import open_port
-from ops.runtime.process_metrics import ProcessWatch
 from ops.store.clients import Clients, connect_cluster
 from ops.store.map_store import MapStore
 from placement.errors import MetastoreUnavailable
 from placement.membership.leadership import NO_TERM, Leadership
 from placement.metastore.interface import Compare
 from placement.runtime.cpu_pressure import CpuPressure, CpuPressureMeter, no_cpu_pressure
-from placement.runtime.supervised_tasks import gather_all
+from placement.runtime.supervised_tasks import gather_all, run_until_first_ends
 
 CHECK_SECONDS = 1.0
 PUBLISH_SECONDS = 2.0
@@ -268,54 +264,23 @@ async def run_cluster_keeper(
 ) -> None:
     """Run a cluster's keeper until `stop` is set. Raises OperationFailed."""
     set_log_role("keeper", default_level=logging.INFO)
-    watch = ProcessWatch("keeper").start()
     settings = options.settings
     assert settings.cluster is not None
     port = AdminApiPort(settings, options.listener)
     await port.start()
-    clients: Clients | None = None
-    canary: Canary | None = None
-    leadership: Leadership | None = None
-    working: asyncio.Task[None] | None = None
-    duties: ClusterJobs | None = None
-    try:
+    async with contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback(port.stop)
         clients = await connect_cluster(settings.cluster, "keeper", buffers=BUFFERS)
-        canary = Canary(clients, settings.encryption)
-        # Under `ostraka up`, the gateway's canary already tests the store from this machine.
-        if not settings.cluster.machine_directory:
-            canary.start()
-        name = options.name
-        leadership = Leadership(clients.membership, name, clients.clock)
+        port.admit(clients)
+        leadership = Leadership(clients.membership, options.name, clients.clock)
         leadership.start()
-        duties = ClusterJobs(
+        stack.push_async_callback(leadership.close)
+        jobs = ClusterJobs(
             clients, leadership, options.grace_seconds, settings.encryption, CpuPressureMeter()
         )
-        port.admit(
-            AdminBackend(
-                settings, clients, ClusterDeployment(clients), watch, canary.start_and_report
-            )
-        )
-        working = asyncio.create_task(duties.keeper().run())
+        stack.push_async_callback(jobs.duties.close)
         ready()
-        print_status(f"ready keeper {name}")
-        await port.serve_until(stop, working)
-        if working.done():
-            working.result()
-    finally:
-        watch.stop()
-        if canary is not None:
-            await canary.close()
-        if working is not None:
-            working.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await working
-        if duties is not None:
-            if stop.is_set():
-                await duties.finish()
-            await duties.duties.close()
-        if leadership is not None:
-            with contextlib.suppress(MetastoreUnavailable):
-                await leadership.close()
-        await port.stop()
-        if clients is not None:
-            await clients.close()
+        print_status(f"ready keeper {options.name}")
+        await run_until_first_ends(port.serve_until(stop), jobs.keeper().run())
+        if stop.is_set():
+            await jobs.finish()

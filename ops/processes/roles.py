@@ -79,7 +79,7 @@ def load_role(role: str) -> RoleMain:
 
         return run_keeper
     if role == "console":
-        from ops.processes.console import run_console
+        from ops.processes.console_command import run_console
 
         return run_console
     if role == "admin":

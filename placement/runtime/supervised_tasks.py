@@ -48,6 +48,20 @@ async def gather_all(awaitables: Iterable[Awaitable[T]]) -> list[T]:
     return results
 
 
+async def run_until_first_ends(*works: Awaitable[object]) -> None:
+    """Run until one of the works ends, wait for the others to clean up, and raise its error."""
+    tasks = [asyncio.ensure_future(work) for work in works]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()
+        outcomes = await asyncio.gather(*tasks, return_exceptions=True)
+    for outcome in outcomes:
+        if isinstance(outcome, Exception):
+            raise outcome
+
+
 def is_being_cancelled() -> bool:
     """Return whether the current task is being cancelled. If it is not, a CancelledError came from
     something that it awaited, and propagating it would end the task silently."""

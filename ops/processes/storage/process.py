@@ -47,6 +47,7 @@ from placement.metastore.sqlite.store import SqliteOwner
 from placement.rpc.server import RpcServer
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.cpu_pressure import CpuPressureMeter
+from placement.runtime.supervised_tasks import run_until_first_ends
 from placement.schemes import Scheme
 from storage_node.drive.supervisor import DriveAdmission, DriveConfig, NodeConfig
 from storage_node.formats.identity import DriveRejected
@@ -109,7 +110,7 @@ async def run_storage(
                 await recover_recent_objects(settings)
             mark_writer.start()
             ready()
-            await _wait_for_any(stop, owner.broken)
+            await run_until_first_ends(stop.wait(), owner.broken.wait())
             watch.stop()
             await server.close()
             await mark_writer.finish()
@@ -202,15 +203,6 @@ async def _start_metadata_log(
         return metadata_log
     except (MetastoreUnavailable, StoreDirectoryError, OSError) as error:
         raise OperationFailed(f"cannot start the metadata log on the drives: {error}") from error
-
-
-async def _wait_for_any(*events: asyncio.Event) -> None:
-    waiting = [asyncio.ensure_future(event.wait()) for event in events]
-    try:
-        await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        for future in waiting:
-            future.cancel()
 
 
 def _commit_stats(owner: SqliteOwner) -> CommitStats:

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -34,6 +34,7 @@ from placement.metastore.rpc_handlers import serve_metastore
 from placement.rpc.handshake import ClusterKey, format_address, node_server_name
 from placement.rpc.server import RpcServer
 from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.runtime.supervised_tasks import run_until_first_ends
 
 CHECK_SECONDS: Final = 0.25
 DATABASE_CHECK_SECONDS: Final = 15.0
@@ -60,7 +61,7 @@ async def run_writer(
     """Run the writer of the keeper `name` until `stop` is set. Raises OperationFailed."""
     set_log_role("writer", default_level=logging.INFO)
     ready()  # at once, so that the keeper answers health checks while etcd is unavailable
-    await _run_until_first_ends(stop.wait(), _join_and_run(cluster, settings, name))
+    await run_until_first_ends(stop.wait(), _join_and_run(cluster, settings, name))
 
 
 async def _join_and_run(cluster: ClusterSettings, settings: WriterSettings, name: str) -> None:
@@ -101,7 +102,7 @@ class WriterProcess:
     async def run(self) -> None:
         """Run until cancelled."""
         try:
-            await _run_until_first_ends(
+            await run_until_first_ends(
                 self._stand_for_election(), self._read_statistics(), self._publish_reports()
             )
         finally:
@@ -132,7 +133,7 @@ class WriterProcess:
     async def _run_term(self, term: WriterTerm) -> None:
         self._is_elected = True
         try:
-            await _run_until_first_ends(term.hold(), self._serve(term))
+            await run_until_first_ends(term.hold(), self._serve(term))
             _log.warning("this writer stops serving, because another one was elected")
         finally:
             self._is_elected = False
@@ -174,7 +175,7 @@ class WriterProcess:
         try:
             term.announce(encode(address))
             _log.info("serving the records of %s at %s", self._database.address, address.address)
-            await _run_until_first_ends(
+            await run_until_first_ends(
                 self._resign_if_failing(writer, term),
                 self._resign_if_replaced(writer, term),
                 tend_etcd(self._etcd, self._clock),
@@ -306,17 +307,3 @@ class WriterProcess:
                 await self._clock.sleep(REPORT_SECONDS)
         finally:
             await release(lease)
-
-
-async def _run_until_first_ends(*works: Awaitable[object]) -> None:
-    """Run until one of the works ends, wait for the others to clean up, and raise its error."""
-    tasks = [asyncio.ensure_future(work) for work in works]
-    try:
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        for task in tasks:
-            task.cancel()
-        outcomes = await asyncio.gather(*tasks, return_exceptions=True)
-    for outcome in outcomes:
-        if isinstance(outcome, Exception):
-            raise outcome
