@@ -23,9 +23,10 @@ from ops.config.errors import ConfigError
 from ops.config.process_settings import NODE, ClusterSettings, EncryptionSettings, ProcessSettings
 from ops.errors import OperationFailed
 from ops.runtime.process_metrics import CommitStats
+from ops.store.metadata_wait import wait_for_metadata
 from ops.store.time.clock import MachineClocks, StoreClock
 from placement.codec import codec_for
-from placement.errors import MetadataFormatTooNew, MetastoreUnavailable
+from placement.errors import MetastoreUnavailable
 from placement.membership.movable_records import MovableRecords
 from placement.membership.records import ClusterRecord, MembershipError, NodeRecord
 from placement.membership.view import MembershipView
@@ -52,8 +53,6 @@ COMMAND_TIMEOUT_SECONDS = 20.0
 """How long an administrative command waits for etcd."""
 KEEPER = "keeper"
 """The process role whose requests have lower priority than client requests."""
-MAP_WAIT_SECONDS = 0.5
-ATTEMPTS_BEFORE_WARNING = 4
 NODE_CONNECT_SECONDS = 3.0
 LOAD_SECONDS = 5.0
 
@@ -156,7 +155,7 @@ async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
     clock, randomness = StoreClock(metastore, MachineClocks()), SystemRandomness()
     topology = Topology(nodes, metastore, clock)
     await topology.start()
-    await _start_with_retries(clock.start, patient=True)
+    await wait_for_metadata(clock.start)
     return await _wait_for_settings(
         _build_clients(
             settings.cluster_key,
@@ -206,13 +205,13 @@ async def connect_cluster(
         # Wait before connecting to the nodes, which report every connected gateway as serving.
         check = partial(require_current_records, membership, metastore, settings.database)
         try:
-            await _start_with_retries(check, patient=True)
+            await wait_for_metadata(check)
         except OperationFailed:
             await stores.close()
             raise
         name += WITH_DATABASE
     view = MembershipView(membership, clock)
-    await _start_with_retries(view.start, patient=patient)
+    await wait_for_metadata(view.start, patient=patient)
 
     def on_connect(node: str) -> None:
         topology.record_connected(node)
@@ -233,9 +232,9 @@ async def connect_cluster(
     topology = Topology(nodes, metastore, clock, view=view)
     store_clock = StoreClock(metastore, MachineClocks(), partial(_one_node_per_host, view, nodes))
     try:
-        await _start_with_retries(topology.start, patient=patient)
+        await wait_for_metadata(topology.start, patient=patient)
         await _wait_for_nodes(topology, view)
-        await _start_with_retries(store_clock.start, patient=patient)
+        await wait_for_metadata(store_clock.start, patient=patient)
     except OperationFailed:
         for close in (nodes.close, view.close, stores.close):
             await close()
@@ -349,21 +348,6 @@ def node_client_factory(
         return client
 
     return dial
-
-
-async def _start_with_retries(start: Callable[[], Awaitable[None]], *, patient: bool) -> None:
-    """Call `start`. If `patient`, retry until the metadata store responds and has the data."""
-    attempts = 0
-    while True:
-        try:
-            return await start()
-        except MetastoreUnavailable as error:
-            if not patient or isinstance(error, MetadataFormatTooNew):
-                raise OperationFailed(str(error)) from error
-            attempts += 1
-            if attempts == ATTEMPTS_BEFORE_WARNING:
-                logging.getLogger("ostraka.cluster").warning("waiting: %s", error)
-            await asyncio.sleep(MAP_WAIT_SECONDS)
 
 
 async def _wait_for_nodes(topology: Topology, view: MembershipView) -> None:

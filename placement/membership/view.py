@@ -18,7 +18,6 @@ from placement.metastore.interface import Event, KeyValue, Metastore, Range, pre
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 
-RETRY_SECONDS = 0.5
 _log = logging.getLogger("ostraka.membership")
 
 
@@ -83,17 +82,13 @@ class MembershipView:
             callback()
 
     async def _watch_membership_changes(self) -> None:
-        while True:
-            try:
-                revision = await self.load()
-                # One range covers both prefixes. Other keys between them are ignored.
-                watch = self._metastore.watch(
-                    DRIVES, prefix_end(NODES), start_revision=revision + 1
-                )
-                async for batch in watch:
-                    applied = [self._apply(event) for event in batch.events]
-                    if any(applied):
-                        self._notify()
-            except (MetastoreUnavailable, RevisionCompacted) as error:
-                _log.info("the membership watch ended: %s", error)
-            await self._clock.sleep(RETRY_SECONDS)
+        try:
+            revision = await self.load()
+            # One range covers both prefixes. Other keys between them are ignored.
+            watch = self._metastore.watch(DRIVES, prefix_end(NODES), start_revision=revision + 1)
+            async for batch in watch:
+                applied = [self._apply(event) for event in batch.events]
+                if any(applied):
+                    self._notify()
+        except (MetastoreUnavailable, RevisionCompacted) as error:
+            _log.info("the membership watch ended: %s", error)

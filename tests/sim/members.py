@@ -18,17 +18,18 @@ from ops.keeper.runner import Keeper
 from ops.keeper.speeds import monitor as speeds
 from ops.processes.keeper_command import ClusterJobs
 from ops.processes.node.drives import UNASSIGNED_SLOT
-from ops.processes.node.process import _publish_drives_until, _register_node
+from ops.processes.node.process import _drive_records, _publish_drives_until
 from ops.store.clients import (
     Clients,
     ClusterMembership,
     _build_clients,
-    _start_with_retries,
     _wait_for_nodes,
 )
+from ops.store.metadata_wait import wait_for_metadata
 from placement.errors import MetastoreUnavailable
 from placement.membership.leadership import Leadership
 from placement.membership.records import NodeRecord, join_cluster
+from placement.membership.registrar import NodeRegistrar
 from placement.membership.view import MembershipView
 from placement.runtime.cpu_pressure import no_cpu_pressure
 from storage_node.drive.supervisor import DriveConfig, NodeConfig
@@ -108,7 +109,8 @@ class SimNode:
             run=self._run,
             started_ms=process.now_ms(),
         )
-        registrar = await _register_node(membership, record, node, process)  # type: ignore[arg-type]
+        registrar = NodeRegistrar(membership, record, process)
+        await wait_for_metadata(lambda: registrar.start(_drive_records(record, node.reports(), {})))
         if not self.ready.done():
             self.ready.set_result(None)
         stopping = asyncio.create_task(self._stop.wait())
@@ -188,7 +190,7 @@ async def connect(
     membership = metastore if etcd.membership is etcd else EtcdClient(etcd.membership, process)
     record = await retry_while_unavailable(lambda: join_cluster(membership, CLUSTER_KEY, process))
     view = MembershipView(membership, process)
-    await _start_with_retries(view.start, patient=True)
+    await wait_for_metadata(view.start, patient=True)
 
     def dial(node: NodeRecord) -> RemoteNodeClient:
         client = RemoteNodeClient(Link(network, process, node.address))  # type: ignore[arg-type]
@@ -197,7 +199,7 @@ async def connect(
 
     nodes = NodeDirectory(view, dial)
     topology = Topology(nodes, metastore, process, view=view)
-    await _start_with_retries(topology.start, patient=True)
+    await wait_for_metadata(topology.start, patient=True)
     await _wait_for_nodes(topology, view)
     return _build_clients(
         CLUSTER_KEY,

@@ -16,7 +16,7 @@ from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId, Slot
 from placement.map_changes import replace
 from placement.membership.drive_paths import ServedDrive, expected_drives
-from placement.membership.records import DriveRecord, MembershipError
+from placement.membership.records import DriveRecord
 from placement.metastore.interface import Metastore
 from storage_node.drive.lock import in_use_message, is_drive_locked
 from storage_node.drive.supervisor import DriveConfig
@@ -28,7 +28,6 @@ from storage_node.formats.identity import (
 )
 from storage_node.io.files import OsFileLayer
 
-RETRY_SECONDS = 1.0
 UNASSIGNED_SLOT = Slot(0xFFFF_FFFF)
 """The placeholder slot in a new drive's identity file. The cluster map has the real slot."""
 
@@ -92,23 +91,10 @@ async def read_cluster_id(paths: Sequence[str]) -> bytes:
 async def read_previous_drives(
     membership: Metastore, metastore: Metastore, name: str, paths: Sequence[str]
 ) -> PreviousDrives:
-    """Look up which drives this node last served at these paths, waiting for both stores."""
-    while True:
-        try:
-            cluster_map, _ = await MapStore(metastore).current()
-            mapped = (
-                frozenset(drive.drive_id for drive in cluster_map.drives)
-                if cluster_map
-                else frozenset()
-            )
-            return PreviousDrives(
-                await expected_drives(membership, cluster_map, name, paths), mapped
-            )
-        except MembershipError as error:
-            raise OperationFailed(str(error)) from error
-        except MetastoreUnavailable as error:
-            log.warning("cannot read this node's previous drives, retrying: %s", error)
-            await asyncio.sleep(RETRY_SECONDS)
+    """Look up which drives this node last served at these paths."""
+    cluster_map, _ = await MapStore(metastore).current()
+    mapped = frozenset(drive.drive_id for drive in cluster_map.drives) if cluster_map else ()
+    return PreviousDrives(await expected_drives(membership, cluster_map, name, paths), mapped)
 
 
 async def configure_drives(

@@ -6,11 +6,10 @@ import logging
 import os
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from ops.admin.api.app import build_health_app
 from ops.admin.api.server import AdminPortServer
@@ -36,6 +35,7 @@ from ops.runtime.process_metrics import ProcessWatch
 from ops.store.cluster_settings import open_cluster
 from ops.store.drive_probe import run_on_drives
 from ops.store.metadata_age import read_metadata_state
+from ops.store.metadata_wait import wait_for_metadata
 from ops.store.rollback_detector import RollbackDetector
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
@@ -73,7 +73,6 @@ UPLOAD_SECONDS = 25.0
 """How long a stopping node waits at least for running uploads, which might fail without it."""
 
 log = logging.getLogger("ostraka.node")
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,8 +137,10 @@ async def _serve_node(
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(stores.close)
         name = node_name(options.host, options.listen_port)
-        before = await read_previous_drives(membership, metastore, name, options.drives)
-        cluster = await _retry_metadata_check(partial(_read_current_record, metastore, cluster))
+        before = await wait_for_metadata(
+            partial(read_previous_drives, membership, metastore, name, options.drives)
+        )
+        cluster = await wait_for_metadata(partial(_read_current_record, metastore, cluster))
         drives = await configure_drives(options.drives, before)
         replacer = DriveReplacer(metastore, name, options.host, options.zone)
         node = await _open_node(drives, cluster, clock, randomness, replacer.replace_drive)
@@ -162,10 +163,15 @@ async def _serve_node(
         age = RollbackDetector(
             metastore, cluster.cluster_id, node.reports, node.is_in_place, clock, randomness
         )
-        await _retry_metadata_check(age.check)
-        registrar = await _register_node(
-            membership, record, node, clock, cluster.cluster_id, options.machine_addresses
+        await wait_for_metadata(age.check)
+        registrar = NodeRegistrar(
+            membership,
+            record,
+            clock,
+            cluster_id=cluster.cluster_id,
+            machine_addresses=options.machine_addresses,
         )
+        await wait_for_metadata(lambda: registrar.start(_drive_records(record, node.reports(), {})))
         health.node, health.name = node, record.name
         upload_seconds = UPLOAD_SECONDS
         stack.push_async_callback(lambda: _leave(registrar, node, clock, upload_seconds))
@@ -262,41 +268,6 @@ async def _read_current_record(metastore: Metastore, joined: ClusterRecord) -> C
     """Return the records' copy of the cluster record, which has the current incarnation."""
     state = await read_metadata_state(metastore)
     return state.record if state and state.record.cluster_id == joined.cluster_id else joined
-
-
-async def _retry_metadata_check(work: Callable[[], Awaitable[_Result]]) -> _Result:
-    while True:
-        try:
-            return await work()
-        except MembershipError as error:
-            raise OperationFailed(str(error)) from error
-        except MetastoreUnavailable as error:
-            log.warning(
-                "cannot check whether the metadata is older than the drives, retrying: %s", error
-            )
-            await asyncio.sleep(REPORT_SECONDS)
-
-
-async def _register_node(
-    membership: Metastore,
-    record: NodeRecord,
-    node: Node,
-    clock: SystemClock,
-    cluster_id: bytes = b"",
-    machine_addresses: Sequence[str] = (),
-) -> NodeRegistrar:
-    registrar = NodeRegistrar(
-        membership, record, clock, cluster_id=cluster_id, machine_addresses=machine_addresses
-    )
-    while True:
-        try:
-            await registrar.start(_drive_records(record, node.reports(), {}))
-            return registrar
-        except MembershipError as error:
-            raise OperationFailed(str(error)) from error
-        except MetastoreUnavailable as error:
-            log.warning("cannot register this node in etcd, retrying: %s", error)
-            await asyncio.sleep(REPORT_SECONDS)
 
 
 async def _publish_drives_until(

@@ -124,14 +124,12 @@ class StoreDrives:
             self.metadata_log.copies = required_log_copy_count(cluster_map)
 
     async def _watch_map(self) -> None:
-        while True:
-            try:
-                # the first event arrives at once
-                async for _ in self._metastore.watch(keys.MAP_CURRENT):
-                    await self._configure_log()
-            except (RevisionCompacted, MetastoreUnavailable) as error:
-                log.info("the watch of the cluster map ended: %s", error)
-            await self._clock.sleep(1.0)
+        try:
+            # the first event arrives at once
+            async for _ in self._metastore.watch(keys.MAP_CURRENT):
+                await self._configure_log()
+        except (RevisionCompacted, MetastoreUnavailable) as error:
+            log.info("the watch of the cluster map ended: %s", error)
 
     def handler(self) -> Callable[[Request], Awaitable[None]]:
         async def handle(request: Request) -> None:
