@@ -45,8 +45,8 @@ from storage_node.rpc.put_and_commit import PutAndCommitClient
 
 if TYPE_CHECKING:
     from ops.store.cluster_settings import ClusterStores
+    from placement.metastore.coalesce import RequestCoalescer
     from placement.metastore.etcd import EtcdMetastore
-    from placement.metastore.etcd.store import BatchStats
 
 CONNECT_SECONDS = 30.0
 COMMAND_TIMEOUT_SECONDS = 20.0
@@ -252,7 +252,7 @@ async def connect_cluster(
             live_nodes=nodes.live,
             topology=topology,
             member=ClusterMembership(record, view),
-            commits=lambda: _commit_stats(membership.batch_stats),
+            commits=lambda: _commit_stats(membership),
             closers=[store_clock.close, nodes.close, view.close, stores.close],
         )
     )
@@ -295,11 +295,9 @@ async def _warn_about_etcd_version(metastore: "EtcdMetastore") -> None:
         )
 
 
-def _commit_stats(shared: "BatchStats") -> dict[str, CommitStats]:
-    return {
-        "metadata": CommitStats(shared.write_batches, shared.writes, shared.write_seconds),
-        "reads": CommitStats(shared.read_batches, shared.reads, shared.read_seconds),
-    }
+def _commit_stats(etcd: "EtcdMetastore") -> dict[str, CommitStats]:
+    queues: dict[str, RequestCoalescer[Any]] = {"metadata": etcd.writes, "reads": etcd.reads}
+    return {name: CommitStats(q.batches, q.members, q.seconds) for name, q in queues.items()}
 
 
 async def _wait_for_settings(clients: Clients) -> Clients:

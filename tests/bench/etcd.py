@@ -58,13 +58,13 @@ async def _measure(
             await call(number)
 
     member = cluster.members[0]
-    shared = store.batch_stats
+    shared = store.reads.batches + store.writes.batches
     etcd_before, before, started = member.cpu_seconds(), _cpu_seconds(), time.perf_counter()
     async with asyncio.TaskGroup() as group:
         for _ in range(concurrency):
             group.create_task(worker())
     elapsed = time.perf_counter() - started
-    batches = sum(store.batch_stats[1:4:2]) - sum(shared[1:4:2])
+    batches = store.reads.batches + store.writes.batches - shared
     return {
         "case": name,
         "concurrency": concurrency,

@@ -154,13 +154,13 @@ async def _delete_versions(cluster: EtcdCluster, per_call: int) -> Row:
                 entry, entry.object_key("key"), record, stored=stored(record)
             )
             deletes.insert(0, VersionDelete(made.version_id))  # Newest first, as they are listed.
-        writes, cpu_ms, started = store.batch_stats.writes, _cpu_ms(cluster), time.perf_counter()
+        writes, cpu_ms, started = store.writes.members, _cpu_ms(cluster), time.perf_counter()
         for at in range(0, VERSIONS, per_call):
             await metadata.version_deletes.delete(entry, "key", deletes[at : at + per_call])
         row: Row = {
             "case": f"delete {VERSIONS} versions, {per_call} per call",
             "etcd_ms": round(_cpu_ms(cluster) - cpu_ms, 2),
-            "transactions": store.batch_stats.writes - writes,
+            "transactions": store.writes.members - writes,
             "elapsed_ms": round((time.perf_counter() - started) * 1000),
         }
         assert await _list_versions(VersionQuery(), metadata, entry) == 0

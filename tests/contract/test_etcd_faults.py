@@ -326,10 +326,10 @@ def test_full_etcd_serves_only_reads_until_space_is_freed() -> None:
                 await fill(store)
             assert store.full
             reported = await second.status()  # it has not met the alarm itself
-            assert reported.full
+            assert reported.alarms
             assert reported.size_bytes >= reported.in_use_bytes > 1_000_000
             assert reported.quota_bytes in (0, 8_000_000)  # reported since etcd 3.6
-            assert second.batch_stats.reads > 0
+            assert second.reads.members > 0
             started = time.monotonic()
             for _ in range(50):
                 with pytest.raises(MetastoreFull):
@@ -345,7 +345,7 @@ def test_full_etcd_serves_only_reads_until_space_is_freed() -> None:
             await asyncio.to_thread(make_room, address, (await store.status()).revision)
             await eventually(lambda: put(store, b"small", b"3"))
             await eventually(lambda: put(second, b"other", b"3"))
-            assert not (await second.status()).full
+            assert not (await second.status()).alarms
             assert not store.full
 
     with closing(EtcdCluster(arguments=["--quota-backend-bytes", "8000000"])) as cluster:
@@ -489,7 +489,7 @@ def test_rejected_transaction_does_not_fail_its_batch(one: EtcdCluster) -> None:
             dead = await store.lease_grant(60)
             await store.lease_revoke(dead)
             revision = await put(store, b"first")
-            batches = store.batch_stats.write_batches
+            batches = store.writes.batches
             results = await asyncio.gather(
                 put(store, b"a"),
                 store.txn(Txn(success=(Put(b"b", b"", dead),))),
@@ -497,7 +497,7 @@ def test_rejected_transaction_does_not_fail_its_batch(one: EtcdCluster) -> None:
                 put(store, b"d"),
                 return_exceptions=True,
             )
-            assert store.batch_stats.write_batches == batches + 1
+            assert store.writes.batches == batches + 1
             assert isinstance(results[1], LeaseNotFound)
             assert isinstance(results[2], TxnResult)
             assert results[2].succeeded

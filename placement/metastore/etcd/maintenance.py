@@ -231,21 +231,8 @@ class Maintenance:
             denied = error.kind in (FailureKind.REJECTED, FailureKind.INVALID_TOKEN)
             reason = str(error.__cause__)
             return MemberStatus(id=0, name=address, address=address, reachable=denied, error=reason)
-        return MemberStatus(
-            id=response.header.member_id,
-            name=address,
-            address=address,
-            learner=response.isLearner,
-            reachable=True,
-            version=response.version,
-            leader=response.leader == response.header.member_id,
-            has_leader=bool(response.leader),
-            revision=response.header.revision,
-            size_bytes=response.dbSize,
-            in_use_bytes=response.dbSizeInUse,
-            quota_bytes=response.dbSizeQuota or await self._cached_quota(address, timeout_seconds),
-            alarms=parse_alarms(response.errors),
-        )
+        quota_bytes = response.dbSizeQuota or await self._cached_quota(address, timeout_seconds)
+        return decode_status(response, address, quota_bytes)
 
     async def _list_members(
         self, probes: Iterable[MemberStatus], timeout_seconds: float
@@ -342,6 +329,24 @@ class Maintenance:
             self._connections.pop(address) for address in self._connections.keys() - addresses
         ]
         await asyncio.gather(*(connection.close() for connection in closing))
+
+
+def decode_status(response: Any, address: str, quota_bytes: int) -> MemberStatus:
+    return MemberStatus(
+        id=response.header.member_id,
+        name=address,
+        address=address,
+        learner=response.isLearner,
+        reachable=True,
+        version=response.version,
+        leader=response.leader == response.header.member_id,
+        has_leader=bool(response.leader),
+        revision=response.header.revision,
+        size_bytes=response.dbSize,
+        in_use_bytes=response.dbSizeInUse,
+        quota_bytes=quota_bytes,
+        alarms=parse_alarms(response.errors),
+    )
 
 
 def parse_alarms(errors: Iterable[str]) -> tuple[Alarm, ...]:

@@ -6,7 +6,7 @@ partitioned member fails it immediately.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from enum import Enum
 from typing import Any, NamedTuple
 
@@ -15,7 +15,6 @@ from placement.metastore.etcd.calls import Metadata, StreamingGrpcClient, UnaryG
 from placement.metastore.etcd.errors import (
     CallFailed,
     FailureKind,
-    StatusCode,
     classify_failure,
     rejection_error,
 )
@@ -26,9 +25,6 @@ from placement.runtime.tls import (
     FileBackedValueCache,
     client_context,
 )
-
-Attempt = Callable[["MemberConnection", Metadata, float], Awaitable[Any]]
-"""A function that sends a request to one member, given call metadata and a timeout in seconds."""
 
 _LEADER: Metadata = (("hasleader", "true"),)
 _PAUSE_SECONDS = 0.05
@@ -146,9 +142,7 @@ class EtcdConnections:
 
         async def read_from(member: MemberConnection) -> tuple[MemberConnection, Any] | None:
             try:
-                return member, await self._attempt_once(
-                    _build_unary_attempt(call, request), member, metadata, deadline
-                )
+                return member, await self._attempt_once(call, request, member, metadata, deadline)
             except CallFailed as error:
                 if classify_failure(error) is FailureKind.INVALID_TOKEN:
                     self.invalidate_auth_token(metadata)
@@ -184,24 +178,6 @@ class EtcdConnections:
         if ("token", self._token) in metadata:
             self._token = None
 
-    async def find_unresponsive(self, timeout_seconds: float) -> list[str]:
-        """Return the addresses of the members that send no response, not even an error."""
-        path, _ = UnaryMethod.STATUS.value
-
-        async def is_silent(member: MemberConnection) -> bool:
-            try:
-                await member.calls.call(path, b"", timeout_seconds=timeout_seconds, metadata=())
-            except CallFailed as error:
-                return error.status in (
-                    StatusCode.UNAVAILABLE,
-                    StatusCode.DEADLINE_EXCEEDED,
-                )
-            return False
-
-        members = list(self._members)
-        results = await asyncio.gather(*map(is_silent, members))
-        return [member.address for member, silent in zip(members, results, strict=True) if silent]
-
     async def close(self) -> None:
         """Close all connections. Pending calls fail."""
         self._closed = True
@@ -231,13 +207,6 @@ class EtcdConnections:
     async def _call(
         self, call: UnaryMethod, request: bytes, *, repeatable: bool, anonymous: bool = False
     ) -> Any:
-        return await self._call_with_failover(
-            _build_unary_attempt(call, request), repeatable=repeatable, anonymous=anonymous
-        )
-
-    async def _call_with_failover(
-        self, attempt: Attempt, *, repeatable: bool, anonymous: bool = False
-    ) -> Any:
         """Try the members in turn until success, the deadline or a non-retryable error."""
         deadline = self._clock.monotonic() + self._options.timeout_seconds
         tokens = tries = 0
@@ -245,7 +214,7 @@ class EtcdConnections:
             metadata = _LEADER if anonymous else await self.metadata()
             member = self.preferred
             try:
-                return await self._attempt_once(attempt, member, metadata, deadline)
+                return await self._attempt_once(call, request, member, metadata, deadline)
             except CallFailed as error:
                 kind = classify_failure(error)
                 if kind is FailureKind.INVALID_TOKEN and tokens < _TOKENS_PER_CALL:
@@ -273,18 +242,23 @@ class EtcdConnections:
         return longest * (0.5 + self._randomness.uniform() / 2)
 
     async def _attempt_once(
-        self, attempt: Attempt, member: MemberConnection, metadata: Metadata, deadline: float
+        self,
+        call: UnaryMethod,
+        request: bytes,
+        member: MemberConnection,
+        metadata: Metadata,
+        deadline: float,
     ) -> Any:
         """Make one attempt within the deadline, or raise CallFailed."""
         left = deadline - self._clock.monotonic()
         if len(self._members) > 1:
             left = min(left, self._options.attempt_seconds)
-        self._check_open()
-        return await attempt(member, metadata, max(left, 0.001))
-
-    def _check_open(self) -> None:
         if self._closed:
             raise MetastoreUnavailable("closed")
+        path, parser = call.value
+        timeout = max(left, 0.001)
+        raw = await member.calls.call(path, request, timeout_seconds=timeout, metadata=metadata)
+        return parser.FromString(raw)
 
     def _raise_unless_retryable(
         self, kind: FailureKind, error: CallFailed, member: MemberConnection, *, repeatable: bool
@@ -318,18 +292,6 @@ class EtcdConnections:
                 UnaryMethod.AUTHENTICATE, request, repeatable=True, anonymous=True
             )
             self._token = str(response.token)
-
-
-def _build_unary_attempt(call: UnaryMethod, request: bytes) -> Attempt:
-    path, parser = call.value
-
-    async def attempt(member: MemberConnection, metadata: Metadata, timeout_seconds: float) -> Any:
-        response = await member.calls.call(
-            path, request, timeout_seconds=timeout_seconds, metadata=metadata
-        )
-        return parser.FromString(response)
-
-    return attempt
 
 
 async def _close(member: MemberConnection) -> None:

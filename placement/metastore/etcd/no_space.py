@@ -9,8 +9,9 @@ nothing was applied.
 import logging
 
 from placement.errors import MetastoreDenied, MetastoreFull, MetastoreUnavailable
-from placement.metastore.etcd.members import EtcdConnections, NoSpace, UnaryMethod
-from placement.metastore.etcd.stubs import rpc_pb2 as pb
+from placement.metastore.etcd.maintenance import AlarmKind, Maintenance
+from placement.metastore.etcd.members import NoSpace
+from placement.metastore.etcd.write_limit import iter_changes
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import Clock
 
@@ -23,9 +24,9 @@ CHECK_INTERVAL_SECONDS = 1.0
 class SpaceAlarm:
     """Tracks whether etcd's NOSPACE alarm is active."""
 
-    def __init__(self, members: EtcdConnections, clock: Clock) -> None:
+    def __init__(self, maintenance: Maintenance, clock: Clock) -> None:
         self.active = False
-        self._members = members
+        self._maintenance = maintenance
         self._clock = clock
         self._checked_at = 0.0
 
@@ -40,7 +41,7 @@ class SpaceAlarm:
 
     async def reject_puts_if_full(self, txn: Txn) -> None:
         """Raise MetastoreFull if the transaction contains a put and the alarm is still active."""
-        if not _contains_put(txn):
+        if not any(isinstance(change, Put) for change in iter_changes(txn)):
             return
         now = self._clock.monotonic()
         if now - self._checked_at >= CHECK_INTERVAL_SECONDS:
@@ -52,18 +53,10 @@ class SpaceAlarm:
         raise MetastoreFull("etcd is out of space")
 
     async def _is_on(self) -> bool:
-        request = pb.AlarmRequest(action=pb.AlarmRequest.GET, alarm=pb.NOSPACE)
         try:
-            response = await self._members.read(UnaryMethod.ALARM, request.SerializeToString())
+            alarms = await self._maintenance.alarms()
         except (MetastoreDenied, NoSpace):
             return False  # The alarm cannot be queried, so let the next write find out.
         except MetastoreUnavailable:
             return True
-        return any(alarm.alarm == pb.NOSPACE for alarm in response.alarms)
-
-
-def _contains_put(txn: Txn) -> bool:
-    return any(
-        isinstance(operation, Put) or (isinstance(operation, Txn) and _contains_put(operation))
-        for operation in (*txn.success, *txn.failure)
-    )
+        return any(alarm.kind is AlarmKind.NOSPACE for alarm in alarms)

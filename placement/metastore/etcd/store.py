@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 from placement.errors import (
     DuplicateKey,
@@ -23,7 +23,7 @@ from placement.metastore.coalesce import (
 from placement.metastore.etcd import watch
 from placement.metastore.etcd.checksums import ChecksumMismatch, has_checksum
 from placement.metastore.etcd.cross_checks import read_by_majority, reread_from_intact_member
-from placement.metastore.etcd.maintenance import Maintenance
+from placement.metastore.etcd.maintenance import Maintenance, MemberStatus, decode_status
 from placement.metastore.etcd.member_api import MemberApi
 from placement.metastore.etcd.members import (
     EtcdConnections,
@@ -46,7 +46,7 @@ from placement.metastore.etcd.no_space import SpaceAlarm
 from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.paging import KeyHistogram, SnapshotReader, read_in_parts
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
-from placement.metastore.etcd.write_limit import WriteLimit, write_limit_bytes
+from placement.metastore.etcd.write_limit import WriteLimit
 from placement.metastore.interface import (
     OPERATIONS_MAX,
     KeyValue,
@@ -69,36 +69,6 @@ It allows for a page of 16 keys, plus one that shows whether more follow.
 """
 
 
-class BatchStats(NamedTuple):
-    """Counters of the etcd client's requests and batches since it started."""
-
-    reads: int
-    read_batches: int
-    writes: int
-    write_batches: int
-    read_seconds: float
-    """The total round-trip time of all read batches."""
-    write_seconds: float
-
-
-class EtcdStatus(NamedTuple):
-    """The status of the etcd member that the client prefers."""
-
-    revision: int
-    """The newest revision that the member knows."""
-    size_bytes: int
-    """The size of the database file, to which etcd's quota applies."""
-    in_use_bytes: int
-    """The part of the file that holds data. The rest is reused, or released by defragmentation."""
-    version: str
-    leader: bool
-    """Whether the member knows a leader."""
-    quota_bytes: int
-    """The maximum size of the database file. It is 0 before etcd 3.6, which first reports it."""
-    full: bool
-    """Whether new data is rejected: the NOSPACE alarm is on, or the write limit is reached."""
-
-
 class EtcdMetastore:
     """A `Metastore` backed by etcd. Reads are linearizable, and writes apply at most once."""
 
@@ -108,7 +78,7 @@ class EtcdMetastore:
         self._clock = clock
         self._members = EtcdConnections(options, clock=clock, randomness=randomness)
         self.maintenance = Maintenance(self._members, options)
-        self._alarm = SpaceAlarm(self._members, clock)
+        self._alarm = SpaceAlarm(self.maintenance, clock)
         self._limit = WriteLimit(self.maintenance, options.data_prefixes, clock)
         self.writes_checksums = False
         """Whether written values get a checksum, which earlier releases cannot read. It is turned
@@ -116,14 +86,14 @@ class EtcdMetastore:
         """
         self._histogram = KeyHistogram()
         cpu_pressure = CpuPressureMeter()
-        self._reads: RequestCoalescer[QueuedRead] = RequestCoalescer(
+        self.reads: RequestCoalescer[QueuedRead] = RequestCoalescer(
             pop_read_batch,
             self._send_reads,
             in_flight_max=options.reads_in_flight,
             batch_delay=read_delay_seconds,
             cpu_pressure=cpu_pressure,
         )
-        self._writes: RequestCoalescer[QueuedWrite] = RequestCoalescer(
+        self.writes: RequestCoalescer[QueuedWrite] = RequestCoalescer(
             pop_write_batch,
             self._send_writes,
             in_flight_max=options.writes_in_flight,
@@ -136,25 +106,13 @@ class EtcdMetastore:
         """Whether new data is rejected because etcd is out of space or at the write limit."""
         return self._alarm.active or self._limit.reached
 
-    @property
-    def batch_stats(self) -> BatchStats:
-        reads, writes = self._reads, self._writes
-        return BatchStats(
-            reads.members,
-            reads.batches,
-            writes.members,
-            writes.batches,
-            reads.seconds,
-            writes.seconds,
-        )
-
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
         if len(keys) > OPERATIONS_MAX:
             raise RequestTooLarge(f"{len(keys)} keys exceed the limit of {OPERATIONS_MAX}")
         if not keys:
             return ()
         try:
-            results = await self._reads.submit(QueuedRead([encode_key(key) for key in keys]))
+            results = await self.reads.submit(QueuedRead([encode_key(key) for key in keys]))
         except ChecksumMismatch as mismatch:
             await require_task()
             requests = [Range(key) for key in keys]
@@ -196,7 +154,7 @@ class EtcdMetastore:
         """Read ranges in one request. Raise ChecksumMismatch if a record is damaged."""
         messages = list(map(encode_range, requests))
         if all(map(_can_batch_read, requests)):
-            return tuple(await self._reads.submit(QueuedRead(messages)))
+            return tuple(await self.reads.submit(QueuedRead(messages)))
         pinned = [request.revision > 0 for request in requests]
         responses, revision = await self._read_snapshot(messages, pinned)
         return tuple([decode_range(one, revision, strict=True) for one in responses])
@@ -214,7 +172,7 @@ class EtcdMetastore:
         if self._alarm.active:
             await self._alarm.reject_puts_if_full(txn)
         message = encode_txn(txn, checksums=self.writes_checksums)
-        result: TxnResult = await self._writes.submit(QueuedWrite(txn, message))
+        result: TxnResult = await self.writes.submit(QueuedWrite(txn, message))
         return result
 
     def watch(
@@ -260,29 +218,15 @@ class EtcdMetastore:
     def member_api(self) -> MemberApi:
         return MemberApi(self._members)
 
-    async def status(self) -> EtcdStatus:
+    async def status(self) -> MemberStatus:
         """Return the status of the preferred member. This read is not linearizable."""
         response = await self._members.read(UnaryMethod.STATUS, b"")
-        return EtcdStatus(
-            response.header.revision,
-            response.dbSize,
-            response.dbSizeInUse,
-            response.version,
-            bool(response.leader),
-            response.dbSizeQuota,
-            # etcd reports alarms as text: "memberID:… alarm:NOSPACE".
-            any("NOSPACE" in error for error in response.errors)
-            or 0 < write_limit_bytes(response.dbSizeQuota) <= response.dbSizeInUse,
-        )
-
-    async def find_unresponsive_members(self, timeout_seconds: float) -> list[str]:
-        """Return the addresses of the members that do not respond within the timeout."""
-        return await self._members.find_unresponsive(timeout_seconds)
+        return decode_status(response, self._members.preferred.address, response.dbSizeQuota)
 
     async def close(self) -> None:
         """Close all connections. Pending calls fail."""
-        self._reads.close()
-        self._writes.close()
+        self.reads.close()
+        self.writes.close()
         await self._limit.close()
         await self._members.close()
         await self.maintenance.close()

@@ -57,17 +57,17 @@ def adds_data(txn: Txn, prefixes: tuple[bytes, ...], *, may_use_reserve: bool = 
     prefixes as a key. It then counts as adding data only if it has a put and `may_use_reserve` is
     false.
     """
-    changes = [change for change in _changes(txn) if change.key.startswith(prefixes)]
+    changes = [change for change in iter_changes(txn) if change.key.startswith(prefixes)]
     puts = sum(isinstance(change, Put) for change in changes)
     if any(change.key in prefixes for change in changes):
         return puts > 0 and not may_use_reserve
     return 0 < puts == len(changes)
 
 
-def _changes(operation: Operation) -> Iterator[Put | DeleteRange]:
+def iter_changes(operation: Operation) -> Iterator[Put | DeleteRange]:
     if isinstance(operation, Txn):
         for nested in (*operation.success, *operation.failure):
-            yield from _changes(nested)
+            yield from iter_changes(nested)
     elif isinstance(operation, Put | DeleteRange):
         yield operation
 
