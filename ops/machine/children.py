@@ -9,14 +9,12 @@ import contextlib
 import math
 import os
 import signal
-import socket
 import sys
 import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import Final
-from urllib.parse import urlsplit
 
 import msgspec
 
@@ -26,6 +24,7 @@ from ops.config.gateway import default_workers
 from ops.config.process_settings import ClusterSettings
 from ops.machine.agent import run_agent
 from ops.machine.directory import MachineDirectory, MachineSettings, MachineState
+from ops.machine.etcd.peer_port import accepts_connections
 from ops.machine.etcd.runner import run_member
 from ops.machine.file_repair import FileRepairMonitor
 from ops.machine.peers import ETCD_UNREACHABLE_MESSAGE
@@ -265,12 +264,8 @@ class Machine:
         )
 
     def _etcd_listens(self) -> bool:
-        for url in self._directory.endpoints.read_text().split():
-            where = urlsplit(url)
-            with contextlib.suppress(OSError):
-                socket.create_connection((where.hostname or "", where.port or 0), 0.2).close()
-                return True
-        return False
+        urls = self._directory.endpoints.read_text().split()
+        return any(accepts_connections(url, 0.2) for url in urls)
 
 
 def _discard_stdout() -> None:

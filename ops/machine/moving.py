@@ -19,7 +19,7 @@ from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
 from ops.machine.commands import etcd_host
 from ops.machine.directory import MachineDirectory, MachineSettings
-from ops.machine.etcd.peer_port import CONNECT_SECONDS, identify_machine
+from ops.machine.etcd.peer_port import accepts_connections, identify_machine
 from placement.metastore.etcd import EtcdMember
 from placement.rpc.handshake import parse_address
 
@@ -123,7 +123,7 @@ def require_quorum(directory: MachineDirectory, known: MachineSettings) -> None:
         for address in (known.address, *known.former_addresses)
     }
     others = [url for url in endpoints if url not in own]
-    silent = [url for url in others if not _accepts_connections(url)]
+    silent = [url for url in others if not accepts_connections(url)]
     member_count = len(others) + (directory.state().etcd is not None)
     if member_count - len(silent) <= member_count // 2:
         hosts = ", ".join(urlsplit(url).netloc for url in silent)
@@ -131,15 +131,6 @@ def require_quorum(directory: MachineDirectory, known: MachineSettings) -> None:
             f"the address was not changed, because etcd has no quorum: no member responds at {hosts}. Start the"
             " other machines first. If their addresses have changed too, add `--peer NEW_ADDRESS` for each of them"
         )
-
-
-def _accepts_connections(url: str) -> bool:
-    where = urlsplit(url)
-    try:
-        socket.create_connection((where.hostname, where.port or 0), CONNECT_SECONDS).close()
-    except OSError:
-        return False
-    return True
 
 
 def prepare_address_change(directory: MachineDirectory, settings: MachineSettings) -> None:

@@ -209,21 +209,16 @@ async def join_etcd(
             if cluster_id:
                 await cluster_id_condition(metastore, cluster_id)
             return metastore, await join_cluster(metastore, settings.cluster_key, randomness)
-        except MetastoreDenied:
+        except BaseException as error:
             await metastore.close()
-            raise
-        except WrongCluster as error:
-            await metastore.close()
-            raise MembershipError(
-                "a drive of this node belongs to another cluster, not the one in etcd: check "
-                "--etcd and the node's drives"
-            ) from error
-        except MetastoreUnavailable as error:
-            await metastore.close()
+            if isinstance(error, WrongCluster):
+                raise MembershipError(
+                    "a drive of this node belongs to another cluster, not the one in etcd: check "
+                    "--etcd and the node's drives"
+                ) from error
+            if isinstance(error, MetastoreDenied) or not isinstance(error, MetastoreUnavailable):
+                raise
             log.warning("etcd does not respond, retrying: %s", error)
-        except BaseException:
-            await metastore.close()
-            raise
         await asyncio.sleep(RETRY_SECONDS)
 
 

@@ -58,6 +58,14 @@ def find_duplicate_member(directory: MachineDirectory, settings: MachineSettings
         return max(threads.map(query, other_peer_addresses(directory, settings)), default="")
 
 
+def accepts_connections(url: str, timeout_seconds: float = CONNECT_SECONDS) -> bool:
+    where = urlsplit(url)
+    with contextlib.suppress(OSError):
+        socket.create_connection((where.hostname, where.port or 0), timeout_seconds).close()
+        return True
+    return False
+
+
 def identify_machine(directory: MachineDirectory, host: str, port: int) -> str:
     """Return the name of the cluster machine at `host` and `port`. Raises OSError, ValueError."""
     with (
