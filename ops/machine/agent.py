@@ -80,8 +80,7 @@ from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.interface import DeleteRange, Metastore, Put, Txn
 from placement.metastore.key_watch import KeyWatch
 from placement.rpc.handshake import format_address
-from placement.runtime.clock import SystemClock, SystemRandomness
-from placement.runtime.quiet_watch import SAFETY_POLL_SECONDS
+from placement.runtime.clock import SystemClock, SystemRandomness, pause_until_tick
 from placement.runtime.supervised_tasks import gather_all, run_until_first_ends
 from placement.runtime.tls import TlsFiles, client_context
 from placement.schemes import Scheme
@@ -226,7 +225,8 @@ class Agent:
                 self._log_lasting_error(str(error))
             else:
                 self._last_error = ""
-            await asyncio.sleep(BUSY_POLL_SECONDS if busy else IDLE_POLL_SECONDS)
+            pause = pause_until_tick(self._clock.monotonic(), IDLE_POLL_SECONDS)
+            await asyncio.sleep(BUSY_POLL_SECONDS if busy else pause)
 
     def _log_lasting_error(self, message: str) -> None:
         """Log an error once, after it has lasted for `ERROR_DELAY_SECONDS`."""
@@ -320,8 +320,7 @@ class Agent:
             return False
         began, state = self._settled
         return (
-            all(watch.is_quiet_since(began) for watch in self._watches)
-            and self._clock.monotonic() - began < SAFETY_POLL_SECONDS
+            all(watch.can_skip_poll(began) for watch in self._watches)
             and state == self._state.current
             and await self._membership.member_api.all() == self._members
         )

@@ -21,6 +21,7 @@ from placement.errors import (
     RevisionCompacted,
 )
 from placement.membership.location import TRUST_SECONDS, MovePhase, read_location
+from placement.membership.records import LOCATION
 from placement.metastore.interface import (
     KeyValue,
     Metastore,
@@ -31,12 +32,13 @@ from placement.metastore.interface import (
     TxnResult,
     WatchBatch,
 )
+from placement.metastore.key_watch import KeyWatch
 from placement.runtime.clock import Clock, pause_until_tick
 from placement.runtime.stages import require_task
-from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
+from placement.runtime.supervised_tasks import cancel_and_wait, gather_all, start_restarting_task
 
 POLL_SECONDS = 4.0
-"""Less than `TRUST_SECONDS`, so that the trust does not lapse."""
+"""How often reads renew the trust. It is less than `TRUST_SECONDS`, so that it does not lapse."""
 SWITCH_POLL_SECONDS = 0.1
 """How often the location is read from the announcement until the database is started."""
 SWITCH_WAIT_SECONDS = 10.0
@@ -66,6 +68,8 @@ class MovableRecords:
         self._clock = clock
         self._monotonic = clock.monotonic
         self._trusted_until = -math.inf
+        self._refreshed_at = -math.inf
+        self._watch = KeyWatch(etcd, clock, prefixes=[LOCATION])
         self._phase: MovePhase | None = None
         self._has_read_location = False
         self._switch_revision: int | None = None
@@ -82,7 +86,7 @@ class MovableRecords:
 
     async def refresh(self) -> bool:
         """Read the location now, and return `are_in_etcd`. Raises MetastoreUnavailable."""
-        sent_at = self._monotonic()
+        sent_at = self._refreshed_at = self._monotonic()
         location = await read_location(self._etcd)
         self._has_read_location, self._phase = True, location.phase
         if self._switch_revision is None and location.switch_revision is not None:
@@ -98,6 +102,7 @@ class MovableRecords:
 
     async def close(self) -> None:
         await cancel_and_wait(self._task)
+        await self._watch.close()
         if self._database is not None:
             await self._database.close()
 
@@ -171,7 +176,12 @@ class MovableRecords:
         """Make a call that can be repeated on the database if etcd's result came too late."""
         if self._switch_revision is None:
             try:
-                result = await call(self._etcd)
+                if self._monotonic() < self._refreshed_at + POLL_SECONDS:
+                    result = await call(self._etcd)
+                else:  # concurrent reads share one request
+                    await require_task()
+                    both: list[Any] = await gather_all((self.refresh(), call(self._etcd)))
+                    result = both[1]
             except _REJECTIONS:
                 if await self._is_result_valid():
                     raise
@@ -223,10 +233,14 @@ class MovableRecords:
         return self._database
 
     async def _poll(self) -> None:
-        """Renew the trust, so that requests need not, and notice a move while there are none."""
+        """Notice a move while there are no requests. The watch never extends the trust."""
+        polled_at = -math.inf
         while self._database is None:
             try:
-                await self.refresh()
+                if self._phase is not None or not self._watch.can_skip_poll(polled_at):
+                    began = self._monotonic()
+                    await self.refresh()
+                    polled_at = began
             except MetastoreUnavailable as error:
                 _log.debug("the location of the records cannot be read: %s", error)
             is_switching = self._phase is MovePhase.ANNOUNCED or not self.are_in_etcd

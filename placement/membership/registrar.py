@@ -44,7 +44,6 @@ from placement.metastore.interface import (
 )
 from placement.metastore.key_watch import KeyWatch
 from placement.runtime.clock import Clock, pause_until_tick
-from placement.runtime.quiet_watch import SAFETY_POLL_SECONDS
 from placement.runtime.supervised_tasks import cancel_and_wait
 
 LEASE_SECONDS = 10
@@ -170,7 +169,7 @@ class NodeRegistrar:
                 ):
                     await self._changed.wait()
             now = self._clock.monotonic()
-            is_due = self._changed.is_set() or now - checked_at >= SAFETY_POLL_SECONDS
+            is_due = self._changed.is_set()
             self._changed.clear()
             try:
                 if is_due or not await self._renew_unchanged_lease(checked_at):
@@ -191,7 +190,7 @@ class NodeRegistrar:
 
     async def _renew_unchanged_lease(self, checked_at: float) -> bool:
         """Renew only the lease, or return False if the records must be checked too."""
-        if self._watch.is_quiet_since(checked_at):
+        if self._watch.can_skip_poll(checked_at):
             with contextlib.suppress(LeaseNotFound):
                 await self._metastore.lease_keep_alive(self._lease)
                 return True

@@ -39,6 +39,11 @@ class QuietWatch(ABC):
             self._task = asyncio.create_task(self._run(), name=type(self).__name__)
         return self._quiet_since < moment
 
+    def can_skip_poll(self, polled_at: float) -> bool:
+        """Return whether the poll that began at `polled_at` is up to date, and recent enough."""
+        is_recent = self._clock.monotonic() - polled_at < SAFETY_POLL_SECONDS
+        return self.is_quiet_since(polled_at) and is_recent
+
     async def close(self) -> None:
         self._retry_at = math.inf
         if self._task is not None:

@@ -2,10 +2,12 @@
 
 One keeper compares the time with the wall clock and writes the record. Every process polls it,
 because two reads bound the age of a new record, and the event of a watch can be arbitrarily late.
+A watch only lets a process skip polls while the time agrees with its wall clock.
 """
 
 import asyncio
 import logging
+import math
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -20,6 +22,7 @@ from ops.store.time import rules
 from ops.store.time.rules import SECOND_NS, TOLERANCE_NS, StoreTime
 from placement.errors import MetastoreUnavailable, PeerUnavailable, PlacementError
 from placement.metastore.interface import Metastore, Put, Txn, key_unchanged_condition
+from placement.metastore.key_watch import KeyWatch
 from placement.runtime.attempts import Attempts
 from placement.runtime.clock import Clock, SystemClock, SystemRandomness, pause_until_tick
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
@@ -76,6 +79,7 @@ class StoreClock(Clock):
         self._read_at_ns: int | None = None
         """The uptime at the start of the last successful read."""
         self._save_at_ns = 0
+        self._watch = KeyWatch(metastore, self, prefixes=[keys.STORE_TIME])
         self._lock = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
 
@@ -113,6 +117,7 @@ class StoreClock(Clock):
     async def close(self) -> None:
         if self._task is not None:
             await cancel_and_wait(self._task)
+        await self._watch.close()
 
     async def refresh(self) -> None:
         async with self._lock:
@@ -165,10 +170,16 @@ class StoreClock(Clock):
         return now_ms * 10**6 - self.state.time_ns if now_ms else None
 
     async def _poll(self) -> None:
+        polled_at = -math.inf
         while True:
             await self.sleep(pause_until_tick(self.monotonic(), POLL_SECONDS))
+            state, began = self.state, self.monotonic()
+            is_off = abs(self._wall_ns() - state.time_ns) > TOLERANCE_NS
+            may_step = is_off or state.jump_ns or state.unconfirmed_ns
             try:
-                await self.refresh()
+                if may_step or not self._watch.can_skip_poll(polled_at):
+                    await self.refresh()
+                    polled_at = began
             except PlacementError as error:
                 log.debug("cannot read the store's time: %s", error)
 
