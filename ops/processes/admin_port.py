@@ -56,8 +56,9 @@ class AdminApiPort(AdminPortServer):
         if self._audit_log is not None:
             on_stop(self._audit_log.lines.close)
         reopen_on_sighup(self._audit_log)
-        self.gate.root_keys = RememberedRootKeys(clients)
-        on_stop(self.gate.root_keys.close)
+        if (settings.cluster and settings.cluster.database) or not clients.shares_store:
+            self.gate.root_keys = RememberedRootKeys(clients)
+            on_stop(self.gate.root_keys.close)
         self.gate.backend = backend
 
     async def stop(self) -> None:

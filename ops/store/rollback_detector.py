@@ -243,8 +243,10 @@ class RollbackDetector:
             )
 
     async def _check_metadata(self) -> None:
-        await hold_deletion_if_rolled_back(self._metastore, self._newest)
         current = await read_metadata_state(self._metastore)
+        if current is not None and self._newest and self._newest.is_newer_than(current.mark):
+            await hold_deletion_if_rolled_back(self._metastore, self._newest)
+            current = await read_metadata_state(self._metastore)
         if current is not None and current.mark.cluster_id == self._cluster_id:
             self._newest = current.mark
 
@@ -260,7 +262,7 @@ class RollbackDetector:
             with contextlib.suppress(MetastoreUnavailable):  # retried in the next round
                 if now >= check_at:
                     await self.check()
-                    check_at = now + CHECK_SECONDS
+                    check_at = now + pause_until_tick(now, CHECK_SECONDS)
                 await self._stamp_drives(is_all_due=now >= publish_at)
                 if now >= publish_at:
                     await self._publish_flushed_marks()

@@ -36,7 +36,7 @@ async def test_unresponsive_members_are_reported(etcd_cluster: EtcdCluster) -> N
     options = EtcdOptions((*etcd_cluster.endpoints, gone))
     etcd = await open_etcd(options, clock=SystemClock(), randomness=SystemRandomness())
     try:
-        probes = [await etcd.maintenance._probe(address, 5.0) for address in options.addresses]
+        probes = [await etcd.maintenance.probe(address, 5.0) for address in options.addresses]
         assert [one.address for one in probes if not one.reachable] == [
             gone.removeprefix("http://")
         ]

@@ -16,7 +16,7 @@ from ops.errors import OperationFailed
 from ops.machine.directory import MachineDirectory, MachineSettings, StateFile
 from ops.machine.etcd.repair import MemberRepair
 from ops.machine.etcd.slow_leader import hand_over_if_slow
-from ops.machine.etcd.space import SpaceMaintenance
+from ops.machine.etcd.space import SpaceMaintenance, needs_defragmentation
 from ops.store.cluster_settings import etcd_options
 from placement.errors import PlacementError
 from placement.metastore.etcd import EtcdMetastore, MemberStatus
@@ -28,6 +28,7 @@ _VERIFYING_SECONDS: Final = 0.3
 REPORT_AFTER_SECONDS = 10.0
 """A problem is logged only if it occurs again after this long. Most are transient."""
 _REPORT_AGAIN_SECONDS: Final = 600.0
+_IDLE_REVISIONS_MAX: Final = 100
 _PROBLEMS_MAX: Final = 100
 _log = logging.getLogger("ostraka.machine")
 
@@ -48,13 +49,14 @@ async def maintain_etcd(
     probe: asyncio.Task[list[MemberStatus]] | None = None
 
     async def query_members() -> list[MemberStatus]:
-        """Query all members, unless this machine's is still a follower with nothing to do."""
+        """Query all members, unless this machine's member shows that there is nothing to do."""
         nonlocal members
-        own = next((m for m in members if m.name == settings.name and m.is_healthy_follower), None)
+        own = next((m for m in members if m.name == settings.name and m.is_healthy), None)
         if (
             own is None
             or repair.is_verifying
-            or not await etcd.maintenance.is_healthy_follower(own)
+            or (own.leader and round(clock.monotonic()) % LEADER_CHECK_SECONDS < CHECK_SECONDS)
+            or not is_member_idle(own, await etcd.maintenance.probe(own.address), members)
         ):
             members = await etcd.maintenance.statuses()
         return members
@@ -89,6 +91,17 @@ async def maintain_etcd(
             tasks.create_task(repeat(hand_over, lambda: False, LEADER_CHECK_SECONDS))
     finally:
         await etcd.close()
+
+
+def is_member_idle(before: MemberStatus, now: MemberStatus, members: list[MemberStatus]) -> bool:
+    """Return whether a member still follows, or still leads healthy members that hardly grow."""
+    if (now.id, now.leader) != (before.id, before.leader) or not now.is_healthy:
+        return False
+    return not now.leader or (
+        now.revision - before.revision <= _IDLE_REVISIONS_MAX
+        and all(m.is_healthy for m in members)
+        and not any(needs_defragmentation(m, may_repack=True) for m in (now, *members))
+    )
 
 
 class _ProblemLog:

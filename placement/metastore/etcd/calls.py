@@ -10,6 +10,7 @@ disconnect. Before version 3.5.5, etcd panics when a read-only transaction is ca
 
 import asyncio
 import contextlib
+import math
 import ssl
 import weakref
 from collections import deque
@@ -36,6 +37,8 @@ _CLOSE_SECONDS = 1.0
 """How long closing waits for the responses to abandoned requests."""
 _PONG_SECONDS = 0.1
 """The delay before a ping from etcd is acknowledged, which limits how often etcd sends them."""
+_BANDWIDTH_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
+"""The payload of the pings with which Go's gRPC decides whether to enlarge its windows."""
 
 
 class _GrpcClient:
@@ -242,7 +245,7 @@ class _Connection(asyncio.Protocol):
         self._stream_window = frames.WINDOW_DEFAULT
         self._frame_size = frames.FRAME_SIZE_BYTES_DEFAULT
         self._consumed = 0
-        self._pongs = b""
+        self._bytes_until_pong = math.inf
         self._closed: asyncio.Future[None] = self._loop.create_future()
         self._retired = False
         self._reader = frames.HeaderReader()
@@ -304,6 +307,10 @@ class _Connection(asyncio.Protocol):
         body = frames.encode_message(message)
         head = frames.encode_frame(frames.HEADERS, frames.END_HEADERS, call.stream_id, block)
         size = len(body)
+        self._bytes_until_pong -= size
+        if self._bytes_until_pong <= 0:
+            self._bytes_until_pong = math.inf
+            self._loop.call_later(_PONG_SECONDS, self._send_pong, _BANDWIDTH_PING)
         if size <= self._frame_size and size <= min(call.window, self._window) and not self._unsent:
             self._window -= size
             call.window -= size
@@ -515,7 +522,7 @@ class _Connection(asyncio.Protocol):
         self._send_more()
 
     def _on_ping(self, frame: Frame) -> None:
-        """Acknowledge a ping after a delay.
+        """Acknowledge a ping, but one for bandwidth only once requests fill part of a window.
 
         Go's gRPC estimates bandwidth by sending a ping with each response, and every ping is a
         separate packet that wakes this process. It has at most one ping outstanding, so the delay
@@ -523,13 +530,13 @@ class _Connection(asyncio.Protocol):
         """
         if frame.flags & frames.ACK:
             return
-        if not self._pongs:
-            self._loop.call_later(_PONG_SECONDS, self._send_pongs)
-        self._pongs += frames.encode_frame(frames.PING, frames.ACK, 0, frame.payload)
+        if frame.payload == _BANDWIDTH_PING:
+            self._bytes_until_pong = frames.WINDOW_DEFAULT // 4
+        else:
+            self._loop.call_later(_PONG_SECONDS, self._send_pong, frame.payload)
 
-    def _send_pongs(self) -> None:
-        pongs, self._pongs = self._pongs, b""
-        self._write(pongs)
+    def _send_pong(self, payload: bytes) -> None:
+        self._write(frames.encode_frame(frames.PING, frames.ACK, 0, payload))
 
     def _on_goaway(self, frame: Frame) -> None:
         """Accept no new calls, and fail those that the peer has not started as safe to retry."""

@@ -82,8 +82,8 @@ class MemberStatus:
     """All active alarms of the cluster that this member knows, including those of other members."""
 
     @property
-    def is_healthy_follower(self) -> bool:
-        return self.has_leader and not (self.leader or self.learner or self.alarms)
+    def is_healthy(self) -> bool:
+        return self.has_leader and not (self.learner or self.alarms)
 
 
 class KeyValueHash(NamedTuple):
@@ -125,7 +125,7 @@ class Maintenance:
         each configured endpoint.
         """
         configured = self._configured_addresses()
-        probes = await asyncio.gather(*(self._probe(one, timeout_seconds) for one in configured))
+        probes = await asyncio.gather(*(self.probe(one, timeout_seconds) for one in configured))
         listed = await self._list_members(probes, timeout_seconds)
         if not listed:
             return sorted(probes, key=lambda status: status.name)
@@ -136,7 +136,7 @@ class Maintenance:
             address = _first_address(member.clientURLs)
             status = by_id.get(member.ID) or failed.get(address)
             if status is None and address:
-                status = await self._probe(address, timeout_seconds)
+                status = await self.probe(address, timeout_seconds)
             if status is None:
                 status = MemberStatus(
                     id=0, name="", address="", error="the member has not started yet"
@@ -155,11 +155,6 @@ class Maintenance:
         statuses = await asyncio.gather(*map(status_of, listed))
         await self._close_connections_except({*configured, *(one.address for one in statuses)})
         return sorted(statuses, key=lambda status: status.name)
-
-    async def is_healthy_follower(self, member: MemberStatus) -> bool:
-        """Ask only this member, and return whether it votes, follows a leader and knows no alarm."""
-        now = await self._probe(member.address, STATUS_TIMEOUT_SECONDS)
-        return now.id == member.id and now.is_healthy_follower
 
     async def alarms(self) -> list[Alarm]:
         """Return the active alarms, as a quorum sees them. Raises MetastoreUnavailable."""
@@ -223,7 +218,10 @@ class Maintenance:
                 return self._options.read_current_addresses()
         return self._options.addresses
 
-    async def _probe(self, address: str, timeout_seconds: float) -> MemberStatus:
+    async def probe(
+        self, address: str, timeout_seconds: float = STATUS_TIMEOUT_SECONDS
+    ) -> MemberStatus:
+        """Return the status of one member, with its address as its name."""
         path, parser = UnaryMethod.STATUS.value
         try:
             response = parser.FromString(await self._call(address, path, b"", timeout_seconds))

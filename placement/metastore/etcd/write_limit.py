@@ -73,7 +73,7 @@ def iter_changes(operation: Operation) -> Iterator[Put | DeleteRange]:
 
 
 class WriteLimit:
-    """Tracks whether etcd has reached the write limit. It polls only while this process writes."""
+    """Tracks whether etcd has reached the write limit. It polls only while data is added."""
 
     def __init__(self, maintenance: Maintenance, prefixes: tuple[bytes, ...], clock: Clock) -> None:
         self.reached = False
@@ -87,9 +87,9 @@ class WriteLimit:
     def admit(self, txn: Txn) -> None:
         """Raise MetastoreFull if the transaction adds data at etcd's write limit. Never blocks."""
         if (
-            self._prefixes
-            and self._checking is None
+            self._checking is None
             and self._clock.monotonic() >= self._next_check
+            and adds_data(txn, self._prefixes, may_use_reserve=False)
         ):
             self._checking = asyncio.ensure_future(self._poll_until_below_limit())
         if self.reached and adds_data(txn, self._prefixes, may_use_reserve=self._has_half_reserve):
