@@ -11,7 +11,7 @@ shard without the metadata store: group, owner key, geometry and the original ob
 """
 
 import struct
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from enum import Enum
 from typing import Final, NotRequired, Protocol, TypedDict
 
@@ -228,6 +228,9 @@ class NodeStats(TypedDict):
     version: NotRequired[str]
 
 
+HEARTBEAT_SECONDS = 1.0
+
+
 class NodeInterface(Protocol):
     """The operations of one storage node.
 
@@ -379,6 +382,17 @@ class NodeInterface(Protocol):
 
     async def reports(self) -> tuple[DriveReport, ...]:
         """Return a report for every drive, including offline drives."""
+        ...
+
+    def watch_health(self) -> AsyncIterator[None]:
+        """Yield the node's heartbeats, and end once a drive is not up or has a shard to repair.
+
+        Only the nodes of a cluster send heartbeats. A node of an earlier release rejects the call.
+        """
+        ...
+
+    def close_deleted_files(self) -> None:
+        """Close some deleted files, if this client reads the drives directly. `reports` does too."""
         ...
 
     async def close(self) -> None: ...

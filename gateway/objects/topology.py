@@ -4,7 +4,7 @@ A gateway learns of a failed drive immediately from its own operations, and othe
 nodes' reports. It polls once a second: every node of a small cluster, and in a large one the nodes
 that its operations or the membership records call into question (see `poll_schedule`). A drive that
 failed an operation is avoided until a report requested after the failure shows that it is up.
-Under `serve`, a process that reads nothing stops polling until its node reports trouble.
+A process that reads nothing stops polling until a node reports trouble or misses a heartbeat.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ import math
 from collections.abc import Mapping, Sequence
 
 from gateway.domain.storage.drive_load import DriveLoads
-from gateway.domain.storage.poll_schedule import PollSchedule
+from gateway.domain.storage.poll_schedule import SMALL_CLUSTER_NODES, PollSchedule
 from gateway.domain.storage.write_plan import (
     COPIES_SIZE_BYTES_MAX,
     WritePlan,
@@ -402,7 +402,7 @@ class Topology:
         """Fetch the state of the drives of those nodes that are due in this round."""
         if self._can_skip_round():
             for node in self._nodes.values():
-                node.close_deleted_files()  # type: ignore[attr-defined]
+                node.close_deleted_files()
             self.loads.decay(self._drives)
             return
         self._polled_at = self._clock.monotonic()
@@ -417,16 +417,16 @@ class Topology:
         self.loads.decay(self._drives)
 
     def _can_skip_round(self) -> bool:
-        """Return whether this process reads nothing, and the node of `serve` would report trouble.
+        """Return whether this process reads nothing, and its nodes would report trouble.
 
-        A cluster's nodes are always polled, because a node that hangs or is cut off reports nothing.
+        A cluster's nodes must send heartbeats, because one that hangs or is cut off reports nothing.
         """
         return (
-            self._view is None
-            and all(hasattr(node, "close_deleted_files") for node in self._nodes.values())
+            len(self._nodes) <= SMALL_CLUSTER_NODES
             and not (self._unhealthy or self.loads.is_reading)
             and self._clock.monotonic() - self._polled_at < SAFETY_POLL_SECONDS
             and self.are_nodes_quiet_since(self._polled_at)
+            and (self._view is None or all(map(self._node_watches.is_beating, self._view.nodes)))
         )
 
     def _contradicts_membership(self, drive: MapDrive) -> bool:
@@ -441,8 +441,10 @@ class Topology:
 
     async def _poll_node(self, name: str, node: NodeInterface) -> Sequence[DriveReport]:
         requested_at = self._clock.monotonic()
+        # A node that has missed a heartbeat has already been silent for a round.
+        waited = POLL_SECONDS if self._node_watches.is_beating(name) is False else 0.0
         try:
-            async with asyncio.timeout(POLL_SECONDS_MAX):
+            async with asyncio.timeout(POLL_SECONDS_MAX - waited):
                 reports = await node.reports()
         except (PeerUnavailable, TimeoutError):
             self.record_unreachable(name)

@@ -2,7 +2,7 @@
 
 import contextlib
 import copy
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import Self
 
 from placement.buffer import Buffer
@@ -417,10 +417,12 @@ class NodeClient:
         reply = await self._call(NodeVerb.REPORTS, wire.encode(wire.REPORT_FIELDS_ADDED))
         return tuple([wire.report_from_wire(report) for report in _read_reports(reply.header)])
 
-    async def wait_for_trouble(self) -> None:
-        """Return once a drive is not up or has a shard to repair. Raises PlacementError."""
+    async def watch_health(self) -> AsyncIterator[None]:
         async for _ in self._rpc.stream(NodeVerb.WAIT_FOR_TROUBLE, wire.encode(None)):
-            pass
+            yield
+
+    def close_deleted_files(self) -> None:
+        """Do nothing, because this client opens no files."""
 
     async def stats(self) -> NodeStats:
         return _read_counters((await self._call(NodeVerb.STATS, wire.encode(None))).header)

@@ -6,7 +6,7 @@ yields a client whose calls all fail.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from placement.buffer import Buffer
@@ -50,8 +50,8 @@ class UnregisteredNode(NodeClient):
     ) -> Reply:
         raise PeerUnavailable(f"node {self._name} is not registered")
 
-    async def wait_for_trouble(self) -> None:
-        """Return at once, because the node is offline."""
+    def watch_health(self) -> AsyncIterator[None]:
+        raise PeerUnavailable(f"node {self._name} is not registered")
 
     async def close(self) -> None: ...
 

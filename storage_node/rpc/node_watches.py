@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 
 from placement.runtime.clock import Clock
 from placement.runtime.quiet_watch import QuietWatch
-from storage_node.interface import NodeInterface
+from storage_node.interface import HEARTBEAT_SECONDS, NodeInterface
 
 
 class _NodeWatch(QuietWatch):
@@ -12,12 +12,15 @@ class _NodeWatch(QuietWatch):
         super().__init__(clock)
         self._nodes = nodes
         self._name = name
+        self.heard_at: float | None = None
 
     async def _wait_for_change(self) -> None:
-        # Only a client over RPC can wait. A node of an earlier release rejects the request.
-        if wait := getattr(self._nodes.get(self._name), "wait_for_trouble", None):
-            self._begin_quiet()
-            await wait()
+        self._begin_quiet()
+        try:
+            async for _ in self._nodes[self._name].watch_health():
+                self.heard_at = self._clock.monotonic()
+        finally:
+            self.heard_at = None
 
 
 class NodeWatches:
@@ -36,6 +39,13 @@ class NodeWatches:
                 self._watches[name] = _NodeWatch(self._nodes, name, self._clock)
             are_quiet &= self._watches[name].is_quiet_since(moment)
         return are_quiet
+
+    def is_beating(self, name: str) -> bool | None:
+        """Return whether a node's last heartbeat came on time, or None if it sends none."""
+        watch = self._watches.get(name)
+        if watch is None or watch.heard_at is None:
+            return None
+        return self._clock.monotonic() - watch.heard_at < 1.1 * HEARTBEAT_SECONDS
 
     async def close(self) -> None:
         for watch in list(self._watches.values()):

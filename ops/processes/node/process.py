@@ -50,15 +50,15 @@ from placement.membership.records import (
 from placement.membership.registrar import NodeRegistrar
 from placement.metastore.interface import Metastore
 from placement.rpc.handshake import ClusterKey, format_address, node_server_name
-from placement.rpc.server import RpcServer
+from placement.rpc.server import Request, RpcServer
 from placement.rpc.sockets import local_socket_name
-from placement.runtime.clock import SystemClock, SystemRandomness, pause_until_tick
+from placement.runtime.clock import SystemClock, SystemRandomness, call_at_tick, pause_until_tick
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 from placement.runtime.tls import server_context
 from storage_node.drive.recovery import read_boot_id
 from storage_node.drive.supervisor import DriveConfig, NodeConfig, OnAdopted
 from storage_node.formats.identity import DriveRejected
-from storage_node.interface import LOST, DriveCondition, DriveReport
+from storage_node.interface import HEARTBEAT_SECONDS, LOST, DriveCondition, DriveReport
 from storage_node.io.files import OsFileLayer
 from storage_node.node import Node
 from storage_node.rpc.server import build_node_rpc_handlers
@@ -152,6 +152,7 @@ async def _serve_node(
         verbs = {
             **build_node_rpc_handlers(node),
             NodeVerb.ADOPT: build_adopt_drive_handler(node, membership, name, cluster.cluster_id),
+            NodeVerb.WAIT_FOR_TROUBLE: partial(_beat_until_trouble, node),
             NodeVerb.STATS: build_stats_handler(node, options.advertise_host, run, clock),
         }
         server = RpcServer(verbs, name=node_server_name(name))
@@ -191,6 +192,22 @@ async def _serve_node(
         stack.push_async_callback(cancel_and_wait, stopping)
         await _publish_drives_until(stopping, registrar, record, node)
         upload_seconds = max(stopping.result(), UPLOAD_SECONDS)
+
+
+async def _beat_until_trouble(node: Node, request: Request) -> None:
+    """Send heartbeats to a client that waits for trouble, so that it need not poll."""
+
+    def beat() -> None:
+        nonlocal timer
+        request.push(b"")
+        timer = call_at_tick(HEARTBEAT_SECONDS, beat)
+
+    timer = call_at_tick(HEARTBEAT_SECONDS, beat)
+    try:
+        await node.trouble.wait()
+    finally:
+        timer.cancel()
+    request.end()
 
 
 async def _listen(server: RpcServer, options: NodeOptions) -> int:

@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -281,6 +281,11 @@ class MemoryNode:
 
     async def damaged(self, limit: int) -> tuple[tuple[DriveId, ShardId], ...]:
         return tuple(self.reported[:limit])
+
+    def watch_health(self) -> AsyncIterator[None]:
+        raise PeerUnavailable("this node can only be polled")
+
+    def close_deleted_files(self) -> None: ...
 
     async def reports(self) -> tuple[DriveReport, ...]:
         self._called("reports")

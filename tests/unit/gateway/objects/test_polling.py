@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from collections.abc import AsyncIterator
 from typing import Any
 
 import msgspec
@@ -83,10 +84,9 @@ class ServeNode(CountedNode):
         super().__init__(DRIVES[:3])
         self.trouble = asyncio.Event()
 
-    async def wait_for_trouble(self) -> None:
+    async def watch_health(self) -> AsyncIterator[None]:
         await self.trouble.wait()
-
-    def close_deleted_files(self) -> None: ...
+        yield
 
 
 @pytest.mark.parametrize("is_notified", [True, False])
@@ -115,6 +115,37 @@ async def test_an_idle_process_of_serve_polls_only_after_trouble_or_a_long_time(
         node.trouble.set()
     await run_rounds(1 if is_notified else int(SAFETY_POLL_SECONDS))
     assert topology.writable == {1, 2}
+    await topology.close()
+
+
+async def test_an_idle_process_of_a_cluster_polls_unless_heartbeats_arrive() -> None:
+    clock, beats = TestClock(), asyncio.Queue[None]()
+
+    class BeatingNode(CountedNode):
+        async def watch_health(self) -> AsyncIterator[None]:
+            while True:
+                yield await beats.get()
+
+    cluster, node = LargeCluster(), BeatingNode(DRIVES[:1])
+    cluster.view.nodes = {"n0": cluster.view.nodes["n0"]}
+    drive = MapDrive(Slot(0), DRIVES[0], "n0", "h", "z")
+    await cluster.metastore.txn(first_map((drive,), Scheme(1, 0)))
+    topology = Topology({"n0": node}, cluster.metastore, clock, view=cluster.view)
+    await topology.refresh()
+
+    async def count_polls(rounds: int, *, is_beating: bool) -> int:
+        before = node.polls
+        for _ in range(rounds):
+            if is_beating:
+                beats.put_nowait(None)
+            await asyncio.sleep(0)
+            clock.seconds += 1
+            await topology.poll_due_nodes()
+        return node.polls - before
+
+    assert await count_polls(5, is_beating=False) == 5
+    assert await count_polls(10, is_beating=True) == 0
+    assert await count_polls(1, is_beating=False) == 1
     await topology.close()
 
 
