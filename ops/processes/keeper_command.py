@@ -20,6 +20,7 @@ from ops.config.process_settings import (
     process_settings,
 )
 from ops.keeper.gc import revision_compaction
+from ops.keeper.job_status import JobStatus
 from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import FINISH_SECONDS
 from ops.keeper.repair.absent_drives import OfflineDriveMonitor
@@ -43,6 +44,9 @@ from placement.runtime.supervised_tasks import gather_all, run_until_first_ends
 
 CHECK_SECONDS = 1.0
 PUBLISH_SECONDS = 2.0
+ESTIMATE_SECONDS = 10.0
+"""The interval for a status in which only `_ESTIMATES` have changed, as they do without any work."""
+_ESTIMATES = ("age_seconds", "eta_seconds", "per_second")
 log = logging.getLogger("ostraka.keeper")
 
 
@@ -115,6 +119,7 @@ class ClusterJobs:
         """The jobs whose last step this keeper ran as their leader."""
         self._elections = {"last-seen": "sightings"}
         """The election whose winner publishes each job's status."""
+        self._published: dict[str, object] = {}
         maps = MapStore(clients.metastore)
         self.departures = OfflineDriveMonitor(
             clients.membership, maps, clients.member.view, clients.clock, grace_seconds
@@ -253,10 +258,22 @@ class ClusterJobs:
     async def _publish_job_statuses(self) -> None:
         # Concurrent writes share one transaction, so each process's watch of the map wakes once.
         await gather_all(
-            self._leadership.publish(name, msgspec.json.encode(status))
+            self._publish_status(name, status)
             for name, status in self.duties.statuses().items()
             if self._elections.get(name, name) in self._leadership.held
         )
+
+    async def _publish_status(self, name: str, status: JobStatus) -> None:
+        fields = msgspec.to_builtins(status)
+        version = (
+            {field: value for field, value in fields.items() if not field.endswith(_ESTIMATES)},
+            self._leadership.term(self._elections.get(name, name)),
+            round(self._clients.clock.monotonic()) // ESTIMATE_SECONDS,
+        )
+        if version != self._published.get(name):
+            self._published.pop(name, None)  # a write that fails may still be applied
+            await self._leadership.publish(name, msgspec.json.encode(fields))
+            self._published[name] = version
 
 
 async def run_cluster_keeper(

@@ -258,12 +258,13 @@ class RollbackDetector:
         check_at = self._clock.monotonic()
         publish_at = check_at + PUBLISH_SECONDS
         while True:
-            now = self._clock.monotonic()
+            # Count the shards first, because the canary writes one at the same tick as the check.
+            now, reports = self._clock.monotonic(), self._reports()
             with contextlib.suppress(MetastoreUnavailable):  # retried in the next round
                 if now >= check_at:
                     await self.check()
                     check_at = now + pause_until_tick(now, CHECK_SECONDS)
-                await self._stamp_drives(is_all_due=now >= publish_at)
+                await self._stamp_drives(reports, is_all_due=now >= publish_at)
                 if now >= publish_at:
                     await self._publish_flushed_marks()
                     publish_at = now + PUBLISH_SECONDS
@@ -271,11 +272,11 @@ class RollbackDetector:
                 self._memory.write(self._newest, self._checked, self._lineages.on_drives)
             await self._clock.sleep(pause_until_tick(self._clock.monotonic(), STAMP_SECONDS))
 
-    async def _stamp_drives(self, *, is_all_due: bool) -> None:
+    async def _stamp_drives(self, reports: Sequence[DriveReport], *, is_all_due: bool) -> None:
         """Stamp the new drives and one changed drive, so that a busy node writes only one key."""
         contents = {
             report.drive: report.shards
-            for report in self._reports()
+            for report in reports
             if self._checked.get(report.path) == report.drive
         }
         changed = [d for d, before in self._stamped.items() if contents.get(d, before) != before]
@@ -299,7 +300,7 @@ class RollbackDetector:
             async with asyncio.timeout(CLOSE_SECONDS):
                 await self.check()
                 try:
-                    await self._stamp_drives(is_all_due=True)
+                    await self._stamp_drives(self._reports(), is_all_due=True)
                 finally:
                     if self._newest is not None:
                         lineages = self._lineages.on_drives
