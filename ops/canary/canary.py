@@ -30,6 +30,7 @@ from ops.config.process_settings import NO_ENCRYPTION, NODE, EncryptionSettings
 from ops.config.quantities import parse_duration
 from ops.errors import OperationFailed
 from ops.store.clients import Clients
+from ops.store.drive_rest import PERIOD_SECONDS_MIN
 from placement.errors import PlacementError
 from placement.metastore.interface import Range, prefix_end
 from placement.runtime.clock import pause_until_tick
@@ -183,7 +184,9 @@ class Canary:
             elif self._clock.monotonic() >= self._next_search:
                 await self._delete_leftovers()
             # A machine's canaries then write together, and its drives rest in between.
-            await self._clock.sleep(pause_until_tick(self._clock.monotonic(), pause_seconds))
+            is_rest = pause_seconds >= PERIOD_SECONDS_MIN
+            now = self._clock.machine_ms() / 1000 if is_rest else self._clock.monotonic()
+            await self._clock.sleep(pause_until_tick(now, pause_seconds))
 
     def _copy_store_state(self) -> None:
         """Copy the store's settings and garbage backlog, which also affect client requests."""

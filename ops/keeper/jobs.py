@@ -1,6 +1,6 @@
 """Creates and schedules the keeper's background jobs, for `serve` and for clusters."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from copy import copy
 
 from gateway.metadata import keys
@@ -42,10 +42,11 @@ from ops.keeper.repair.repair import Repair, RepairCoordination
 from ops.keeper.repair.scheme_change import ObjectReencoder
 from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.keeper.replication.replicator import Replicator, remote_client_factory
-from ops.keeper.runner import Job
+from ops.keeper.runner import Job, Step
 from ops.keeper.scrub.scrub import Scrub
 from ops.keeper.speeds import monitor as speeds
 from ops.store.clients import Clients, build_context
+from ops.store.drive_rest import is_rest_time
 from ops.store.map_store import MapStore
 from ops.store.metadata_age import DeletionGuard
 from ops.store.time.clock import StoreClock
@@ -53,6 +54,9 @@ from placement.cluster_map import DriveState
 from placement.ids import DriveId
 from placement.metastore.key_watch import KeyWatch
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
+
+STEADY_SECONDS = 600.0
+"""How long all drives must have been in order before routine jobs let them rest."""
 
 
 class BackgroundJobs:
@@ -260,9 +264,7 @@ class BackgroundJobs:
         await self.guard.refresh()
         return self.guard.may_delete
 
-    def _guard_with_trusted_metadata(
-        self, work: Callable[[], Awaitable[bool | None]]
-    ) -> Callable[[], Awaitable[bool | None]]:
+    def _guard_with_trusted_metadata(self, work: Step) -> Step:
         """Wrap a job that deletes, so that it runs only while the metadata can be trusted.
 
         After an unconfirmed rebuild, or with metadata older than the drives, unreferenced shards
@@ -276,6 +278,25 @@ class BackgroundJobs:
             return await work()
 
         return confirmed
+
+    def _is_resting(self) -> bool:
+        clock, topology = self._clients.clock, self._clients.topology
+        return is_rest_time(clock) and topology.is_steady_since(clock.monotonic() - STEADY_SECONDS)
+
+    def _unless_resting(self, work: Step) -> Step:
+        """Wrap a routine job, so that it starts nothing new while the drives rest."""
+        has_more: bool | None = True
+
+        async def step() -> bool | None:
+            nonlocal has_more
+            if has_more or not self._is_resting():
+                has_more = await work()
+            return has_more
+
+        return step
+
+    async def _record_last_seen(self) -> None:
+        await (self.last_seen.poll() if self._is_resting() else self.last_seen.work())
 
     async def _sweep(self) -> bool | None:
         if not await self.sweep.is_due():
@@ -293,7 +314,9 @@ class BackgroundJobs:
     async def _snapshot(self) -> bool:
         """Take a snapshot, unless the metadata is outdated and would supersede a newer copy."""
         await self.guard.refresh()
-        return not self.guard.is_behind and await self.snapshot.work()
+        # Under `serve`, every commit writes to the drives.
+        is_resting = self._clients.machine is not None and self._is_resting()
+        return not self.guard.is_behind and await self.snapshot.work(checkpoints=not is_resting)
 
     def _idle_without(
         self,
@@ -349,18 +372,23 @@ class BackgroundJobs:
                 election=REPAIR,
                 on_every_keeper=True,
             ),
-            Job("census", scan.redundancy.work, every_seconds=5.0, election=REPAIR),
+            Job(
+                "census",
+                self._unless_resting(scan.redundancy.work),
+                every_seconds=5.0,
+                election=REPAIR,
+            ),
             Job("garbage", collect_garbage, every_seconds=3.0, is_idle=idle_without(keys.GARBAGE)),
             Job("re-encoding", self.reencode.work, 1.0, is_idle=idle_without(keys.REDUCED_WIDTH)),
             Job(
                 "sweep",
-                self._sweep,
+                self._unless_resting(self._sweep),
                 min(SWEEP_POLL_SECONDS, self.sweep.every_seconds),
                 self.sweep.first_after_seconds,
             ),
             Job(
                 "scrub",
-                self.scrub.work,
+                self._unless_resting(self.scrub.work),
                 self.scrub.every_seconds,
                 first_after_seconds=2.0,
                 drop=self.scrub.close,
@@ -372,7 +400,7 @@ class BackgroundJobs:
                 first_after_seconds=self.snapshot.first_after_seconds,
             ),
             Job("uploads", self.ended_uploads.work, every_seconds=60.0, first_after_seconds=5.0),
-            Job("sightings", self.last_seen.work, SIGHTING_SECONDS, first_after_seconds=1.0),
+            Job("sightings", self._record_last_seen, SIGHTING_SECONDS, first_after_seconds=1.0),
             Job("sizes", self.sizes.work, every_seconds=60.0, first_after_seconds=10.0),
             Job(
                 speeds.NAME,

@@ -170,8 +170,10 @@ class SnapshotWriter:
             status.bytes, status.keys = float(state.size_bytes), float(state.keys)
         return status
 
-    async def work(self) -> bool:
+    async def work(self, *, checkpoints: bool = True) -> bool:
         """Write one part or delete a few old ones. Return True if more is due immediately."""
+        if not checkpoints:
+            self._checkpoint_at = self._clock.monotonic()
         try:
             return await self._step()
         except (ObjectsError, _SnapshotTakenOver, _MetadataOutdated, OutcomeUnknown) as error:

@@ -25,6 +25,8 @@ WAKE_SECONDS = 0.5
 ERROR_LENGTH_MAX = 300
 log = logging.getLogger("ostraka.keeper")
 
+Step = Callable[[], Awaitable[bool | None]]
+
 
 class Job(msgspec.Struct):
     """A periodic job. `work` does one bounded step, and returns True if more is due at once.
@@ -42,7 +44,7 @@ class Job(msgspec.Struct):
     """
 
     name: str
-    work: Callable[[], Awaitable[bool | None]]
+    work: Step
     every_seconds: float
     first_after_seconds: float = 0.0
     drop: Callable[[], Awaitable[None]] | None = None

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import logging
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
@@ -29,7 +29,7 @@ from ops.keeper.repair.node_runs import NodeRuns
 from ops.keeper.repair.ranges.roster import REPAIR, ClusterRoster
 from ops.keeper.repair.repair import RepairCoordination
 from ops.keeper.repair.term_fence import TermFence
-from ops.keeper.runner import Job, Keeper
+from ops.keeper.runner import Job, Keeper, Step
 from ops.processes.admin_port import AdminApiPort
 from ops.processes.keeper import BUFFERS
 from ops.processes.output import print_status, set_log_role
@@ -221,9 +221,7 @@ class ClusterJobs:
     def _repair_leader_preconditions(self) -> tuple[Compare, ...]:
         return self._fence.conditions(shares_store=self._clients.shares_store)
 
-    async def _run_while_leader(
-        self, name: str, work: Callable[[], Awaitable[bool | None]]
-    ) -> bool | None:
+    async def _run_while_leader(self, name: str, work: Step) -> bool | None:
         """Run `work`, and cancel it as soon as this keeper may have lost the leadership."""
         task, term = asyncio.ensure_future(work()), self._terms[name]
         try:

@@ -13,6 +13,7 @@ from functools import partial
 
 from gateway.metadata import keys
 from gateway.metadata.records import Record, RecordError, decode, encode
+from gateway.metadata.snapshots import is_included_in_snapshot
 from ops.store.drive_age import (
     clear_restored_drive_reports,
     find_restored_drives,
@@ -21,6 +22,7 @@ from ops.store.drive_age import (
     restored_drives_exceed_parity,
 )
 from ops.store.drive_probe import run_on_drives
+from ops.store.drive_rest import is_rest_time
 from ops.store.map_store import MapStore
 from ops.store.metadata_age import (
     STATE_KEYS,
@@ -31,7 +33,7 @@ from ops.store.metadata_age import (
     hold_deletion_if_rolled_back,
     read_metadata_state,
 )
-from placement.errors import MetastoreUnavailable
+from placement.errors import MetastoreUnavailable, PlacementError
 from placement.ids import DriveId
 from placement.metastore.ancestry import DriveLineage, add_stamp, find_divergence_ms, has_lost_stamp
 from placement.metastore.interface import (
@@ -42,6 +44,7 @@ from placement.metastore.interface import (
     Txn,
     key_unchanged_condition,
 )
+from placement.metastore.transactions import EVERYTHING_AFTER
 from placement.runtime.attempts import ATTEMPTS_MAX
 from placement.runtime.clock import Clock, Randomness, pause_until_tick
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
@@ -63,6 +66,7 @@ PUBLISH_SECONDS = 30.0
 CLOSE_SECONDS = 2.0
 _RUN_ID_SIZE_BYTES = 8
 _DRIVES_PER_TXN = 32
+_IDLE_REVISIONS_MAX = 200
 
 log = logging.getLogger("ostraka.metadata")
 
@@ -184,6 +188,8 @@ class RollbackDetector:
         self._lineages = DriveLineages(metastore, cluster_id, randomness)
         self._stamped: dict[DriveId, int] = {}
         """Each drive's shard count at its last stamp, least recent stamp first."""
+        self._changed_at = clock.monotonic()
+        """When a drive's shards or a lasting record may last have changed."""
         self._unreadable: set[str] = set()
         self._task: asyncio.Task[None] | None = None
 
@@ -248,7 +254,31 @@ class RollbackDetector:
             await hold_deletion_if_rolled_back(self._metastore, self._newest)
             current = await read_metadata_state(self._metastore)
         if current is not None and current.mark.cluster_id == self._cluster_id:
+            if not (is_rest_time(self._clock) and await self._is_only_status_newer(current.mark)):
+                self._changed_at = self._clock.monotonic()
             self._newest = current.mark
+
+    async def _is_only_status_newer(self, mark: MetadataMark) -> bool:
+        """Return whether the changes since the last check are all left out of snapshots."""
+        last = self._newest
+        if last is None or last._replace(revision=mark.revision) != mark:
+            return False
+        if not 0 < mark.revision - last.revision <= _IDLE_REVISIONS_MAX:
+            return mark == last
+        batches = self._metastore.watch(b"\0", EVERYTHING_AFTER, start_revision=last.revision + 1)
+        with contextlib.suppress(PlacementError, TimeoutError):
+            async with asyncio.timeout(STAMP_SECONDS), contextlib.aclosing(batches):  # type: ignore[type-var]
+                async for batch in batches:
+                    if any(is_included_in_snapshot(event.kv.key) for event in batch.events):
+                        break
+                    if batch.revision >= mark.revision:
+                        return True
+        return False
+
+    def _is_resting(self) -> bool:
+        """Return whether the drives may rest, because the last change is stamped and published."""
+        quiet_seconds = self._clock.monotonic() - self._changed_at
+        return is_rest_time(self._clock) and quiet_seconds > 2 * PUBLISH_SECONDS
 
     def start(self) -> None:
         """Start a task that runs `check` and updates the drives' marks periodically."""
@@ -264,11 +294,12 @@ class RollbackDetector:
                 if now >= check_at:
                     await self.check()
                     check_at = now + pause_until_tick(now, CHECK_SECONDS)
-                await self._stamp_drives(reports, is_all_due=now >= publish_at)
-                if now >= publish_at:
+                is_all_due = now >= publish_at and not self._is_resting()
+                await self._stamp_drives(reports, is_all_due=is_all_due)
+                if is_all_due:
                     await self._publish_flushed_marks()
                     publish_at = now + PUBLISH_SECONDS
-            if self._newest is not None:
+            if self._newest is not None and not self._is_resting():
                 self._memory.write(self._newest, self._checked, self._lineages.on_drives)
             await self._clock.sleep(pause_until_tick(self._clock.monotonic(), STAMP_SECONDS))
 
@@ -281,6 +312,8 @@ class RollbackDetector:
         }
         changed = [d for d, before in self._stamped.items() if contents.get(d, before) != before]
         due = [d for d in contents if is_all_due or d not in self._stamped or d in changed[:1]]
+        if contents != self._stamped:
+            self._changed_at = self._clock.monotonic()
         await self._lineages.compare(due, stamps=True)
         for drive in due:
             self._stamped.pop(drive, None)

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.transactions.space_reserve import USE_RESERVE
+from ops.store.drive_rest import is_rest_time
 from ops.store.time import rules
 from ops.store.time.rules import SECOND_NS, TOLERANCE_NS, StoreTime
 from placement.errors import MetastoreUnavailable, PeerUnavailable, PlacementError
@@ -126,7 +127,10 @@ class StoreClock(Clock):
     async def work(self) -> None:
         """Compare the time with the wall clock, and save what has changed. This is a keeper's job."""
         state = self.state
-        if state.uptime_ns < self._save_at_ns and rules.observe(state, self._wall_ns()) == state:
+        # Under `serve`, every commit writes to the drives.
+        is_resting = self._machine_nodes is None and self._save_at_ns and is_rest_time(self)
+        can_wait = is_resting or state.uptime_ns < self._save_at_ns
+        if can_wait and rules.observe(state, self._wall_ns()) == state:
             return
         async with self._lock:
             revision = await self._read()
