@@ -10,6 +10,7 @@ disconnect. Before version 3.5.5, etcd panics when a read-only transaction is ca
 
 import asyncio
 import contextlib
+import functools
 import math
 import ssl
 import weakref
@@ -58,19 +59,9 @@ class _GrpcClient:
         self.connection_count = 0
         """The number of connections opened so far. It grows if the member has restarted."""
         self._connecting = asyncio.Lock()
-        self._blocks: dict[tuple[str, Metadata], bytes] = {}
-
-    def _header_block(self, path: str, metadata: Metadata) -> bytes:
-        key = (path, metadata)
-        block = self._blocks.get(key)
-        if block is None:
-            block = frames.encode_request_headers(
-                path, self.address, tls=self._tls is not None, metadata=metadata
-            )
-            if len(self._blocks) >= _BLOCKS_MAX:
-                self._blocks.clear()
-            self._blocks[key] = block
-        return block
+        self._header_block = functools.lru_cache(_BLOCKS_MAX)(
+            functools.partial(frames.encode_request_headers, authority=address, tls=tls is not None)
+        )
 
     async def close(self) -> None:
         """Close all connections. A connection that is still being opened is closed once it opens."""
@@ -123,7 +114,9 @@ class UnaryGrpcClient(_GrpcClient):
         connection = self._connection
         if connection is None or not connection.usable:
             connection = await self._connect(timeout_seconds)
-        return await connection.call(self._header_block(path, metadata), message, timeout_seconds)
+        return await connection.call(
+            self._header_block(path, metadata=metadata), message, timeout_seconds
+        )
 
 
 class StreamingGrpcClient(_GrpcClient):
@@ -138,7 +131,7 @@ class StreamingGrpcClient(_GrpcClient):
     async def open(self, path: str, message: bytes, *, metadata: Metadata) -> "ResponseStream":
         """Send an encoded request, or raise CallFailed. The caller must cancel the stream."""
         connection = await self._connect(_CONNECT_SECONDS)
-        stream = connection.open_stream(self._header_block(path, metadata), message)
+        stream = connection.open_stream(self._header_block(path, metadata=metadata), message)
         self._streams.add(stream)
         return stream
 

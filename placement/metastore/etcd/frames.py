@@ -1,6 +1,6 @@
 """Encodes and decodes the HTTP/2 frames that a gRPC client needs. No I/O.
 
-Source: RFC 9113 (frames), RFC 7541 (header compression; the package hpack decodes it), and gRPC's
+Source: RFC 9113 (frames), RFC 7541 (header compression; the package hpack does that), and gRPC's
 protocol page, https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md.
 """
 
@@ -126,28 +126,10 @@ def encode_request_headers(
     path: str, authority: str, *, tls: bool, metadata: tuple[tuple[str, str], ...]
 ) -> bytes:
     """Encode the headers of a gRPC call, without using HPACK's dynamic table."""
-    block = b"\x83" + (b"\x87" if tls else b"\x86")  # :method POST and :scheme
-    block += b"\x04" + _encode_string(path) + b"\x01" + _encode_string(authority)
-    block += b"\x0f\x10" + _encode_string("application/grpc")  # content-type
-    for name, value in (("te", "trailers"), *metadata):
-        block += (
-            b"\x10" + _encode_string(name) + _encode_string(value)
-        )  # Never indexed, because the token is secret.
-    return block
-
-
-def _encode_string(value: str) -> bytes:
-    raw = value.encode("ascii")
-    size = len(raw)
-    if size < 127:
-        return b"%c%b" % (size, raw)
-    length = bytearray(b"\x7f")
-    size -= 127
-    while size > 127:
-        length.append(size & 127 | 128)
-        size >>= 7
-    length.append(size)
-    return bytes(length) + raw
+    fields = [(":method", "POST"), (":scheme", "https" if tls else "http"), (":path", path)]
+    fields += [(":authority", authority), ("content-type", "application/grpc"), ("te", "trailers")]
+    unindexed = [hpack.NeverIndexedHeaderTuple(*field) for field in (*fields, *metadata)]
+    return hpack.Encoder().encode(unindexed, huffman=False)
 
 
 class HeaderReader:

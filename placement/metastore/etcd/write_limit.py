@@ -7,7 +7,6 @@ bookkeeping.
 """
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -16,6 +15,7 @@ from placement.errors import MetastoreFull
 from placement.metastore.etcd.maintenance import Maintenance, MemberStatus
 from placement.metastore.interface import DeleteRange, Operation, Put, Txn
 from placement.runtime.clock import Clock
+from placement.runtime.supervised_tasks import cancel_and_wait
 
 _CHECK_SECONDS_MIN: Final = 0.25
 _CHECK_SECONDS_MAX: Final = 30.0
@@ -82,7 +82,7 @@ class WriteLimit:
         self._prefixes = prefixes
         self._clock = clock
         self._next_check = 0.0
-        self._checking: asyncio.Future[None] | None = None
+        self._checking: asyncio.Task[None] | None = None
 
     def admit(self, txn: Txn) -> None:
         """Raise MetastoreFull if the transaction adds data at etcd's write limit. Never blocks."""
@@ -99,9 +99,7 @@ class WriteLimit:
 
     async def close(self) -> None:
         if self._checking is not None:
-            self._checking.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._checking
+            await cancel_and_wait(self._checking)
 
     async def _poll_until_below_limit(self) -> None:
         """Check etcd's size. At the limit, keep polling until there is room again."""
