@@ -40,7 +40,7 @@ from placement.errors import MetastoreUnavailable
 from placement.membership.leadership import NO_TERM, Leadership
 from placement.metastore.interface import Compare
 from placement.runtime.cpu_pressure import CpuPressure, CpuPressureMeter, no_cpu_pressure
-from placement.runtime.supervised_tasks import gather_all, run_until_first_ends
+from placement.runtime.supervised_tasks import cancel_and_wait, gather_all, run_until_first_ends
 
 CHECK_SECONDS = 1.0
 PUBLISH_SECONDS = 2.0
@@ -234,9 +234,7 @@ class ClusterJobs:
                 return task.result()
         finally:
             if not task.done():
-                task.cancel()
-                with contextlib.suppress(asyncio.CancelledError):
-                    await task
+                await cancel_and_wait(task)
         return False
 
     async def finish(self) -> None:

@@ -6,8 +6,7 @@ from contextlib import asynccontextmanager
 
 from ops.config.process_settings import ClusterSettings
 from ops.store.clients import Clients, connect_cluster
-from ops.store.drive_reports import REPORT_TIMEOUT_SECONDS
-from placement.errors import PeerUnavailable
+from ops.store.drive_reports import collect_drive_reports
 
 NODE_WAIT_SECONDS = 2.0
 """How long a command waits for the registered nodes to respond before it continues without them."""
@@ -29,10 +28,5 @@ async def cluster_session(settings: ClusterSettings) -> AsyncIterator[Clients]:
 
 
 async def _all_nodes_respond(clients: Clients) -> bool:
-    for node in clients.live_nodes.values():
-        try:
-            async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):
-                await node.reports()
-        except (PeerUnavailable, TimeoutError):
-            return False
-    return True
+    reports = await collect_drive_reports(clients.live_nodes)
+    return {name for name, _ in reports} >= clients.live_nodes.keys()

@@ -7,21 +7,19 @@ the drive lost.
 """
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple
 
 from placement.cluster_map import ClusterMap
-from placement.ids import DriveId, Slot
+from placement.ids import DriveId
 from placement.membership.records import (
     SERVED,
     DriveRecord,
-    ServedDriveRecord,
+    ServedDrive,
     decode,
     drive_key,
     encode,
 )
 from placement.metastore.interface import (
     DeleteRange,
-    KeyValue,
     Metastore,
     Put,
     Range,
@@ -29,13 +27,6 @@ from placement.metastore.interface import (
     key_unchanged_condition,
     prefix_end,
 )
-
-
-class ServedDrive(NamedTuple):
-    """The id and slot of a drive that a node served from a directory."""
-
-    drive: DriveId
-    slot: Slot
 
 
 def drive_path_key(node: str, path: str) -> bytes:
@@ -48,7 +39,7 @@ async def record_drive_path(
 ) -> None:
     """Record that the node serves a drive from `path`. Raise MetastoreUnavailable on failure."""
     key = drive_path_key(node, path)
-    value = encode(ServedDriveRecord(drive=served.drive, slot=served.slot))
+    value = encode(served)
     (stored,) = await metastore.get_many([key])
     if stored is None or stored.value != value:
         await metastore.txn(Txn((), (Put(key, value),)))
@@ -58,7 +49,7 @@ async def last_drive_at(metastore: Metastore, node: str, path: str) -> ServedDri
     """Return the drive that the node last served from `path`, or None if there was none or it was
     released. Raise MetastoreUnavailable on failure."""
     (stored,) = await metastore.get_many([drive_path_key(node, path)])
-    return None if stored is None else _decode_served(stored)
+    return None if stored is None else decode(ServedDrive, stored.value)
 
 
 async def expected_drives(
@@ -72,7 +63,9 @@ async def expected_drives(
     known = frozenset(drive.drive_id for drive in cluster.drives) if cluster else frozenset()
     stored = await metastore.get_many([drive_path_key(node, path) for path in paths])
     held = {
-        path: _decode_served(kv) for path, kv in zip(paths, stored, strict=True) if kv is not None
+        path: decode(ServedDrive, kv.value)
+        for path, kv in zip(paths, stored, strict=True)
+        if kv is not None
     }
     held = {path: served for path, served in held.items() if served.drive in known}
     records = await metastore.get_many([drive_key(served.drive) for served in held.values()])
@@ -85,11 +78,6 @@ async def expected_drives(
     }
 
 
-def _decode_served(kv: KeyValue) -> ServedDrive:
-    record = decode(ServedDriveRecord, kv.value)
-    return ServedDrive(DriveId(record.drive), Slot(record.slot))
-
-
 def _is_drive_at_path(record: DriveRecord, node: str, path: str) -> bool:
     return (record.node, record.path) == (node, path)
 
@@ -100,7 +88,7 @@ async def release_drive_paths(metastore: Metastore, drives: Collection[DriveId])
     count = 0
     page = await metastore.range(Range(SERVED, prefix_end(SERVED)))
     for kv in page.kvs:
-        if _decode_served(kv).drive in drives:
+        if decode(ServedDrive, kv.value).drive in drives:
             done = await metastore.txn(
                 Txn((key_unchanged_condition(kv.key, kv.mod_revision),), (DeleteRange(kv.key),))
             )

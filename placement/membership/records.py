@@ -27,7 +27,7 @@ from typing import TypeVar
 import msgspec
 
 from placement.errors import MetastoreUnavailable, PlacementError
-from placement.ids import DriveId
+from placement.ids import DriveId, Slot
 from placement.metastore.interface import (
     Compare,
     Metastore,
@@ -139,11 +139,11 @@ class NodeRecord(MembershipRecord, frozen=True, kw_only=True):
     """Whether a node with TLS wants large shards to be read and written without it."""
 
 
-class ServedDriveRecord(MembershipRecord, frozen=True, kw_only=True):
+class ServedDrive(MembershipRecord, frozen=True):
     """The drive that a node last served from a directory, with the slot in its identity file."""
 
-    drive: bytes
-    slot: int
+    drive: DriveId
+    slot: Slot
 
 
 class DriveRecord(MembershipRecord, frozen=True, kw_only=True):

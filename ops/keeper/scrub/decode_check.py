@@ -1,7 +1,7 @@
 """Decodes a blob from k random shards and compares it with the client's checksum."""
 
 import hashlib
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from enum import Enum
 
 from gateway.metadata import keys
@@ -70,10 +70,13 @@ async def check_blob(
     clock: Clock,
     randomness: Randomness,
 ) -> DecodeResult:
-    """Locate, decode and compare the blob that an envelope describes. Raises PeerUnavailable."""
-    result = DecodeResult.UNDECIDED
+    """Locate, decode and compare the blob that an envelope describes. Raises PeerUnavailable.
+
+    If its MD5 is known, one random set of k shards is decoded and compared with it. Otherwise two
+    sets that overlap as little as possible are compared with each other.
+    """
     if not envelope.size_bytes:
-        return result
+        return DecodeResult.UNDECIDED
     ref = blob_ref_from_envelope(envelope)
     (blob,) = await locate_blobs([ref], nodes, placement)
     sources = {
@@ -81,31 +84,13 @@ async def check_blob(
         for index, held in blob.shards.items()
         if held
     }
-    steps = _decode_and_compare(ref, sources, expected_md5(envelope), randomness)
-    async for size_bytes, step_result in steps:
-        result = step_result
-        await clock.sleep(size_bytes / BYTES_PER_SECOND_MAX)
-    return result
-
-
-async def _decode_and_compare(
-    ref: BlobRef,
-    sources: Mapping[int, RebuildSource],
-    md5: bytes | None,
-    randomness: Randomness,
-) -> AsyncIterator[tuple[int, DecodeResult]]:
-    """Decode a blob in steps, yielding the bytes read and a result. Only the last result counts.
-
-    With `md5`, one random set of k shards is decoded and compared with it. Otherwise two sets that
-    overlap as little as possible are compared with each other.
-    """
+    md5 = expected_md5(envelope)
     order = sorted(sources, key=lambda _: randomness.uniform())
     chosen = [order[: ref.k]]
     if md5 is None:
         chosen.append(order[-ref.k :])
     if len(order) < ref.k or (set(chosen[0]) == set(chosen[-1]) and md5 is None):
-        yield 0, DecodeResult.UNDECIDED
-        return
+        return DecodeResult.UNDECIDED
     geometry = geometry_of(ref)
     digest = hashlib.md5(usedforsecurity=False)
     for first in range(0, geometry.stripes, STRIPES_PER_STEP):
@@ -113,14 +98,12 @@ async def _decode_and_compare(
         try:
             decoded, size_bytes = await _decode(ref, sources, chosen, first, last)
         except _ShardUnreadable:
-            yield 0, DecodeResult.UNDECIDED
-            return
+            return DecodeResult.UNDECIDED
         if any(other != decoded[0] for other in decoded[1:]):
-            yield size_bytes, DecodeResult.DIFFERENT
-            return
+            return DecodeResult.DIFFERENT
         digest.update(decoded[0])
-        yield size_bytes, DecodeResult.UNDECIDED
-    yield 0, DecodeResult.SAME if md5 in (None, digest.digest()) else DecodeResult.DIFFERENT
+        await clock.sleep(size_bytes / BYTES_PER_SECOND_MAX)
+    return DecodeResult.SAME if md5 in (None, digest.digest()) else DecodeResult.DIFFERENT
 
 
 async def _decode(

@@ -15,8 +15,8 @@ from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId, Slot
 from placement.map_changes import replace
-from placement.membership.drive_paths import ServedDrive, expected_drives
-from placement.membership.records import DriveRecord
+from placement.membership.drive_paths import expected_drives
+from placement.membership.records import DriveRecord, ServedDrive
 from placement.metastore.interface import Metastore
 from storage_node.drive.lock import in_use_message, is_drive_locked
 from storage_node.drive.supervisor import DriveConfig

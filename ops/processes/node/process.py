@@ -39,12 +39,13 @@ from ops.store.metadata_wait import wait_for_metadata
 from ops.store.rollback_detector import RollbackDetector
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
-from placement.membership.drive_paths import ServedDrive, record_drive_path
+from placement.membership.drive_paths import record_drive_path
 from placement.membership.records import (
     ClusterRecord,
     DriveRecord,
     MembershipError,
     NodeRecord,
+    ServedDrive,
     node_name,
 )
 from placement.membership.registrar import NodeRegistrar

@@ -11,12 +11,11 @@ from placement.cluster_map import DriveState
 from placement.ids import DriveId, Slot
 from placement.map_changes import close_earlier_epochs, first_map, mark_out, remove
 from placement.membership.drive_paths import (
-    ServedDrive,
     expected_drives,
     record_drive_path,
     release_drive_paths,
 )
-from placement.membership.records import DriveRecord, drive_key, encode
+from placement.membership.records import DriveRecord, ServedDrive, drive_key, encode
 from placement.metastore.interface import DeleteRange, Put, Txn
 from placement.runtime.clock import SystemClock
 from placement.schemes import Scheme
