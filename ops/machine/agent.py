@@ -60,7 +60,7 @@ from ops.store.cluster_settings import ClusterStores, open_cluster
 from ops.store.directory import write_durably
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
-from placement.errors import MetastoreUnavailable, PlacementError
+from placement.errors import PlacementError
 from placement.map_changes import MapChangeError, add_drives
 from placement.membership.records import (
     DRIVES,
@@ -68,7 +68,6 @@ from placement.membership.records import (
     NODES,
     ClusterRecord,
     MachineRecord,
-    MembershipError,
     encode,
     machine_key,
     matches_cluster_key,
@@ -166,8 +165,6 @@ async def _connect_to_cluster(
             if not has_warned:
                 _log.warning(ETCD_UNREACHABLE_MESSAGE)
             has_warned = True
-        except (MembershipError, MetastoreUnavailable) as error:
-            raise OperationFailed(str(error)) from error
 
 
 class Agent:

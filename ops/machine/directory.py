@@ -18,7 +18,6 @@ DIR/left                 exists once the machine has left its cluster
 """
 
 import contextlib
-import fcntl
 import os
 import shutil
 from pathlib import Path
@@ -36,6 +35,7 @@ from ops.machine.checked_json import decode_checksummed_json, encode_checksummed
 from ops.store.directory import MACHINE_MOVING_NAME, MACHINE_NAME, flush_directory, write_durably
 from placement.metastore.postgres.address import DatabaseAddress
 from placement.rpc.handshake import format_address
+from placement.runtime.descriptors import open_locked
 
 DIRECTORY_DEFAULT: Final = Path("/var/lib/ostraka")
 CLUSTER_PORT_DEFAULT: Final = 9100
@@ -174,16 +174,13 @@ class MachineDirectory:
 
     def lock(self) -> int:
         """Lock the directory until the returned descriptor is closed. Raises ConfigError."""
-        descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError:
-            os.close(descriptor)
+            return open_locked(self.path, os.O_DIRECTORY)
+        except BlockingIOError:
             raise ConfigError(
                 f"`ostraka up` is already running in {self.path}. Stop it first if you want to "
                 "change its settings"
             ) from None
-        return descriptor
 
     def is_running(self) -> bool:
         try:

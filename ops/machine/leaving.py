@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import math
-import os
 from collections.abc import Callable, Sequence
 
 import msgspec
@@ -11,7 +10,6 @@ import msgspec
 from ops.admin.drives.edits import require_empty
 from ops.admin.drives.service import DriveService
 from ops.admin.drives.views import DriveView, cluster_drives
-from ops.config.errors import ConfigError
 from ops.errors import OperationFailed
 from ops.machine.agent import delete_machine_record
 from ops.machine.directory import MachineDirectory, MachineSettings
@@ -191,11 +189,8 @@ async def _await_exit(directory: MachineDirectory) -> None:
     """Wait until the machine's processes have exited and released the directory."""
     try:
         async with asyncio.timeout(_EXIT_SECONDS):
-            while True:
-                try:
-                    return os.close(directory.lock())
-                except ConfigError:
-                    await asyncio.sleep(POLL_SECONDS / 4)
+            while directory.is_running():  # noqa: ASYNC110 - a lock has no event
+                await asyncio.sleep(POLL_SECONDS / 4)
     except TimeoutError:
         raise OperationFailed(
             "the machine's processes did not stop in time. Run `ostraka leave` again"

@@ -28,7 +28,7 @@ from ops.store.time.clock import MachineClocks, StoreClock
 from placement.codec import codec_for
 from placement.errors import MetastoreUnavailable
 from placement.membership.movable_records import MovableRecords
-from placement.membership.records import ClusterRecord, MembershipError, NodeRecord
+from placement.membership.records import ClusterRecord, NodeRecord
 from placement.membership.view import MembershipView
 from placement.metastore.interface import Metastore
 from placement.metastore.remote import EmbeddedMetastore
@@ -277,7 +277,7 @@ async def join_cluster_stores(
             f"etcd does not respond at {', '.join(settings.etcd)}: check the URLs and that etcd "
             "is running"
         ) from None
-    except (ConfigError, MembershipError, MetastoreUnavailable) as error:
+    except ConfigError as error:
         raise OperationFailed(str(error)) from error
 
 

@@ -5,7 +5,7 @@ import logging
 import os
 import ssl
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -13,6 +13,7 @@ from gateway.metadata import keys
 from ops.config.environment import ETCD_SERVER_NAME, NODE_CA
 from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings
+from ops.errors import OperationFailed
 from ops.store.database_records import DatabaseRecords, open_database
 from placement.errors import MetastoreDenied, MetastoreUnavailable
 from placement.membership.movable_records import MovableRecords
@@ -200,24 +201,27 @@ async def join_etcd(
     """Wait indefinitely for etcd, join the cluster, and return etcd and the cluster record.
 
     With `cluster_id`, wait for that cluster to exist: a node whose drives belong to a cluster must
-    not create a new one. Raises MembershipError if the cluster or its key differs, and
-    MetastoreDenied.
+    not create a new one. Raises OperationFailed if the cluster or its key differs, or if etcd
+    denies access.
     """
     while True:
-        metastore = await open_cluster_store(settings, clock, randomness)
         try:
-            if cluster_id:
-                await cluster_id_condition(metastore, cluster_id)
-            return metastore, await join_cluster(metastore, settings.cluster_key, randomness)
-        except BaseException as error:
-            await metastore.close()
-            if isinstance(error, WrongCluster):
-                raise MembershipError(
-                    "a drive of this node belongs to another cluster, not the one in etcd: check "
-                    "--etcd and the node's drives"
-                ) from error
-            if isinstance(error, MetastoreDenied) or not isinstance(error, MetastoreUnavailable):
-                raise
+            async with AsyncExitStack() as undo:
+                metastore = await open_cluster_store(settings, clock, randomness)
+                undo.push_async_callback(metastore.close)
+                if cluster_id:
+                    await cluster_id_condition(metastore, cluster_id)
+                record = await join_cluster(metastore, settings.cluster_key, randomness)
+                undo.pop_all()
+                return metastore, record
+        except WrongCluster as error:
+            raise OperationFailed(
+                "a drive of this node belongs to another cluster, not the one in etcd: check "
+                "--etcd and the node's drives"
+            ) from error
+        except (MembershipError, MetastoreDenied) as error:
+            raise OperationFailed(str(error)) from error
+        except MetastoreUnavailable as error:
             log.warning("etcd does not respond, retrying: %s", error)
         await asyncio.sleep(RETRY_SECONDS)
 

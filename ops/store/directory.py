@@ -10,7 +10,6 @@ DIR/run/               sockets of the running processes
 
 import contextlib
 import errno
-import fcntl
 import json
 import logging
 import os
@@ -37,15 +36,17 @@ from ops.store.drive_probe import DriveDirectoryProbe, probe_drives, run_on_driv
 from ops.store.drive_secrets import StoreSecrets, delete_secrets, read_secrets, write_secrets
 from placement.errors import OperatorError
 from placement.runtime.clock import Randomness
+from placement.runtime.descriptors import open_locked
 from storage_node.drive.lock import in_use_message, is_drive_locked
 from storage_node.formats.checked_fields import has_checksum, has_valid_checksum, with_checksum
 from storage_node.formats.identity import (
     ALLOWED_IN_EMPTY_DRIVE,
     IDENTITY_NAME,
+    DriveIdentity,
     DriveRejected,
     read_identity,
 )
-from storage_node.io.files import OsFileLayer
+from storage_node.io.files import OsFileLayer, fsync_directory
 
 log = logging.getLogger("ostraka.store")
 
@@ -160,11 +161,7 @@ def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
 
 def flush_directory(path: Path) -> None:
     """Make a directory's entries durable."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    fsync_directory(OsFileLayer(), str(path))
 
 
 def open_directory(
@@ -393,7 +390,8 @@ def require_usable_drive(drive: DriveSetting, cluster_id: bytes = b"") -> None:
             path=str(path),
         )
     if holds_drive(path):
-        if cluster_id and _read_cluster_id(drive) == cluster_id:
+        identity = read_drive_identity(drive.path) if cluster_id else None
+        if identity and identity.cluster_id == cluster_id:
             return  # formatted by an interrupted start
         raise StoreDirectoryError(
             f"drive {path} belongs to another store: serve that store's directory, or name an "
@@ -429,12 +427,11 @@ def holds_drive(path: Path) -> bool:
     return False
 
 
-def _read_cluster_id(drive: DriveSetting) -> bytes:
+def read_drive_identity(path: str) -> DriveIdentity | None:
     try:
-        identity = read_identity(OsFileLayer(), drive.path)
+        return read_identity(OsFileLayer(), path)
     except DriveRejected as error:
         raise StoreDirectoryError(str(error)) from error
-    return b"" if identity is None else identity.cluster_id
 
 
 def _reject_migrated(path: Path) -> None:
@@ -572,15 +569,12 @@ def _stored_path(root: Path, drive: DriveSetting) -> str:
 
 def lock_directory(path: Path) -> int:
     """Lock DIR and return the lock's descriptor. Raises StoreDirectoryError and OSError."""
-    descriptor = os.open(path / "run" / "lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        return open_locked(path / "run" / "lock", os.O_RDWR | os.O_CREAT)
     except BlockingIOError:
-        os.close(descriptor)
         raise StoreDirectoryError(
             f"{path} is in use by another ostraka process: stop that one first"
         ) from None
-    return descriptor
 
 
 def _read_marker(path: Path, marker: Path) -> RecordedDrives:

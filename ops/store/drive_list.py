@@ -6,10 +6,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from ops.config.serve import DRIVES_MAX, DriveSetting
-from ops.store.directory import StoreDirectory, StoreDirectoryError, require_usable_drive
+from ops.store.directory import (
+    StoreDirectory,
+    StoreDirectoryError,
+    read_drive_identity,
+    require_usable_drive,
+)
 from placement.ids import Slot
-from storage_node.formats.identity import DriveRejected, read_identity
-from storage_node.io.files import OsFileLayer
 
 
 def with_drive(store: StoreDirectory, directory: str | Path) -> StoreDirectory:
@@ -29,7 +32,7 @@ def with_drive(store: StoreDirectory, directory: str | Path) -> StoreDirectory:
     slot = 1 + max(drive.slot for drive in (*store.drives, *store.removed))
     drive = DriveSetting(path, may_adopt=False, by_command=True, slot=slot)
     require_usable_drive(drive, store.cluster_id)
-    if _read_slot(path) not in (None, slot):
+    if (identity := read_drive_identity(path)) and identity.slot != slot:
         raise StoreDirectoryError(
             f"{path} was a drive of this store, and its old files are still there: delete them first",
             "drive_has_old_files",
@@ -43,11 +46,3 @@ def without_drives(store: StoreDirectory, slots: Collection[Slot]) -> StoreDirec
     removed = tuple(drive for drive in store.drives if drive.slot in slots)
     remaining = tuple(drive for drive in store.drives if drive.slot not in slots)
     return replace(store, drives=remaining, removed=(*store.removed, *removed))
-
-
-def _read_slot(path: str) -> int | None:
-    try:
-        identity = read_identity(OsFileLayer(), path)
-    except DriveRejected as error:
-        raise StoreDirectoryError(str(error)) from error
-    return None if identity is None else identity.slot

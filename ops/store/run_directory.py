@@ -1,7 +1,6 @@
 """Temporary directories for gateway sockets. Abandoned ones are removed at the next start."""
 
 import contextlib
-import fcntl
 import os
 import shutil
 import tempfile
@@ -10,8 +9,10 @@ from pathlib import Path
 from typing import Final
 
 from placement.runtime.clock import SystemClock
+from placement.runtime.descriptors import open_locked
 
 _PREFIX: Final = "ostraka-gateway-"
+_OPEN_FLAGS: Final = os.O_DIRECTORY | os.O_NOFOLLOW
 _AGE_SECONDS_MIN: Final = 60.0
 """A younger directory is never removed, because its gateway may not have locked it yet."""
 
@@ -22,7 +23,7 @@ def temporary_run_directory() -> Iterator[str]:
     for left in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"):
         _remove_if_abandoned(left)
     directory = tempfile.mkdtemp(prefix=_PREFIX)
-    descriptor = _lock(directory)
+    descriptor = open_locked(directory, _OPEN_FLAGS)
     try:
         yield directory
     finally:
@@ -30,22 +31,11 @@ def temporary_run_directory() -> Iterator[str]:
         os.close(descriptor)
 
 
-def _lock(directory: str | Path) -> int:
-    """Lock a directory and return the descriptor. Raises OSError, also if it is locked."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError:
-        os.close(descriptor)
-        raise
-    return descriptor
-
-
 def _remove_if_abandoned(directory: Path) -> None:
     with contextlib.suppress(OSError):
         found, now = directory.lstat(), SystemClock().now_ns() / 1e9
         if found.st_uid != os.geteuid() or now - found.st_mtime < _AGE_SECONDS_MIN:
             return
-        descriptor = _lock(directory)
+        descriptor = open_locked(directory, _OPEN_FLAGS)
         shutil.rmtree(directory, ignore_errors=True)
         os.close(descriptor)

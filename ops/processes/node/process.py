@@ -104,36 +104,22 @@ async def run_node(options: NodeOptions, stop: asyncio.Event, ready: Callable[[]
     """Run a storage node until `stop` is set or another process takes its name."""
     watch = ProcessWatch("node").start()
     health = NodeHealth(watch)
-    port = await _open_health_port(options.admin_listener, health)
-    try:
+    async with contextlib.AsyncExitStack() as stack:
+        stack.callback(watch.stop)
+        if options.admin_listener is not None:
+            app = build_health_app(health.why_unready, health.metrics, health.why_unsettled)
+            port = AdminPortServer(options.admin_listener, app)
+            await port.start()
+            stack.push_async_callback(port.stop)
         await _serve_node(options, health, stop, ready)
-    finally:
-        watch.stop()
-        if port is not None:
-            await port.stop()
-
-
-async def _open_health_port(
-    listener: socket.socket | None, health: NodeHealth
-) -> AdminPortServer | None:
-    if listener is None:
-        return None
-    app = build_health_app(health.why_unready, health.metrics, health.why_unsettled)
-    port = AdminPortServer(listener, app)
-    await port.start()
-    return port
 
 
 async def _serve_node(
     options: NodeOptions, health: NodeHealth, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
     clock, randomness = SystemClock(), SystemRandomness()
-    try:
-        stores = await open_cluster(
-            options.cluster, clock, randomness, cluster_id=await read_cluster_id(options.drives)
-        )
-    except (MembershipError, MetastoreUnavailable) as error:
-        raise OperationFailed(str(error)) from error
+    cluster_id = await read_cluster_id(options.drives)
+    stores = await open_cluster(options.cluster, clock, randomness, cluster_id=cluster_id)
     membership, metastore, cluster = stores
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(stores.close)

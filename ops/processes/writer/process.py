@@ -65,10 +65,7 @@ async def run_writer(
 
 
 async def _join_and_run(cluster: ClusterSettings, settings: WriterSettings, name: str) -> None:
-    try:
-        etcd, _ = await join_etcd(cluster, SystemClock(), SystemRandomness())
-    except PlacementError as error:
-        raise OperationFailed(str(error)) from error
+    etcd, _ = await join_etcd(cluster, SystemClock(), SystemRandomness())
     try:
         await WriterProcess(cluster, settings, name, etcd).run()
     finally:
