@@ -51,7 +51,7 @@ from placement.membership.records import (
 from placement.membership.registrar import NodeRegistrar
 from placement.metastore.interface import Metastore
 from placement.rpc.handshake import ClusterKey, format_address, node_server_name
-from placement.rpc.server import Request, RpcServer
+from placement.rpc.server import Handler, Request, RpcServer
 from placement.rpc.sockets import local_socket_name
 from placement.runtime.clock import SystemClock, SystemRandomness, call_at_tick, pause_until_tick
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
@@ -136,7 +136,7 @@ async def _serve_node(
         _reject_duplicate_drives(node.reports())
         stack.push_async_callback(follow_recovery_speed(metastore, node).close)
         run = randomness.token(8)
-        verbs = {
+        verbs: dict[int, Handler] = {
             **build_node_rpc_handlers(node),
             NodeVerb.ADOPT: build_adopt_drive_handler(node, membership, name, cluster.cluster_id),
             NodeVerb.WAIT_FOR_TROUBLE: partial(_beat_until_trouble, node),
@@ -183,6 +183,7 @@ async def _serve_node(
 
 async def _beat_until_trouble(node: Node, request: Request) -> None:
     """Send heartbeats to a client that waits for trouble, so that it need not poll."""
+    timer: asyncio.TimerHandle
 
     def beat() -> None:
         nonlocal timer

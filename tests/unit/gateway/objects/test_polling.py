@@ -124,7 +124,8 @@ async def test_an_idle_process_of_a_cluster_polls_unless_heartbeats_arrive() -> 
     class BeatingNode(CountedNode):
         async def watch_health(self) -> AsyncIterator[None]:
             while True:
-                yield await beats.get()
+                await beats.get()
+                yield
 
     cluster, node = LargeCluster(), BeatingNode(DRIVES[:1])
     cluster.view.nodes = {"n0": cluster.view.nodes["n0"]}

@@ -1,6 +1,7 @@
 """Which machines of `ostraka up` run an etcd member."""
 
 import asyncio
+import dataclasses
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,6 +11,7 @@ import pytest
 
 from ops.machine import leaving
 from ops.machine.directory import MachineDirectory, MachineSettings
+from ops.machine.etcd.maintenance import is_member_idle
 from ops.machine.etcd.membership import (
     MemberAction,
     MembershipStep,
@@ -27,6 +29,7 @@ from placement.membership.records import (
     target_member_count,
 )
 from placement.metastore.etcd import EtcdMember
+from placement.metastore.etcd.maintenance import MemberStatus
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import SystemClock
 from tests.support.doubles.memory_metastore import MemoryMetastore
@@ -221,3 +224,14 @@ def test_a_member_is_found_after_a_clone_has_published_another_address():
     members = [member(1), overwritten, member(3, learner=True)]
     endpoints = client_endpoints(members, [machine(number) for number in (1, 2, 3, 4)])
     assert endpoints == [f"https://10.0.0.{number}:9104" for number in (1, 2, 9)]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{}, {"leader": False}, {"has_leader": False}, {"revision": 500}, {"size_bytes": 1 << 30}],
+)
+def test_the_leader_asks_all_members_after_any_change(change) -> None:
+    own = MemberStatus(
+        id=1, name="a", address="a:1", leader=True, has_leader=True, quota_bytes=1 << 30
+    )
+    assert is_member_idle(own, dataclasses.replace(own, **change), [own]) is (not change)

@@ -15,7 +15,7 @@ from ops.rebuild.restore import (
     confirm_rebuild,
     mark_rebuild_started,
 )
-from ops.store import rollback_detector
+from ops.store import drive_rest, rollback_detector
 from ops.store.metadata_age import hold_deletion, read_metadata_state
 from ops.store.rollback_detector import DriveLineageRecord, DriveLineages, RollbackDetector
 from placement.membership.records import join_cluster
@@ -36,6 +36,7 @@ from storage_node.interface import DriveCondition, DriveReport
 from storage_node.io.files import OsFileLayer
 from tests.support.doubles.drive_directories import CLUSTER_ID, KEY, drive_in
 from tests.support.doubles.memory_metastore import MemoryMetastore
+from tests.support.doubles.metadata_doubles import TestClock
 
 
 class Rig:
@@ -173,3 +174,25 @@ def test_lineage_encoding():
         assert decode_drive_lineage(head + stored[:at], CLUSTER_ID) == ()
         both = (head + flipped).ljust(4096, b"\0") + head + stored
         assert decode_drive_lineage(both, CLUSTER_ID) == lineage
+
+
+@pytest.mark.parametrize(
+    ("canary_seconds", "key", "rests"),
+    [
+        (3600, keys.STORE_TIME, True),
+        (3600, keys.OBJECTS + b"a", False),
+        (5, keys.STORE_TIME, False),
+    ],
+)
+async def test_drives_rest_only_while_no_lasting_record_changes(
+    rig: Rig, monkeypatch, canary_seconds, key, rests
+):
+    monkeypatch.setattr(drive_rest, "_period_seconds", lambda: canary_seconds)
+    clock = TestClock()
+    monkeypatch.setattr(clock, "machine_ms", lambda: 1_000_000)
+    node = RollbackDetector(rig.store, CLUSTER_ID, list, lambda _: True, clock, SystemRandomness())
+    await node.check()
+    clock.seconds += 100
+    await rig.write(Put(key, b""))
+    await node.check()
+    assert node._is_resting() is rests

@@ -13,7 +13,7 @@ from ops.processes.node.drives import DriveReplacer, PreviousDrives, configure_d
 from ops.store.map_store import MapStore
 from placement.ids import DriveId, Slot
 from placement.map_changes import first_map
-from placement.membership.drive_paths import ServedDrive
+from placement.membership.records import ServedDrive
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
 from storage_node.formats.identity import create_identity
