@@ -30,6 +30,7 @@ from ops.config.process_settings import NO_ENCRYPTION, NODE, EncryptionSettings
 from ops.config.quantities import parse_duration
 from ops.errors import OperationFailed
 from ops.store.clients import Clients
+from ops.store.drive_rest import PERIOD_SECONDS_MIN
 from placement.errors import PlacementError
 from placement.metastore.interface import Range, prefix_end
 from placement.runtime.clock import pause_until_tick
@@ -113,7 +114,6 @@ class Canary:
         self._task: asyncio.Task[None] | None = None
         self._seen_records: set[tuple[bytes, int]] = set()
         self._next_search = 0.0
-        self._is_closed = False
 
     def start(self) -> None:
         """Start the periodic write, read and delete in the background, unless the canary is off."""
@@ -122,7 +122,6 @@ class Canary:
 
     async def close(self) -> None:
         """Stop the canary, briefly waiting for its requests so that no object is left behind."""
-        self._is_closed = True
         if self._task is not None:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
@@ -133,8 +132,7 @@ class Canary:
 
     def start_and_report(self) -> CanaryResult:
         """Return `result`, and start the canary if nobody has needed it so far."""
-        if not self._is_closed:
-            self.start()
+        self.start()
         return self.result()
 
     def result(self) -> CanaryResult:
@@ -186,7 +184,9 @@ class Canary:
             elif self._clock.monotonic() >= self._next_search:
                 await self._delete_leftovers()
             # A machine's canaries then write together, and its drives rest in between.
-            await self._clock.sleep(pause_until_tick(self._clock.monotonic(), pause_seconds))
+            is_rest = pause_seconds >= PERIOD_SECONDS_MIN
+            now = self._clock.machine_ms() / 1000 if is_rest else self._clock.monotonic()
+            await self._clock.sleep(pause_until_tick(now, pause_seconds))
 
     def _copy_store_state(self) -> None:
         """Copy the store's settings and garbage backlog, which also affect client requests."""

@@ -1,6 +1,6 @@
 """Creates and schedules the keeper's background jobs, for `serve` and for clusters."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from copy import copy
 
 from gateway.metadata import keys
@@ -37,14 +37,16 @@ from ops.keeper.repair.epoch_closing import (
 )
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.ranges.records import REQUESTS
+from ops.keeper.repair.ranges.roster import REPAIR
 from ops.keeper.repair.repair import Repair, RepairCoordination
 from ops.keeper.repair.scheme_change import ObjectReencoder
 from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.keeper.replication.replicator import Replicator, remote_client_factory
-from ops.keeper.runner import Job, Keeper
+from ops.keeper.runner import Job, Step
 from ops.keeper.scrub.scrub import Scrub
 from ops.keeper.speeds import monitor as speeds
 from ops.store.clients import Clients, build_context
+from ops.store.drive_rest import is_rest_time
 from ops.store.map_store import MapStore
 from ops.store.metadata_age import DeletionGuard
 from ops.store.time.clock import StoreClock
@@ -52,6 +54,9 @@ from placement.cluster_map import DriveState
 from placement.ids import DriveId
 from placement.metastore.key_watch import KeyWatch
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
+
+STEADY_SECONDS = 600.0
+"""How long all drives must have been in order before routine jobs let them rest."""
 
 
 class BackgroundJobs:
@@ -259,9 +264,7 @@ class BackgroundJobs:
         await self.guard.refresh()
         return self.guard.may_delete
 
-    def _guard_with_trusted_metadata(
-        self, work: Callable[[], Awaitable[bool | None]]
-    ) -> Callable[[], Awaitable[bool | None]]:
+    def _guard_with_trusted_metadata(self, work: Step) -> Step:
         """Wrap a job that deletes, so that it runs only while the metadata can be trusted.
 
         After an unconfirmed rebuild, or with metadata older than the drives, unreferenced shards
@@ -275,6 +278,25 @@ class BackgroundJobs:
             return await work()
 
         return confirmed
+
+    def _is_resting(self) -> bool:
+        clock, topology = self._clients.clock, self._clients.topology
+        return is_rest_time(clock) and topology.is_steady_since(clock.monotonic() - STEADY_SECONDS)
+
+    def _unless_resting(self, work: Step) -> Step:
+        """Wrap a routine job, so that it starts nothing new while the drives rest."""
+        has_more: bool | None = True
+
+        async def step() -> bool | None:
+            nonlocal has_more
+            if has_more or not self._is_resting():
+                has_more = await work()
+            return has_more
+
+        return step
+
+    async def _record_last_seen(self) -> None:
+        await (self.last_seen.poll() if self._is_resting() else self.last_seen.work())
 
     async def _sweep(self) -> bool | None:
         if not await self.sweep.is_due():
@@ -292,7 +314,9 @@ class BackgroundJobs:
     async def _snapshot(self) -> bool:
         """Take a snapshot, unless the metadata is outdated and would supersede a newer copy."""
         await self.guard.refresh()
-        return not self.guard.is_behind and await self.snapshot.work()
+        # Under `serve`, every commit writes to the drives.
+        is_resting = self._clients.machine is not None and self._is_resting()
+        return not self.guard.is_behind and await self.snapshot.work(checkpoints=not is_resting)
 
     def _idle_without(
         self,
@@ -314,51 +338,57 @@ class BackgroundJobs:
             and watch.is_quiet_since(begun)
         )
 
-    def jobs(self) -> list[Job]:
-        jobs = self._create_jobs()
-        conditions = {
-            "repair": self._idle_without(
-                keys.DAMAGE, changes=[keys.REBUILT], has_work=self.repair.scan.has_work
-            ),
-            # A damage mark leads to a request, which a job that is awake takes up at once.
-            "ranges": self._idle_without(
-                REQUESTS, keys.DAMAGE, has_work=self.repair.ranges.has_work
-            ),
-            "quarantine": lambda begun: (
-                not self.repair.quarantine.waiting
-                and self._clients.topology.are_nodes_quiet_since(begun)
-            ),
-            "garbage": self._idle_without(keys.GARBAGE),
-            "re-encoding": self._idle_without(keys.REDUCED_WIDTH),
-            "bucket-history": self._idle_without(
-                keys.HISTORY_HEADS, has_work=self.bucket_history.has_work
-            ),
-            "rewinds": self._idle_without(keys.RUNNING_REWINDS),
-            "notifications": self._idle_without(keys.EVENTS),
-            "replication": self._idle_without(keys.REPLICATIONS, keys.BACKFILLS),
-            "moves": self._clients.topology.is_steady_since,
-        }
-        for job in jobs:
-            job.is_idle = conditions.get(job.name)
-        return jobs
+    def _is_quarantine_idle(self, begun: float) -> bool:
+        topology = self._clients.topology
+        return not self.repair.quarantine.waiting and topology.are_nodes_quiet_since(begun)
 
-    def _create_jobs(self) -> list[Job]:
+    def jobs(self) -> list[Job]:
+        """Return the jobs. Moves and the census need the shard scan of the same keeper."""
+        idle_without, scan, ranges = self._idle_without, self.repair.scan, self.repair.ranges
+        collect_garbage = self._guard_with_trusted_metadata(self.garbage.work)
+        is_steady_since = self._clients.topology.is_steady_since
         jobs = [
-            Job("repair", self._repair, every_seconds=0.5),
-            Job("ranges", self.repair.ranges.work, every_seconds=0.0, rest_factor=0.0),
-            Job("quarantine", self.repair.quarantine.work, every_seconds=0.5),
-            Job("census", self.repair.scan.redundancy.work, every_seconds=5.0),
-            Job("garbage", self._guard_with_trusted_metadata(self.garbage.work), every_seconds=3.0),
-            Job("re-encoding", self.reencode.work, every_seconds=1.0),
+            Job(
+                "repair",
+                self._repair,
+                every_seconds=0.5,
+                is_idle=idle_without(keys.DAMAGE, changes=[keys.REBUILT], has_work=scan.has_work),
+            ),
+            Job(
+                "ranges",
+                ranges.work,
+                every_seconds=0.0,
+                rest_factor=0.0,
+                # A damage mark leads to a request, which a job that is awake takes up at once.
+                is_idle=idle_without(REQUESTS, keys.DAMAGE, has_work=ranges.has_work),
+                election=REPAIR,
+                on_every_keeper=True,
+            ),
+            Job(
+                "quarantine",
+                self.repair.quarantine.work,
+                every_seconds=0.5,
+                is_idle=self._is_quarantine_idle,
+                election=REPAIR,
+                on_every_keeper=True,
+            ),
+            Job(
+                "census",
+                self._unless_resting(scan.redundancy.work),
+                every_seconds=5.0,
+                election=REPAIR,
+            ),
+            Job("garbage", collect_garbage, every_seconds=3.0, is_idle=idle_without(keys.GARBAGE)),
+            Job("re-encoding", self.reencode.work, 1.0, is_idle=idle_without(keys.REDUCED_WIDTH)),
             Job(
                 "sweep",
-                self._sweep,
+                self._unless_resting(self._sweep),
                 min(SWEEP_POLL_SECONDS, self.sweep.every_seconds),
                 self.sweep.first_after_seconds,
             ),
             Job(
                 "scrub",
-                self.scrub.work,
+                self._unless_resting(self.scrub.work),
                 self.scrub.every_seconds,
                 first_after_seconds=2.0,
                 drop=self.scrub.close,
@@ -370,7 +400,7 @@ class BackgroundJobs:
                 first_after_seconds=self.snapshot.first_after_seconds,
             ),
             Job("uploads", self.ended_uploads.work, every_seconds=60.0, first_after_seconds=5.0),
-            Job("sightings", self.last_seen.work, SIGHTING_SECONDS, first_after_seconds=1.0),
+            Job("sightings", self._record_last_seen, SIGHTING_SECONDS, first_after_seconds=1.0),
             Job("sizes", self.sizes.work, every_seconds=60.0, first_after_seconds=10.0),
             Job(
                 speeds.NAME,
@@ -389,22 +419,30 @@ class BackgroundJobs:
                 self.bucket_history.work,
                 every_seconds=1.0,
                 drop=self.bucket_history.forget,
+                is_idle=idle_without(keys.HISTORY_HEADS, has_work=self.bucket_history.has_work),
             ),
-            Job("rewinds", self.rewinds.work, REWIND_POLL_SECONDS),
+            Job(
+                "rewinds",
+                self.rewinds.work,
+                REWIND_POLL_SECONDS,
+                is_idle=idle_without(keys.RUNNING_REWINDS),
+            ),
             Job("inventories", self.inventories.work, self.inventories.every_seconds),
             Job(
                 "notifications",
                 self._deliver_notifications,
                 every_seconds=1.0,
                 drop=self.notifications.close,
+                is_idle=idle_without(keys.EVENTS),
             ),
             Job(
                 "replication",
                 self.replications.work,
                 every_seconds=1.0,
                 drop=self.replications.close,
+                is_idle=idle_without(keys.REPLICATIONS, keys.BACKFILLS),
             ),
-            Job("moves", self.moves.work, every_seconds=1.0),
+            Job("moves", self.moves.work, 1.0, is_idle=is_steady_since, election=REPAIR),
         ]
         if isinstance(clock := self._clients.clock, StoreClock):  # simulations have their own time
             jobs.append(Job("time", clock.work, every_seconds=1.0))
@@ -420,7 +458,3 @@ class BackgroundJobs:
         await self.replications.close()
         await self._event_targets.close()
         await self.accounting.close()
-
-    def keeper(self) -> Keeper:
-        """Return a runner for the jobs of `serve`, which need no leadership."""
-        return Keeper(self.jobs(), self._clients.clock, self.failures)

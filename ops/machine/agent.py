@@ -60,7 +60,7 @@ from ops.store.cluster_settings import ClusterStores, open_cluster
 from ops.store.directory import write_durably
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
-from placement.errors import MetastoreUnavailable, PlacementError
+from placement.errors import PlacementError
 from placement.map_changes import MapChangeError, add_drives
 from placement.membership.records import (
     DRIVES,
@@ -68,7 +68,6 @@ from placement.membership.records import (
     NODES,
     ClusterRecord,
     MachineRecord,
-    MembershipError,
     encode,
     machine_key,
     matches_cluster_key,
@@ -80,9 +79,8 @@ from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.interface import DeleteRange, Metastore, Put, Txn
 from placement.metastore.key_watch import KeyWatch
 from placement.rpc.handshake import format_address
-from placement.runtime.clock import SystemClock, SystemRandomness
-from placement.runtime.quiet_watch import SAFETY_POLL_SECONDS
-from placement.runtime.supervised_tasks import gather_all
+from placement.runtime.clock import SystemClock, SystemRandomness, pause_until_tick
+from placement.runtime.supervised_tasks import gather_all, run_until_first_ends
 from placement.runtime.tls import TlsFiles, client_context
 from placement.schemes import Scheme
 
@@ -107,18 +105,11 @@ async def run_agent(
     settings = directory.settings()
     assert settings is not None
     state = StateFile(directory)
-    works = (
+    await run_until_first_ends(
         _reconcile_and_admit(directory, settings, state),
         maintain_etcd(directory, settings, state),
         stop.wait(),
     )
-    tasks = [asyncio.ensure_future(work) for work in works]
-    await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-    for task in tasks:
-        task.cancel()
-    for outcome in await asyncio.gather(*tasks, return_exceptions=True):
-        if isinstance(outcome, Exception):
-            raise outcome
 
 
 async def _reconcile_and_admit(
@@ -174,8 +165,6 @@ async def _connect_to_cluster(
             if not has_warned:
                 _log.warning(ETCD_UNREACHABLE_MESSAGE)
             has_warned = True
-        except (MembershipError, MetastoreUnavailable) as error:
-            raise OperationFailed(str(error)) from error
 
 
 class Agent:
@@ -233,7 +222,8 @@ class Agent:
                 self._log_lasting_error(str(error))
             else:
                 self._last_error = ""
-            await asyncio.sleep(BUSY_POLL_SECONDS if busy else IDLE_POLL_SECONDS)
+            pause = pause_until_tick(self._clock.monotonic(), IDLE_POLL_SECONDS)
+            await asyncio.sleep(BUSY_POLL_SECONDS if busy else pause)
 
     def _log_lasting_error(self, message: str) -> None:
         """Log an error once, after it has lasted for `ERROR_DELAY_SECONDS`."""
@@ -327,8 +317,7 @@ class Agent:
             return False
         began, state = self._settled
         return (
-            all(watch.is_quiet_since(began) for watch in self._watches)
-            and self._clock.monotonic() - began < SAFETY_POLL_SECONDS
+            all(watch.can_skip_poll(began) for watch in self._watches)
             and state == self._state.current
             and await self._membership.member_api.all() == self._members
         )

@@ -4,14 +4,12 @@ import asyncio
 import contextlib
 import logging
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 
-from ops.admin.backend.backend import AdminBackend
-from ops.admin.backend.cluster import ClusterDeployment
-from ops.canary.canary import Canary
 from ops.config.errors import ConfigError
 from ops.config.port_options import S3Options
 from ops.config.process_settings import (
@@ -22,6 +20,7 @@ from ops.config.process_settings import (
     process_settings,
 )
 from ops.keeper.gc import revision_compaction
+from ops.keeper.job_status import JobStatus
 from ops.keeper.jobs import BackgroundJobs
 from ops.keeper.metadata_snapshots import FINISH_SECONDS
 from ops.keeper.repair.absent_drives import OfflineDriveMonitor
@@ -30,34 +29,24 @@ from ops.keeper.repair.node_runs import NodeRuns
 from ops.keeper.repair.ranges.roster import REPAIR, ClusterRoster
 from ops.keeper.repair.repair import RepairCoordination
 from ops.keeper.repair.term_fence import TermFence
-from ops.keeper.runner import Job, Keeper
+from ops.keeper.runner import Job, Keeper, Step
 from ops.processes.admin_port import AdminApiPort
 from ops.processes.keeper import BUFFERS
 from ops.processes.output import print_status, set_log_role
 from ops.processes.sockets import open_port
-from ops.runtime.process_metrics import ProcessWatch
 from ops.store.clients import Clients, connect_cluster
 from ops.store.map_store import MapStore
 from placement.errors import MetastoreUnavailable
 from placement.membership.leadership import NO_TERM, Leadership
 from placement.metastore.interface import Compare
 from placement.runtime.cpu_pressure import CpuPressure, CpuPressureMeter, no_cpu_pressure
-from placement.runtime.supervised_tasks import gather_all
+from placement.runtime.supervised_tasks import cancel_and_wait, gather_all, run_until_first_ends
 
 CHECK_SECONDS = 1.0
 PUBLISH_SECONDS = 2.0
-ON_EVERY_KEEPER = ("ranges", "quarantine")
-"""The jobs that have no single leader, because the keepers share the ranges of partitions."""
-SHARED_LEADERS = {"moves": REPAIR, "census": REPAIR}
-"""Maps each job without a leader of its own to the job whose leader runs it. Moves and the
-redundancy count both rely on the results of the same keeper's shard scan.
-"""
-PUBLISHED_WITH = (
-    SHARED_LEADERS
-    | {"last-seen": "sightings"}
-    | dict.fromkeys(("history", "progress", "drive watch", *ON_EVERY_KEEPER), REPAIR)
-)
-"""Maps a job to the job whose leader publishes its status, where the two differ."""
+ESTIMATE_SECONDS = 10.0
+"""The interval for a status in which only `_ESTIMATES` have changed, as they do without any work."""
+_ESTIMATES = ("age_seconds", "eta_seconds", "per_second")
 log = logging.getLogger("ostraka.keeper")
 
 
@@ -126,6 +115,11 @@ class ClusterJobs:
         self._leadership = leadership
         self._terms: dict[str, int] = {}
         """For each job, the leadership term in which this keeper last started it."""
+        self._has_worked: set[str] = set()
+        """The jobs whose last step this keeper ran as their leader."""
+        self._elections = {"last-seen": "sightings"}
+        """The election whose winner publishes each job's status."""
+        self._published: dict[str, object] = {}
         maps = MapStore(clients.metastore)
         self.departures = OfflineDriveMonitor(
             clients.membership, maps, clients.member.view, clients.clock, grace_seconds
@@ -144,64 +138,50 @@ class ClusterJobs:
         self.compaction = revision_compaction.RevisionCompaction(clients.membership, clients.clock)
 
     def keeper(self) -> Keeper:
+        everywhere = partial(Job, election=REPAIR, on_every_keeper=True)
         jobs = [
-            self._wake_with_roster(job)
-            if job.name in ON_EVERY_KEEPER
-            else self._require_leadership(job)
-            for job in self.duties.jobs()
+            *self.duties.jobs(),
+            # Every keeper compacts. A full etcd grants no leases, so a restarted keeper could not
+            # become the leader just when compaction is needed.
+            everywhere("history", self.compaction.work, revision_compaction.EVERY_SECONDS),
+            # Every keeper tracks offline drives, so that a new leader does not restart the grace
+            # period.
+            Job(
+                "departures",
+                self._run_offline_drives_job,
+                every_seconds=1.0,
+                is_idle=lambda _: not self.departures.has_work(),
+                on_every_keeper=True,
+            ),
+            everywhere("progress", self._publish_job_statuses, PUBLISH_SECONDS),
+            # Every keeper records when drives were last seen, in case the leader fails together
+            # with them.
+            everywhere("drive watch", self.duties.last_seen.poll, SIGHTING_SECONDS),
         ]
-        # Every keeper compacts. A full etcd grants no leases, so a restarted keeper could not
-        # become the leader just when compaction is needed.
-        compaction = Job(
-            "history", self.compaction.work, every_seconds=revision_compaction.EVERY_SECONDS
-        )
-        # Every keeper tracks offline drives, so that a new leader does not restart the grace
-        # period.
-        departures = Job(
-            "departures",
-            self._run_offline_drives_job,
-            every_seconds=1.0,
-            is_idle=self._are_departures_idle,
-        )
-        publishing = Job("progress", self._publish_job_statuses, every_seconds=PUBLISH_SECONDS)
-        # Every keeper records when drives were last seen, in case the leader fails together with
-        # them.
-        watching = Job("drive watch", self.duties.last_seen.poll, every_seconds=SIGHTING_SECONDS)
-        return Keeper(
-            [*jobs, compaction, departures, publishing, watching],
-            self._clients.clock,
-            self.duties.failures,
-        )
+        self._elections.update({job.name: job.election for job in jobs})
+        jobs = [job if job.on_every_keeper else self._require_leadership(job) for job in jobs]
+        return Keeper(jobs, self._clients.clock, self.duties.failures, self._may_sleep)
 
-    def _wake_with_roster(self, job: Job) -> Job:
-        """Make a job that the keepers share also wake when one of them joins or leaves."""
-        if (is_idle := job.is_idle) is not None:
-            job.is_idle = lambda begun: is_idle(begun) and self._is_settled_since(REPAIR, begun)
-        return job
-
-    def _is_settled_since(self, name: str, moment: float) -> bool:
-        """Return whether neither the drives nor the leaders have changed since `moment`.
+    def _may_sleep(self, job: Job, begun: float) -> bool:
+        """Return whether a job has no work here, and neither drives nor leaders have changed.
 
         The machine that takes a leader with it may also silence the watch of the leaders, so its
         drives count too.
         """
-        is_steady = self._clients.topology.is_steady_since(moment)
-        return is_steady and self._leadership.is_settled_since(name, moment)
+        if job.on_every_keeper:
+            is_idle = job.is_idle(begun)
+        elif self._leadership.term(job.election) == NO_TERM:
+            is_idle = job.name not in self._has_worked  # else its work must be dropped first
+        else:
+            is_idle = job.name in self._has_worked and job.is_idle(begun)
+        is_steady = self._clients.topology.is_steady_since(begun)
+        return is_idle and is_steady and self._leadership.is_settled_since(job.election, begun)
 
     def _require_leadership(self, job: Job) -> Job:
-        work, is_idle, name = job.work, job.is_idle, SHARED_LEADERS.get(job.name, job.name)
-        has_worked = False
-
-        def is_idle_or_follower(begun: float) -> bool:
-            if self._leadership.term(name) == NO_TERM:
-                is_waiting = not has_worked  # else its work must be dropped first
-            else:
-                is_waiting = has_worked and is_idle is not None and is_idle(begun)
-            return is_waiting and self._is_settled_since(name, begun)
+        work, name = job.work, job.election
 
         async def led() -> bool | None:
-            nonlocal has_worked
-            has_worked = False
+            self._has_worked.discard(job.name)
             if job.drop is not None and self._leadership.term(name) != self._terms.get(name):
                 await job.drop()  # another keeper may have taken the work over
             if not await self._leadership.leads(name) or not await self._prepare_job_for_term(name):
@@ -210,14 +190,14 @@ class ClusterJobs:
             if job.name == "moves" and not await self._fence.is_intact():
                 await self._leadership.resign(name)  # no epoch could be closed in this term
                 return False
-            has_more, has_worked = await self._run_while_leader(name, work), True
+            has_more = await self._run_while_leader(name, work)
+            self._has_worked.add(job.name)
             if job.step_aside_seconds and (seconds := job.step_aside_seconds()):
                 await self._leadership.resign(name)
                 await self._clients.clock.sleep(seconds)
             return has_more
 
-        job.work, job.is_idle = led, is_idle_or_follower
-        return job
+        return msgspec.structs.replace(job, work=led)
 
     async def _prepare_job_for_term(self, name: str) -> bool:
         """Prepare a job for this keeper's leadership term, and return False if the term has ended.
@@ -241,9 +221,7 @@ class ClusterJobs:
     def _repair_leader_preconditions(self) -> tuple[Compare, ...]:
         return self._fence.conditions(shares_store=self._clients.shares_store)
 
-    async def _run_while_leader(
-        self, name: str, work: Callable[[], Awaitable[bool | None]]
-    ) -> bool | None:
+    async def _run_while_leader(self, name: str, work: Step) -> bool | None:
         """Run `work`, and cancel it as soon as this keeper may have lost the leadership."""
         task, term = asyncio.ensure_future(work()), self._terms[name]
         try:
@@ -256,9 +234,7 @@ class ClusterJobs:
                 return task.result()
         finally:
             if not task.done():
-                task.cancel()
-                with contextlib.suppress(asyncio.CancelledError):
-                    await task
+                await cancel_and_wait(task)
         return False
 
     async def finish(self) -> None:
@@ -271,9 +247,6 @@ class ClusterJobs:
             if leads:
                 await self.duties.snapshot.finish()
 
-    def _are_departures_idle(self, begun: float) -> bool:
-        return not self.departures.has_work() and self._is_settled_since("departures", begun)
-
     async def _run_offline_drives_job(self) -> None:
         leads = await self._leadership.leads("departures")
         await self.departures.work(decides=leads)
@@ -281,10 +254,22 @@ class ClusterJobs:
     async def _publish_job_statuses(self) -> None:
         # Concurrent writes share one transaction, so each process's watch of the map wakes once.
         await gather_all(
-            self._leadership.publish(name, msgspec.json.encode(status))
+            self._publish_status(name, status)
             for name, status in self.duties.statuses().items()
-            if PUBLISHED_WITH.get(name, name) in self._leadership.held
+            if self._elections.get(name, name) in self._leadership.held
         )
+
+    async def _publish_status(self, name: str, status: JobStatus) -> None:
+        fields = msgspec.to_builtins(status)
+        version = (
+            {field: value for field, value in fields.items() if not field.endswith(_ESTIMATES)},
+            self._leadership.term(self._elections.get(name, name)),
+            round(self._clients.clock.monotonic()) // ESTIMATE_SECONDS,
+        )
+        if version != self._published.get(name):
+            self._published.pop(name, None)  # a write that fails may still be applied
+            await self._leadership.publish(name, msgspec.json.encode(fields))
+            self._published[name] = version
 
 
 async def run_cluster_keeper(
@@ -292,54 +277,23 @@ async def run_cluster_keeper(
 ) -> None:
     """Run a cluster's keeper until `stop` is set. Raises OperationFailed."""
     set_log_role("keeper", default_level=logging.INFO)
-    watch = ProcessWatch("keeper").start()
     settings = options.settings
     assert settings.cluster is not None
     port = AdminApiPort(settings, options.listener)
     await port.start()
-    clients: Clients | None = None
-    canary: Canary | None = None
-    leadership: Leadership | None = None
-    working: asyncio.Task[None] | None = None
-    duties: ClusterJobs | None = None
-    try:
+    async with contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback(port.stop)
         clients = await connect_cluster(settings.cluster, "keeper", buffers=BUFFERS)
-        canary = Canary(clients, settings.encryption)
-        # Under `ostraka up`, the gateway's canary already tests the store from this machine.
-        if not settings.cluster.machine_directory:
-            canary.start()
-        name = options.name
-        leadership = Leadership(clients.membership, name, clients.clock)
+        port.admit(clients)
+        leadership = Leadership(clients.membership, options.name, clients.clock)
         leadership.start()
-        duties = ClusterJobs(
+        stack.push_async_callback(leadership.close)
+        jobs = ClusterJobs(
             clients, leadership, options.grace_seconds, settings.encryption, CpuPressureMeter()
         )
-        port.admit(
-            AdminBackend(
-                settings, clients, ClusterDeployment(clients), watch, canary.start_and_report
-            )
-        )
-        working = asyncio.create_task(duties.keeper().run())
+        stack.push_async_callback(jobs.duties.close)
         ready()
-        print_status(f"ready keeper {name}")
-        await port.serve_until(stop, working)
-        if working.done():
-            working.result()
-    finally:
-        watch.stop()
-        if canary is not None:
-            await canary.close()
-        if working is not None:
-            working.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await working
-        if duties is not None:
-            if stop.is_set():
-                await duties.finish()
-            await duties.duties.close()
-        if leadership is not None:
-            with contextlib.suppress(MetastoreUnavailable):
-                await leadership.close()
-        await port.stop()
-        if clients is not None:
-            await clients.close()
+        print_status(f"ready keeper {options.name}")
+        await run_until_first_ends(port.serve_until(stop), jobs.keeper().run())
+        if stop.is_set():
+            await jobs.finish()

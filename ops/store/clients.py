@@ -23,11 +23,12 @@ from ops.config.errors import ConfigError
 from ops.config.process_settings import NODE, ClusterSettings, EncryptionSettings, ProcessSettings
 from ops.errors import OperationFailed
 from ops.runtime.process_metrics import CommitStats
+from ops.store.metadata_wait import wait_for_metadata
 from ops.store.time.clock import MachineClocks, StoreClock
 from placement.codec import codec_for
-from placement.errors import MetadataFormatTooNew, MetastoreUnavailable
+from placement.errors import MetastoreUnavailable
 from placement.membership.movable_records import MovableRecords
-from placement.membership.records import ClusterRecord, MembershipError, NodeRecord
+from placement.membership.records import ClusterRecord, NodeRecord
 from placement.membership.view import MembershipView
 from placement.metastore.interface import Metastore
 from placement.metastore.remote import EmbeddedMetastore
@@ -44,16 +45,14 @@ from storage_node.rpc.put_and_commit import PutAndCommitClient
 
 if TYPE_CHECKING:
     from ops.store.cluster_settings import ClusterStores
+    from placement.metastore.coalesce import RequestCoalescer
     from placement.metastore.etcd import EtcdMetastore
-    from placement.metastore.etcd.store import BatchStats
 
 CONNECT_SECONDS = 30.0
 COMMAND_TIMEOUT_SECONDS = 20.0
 """How long an administrative command waits for etcd."""
 KEEPER = "keeper"
 """The process role whose requests have lower priority than client requests."""
-MAP_WAIT_SECONDS = 0.5
-ATTEMPTS_BEFORE_WARNING = 4
 NODE_CONNECT_SECONDS = 3.0
 LOAD_SECONDS = 5.0
 
@@ -156,7 +155,7 @@ async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
     clock, randomness = StoreClock(metastore, MachineClocks()), SystemRandomness()
     topology = Topology(nodes, metastore, clock)
     await topology.start()
-    await _start_with_retries(clock.start, patient=True)
+    await wait_for_metadata(clock.start)
     return await _wait_for_settings(
         _build_clients(
             settings.cluster_key,
@@ -206,13 +205,13 @@ async def connect_cluster(
         # Wait before connecting to the nodes, which report every connected gateway as serving.
         check = partial(require_current_records, membership, metastore, settings.database)
         try:
-            await _start_with_retries(check, patient=True)
+            await wait_for_metadata(check)
         except OperationFailed:
             await stores.close()
             raise
         name += WITH_DATABASE
     view = MembershipView(membership, clock)
-    await _start_with_retries(view.start, patient=patient)
+    await wait_for_metadata(view.start, patient=patient)
 
     def on_connect(node: str) -> None:
         topology.record_connected(node)
@@ -233,9 +232,9 @@ async def connect_cluster(
     topology = Topology(nodes, metastore, clock, view=view)
     store_clock = StoreClock(metastore, MachineClocks(), partial(_one_node_per_host, view, nodes))
     try:
-        await _start_with_retries(topology.start, patient=patient)
+        await wait_for_metadata(topology.start, patient=patient)
         await _wait_for_nodes(topology, view)
-        await _start_with_retries(store_clock.start, patient=patient)
+        await wait_for_metadata(store_clock.start, patient=patient)
     except OperationFailed:
         for close in (nodes.close, view.close, stores.close):
             await close()
@@ -253,7 +252,7 @@ async def connect_cluster(
             live_nodes=nodes.live,
             topology=topology,
             member=ClusterMembership(record, view),
-            commits=lambda: _commit_stats(membership.batch_stats),
+            commits=lambda: _commit_stats(membership),
             closers=[store_clock.close, nodes.close, view.close, stores.close],
         )
     )
@@ -278,7 +277,7 @@ async def join_cluster_stores(
             f"etcd does not respond at {', '.join(settings.etcd)}: check the URLs and that etcd "
             "is running"
         ) from None
-    except (ConfigError, MembershipError, MetastoreUnavailable) as error:
+    except ConfigError as error:
         raise OperationFailed(str(error)) from error
 
 
@@ -296,11 +295,9 @@ async def _warn_about_etcd_version(metastore: "EtcdMetastore") -> None:
         )
 
 
-def _commit_stats(shared: "BatchStats") -> dict[str, CommitStats]:
-    return {
-        "metadata": CommitStats(shared.write_batches, shared.writes, shared.write_seconds),
-        "reads": CommitStats(shared.read_batches, shared.reads, shared.read_seconds),
-    }
+def _commit_stats(etcd: "EtcdMetastore") -> dict[str, CommitStats]:
+    queues: dict[str, RequestCoalescer[Any]] = {"metadata": etcd.writes, "reads": etcd.reads}
+    return {name: CommitStats(q.batches, q.members, q.seconds) for name, q in queues.items()}
 
 
 async def _wait_for_settings(clients: Clients) -> Clients:
@@ -349,21 +346,6 @@ def node_client_factory(
         return client
 
     return dial
-
-
-async def _start_with_retries(start: Callable[[], Awaitable[None]], *, patient: bool) -> None:
-    """Call `start`. If `patient`, retry until the metadata store responds and has the data."""
-    attempts = 0
-    while True:
-        try:
-            return await start()
-        except MetastoreUnavailable as error:
-            if not patient or isinstance(error, MetadataFormatTooNew):
-                raise OperationFailed(str(error)) from error
-            attempts += 1
-            if attempts == ATTEMPTS_BEFORE_WARNING:
-                logging.getLogger("ostraka.cluster").warning("waiting: %s", error)
-            await asyncio.sleep(MAP_WAIT_SECONDS)
 
 
 async def _wait_for_nodes(topology: Topology, view: MembershipView) -> None:

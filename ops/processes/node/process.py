@@ -6,11 +6,10 @@ import logging
 import os
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from ops.admin.api.app import build_health_app
 from ops.admin.api.server import AdminPortServer
@@ -36,29 +35,31 @@ from ops.runtime.process_metrics import ProcessWatch
 from ops.store.cluster_settings import open_cluster
 from ops.store.drive_probe import run_on_drives
 from ops.store.metadata_age import read_metadata_state
+from ops.store.metadata_wait import wait_for_metadata
 from ops.store.rollback_detector import RollbackDetector
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
-from placement.membership.drive_paths import ServedDrive, record_drive_path
+from placement.membership.drive_paths import record_drive_path
 from placement.membership.records import (
     ClusterRecord,
     DriveRecord,
     MembershipError,
     NodeRecord,
+    ServedDrive,
     node_name,
 )
 from placement.membership.registrar import NodeRegistrar
 from placement.metastore.interface import Metastore
 from placement.rpc.handshake import ClusterKey, format_address, node_server_name
-from placement.rpc.server import RpcServer
+from placement.rpc.server import Handler, Request, RpcServer
 from placement.rpc.sockets import local_socket_name
-from placement.runtime.clock import SystemClock, SystemRandomness, pause_until_tick
+from placement.runtime.clock import SystemClock, SystemRandomness, call_at_tick, pause_until_tick
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 from placement.runtime.tls import server_context
 from storage_node.drive.recovery import read_boot_id
 from storage_node.drive.supervisor import DriveConfig, NodeConfig, OnAdopted
 from storage_node.formats.identity import DriveRejected
-from storage_node.interface import LOST, DriveCondition, DriveReport
+from storage_node.interface import HEARTBEAT_SECONDS, LOST, DriveCondition, DriveReport
 from storage_node.io.files import OsFileLayer
 from storage_node.node import Node
 from storage_node.rpc.server import build_node_rpc_handlers
@@ -73,7 +74,6 @@ UPLOAD_SECONDS = 25.0
 """How long a stopping node waits at least for running uploads, which might fail without it."""
 
 log = logging.getLogger("ostraka.node")
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,42 +104,30 @@ async def run_node(options: NodeOptions, stop: asyncio.Event, ready: Callable[[]
     """Run a storage node until `stop` is set or another process takes its name."""
     watch = ProcessWatch("node").start()
     health = NodeHealth(watch)
-    port = await _open_health_port(options.admin_listener, health)
-    try:
+    async with contextlib.AsyncExitStack() as stack:
+        stack.callback(watch.stop)
+        if options.admin_listener is not None:
+            app = build_health_app(health.why_unready, health.metrics, health.why_unsettled)
+            port = AdminPortServer(options.admin_listener, app)
+            await port.start()
+            stack.push_async_callback(port.stop)
         await _serve_node(options, health, stop, ready)
-    finally:
-        watch.stop()
-        if port is not None:
-            await port.stop()
-
-
-async def _open_health_port(
-    listener: socket.socket | None, health: NodeHealth
-) -> AdminPortServer | None:
-    if listener is None:
-        return None
-    app = build_health_app(health.why_unready, health.metrics, health.why_unsettled)
-    port = AdminPortServer(listener, app)
-    await port.start()
-    return port
 
 
 async def _serve_node(
     options: NodeOptions, health: NodeHealth, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
     clock, randomness = SystemClock(), SystemRandomness()
-    try:
-        stores = await open_cluster(
-            options.cluster, clock, randomness, cluster_id=await read_cluster_id(options.drives)
-        )
-    except (MembershipError, MetastoreUnavailable) as error:
-        raise OperationFailed(str(error)) from error
+    cluster_id = await read_cluster_id(options.drives)
+    stores = await open_cluster(options.cluster, clock, randomness, cluster_id=cluster_id)
     membership, metastore, cluster = stores
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(stores.close)
         name = node_name(options.host, options.listen_port)
-        before = await read_previous_drives(membership, metastore, name, options.drives)
-        cluster = await _retry_metadata_check(partial(_read_current_record, metastore, cluster))
+        before = await wait_for_metadata(
+            partial(read_previous_drives, membership, metastore, name, options.drives)
+        )
+        cluster = await wait_for_metadata(partial(_read_current_record, metastore, cluster))
         drives = await configure_drives(options.drives, before)
         replacer = DriveReplacer(metastore, name, options.host, options.zone)
         node = await _open_node(drives, cluster, clock, randomness, replacer.replace_drive)
@@ -148,9 +136,10 @@ async def _serve_node(
         _reject_duplicate_drives(node.reports())
         stack.push_async_callback(follow_recovery_speed(metastore, node).close)
         run = randomness.token(8)
-        verbs = {
+        verbs: dict[int, Handler] = {
             **build_node_rpc_handlers(node),
             NodeVerb.ADOPT: build_adopt_drive_handler(node, membership, name, cluster.cluster_id),
+            NodeVerb.WAIT_FOR_TROUBLE: partial(_beat_until_trouble, node),
             NodeVerb.STATS: build_stats_handler(node, options.advertise_host, run, clock),
         }
         server = RpcServer(verbs, name=node_server_name(name))
@@ -162,10 +151,15 @@ async def _serve_node(
         age = RollbackDetector(
             metastore, cluster.cluster_id, node.reports, node.is_in_place, clock, randomness
         )
-        await _retry_metadata_check(age.check)
-        registrar = await _register_node(
-            membership, record, node, clock, cluster.cluster_id, options.machine_addresses
+        await wait_for_metadata(age.check)
+        registrar = NodeRegistrar(
+            membership,
+            record,
+            clock,
+            cluster_id=cluster.cluster_id,
+            machine_addresses=options.machine_addresses,
         )
+        await wait_for_metadata(lambda: registrar.start(_drive_records(record, node.reports(), {})))
         health.node, health.name = node, record.name
         upload_seconds = UPLOAD_SECONDS
         stack.push_async_callback(lambda: _leave(registrar, node, clock, upload_seconds))
@@ -185,6 +179,23 @@ async def _serve_node(
         stack.push_async_callback(cancel_and_wait, stopping)
         await _publish_drives_until(stopping, registrar, record, node)
         upload_seconds = max(stopping.result(), UPLOAD_SECONDS)
+
+
+async def _beat_until_trouble(node: Node, request: Request) -> None:
+    """Send heartbeats to a client that waits for trouble, so that it need not poll."""
+    timer: asyncio.TimerHandle
+
+    def beat() -> None:
+        nonlocal timer
+        request.push(b"")
+        timer = call_at_tick(HEARTBEAT_SECONDS, beat)
+
+    timer = call_at_tick(HEARTBEAT_SECONDS, beat)
+    try:
+        await node.trouble.wait()
+    finally:
+        timer.cancel()
+    request.end()
 
 
 async def _listen(server: RpcServer, options: NodeOptions) -> int:
@@ -262,41 +273,6 @@ async def _read_current_record(metastore: Metastore, joined: ClusterRecord) -> C
     """Return the records' copy of the cluster record, which has the current incarnation."""
     state = await read_metadata_state(metastore)
     return state.record if state and state.record.cluster_id == joined.cluster_id else joined
-
-
-async def _retry_metadata_check(work: Callable[[], Awaitable[_Result]]) -> _Result:
-    while True:
-        try:
-            return await work()
-        except MembershipError as error:
-            raise OperationFailed(str(error)) from error
-        except MetastoreUnavailable as error:
-            log.warning(
-                "cannot check whether the metadata is older than the drives, retrying: %s", error
-            )
-            await asyncio.sleep(REPORT_SECONDS)
-
-
-async def _register_node(
-    membership: Metastore,
-    record: NodeRecord,
-    node: Node,
-    clock: SystemClock,
-    cluster_id: bytes = b"",
-    machine_addresses: Sequence[str] = (),
-) -> NodeRegistrar:
-    registrar = NodeRegistrar(
-        membership, record, clock, cluster_id=cluster_id, machine_addresses=machine_addresses
-    )
-    while True:
-        try:
-            await registrar.start(_drive_records(record, node.reports(), {}))
-            return registrar
-        except MembershipError as error:
-            raise OperationFailed(str(error)) from error
-        except MetastoreUnavailable as error:
-            log.warning("cannot register this node in etcd, retrying: %s", error)
-            await asyncio.sleep(REPORT_SECONDS)
 
 
 async def _publish_drives_until(

@@ -10,6 +10,8 @@ disconnect. Before version 3.5.5, etcd panics when a read-only transaction is ca
 
 import asyncio
 import contextlib
+import functools
+import math
 import ssl
 import weakref
 from collections import deque
@@ -36,6 +38,8 @@ _CLOSE_SECONDS = 1.0
 """How long closing waits for the responses to abandoned requests."""
 _PONG_SECONDS = 0.1
 """The delay before a ping from etcd is acknowledged, which limits how often etcd sends them."""
+_BANDWIDTH_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
+"""The payload of the pings with which Go's gRPC decides whether to enlarge its windows."""
 
 
 class _GrpcClient:
@@ -55,19 +59,9 @@ class _GrpcClient:
         self.connection_count = 0
         """The number of connections opened so far. It grows if the member has restarted."""
         self._connecting = asyncio.Lock()
-        self._blocks: dict[tuple[str, Metadata], bytes] = {}
-
-    def _header_block(self, path: str, metadata: Metadata) -> bytes:
-        key = (path, metadata)
-        block = self._blocks.get(key)
-        if block is None:
-            block = frames.encode_request_headers(
-                path, self.address, tls=self._tls is not None, metadata=metadata
-            )
-            if len(self._blocks) >= _BLOCKS_MAX:
-                self._blocks.clear()
-            self._blocks[key] = block
-        return block
+        self._header_block = functools.lru_cache(_BLOCKS_MAX)(
+            functools.partial(frames.encode_request_headers, authority=address, tls=tls is not None)
+        )
 
     async def close(self) -> None:
         """Close all connections. A connection that is still being opened is closed once it opens."""
@@ -120,7 +114,9 @@ class UnaryGrpcClient(_GrpcClient):
         connection = self._connection
         if connection is None or not connection.usable:
             connection = await self._connect(timeout_seconds)
-        return await connection.call(self._header_block(path, metadata), message, timeout_seconds)
+        return await connection.call(
+            self._header_block(path, metadata=metadata), message, timeout_seconds
+        )
 
 
 class StreamingGrpcClient(_GrpcClient):
@@ -135,7 +131,7 @@ class StreamingGrpcClient(_GrpcClient):
     async def open(self, path: str, message: bytes, *, metadata: Metadata) -> "ResponseStream":
         """Send an encoded request, or raise CallFailed. The caller must cancel the stream."""
         connection = await self._connect(_CONNECT_SECONDS)
-        stream = connection.open_stream(self._header_block(path, metadata), message)
+        stream = connection.open_stream(self._header_block(path, metadata=metadata), message)
         self._streams.add(stream)
         return stream
 
@@ -242,7 +238,7 @@ class _Connection(asyncio.Protocol):
         self._stream_window = frames.WINDOW_DEFAULT
         self._frame_size = frames.FRAME_SIZE_BYTES_DEFAULT
         self._consumed = 0
-        self._pongs = b""
+        self._bytes_until_pong = math.inf
         self._closed: asyncio.Future[None] = self._loop.create_future()
         self._retired = False
         self._reader = frames.HeaderReader()
@@ -304,6 +300,10 @@ class _Connection(asyncio.Protocol):
         body = frames.encode_message(message)
         head = frames.encode_frame(frames.HEADERS, frames.END_HEADERS, call.stream_id, block)
         size = len(body)
+        self._bytes_until_pong -= size
+        if self._bytes_until_pong <= 0:
+            self._bytes_until_pong = math.inf
+            self._loop.call_later(_PONG_SECONDS, self._send_pong, _BANDWIDTH_PING)
         if size <= self._frame_size and size <= min(call.window, self._window) and not self._unsent:
             self._window -= size
             call.window -= size
@@ -515,7 +515,7 @@ class _Connection(asyncio.Protocol):
         self._send_more()
 
     def _on_ping(self, frame: Frame) -> None:
-        """Acknowledge a ping after a delay.
+        """Acknowledge a ping, but one for bandwidth only once requests fill part of a window.
 
         Go's gRPC estimates bandwidth by sending a ping with each response, and every ping is a
         separate packet that wakes this process. It has at most one ping outstanding, so the delay
@@ -523,13 +523,13 @@ class _Connection(asyncio.Protocol):
         """
         if frame.flags & frames.ACK:
             return
-        if not self._pongs:
-            self._loop.call_later(_PONG_SECONDS, self._send_pongs)
-        self._pongs += frames.encode_frame(frames.PING, frames.ACK, 0, frame.payload)
+        if frame.payload == _BANDWIDTH_PING:
+            self._bytes_until_pong = frames.WINDOW_DEFAULT // 4
+        else:
+            self._loop.call_later(_PONG_SECONDS, self._send_pong, frame.payload)
 
-    def _send_pongs(self) -> None:
-        pongs, self._pongs = self._pongs, b""
-        self._write(pongs)
+    def _send_pong(self, payload: bytes) -> None:
+        self._write(frames.encode_frame(frames.PING, frames.ACK, 0, payload))
 
     def _on_goaway(self, frame: Frame) -> None:
         """Accept no new calls, and fail those that the peer has not started as safe to retry."""

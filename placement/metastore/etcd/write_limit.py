@@ -7,7 +7,6 @@ bookkeeping.
 """
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -16,6 +15,7 @@ from placement.errors import MetastoreFull
 from placement.metastore.etcd.maintenance import Maintenance, MemberStatus
 from placement.metastore.interface import DeleteRange, Operation, Put, Txn
 from placement.runtime.clock import Clock
+from placement.runtime.supervised_tasks import cancel_and_wait
 
 _CHECK_SECONDS_MIN: Final = 0.25
 _CHECK_SECONDS_MAX: Final = 30.0
@@ -57,23 +57,23 @@ def adds_data(txn: Txn, prefixes: tuple[bytes, ...], *, may_use_reserve: bool = 
     prefixes as a key. It then counts as adding data only if it has a put and `may_use_reserve` is
     false.
     """
-    changes = [change for change in _changes(txn) if change.key.startswith(prefixes)]
+    changes = [change for change in iter_changes(txn) if change.key.startswith(prefixes)]
     puts = sum(isinstance(change, Put) for change in changes)
     if any(change.key in prefixes for change in changes):
         return puts > 0 and not may_use_reserve
     return 0 < puts == len(changes)
 
 
-def _changes(operation: Operation) -> Iterator[Put | DeleteRange]:
+def iter_changes(operation: Operation) -> Iterator[Put | DeleteRange]:
     if isinstance(operation, Txn):
         for nested in (*operation.success, *operation.failure):
-            yield from _changes(nested)
+            yield from iter_changes(nested)
     elif isinstance(operation, Put | DeleteRange):
         yield operation
 
 
 class WriteLimit:
-    """Tracks whether etcd has reached the write limit. It polls only while this process writes."""
+    """Tracks whether etcd has reached the write limit. It polls only while data is added."""
 
     def __init__(self, maintenance: Maintenance, prefixes: tuple[bytes, ...], clock: Clock) -> None:
         self.reached = False
@@ -82,14 +82,14 @@ class WriteLimit:
         self._prefixes = prefixes
         self._clock = clock
         self._next_check = 0.0
-        self._checking: asyncio.Future[None] | None = None
+        self._checking: asyncio.Task[None] | None = None
 
     def admit(self, txn: Txn) -> None:
         """Raise MetastoreFull if the transaction adds data at etcd's write limit. Never blocks."""
         if (
-            self._prefixes
-            and self._checking is None
+            self._checking is None
             and self._clock.monotonic() >= self._next_check
+            and adds_data(txn, self._prefixes, may_use_reserve=False)
         ):
             self._checking = asyncio.ensure_future(self._poll_until_below_limit())
         if self.reached and adds_data(txn, self._prefixes, may_use_reserve=self._has_half_reserve):
@@ -99,9 +99,7 @@ class WriteLimit:
 
     async def close(self) -> None:
         if self._checking is not None:
-            self._checking.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._checking
+            await cancel_and_wait(self._checking)
 
     async def _poll_until_below_limit(self) -> None:
         """Check etcd's size. At the limit, keep polling until there is room again."""
