@@ -61,13 +61,13 @@ from gateway.s3_control import (
 )
 from placement.runtime.stages import next_stage, require_task
 
-_NANOSECONDS = 1_000_000_000
+_NANOSECONDS_PER_SECOND = 1_000_000_000
 _CREATE_BUCKET: Final = "CreateBucket"
 _UPLOAD_ACTIONS: Final = INITIATOR_ACTIONS | {PUT_OBJECT}
 """Permissions needed by requests that continue a multipart upload."""
-HEALTH = "Health"
+HEALTH_OPERATION = "Health"
 """The operation label for health probes in logs and metrics."""
-UNROUTED = "Unrouted"
+UNROUTED_OPERATION = "Unrouted"
 """The operation label for requests that failed before they were routed."""
 
 
@@ -127,7 +127,7 @@ class Gateway:
         verified = self._authenticate(request, http)
         if verified is None:
             if is_health_probe(request):
-                http.operation = HEALTH
+                http.operation = HEALTH_OPERATION
                 await require_task()
                 return await self._minio_health(request)
         elif not isinstance(verified, VerifiedSignature):
@@ -183,7 +183,7 @@ class Gateway:
         self, request: S3Request, claim: SignatureClaim, identity: Identity
     ) -> VerifiedSignature:
         request.principal, secret = identity
-        return claim.verify(secret, self._context.clock.machine_ns() / _NANOSECONDS)
+        return claim.verify(secret, self._context.clock.machine_ns() / _NANOSECONDS_PER_SECOND)
 
     def _route(self, request: S3Request, http: HttpRequest) -> Operation:
         if MINIO_REPLICATION_HEADER in request.headers:
@@ -299,7 +299,9 @@ class Gateway:
             raise S3Error(ErrorCode.INVALID_ARGUMENT, "Only one auth mechanism allowed")
         reject_unsupported_headers(operation.name, request.headers, request.query)
         raw = await buffer_unsized_body(http.body)
-        request.body = make_payload(request.headers, raw, _UNSIGNED_FORM, body_checksums=False)
+        request.body = make_payload(
+            request.headers, raw, _FORM_PLACEHOLDER_SIGNATURE, body_checksums=False
+        )
         try:
             return await operation.handle(self._context, request)
         finally:
@@ -343,11 +345,11 @@ class Gateway:
 
     def record_metrics(self, http: HttpRequest) -> None:
         """Record a request's metrics after the last byte of its response has been sent."""
-        if http.met_bug:
+        if http.had_internal_error:
             self._counts.internal_errors += 1
-        if http.met_unreadable:
+        if http.had_unreadable_data:
             self._counts.unreadable_reads += 1
-        counts = self._counts.operation(http.operation or UNROUTED)
+        counts = self._counts.operation(http.operation or UNROUTED_OPERATION)
         code = http.error_code or str(http.status)
         counts.codes[code] = counts.codes.get(code, 0) + 1
         counts.latency.observe(http.total_seconds)
@@ -395,7 +397,7 @@ class _UnauthenticatedBodyGuard:
 NO_BODY: Final[DecodedBody] = _UnauthenticatedBodyGuard()
 """The placeholder for a request body that is absent or must not be read yet."""
 
-_UNSIGNED_FORM: Final = VerifiedSignature(UNSIGNED_PAYLOAD)
+_FORM_PLACEHOLDER_SIGNATURE: Final = VerifiedSignature(UNSIGNED_PAYLOAD)
 """The placeholder signature of a form upload, whose body no header signature covers."""
 
 

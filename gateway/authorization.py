@@ -36,8 +36,8 @@ from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import Principal, S3Request
 from gateway.s3.sigv4 import copy_presigned_query_headers
 
-EXPECTED_OWNER: Final = "x-amz-expected-bucket-owner"
-EXPECTED_SOURCE_OWNER: Final = "x-amz-source-expected-bucket-owner"
+EXPECTED_OWNER_HEADER: Final = "x-amz-expected-bucket-owner"
+EXPECTED_SOURCE_OWNER_HEADER: Final = "x-amz-source-expected-bucket-owner"
 _ACCOUNT_ID: Final = re.compile("[0-9]{12}")
 ANONYMOUS_ACCOUNT_ID: Final = "anonymous"
 ANONYMOUS: Final = Principal(
@@ -80,8 +80,8 @@ Source: S3 User Guide, "Multipart upload API and permissions".
 """
 _LIST_BUCKETS: Final = "s3:ListAllMyBuckets"
 _PRIVATE_ACLS: Final = frozenset({"private", "bucket-owner-read", "bucket-owner-full-control"})
-_DELETE_OBJECT: Final = "s3:DeleteObject"
-_DELETE_OBJECTS: Final = "DeleteObjects"
+_DELETE_OBJECT_ACTION: Final = "s3:DeleteObject"
+_DELETE_OBJECTS_OPERATION: Final = "DeleteObjects"
 _ANONYMOUS_MESSAGE: Final = "Anonymous users cannot {}.  Please authenticate."
 _ANONYMOUS_REJECTIONS: Final = {
     "CreateMultipartUpload": _ANONYMOUS_MESSAGE.format("initiate multipart uploads"),
@@ -139,7 +139,7 @@ class RequestAuthorizer:
         self._bucket = request.bucket or ""
         self._fixed_key: str | None = None
         self._version_id = request.query.get("versionId")
-        self._expected_owner = request.get_header(EXPECTED_OWNER)
+        self._expected_owner = request.get_header(EXPECTED_OWNER_HEADER)
         self._per_key = per_key
         self._upload_headers: Mapping[str, str] | None = None
         self._is_initiator = False
@@ -152,7 +152,7 @@ class RequestAuthorizer:
         """Return the principal with an authorizer for reading the source object of a copy."""
         source = RequestAuthorizer(self._context, self._request, self.principal, "s3:GetObject")
         source._bucket, source._fixed_key, source._version_id = bucket, key, version_id
-        source._expected_owner = self._request.get_header(EXPECTED_SOURCE_OWNER)
+        source._expected_owner = self._request.get_header(EXPECTED_SOURCE_OWNER_HEADER)
         if version_id is not None:
             source.action = "s3:GetObjectVersion"
         return with_authorizer(self.principal, source)
@@ -278,7 +278,9 @@ class RequestAuthorizer:
         rules = bucket_rules(source)
         if not self._is_action_permitted(
             rules, action, name, source_object
-        ) and not self._is_included_by_minio(rules, action, name, source_object.record.tags):
+        ) and not self._is_implicitly_allowed_by_minio(
+            rules, action, name, source_object.record.tags
+        ):
             return False
         copy = f"arn:aws:s3:::{target.name}/{self._key}"
         return self._is_allowed_with_put(bucket_rules(target), "s3:PutObjectTagging", copy)
@@ -305,7 +307,7 @@ class RequestAuthorizer:
         if self.action == PUT_OBJECT:
             self._check_put_headers(rules, arn)
         elif (
-            self.action == _DELETE_OBJECT
+            self.action == _DELETE_OBJECT_ACTION
             and REPLICA_HEADER in self._request.headers
             and not self._is_action_permitted(rules, "s3:ReplicateDelete", arn, current)
         ):
@@ -339,7 +341,9 @@ class RequestAuthorizer:
             return True
         if self._is_action_permitted(rules, action, arn, None):
             return True
-        return action == "s3:PutObjectTagging" and self._is_included_by_minio(rules, action, arn)
+        return action == "s3:PutObjectTagging" and self._is_implicitly_allowed_by_minio(
+            rules, action, arn
+        )
 
     def _has_private_acl(self) -> bool:
         request = self._request
@@ -368,7 +372,7 @@ class RequestAuthorizer:
         access_request = self._build_access_request(rules, action, arn, ())
         return is_denied(access_request, rules, principal.policies, principal.session_policy)
 
-    def _is_included_by_minio(
+    def _is_implicitly_allowed_by_minio(
         self, rules: BucketAccessRules, action: str, arn: str, tags: Tags = ()
     ) -> bool:
         """Return whether an action that MinIO does not check with this request may go ahead.
@@ -483,7 +487,7 @@ def attach_authorizer(
 
     Raises InvalidBucketOwnerAWSAccountID if an expected-owner header is malformed.
     """
-    for header in (EXPECTED_OWNER, EXPECTED_SOURCE_OWNER):
+    for header in (EXPECTED_OWNER_HEADER, EXPECTED_SOURCE_OWNER_HEADER):
         expected = request.get_header(header)
         if expected is not None and _ACCOUNT_ID.fullmatch(expected) is None:
             raise S3Error(
@@ -495,7 +499,7 @@ def attach_authorizer(
         # Operations also read these headers from the query, so policies must see them too.
         copy_presigned_query_headers(request)
     authorizer = RequestAuthorizer(
-        context, request, principal, action, per_key=name == _DELETE_OBJECTS
+        context, request, principal, action, per_key=name == _DELETE_OBJECTS_OPERATION
     )
     return with_authorizer(principal, authorizer)
 
@@ -540,11 +544,14 @@ def can_use_owner_fast_path(context: Context, request: S3Request, principal: Pri
     return (
         entry is not None
         and entry.fast_path_owner == principal.fast_path_account
-        and EXPECTED_OWNER not in headers
-        and EXPECTED_SOURCE_OWNER not in headers
+        and EXPECTED_OWNER_HEADER not in headers
+        and EXPECTED_SOURCE_OWNER_HEADER not in headers
         and (
             not request.query
-            or (EXPECTED_OWNER not in request.query and EXPECTED_SOURCE_OWNER not in request.query)
+            or (
+                EXPECTED_OWNER_HEADER not in request.query
+                and EXPECTED_SOURCE_OWNER_HEADER not in request.query
+            )
         )
     )
 

@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl, unquote_plus
 import msgspec
 
 from gateway.domain.bucket_inventory import OPTIONAL_FIELDS
-from gateway.domain.encryption import ENCRYPTION, KEY_ID, KMS
+from gateway.domain.encryption import ENCRYPTION_HEADER, KEY_ID_HEADER, KMS
 from gateway.domain.identity.iam_tags import tag_values
 from gateway.domain.tags import Tags
 from gateway.s3.control import is_control_request, parse_removed_tag_keys
@@ -31,7 +31,7 @@ from gateway.s3.headers import format_iso8601, parse_iso8601
 from gateway.s3.message import Principal, S3Request
 from gateway.s3.sigv4 import parse_sigv4_timestamp
 
-_QUERY_KEYS: Final = {
+_PARAMETER_BY_CONDITION_KEY: Final = {
     "s3:prefix": "prefix",
     "s3:delimiter": "delimiter",
     "s3:max-keys": "max-keys",
@@ -43,7 +43,7 @@ _OBJECT_HEADERS: Final = (
     *("x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"),
     *("x-amz-server-side-encryption-customer-algorithm", "x-amz-website-redirect-location"),
 )
-_HEADER_KEYS: Final = {
+_HEADER_BY_CONDITION_KEY: Final = {
     **{
         f"s3:{name}": name
         for name in (
@@ -61,17 +61,17 @@ _CREATE_UPLOAD_HEADERS: Final = (
     "x-amz-object-lock-legal-hold",
 )
 """Headers that a client sends with CreateMultipartUpload but not with the upload's parts."""
-_EXISTING_TAG: Final = "s3:existingobjecttag/"
-_REQUEST_TAG: Final = "s3:requestobjecttag/"
-_PRINCIPAL_TAG: Final = "aws:principaltag/"
-_BUCKET_TAG: Final = "aws:requesttag/"
+_EXISTING_TAG_PREFIX: Final = "s3:existingobjecttag/"
+_REQUEST_TAG_PREFIX: Final = "s3:requestobjecttag/"
+_PRINCIPAL_TAG_PREFIX: Final = "aws:principaltag/"
+_BUCKET_TAG_PREFIX: Final = "aws:requesttag/"
 _CREATE_BUCKET: Final = "s3:CreateBucket"
 _TAG_RESOURCE: Final = "s3:TagResource"
 _CREATE_BUCKET_ACTIONS: Final = frozenset({_CREATE_BUCKET, _TAG_RESOURCE})
 """Policy actions that are checked for a request with a CreateBucketConfiguration body."""
-_FORM_DATE: Final = "x-amz-date"
+_FORM_DATE_HEADER: Final = "x-amz-date"
 """The signing time of a SigV4 form. PostObject copies the form field into this header."""
-_SOURCE_VERSION: Final = "?versionId="
+_COPY_SOURCE_VERSION_SEPARATOR: Final = "?versionId="
 _DAY_MS: Final = 24 * 60 * 60 * 1000
 _UPLOAD_STEP_PARAMETERS: Final = frozenset({"uploads", "partNumber"})
 """Query parameters of requests that need s3:PutObject but do not create an object yet."""
@@ -103,22 +103,26 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
     upload_headers: Mapping[str, str] | None = None
 
     def values(self, key: str) -> Sequence[str] | None:
-        if key.startswith(_EXISTING_TAG):
-            return _as_condition_values(dict(self.existing_tags).get(key[len(_EXISTING_TAG) :]))
-        if key.startswith(_REQUEST_TAG):
-            return _as_condition_values(dict(self._request_tags()).get(key[len(_REQUEST_TAG) :]))
-        if key.startswith(_PRINCIPAL_TAG):
-            return tag_values(self.principal.tags, key[len(_PRINCIPAL_TAG) :])
-        if key.startswith(_BUCKET_TAG):
-            return tag_values(self._new_bucket_tags(), key[len(_BUCKET_TAG) :])
+        if key.startswith(_EXISTING_TAG_PREFIX):
+            return _as_condition_values(
+                dict(self.existing_tags).get(key[len(_EXISTING_TAG_PREFIX) :])
+            )
+        if key.startswith(_REQUEST_TAG_PREFIX):
+            return _as_condition_values(
+                dict(self._request_tags()).get(key[len(_REQUEST_TAG_PREFIX) :])
+            )
+        if key.startswith(_PRINCIPAL_TAG_PREFIX):
+            return tag_values(self.principal.tags, key[len(_PRINCIPAL_TAG_PREFIX) :])
+        if key.startswith(_BUCKET_TAG_PREFIX):
+            return tag_values(self._new_bucket_tags(), key[len(_BUCKET_TAG_PREFIX) :])
         if key == "s3:prefix" and self.prefix is not None:
             return (self.prefix,)
         if key == "s3:versionid" and self.version_id is not None:
             return (self.version_id,)
-        argument = _QUERY_KEYS.get(key)
+        argument = _PARAMETER_BY_CONDITION_KEY.get(key)
         if argument is not None:
             return _as_condition_values(self.request.query.get(argument))
-        header = _HEADER_KEYS.get(key)
+        header = _HEADER_BY_CONDITION_KEY.get(key)
         if header is not None:
             return _as_condition_values(
                 self._header(header) or self._encryption_update_value(header)
@@ -134,13 +138,17 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
     def _encryption_update_value(self, name: str) -> str | None:
         """Return the value that an UpdateObjectEncryption body gives for an encryption header."""
         request = self.request
-        if name not in (ENCRYPTION, KEY_ID) or not request.key or "encryption" not in request.query:
+        if (
+            name not in (ENCRYPTION_HEADER, KEY_ID_HEADER)
+            or not request.key
+            or "encryption" not in request.query
+        ):
             return None
         try:
             update = parse_encryption_update(request.document)
         except S3Error:
             return None  # the operation rejects the body when it decodes it
-        return update.key_arn or None if name == KEY_ID else KMS
+        return update.key_arn or None if name == KEY_ID_HEADER else KMS
 
     def _request_tags(self) -> Tags:
         header = self._header("x-amz-tagging")
@@ -227,7 +235,7 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
         value = self._header("x-amz-copy-source")
         if value is None:
             return None
-        path = value.partition(_SOURCE_VERSION)[0]
+        path = value.partition(_COPY_SOURCE_VERSION_SEPARATOR)[0]
         text = path.encode("latin-1", "replace").decode("utf-8", "replace")
         return (unquote_plus(text).lstrip("/"),)
 
@@ -241,7 +249,10 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
         if "Signature" in query:
             return "AWS", "REST-QUERY-STRING"
         if not authorization:
-            return "AWS4-HMAC-SHA256" if _FORM_DATE in self.request.headers else "AWS", "POST"
+            return (
+                "AWS4-HMAC-SHA256" if _FORM_DATE_HEADER in self.request.headers else "AWS",
+                "POST",
+            )
         version = "AWS4-HMAC-SHA256" if authorization.startswith("AWS4") else "AWS"
         return version, "REST-HEADER"
 
@@ -252,7 +263,7 @@ class RequestConditionKeys(msgspec.Struct, frozen=True):
             return ("0",)
         text = self.request.query.get("X-Amz-Date", "")
         if where == "POST":
-            text = self.request.headers.get(_FORM_DATE, "")
+            text = self.request.headers.get(_FORM_DATE_HEADER, "")
         signed_at = parse_sigv4_timestamp(text)
         return None if signed_at is None else (str(self._now_ms - signed_at * 1000),)
 

@@ -19,9 +19,9 @@ def convert_failure_to_s3_error(http: HttpRequest, error: Exception) -> S3Error:
         return S3Error(ErrorCode.MAX_MESSAGE_LENGTH_EXCEEDED)
     s3_error = to_s3_error(error)
     if s3_error is not None and isinstance(error, DataUnreadable | ObjectRecordDamaged):
-        http.met_unreadable = True
+        http.had_unreadable_data = True
         log.warning("request %s: cannot read stored data: %s", http.request_id, error)
     elif s3_error is None or s3_error.code is ErrorCode.INTERNAL_ERROR:
-        http.met_bug = True
+        http.had_internal_error = True
         log.error("request %s failed", http.request_id, exc_info=error)
     return s3_error or S3Error(ErrorCode.INTERNAL_ERROR)

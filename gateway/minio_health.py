@@ -19,10 +19,10 @@ from placement.failure_margins import margins_of
 from placement.hashing import takes_writes
 from placement.ids import DriveId
 
-_PROCESS_PATHS: Final = ("health/live", "health/ready")
-_READ_PATH: Final = "health/cluster/read"
-_PATHS: Final = frozenset({*_PROCESS_PATHS, _READ_PATH, "health/cluster"})
-_REUSE_SECONDS: Final = 1.0
+_PROCESS_HEALTH_PATHS: Final = ("health/live", "health/ready")
+_READ_HEALTH_PATH: Final = "health/cluster/read"
+_PATHS: Final = frozenset({*_PROCESS_HEALTH_PATHS, _READ_HEALTH_PATH, "health/cluster"})
+_RESULT_CACHE_TTL_SECONDS: Final = 1.0
 _METADATA_TIMEOUT_SECONDS: Final = 2.0
 
 
@@ -48,17 +48,17 @@ class MinioHealth:
         self._availability, self._checked_at = _UNAVAILABLE, -math.inf
 
     async def __call__(self, request: S3Request) -> S3Response:
-        if request.key in _PROCESS_PATHS:
+        if request.key in _PROCESS_HEALTH_PATHS:
             return S3Response(200)
         if request.query.get("maintenance") == "true":
             # This asks whether the server may be stopped, which a gateway cannot promise.
             return S3Response(412)
         async with self._lock:
-            if self._context.clock.monotonic() >= self._checked_at + _REUSE_SECONDS:
+            if self._context.clock.monotonic() >= self._checked_at + _RESULT_CACHE_TTL_SECONDS:
                 self._availability = await self._check()
                 self._checked_at = self._context.clock.monotonic()
         reads_work, writes_work = self._availability
-        is_healthy = reads_work and (writes_work or request.key == _READ_PATH)
+        is_healthy = reads_work and (writes_work or request.key == _READ_HEALTH_PATH)
         return S3Response(200 if is_healthy else 503)
 
     async def _check(self) -> _Availability:

@@ -28,13 +28,13 @@ from gateway.s3.errors import invalid_argument
 from gateway.s3.message import S3Request
 
 MINIO_REPLICATION_HEADER: Final = "x-minio-source-replication-request"
-_MODIFIED: Final = "x-minio-source-mtime"
-_ETAG: Final = "x-minio-source-etag"
-_MARKER: Final = "x-minio-source-deletemarker"
-_VERSION: Final = "versionId"
-_ALGORITHM: Final = "x-amz-checksum-algorithm"
-_CHECKSUM_TYPE: Final = "x-amz-checksum-type"
-_TIME: Final = re.compile(
+_SOURCE_MTIME_HEADER: Final = "x-minio-source-mtime"
+_SOURCE_ETAG_HEADER: Final = "x-minio-source-etag"
+_DELETE_MARKER_HEADER: Final = "x-minio-source-deletemarker"
+_VERSION_ID_PARAMETER: Final = "versionId"
+_CHECKSUM_ALGORITHM_HEADER: Final = "x-amz-checksum-algorithm"
+_CHECKSUM_TYPE_HEADER: Final = "x-amz-checksum-type"
+_RFC3339_PATTERN: Final = re.compile(
     r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(?:Z|([+-])([01]\d|2[0-3]):([0-5]\d))",
     re.ASCII,
 )
@@ -49,17 +49,17 @@ def translate_request(request: S3Request) -> None:
     one, so they keep their versionId and DeleteObject decides. Raises InvalidArgument.
     """
     _translate_checksum(request)
-    text = request.headers.get(_MODIFIED)
+    text = request.headers.get(_SOURCE_MTIME_HEADER)
     is_delete = request.method == "DELETE"
-    if text is None or (is_delete and request.headers.get(_MARKER) != "true"):
+    if text is None or (is_delete and request.headers.get(_DELETE_MARKER_HEADER) != "true"):
         return
     order = _parse_time_ns(text)
     random = parse_source_version_uuid(request)
     if not random:  # CompleteMultipartUpload, or a null version
-        seed = request.headers.get(_ETAG, "").encode() + order.to_bytes(8, "big")
+        seed = request.headers.get(_SOURCE_ETAG_HEADER, "").encode() + order.to_bytes(8, "big")
         random = sha256(seed).digest()[:RANDOM_SIZE_BYTES]
     if not is_delete:
-        request.query.pop(_VERSION, None)
+        request.query.pop(_VERSION_ID_PARAMETER, None)
     replica = ReplicaVersionStamp(make_version_id(order, random), order // 10**6)
     request.headers[REPLICA_HEADER] = format_replica_header(replica)
 
@@ -78,13 +78,16 @@ def _translate_checksum(request: S3Request) -> None:
         return
     algorithm, value = checksum
     is_composite = "-" in value
-    headers.pop(_ALGORITHM, None)
-    headers.pop(_CHECKSUM_TYPE, None)
+    headers.pop(_CHECKSUM_ALGORITHM_HEADER, None)
+    headers.pop(_CHECKSUM_TYPE_HEADER, None)
     if "uploads" in request.query:
         # S3 has no full-object hashes for uploads. Such an object gets the default checksum.
         if is_composite or algorithm.is_crc:
             kind = ChecksumType.COMPOSITE if is_composite else ChecksumType.FULL_OBJECT
-            headers[_ALGORITHM], headers[_CHECKSUM_TYPE] = algorithm.text, kind.value
+            headers[_CHECKSUM_ALGORITHM_HEADER], headers[_CHECKSUM_TYPE_HEADER] = (
+                algorithm.text,
+                kind.value,
+            )
     elif is_composite and "uploadId" not in request.query:
         # An upload with one part can arrive as a PutObject, which has no composite checksum.
         del headers[algorithm.header]
@@ -92,7 +95,7 @@ def _translate_checksum(request: S3Request) -> None:
 
 def parse_source_version_uuid(request: S3Request) -> bytes:
     """Return the 16-byte UUID of the version that a MinIO request replicates, or b"" if none."""
-    version = request.query.get(_VERSION, "")
+    version = request.query.get(_VERSION_ID_PARAMETER, "")
     if MINIO_REPLICATION_HEADER not in request.headers or not is_minio_version_id(version):
         return b""
     return version_bytes(version)
@@ -108,7 +111,7 @@ def with_source_version(cause: EventCause, source_version: bytes) -> EventCause:
 
 def _parse_time_ns(text: str) -> int:
     """Parse an RFC 3339 time, in any time zone, into nanoseconds since the epoch."""
-    match = _TIME.fullmatch(text)
+    match = _RFC3339_PATTERN.fullmatch(text)
     try:
         seconds = -1 if match is None else timegm(strptime(match[1], "%Y-%m-%dT%H:%M:%S"))
     except ValueError:
@@ -117,5 +120,5 @@ def _parse_time_ns(text: str) -> int:
         offset_seconds = int(match[4]) * 3600 + int(match[5]) * 60
         seconds += offset_seconds if match[3] == "-" else -offset_seconds
     if match is None or not 0 <= seconds < 1 << 33:
-        raise invalid_argument(_MODIFIED, text, "The time is not valid.")
+        raise invalid_argument(_SOURCE_MTIME_HEADER, text, "The time is not valid.")
     return seconds * 10**9 + int((match[2] or "").ljust(9, "0"))

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from gateway.authorization import EXPECTED_OWNER, access_denied, attach_authorizer
+from gateway.authorization import EXPECTED_OWNER_HEADER, access_denied, attach_authorizer
 from gateway.context import Context
 from gateway.domain.identity.iam import access_denied_error
 from gateway.domain.tags import BUCKET_TAGS_MAX, Tags, TooManyTags, check_tags
@@ -30,12 +30,12 @@ from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
 
 
-async def _tag(context: Context, request: S3Request) -> S3Response:
+async def _tag_resource(context: Context, request: S3Request) -> S3Response:
     tags = check_tags(parse_tag_resource(request.document), count_max=BUCKET_TAGS_MAX)
     return await _change_tags(context, request, added=tags)
 
 
-async def _untag(context: Context, request: S3Request) -> S3Response:
+async def _untag_resource(context: Context, request: S3Request) -> S3Response:
     keys = parse_removed_tag_keys(request)
     check_tags([(key, "") for key in set(keys)], count_max=BUCKET_TAGS_MAX)
     return await _change_tags(context, request, removed_keys=keys)
@@ -70,7 +70,7 @@ _OPERATIONS: Final[tuple[Operation, ...]] = (
         name="TagResource",
         match=RouteMatch("POST", ResourceKind.BUCKET),
         permission="s3:TagResource",
-        handle=_tag,
+        handle=_tag_resource,
         document_limit_bytes=TAGGING_DOCUMENT_LIMIT_BYTES,
         authorize_after_body=True,
     ),
@@ -78,7 +78,7 @@ _OPERATIONS: Final[tuple[Operation, ...]] = (
         name="UntagResource",
         match=RouteMatch("DELETE", ResourceKind.BUCKET),
         permission="s3:UntagResource",
-        handle=_untag,
+        handle=_untag_resource,
     ),
 )
 
@@ -109,7 +109,7 @@ async def execute_control_request(
     principal, bucket = request.principal, request.bucket or ""
     if principal is None:
         raise access_denied()
-    request.headers[EXPECTED_OWNER] = request.get_header(ACCOUNT_HEADER) or ""
+    request.headers[EXPECTED_OWNER_HEADER] = request.get_header(ACCOUNT_HEADER) or ""
     # Policies that restrict only bucket tagging must also hold for this second way to the tags.
     tagging = "s3:GetBucketTagging" if request.method == "GET" else "s3:PutBucketTagging"
     try:

@@ -25,7 +25,7 @@ def _build_entries(
     )
 
 
-_BUCKET: Final = _build_entries(
+_BUCKET_OPERATIONS: Final = _build_entries(
     ResourceKind.BUCKET,
     (
         ("CreateBucketMetadataConfiguration", "POST", ("metadataConfiguration",)),
@@ -46,7 +46,7 @@ _BUCKET: Final = _build_entries(
     ),
 )
 
-_OBJECT: Final = _build_entries(
+_OBJECT_OPERATIONS: Final = _build_entries(
     ResourceKind.OBJECT,
     (
         ("DeleteObjectAnnotation", "DELETE", ("annotation",)),
@@ -60,7 +60,7 @@ _OBJECT: Final = _build_entries(
     ),
 )
 
-UNSUPPORTED: Final[tuple[UnsupportedOperation, ...]] = _BUCKET + _OBJECT
+UNSUPPORTED: Final[tuple[UnsupportedOperation, ...]] = _BUCKET_OPERATIONS + _OBJECT_OPERATIONS
 
 ALIASES: Final = {
     "GetBucketLifecycle": "GetBucketLifecycleConfiguration",

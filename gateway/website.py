@@ -14,7 +14,7 @@ from gateway.app import NO_BODY
 from gateway.authorization import ANONYMOUS, attach_authorizer
 from gateway.context import Context
 from gateway.domain.website import (
-    MOVED,
+    MOVED_PERMANENTLY,
     RoutingRule,
     Website,
     build_redirect_url,
@@ -33,10 +33,10 @@ from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
 from placement.runtime.stages import require_task
 
-WEBSITE: Final = "Website"
+WEBSITE_OPERATION_NAME: Final = "Website"
 """The operation label for website requests in logs and metrics."""
 _READ_OPERATIONS: Final = {operation.match.method: operation for operation in OPERATIONS}
-_HOST: Final = re.compile(r"[a-z0-9][a-z0-9._-]{1,253}")
+_HOST_PATTERN: Final = re.compile(r"[a-z0-9][a-z0-9._-]{1,253}")
 
 
 class WebsiteEndpoint:
@@ -48,7 +48,7 @@ class WebsiteEndpoint:
 
     async def __call__(self, http: HttpRequest) -> S3Response:
         """Handle a website request, with CORS headers and with errors as HTML pages."""
-        http.operation = WEBSITE
+        http.operation = WEBSITE_OPERATION_NAME
         await require_task()
         try:
             response = await self._serve(http)
@@ -70,7 +70,7 @@ class WebsiteEndpoint:
         raw_path, _ = split_path_and_query(http.target)
         bucket = bucket_of_host(host, self._domains) or _host_without_port(host)
         http.bucket = bucket
-        if _HOST.fullmatch(bucket) is None:
+        if _HOST_PATTERN.fullmatch(bucket) is None:
             raise S3Error(ErrorCode.NO_SUCH_BUCKET, details={"BucketName": bucket})
         # S3 websites treat "+" in a path literally, whereas the S3 API decodes it as a space.
         path = raw_path.replace(b"+", b"%2B")
@@ -166,7 +166,7 @@ class WebsiteEndpoint:
 
 def _object_redirect(response: S3Response) -> S3Response | None:
     target = dict(response.headers).get(WEBSITE_REDIRECT)
-    return None if target is None else S3Response(MOVED, [("Location", target)])
+    return None if target is None else S3Response(MOVED_PERMANENTLY, [("Location", target)])
 
 
 def _is_forwarded_header(name: str) -> bool:

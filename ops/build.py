@@ -17,15 +17,15 @@ from types import CodeType
 
 import xxhash
 
-EARLIER_RELEASE = "an earlier release"
+EARLIER_RELEASE_BUILD_ID = "an earlier release"
 """The build ID reported for a process that is too old to send one."""
-WITH_DATABASE = "+database"
-"""Ends the role in the name of a gateway or keeper that was started with `--metadata`."""
+DATABASE_ROLE_SUFFIX = "+database"
+"""The suffix of the role that a gateway or keeper reports if it was started with `--metadata`."""
 COMMAND_ROLE = "admin"
 """The role of `ostraka admin` commands, and of other connections that nodes must not count."""
 _ROOT = os.path.dirname(os.path.dirname(__file__))
 _PACKAGES = ("placement", "storage_node", "gateway", "ops")
-_FEATURE_LEVEL = re.compile(r"\+f([0-9]{1,9})\.")
+_FEATURE_LEVEL_PATTERN = re.compile(r"\+f([0-9]{1,9})\.")
 
 
 class Feature(IntEnum):
@@ -112,7 +112,7 @@ def _read(path: str) -> bytes:
 
 def supports_feature(build: str, feature: Feature) -> bool:
     """Return whether a process with this build ID supports a feature."""
-    level = _FEATURE_LEVEL.search(build)
+    level = _FEATURE_LEVEL_PATTERN.search(build)
     return level is not None and int(level[1]) >= feature
 
 
@@ -124,4 +124,4 @@ def process_name_for_nodes(role: str) -> str:
 def parse_process_name(name: str) -> tuple[str, str]:
     """Return the role and the build in a name from `process_name_for_nodes`, or from an earlier release."""
     role, _, build = name.partition(" ")
-    return role, build or EARLIER_RELEASE
+    return role, build or EARLIER_RELEASE_BUILD_ID

@@ -13,9 +13,9 @@ from placement.cluster_map import ClusterMap, MapDrive
 from placement.fair_shares import fair_shares
 from placement.hashing import Placement, takes_writes
 
-TOLERANCE_NEW = 0.025
+FULL_BALANCE_TOLERANCE = 0.025
 """Allowed relative deviation from a drive's fair share when the whole map is balanced."""
-TOLERANCE_CHANGED = 0.04
+DRIVE_CHANGE_TOLERANCE = 0.04
 """Allowed relative deviation from a drive's fair share after drives change. It is looser than for a
 full balancing, so that few drives need tuning, but stays below the documented 5 %.
 """
@@ -23,7 +23,7 @@ full balancing, so that few drives need tuning, but stays below the documented 5
 
 def balance_map(cluster: ClusterMap) -> ClusterMap:
     """Return a copy of the map, in the newest format, with all effective weights tuned."""
-    tuned = _tune_map_weights(cluster, cluster.drives, TOLERANCE_NEW)
+    tuned = _tune_map_weights(cluster, cluster.drives, FULL_BALANCE_TOLERANCE)
     return dataclasses.replace(tuned, binds_fragments=True)
 
 
@@ -44,7 +44,7 @@ def rebalance_with_drives(before: ClusterMap, drives: Iterable[MapDrive]) -> Clu
         old = previous.get(drive.slot)
         ratio = scale if old is None else old.effective_weight / old.weight
         new_drives.append(_with_effective_weight(drive, drive.weight * ratio))
-    return _tune_map_weights(before, new_drives, TOLERANCE_CHANGED)
+    return _tune_map_weights(before, new_drives, DRIVE_CHANGE_TOLERANCE)
 
 
 def measure_imbalance(cluster: ClusterMap) -> tuple[float, float]:

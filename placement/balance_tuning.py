@@ -13,11 +13,11 @@ from numpy.typing import NDArray
 
 from placement.cluster_map import MapDrive
 from placement.fair_shares import fair_shares
-from placement.hashing import BLOCK_DRAWS, DriveRanking
+from placement.hashing import HASHES_PER_BLOCK, DriveRanking
 from placement.partition_tables import BulkRanking, Floats
 
 ROUNDS_MAX, ROUNDS_MIN = 24, 4
-DRAWS_MAX = 1 << 31
+TOTAL_HASHES_MAX = 1 << 31
 """The most hash values computed in all tuning rounds together. That is minutes of work, and is
 reached only with thousands of drives.
 """
@@ -51,7 +51,7 @@ def tune_effective_weights(
     best = effective_weights = np.array([drive.effective_weight for drive in drives])
     best_deviation = np.inf
     step = FIRST_STEP
-    rounds = DRAWS_MAX // (partitions * len(drives))
+    rounds = TOTAL_HASHES_MAX // (partitions * len(drives))
     for _ in range(min(max(rounds, ROUNDS_MIN), ROUNDS_MAX)):
         counts = simulation.count_partitions(effective_weights)
         deviations = np.abs(counts - wanted) / tolerated
@@ -94,6 +94,6 @@ class _PlacementSimulation:
         return counts.astype(np.float64)
 
     def _generate_draws(self) -> Iterator[Floats]:
-        rows = max(4 * BLOCK_DRAWS // len(self.ranking.drives), 1)
+        rows = max(4 * HASHES_PER_BLOCK // len(self.ranking.drives), 1)
         for start in range(0, self._partitions, rows):
             yield self.ranking.draws(range(start, min(start + rows, self._partitions)))

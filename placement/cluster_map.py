@@ -19,17 +19,17 @@ PARTITIONS_MAX = 1 << 16
 PARTITION_COUNTS = tuple(1 << bits for bits in range(12, 17))
 """The partition counts that an operator can choose from."""
 SLOTS_MAX = 1 << 32
-CLASSES_MAX = 32
+STORAGE_CLASSES_MAX = 32
 """Maximum number of storage classes with a scheme. Every process reads the whole map."""
 FORMAT_VERSION = 1
-BALANCED_VERSION = 2
+BALANCED_MAP_FORMAT_VERSION = 2
 """Format version of a balanced map. Releases without effective weights must reject it, because they
 would place shards differently."""
 BOUND_FRAGMENTS_VERSION = 3
 """Format version of a balanced map whose fragment checksums are bound to their position. Release
 0.1.0 must reject it, because it would treat those fragments as corrupt."""
 BUCKET_HISTORY_VERSION = 4
-"""Precedes a map of any earlier version once a bucket has had history. Every process reads the map
+"""The version byte that precedes a map once a bucket has had history. Every process reads the map
 when it starts, so this shuts out earlier releases. Their keepers would neither repair nor move what
 the history retains, and would replace the bucket's record with a copy from before it had history."""
 
@@ -155,7 +155,7 @@ class ClusterMap:
                     f"slot {drive.slot} has the invalid effective weight {drive.tuned_weight}"
                 )
         names = [name for name, _ in self.classes]
-        if len(names) > CLASSES_MAX or names != sorted(set(names)):
+        if len(names) > STORAGE_CLASSES_MAX or names != sorted(set(names)):
             raise ValueError(
                 "a cluster map can have at most 32 storage classes, which must be unique and "
                 "sorted by name"
@@ -186,7 +186,9 @@ class ClusterMap:
         prefix = bytes([BUCKET_HISTORY_VERSION]) if self.allows_bucket_history else b""
         if self.balanced:
             effective_weights = [drive.effective_weight for drive in self.drives]
-            version = BOUND_FRAGMENTS_VERSION if self.binds_fragments else BALANCED_VERSION
+            version = (
+                BOUND_FRAGMENTS_VERSION if self.binds_fragments else BALANCED_MAP_FORMAT_VERSION
+            )
             return prefix + bytes([version]) + msgspec.msgpack.encode([effective_weights, fields])
         return prefix + bytes([FORMAT_VERSION]) + msgspec.msgpack.encode(fields)
 
@@ -202,7 +204,7 @@ class ClusterMap:
             raise MetadataFormatTooNew(
                 "the cluster map was written by a newer version of Ostraka: update this program"
             )
-        balanced = data[0] >= BALANCED_VERSION
+        balanced = data[0] >= BALANCED_MAP_FORMAT_VERSION
         effective_weights: list[float] = []
         try:
             if balanced:

@@ -232,7 +232,7 @@ class _PyeclibCoder:
     _META = struct.Struct("<IIIQ")
     """Fragment index, payload size, backend's extra size, size of the stripe."""
     _META_SIZE_BYTES = 59
-    _CHECKSUM_AT = 67
+    _HEADER_CRC_OFFSET = 67
     """Offset of the CRC-32 that covers the header's first 59 bytes."""
 
     def __init__(self, k: int, m: int) -> None:
@@ -277,5 +277,5 @@ class _PyeclibCoder:
         size = len(fragment)
         self._META.pack_into(header, 0, index, size, 0, size * self._k)
         crc = zlib.crc32(header[: self._META_SIZE_BYTES])
-        struct.pack_into("<I", header, self._CHECKSUM_AT, crc)
+        struct.pack_into("<I", header, self._HEADER_CRC_OFFSET, crc)
         return bytes(header) + bytes(fragment)

@@ -22,7 +22,7 @@ from placement.schemes import Scheme, widest_scheme_that_fits
 
 _MAPS_CACHED = 12
 """The cache size: the current cluster map, up to eight earlier ones, and some spare."""
-_RANKINGS_MAX = 1 << 20
+_DRIVE_PARTITION_PAIRS_MAX = 1 << 20
 """The limit on drives times partitions, above which margins are estimated instead of computed."""
 
 
@@ -67,7 +67,7 @@ def margins_of(
     )
     mapped = {one.drive_id: DriveLocation(one.drive_id, one.zone, one.host) for one in drives}
     moved = frozenset(one for one in locations if mapped.get(one.drive, one) != one)
-    if len(drives) * cluster.partition_count > _RANKINGS_MAX:
+    if len(drives) * cluster.partition_count > _DRIVE_PARTITION_PAIRS_MAX:
         bound = weakest_margins(worst_case_margins(drives, scheme, offline) for scheme in schemes)
         if bound.drives >= 0:
             rest = bound
@@ -140,19 +140,21 @@ class _PartitionTable:
             for slot in slots:
                 self._homes.append(numbers[slot])
                 self._rows_of[numbers[slot]].append(row)
-        self._intact = self._weakest_of(range(len(rows)), frozenset())
+        self._intact = self._weakest_margins_of_partitions(range(len(rows)), frozenset())
 
     def margins(self, offline: frozenset[DriveId]) -> FailureMargins:
         """Return how many more failures the weakest partition survives."""
         numbers = frozenset(n for n, drive in enumerate(self._drives) if drive.drive_id in offline)
         rows = {row for number in numbers for row in self._rows_of[number]}
         return (
-            weakest_margins([self._intact, self._weakest_of(rows, numbers)])
+            weakest_margins([self._intact, self._weakest_margins_of_partitions(rows, numbers)])
             if rows
             else self._intact
         )
 
-    def _weakest_of(self, rows: Iterable[int], offline: frozenset[int]) -> FailureMargins:
+    def _weakest_margins_of_partitions(
+        self, rows: Iterable[int], offline: frozenset[int]
+    ) -> FailureMargins:
         found = set()
         for row in rows:
             start = row * self._width

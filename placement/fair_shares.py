@@ -7,7 +7,7 @@ from typing import TypeVar
 from placement.cluster_map import MapDrive
 
 _BISECTION_STEPS = 60
-_Counts = tuple[tuple[float, int], ...]
+_ShardCountDistribution = tuple[tuple[float, int], ...]
 """A distribution of shard counts, as pairs of (fraction of partitions, shards in the domain)."""
 K = TypeVar("K", bound=Hashable)
 
@@ -20,7 +20,7 @@ def fair_shares(drives: Sequence[MapDrive], width: int) -> list[float]:
     amount by weight and the other domains divide the rest.
     """
     shares = [0.0] * len(drives)
-    whole: _Counts = ((1.0, min(width, len(drives))),)
+    whole: _ShardCountDistribution = ((1.0, min(width, len(drives))),)
     every = range(len(drives))
     for zone, zone_counts in _split_by_domain(whole, every, drives, lambda drive: drive.zone):
         for host, host_counts in _split_by_domain(
@@ -34,11 +34,11 @@ def fair_shares(drives: Sequence[MapDrive], width: int) -> list[float]:
 
 
 def _split_by_domain(
-    counts: _Counts,
+    counts: _ShardCountDistribution,
     indexes: Sequence[int],
     drives: Sequence[MapDrive],
     domain_of: Callable[[MapDrive], K],
-) -> list[tuple[list[int], _Counts]]:
+) -> list[tuple[list[int], _ShardCountDistribution]]:
     """Group drives by failure domain, and pair each group with its shard count distribution."""
     domains: dict[K, list[int]] = {}
     for index in indexes:
@@ -87,7 +87,7 @@ def _divide_within_bounds(
     return amounts_at(high)
 
 
-def _distribution_with_mean(amount: float) -> _Counts:
+def _distribution_with_mean(amount: float) -> _ShardCountDistribution:
     below = math.floor(amount + 1e-9)
     part = max(amount - below, 0.0)
     return ((1.0 - part, below), (part, below + 1)) if part > 1e-9 else ((1.0, below),)

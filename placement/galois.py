@@ -17,7 +17,7 @@ from placement.buffer import Buffer
 
 _TABLE_SIZE_BYTES = 32
 """ISA-L expands every coefficient to a table of this size."""
-_PATTERNS_MAX = 256
+_CACHED_LOSS_PATTERNS_MAX = 256
 """Number of loss patterns for which a codec caches decoding tables of a few kilobytes each."""
 
 
@@ -70,7 +70,9 @@ class CauchyCoder:
         self._matrix: Any = self._ffi.new("unsigned char[]", (k + m) * k)
         library.generate_matrix(self._matrix, k + m, k)
         self._parity_tables = self._build_coding_tables(self._matrix + k * k, m)
-        self._rebuild_tables = lru_cache(maxsize=_PATTERNS_MAX)(self._make_rebuild_tables)
+        self._rebuild_tables = lru_cache(maxsize=_CACHED_LOSS_PATTERNS_MAX)(
+            self._make_rebuild_tables
+        )
         self._pointers = self._ffi.typeof(f"unsigned char *[{k}]")
         self._parity_pointers = self._ffi.typeof(f"unsigned char *[{m}]")
 

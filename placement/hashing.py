@@ -34,13 +34,13 @@ from placement.ids import BlobId, Partition, Slot
 if TYPE_CHECKING:
     from placement.partition_tables import BulkRanking
 
-_HASH_HEAD = struct.Struct("<4sI")
+_HASH_INPUT_PREFIX = struct.Struct("<4sI")
 """The hash input starts with the domain and the partition. The slot follows as four bytes."""
 HASH_DOMAIN = b"ost1"
-_UNIFORM = float(1 << 53)
+_HASH_TO_FRACTION_DIVISOR = float(1 << 53)
 _digest = xxhash.xxh3_64_intdigest
 _PARTITION_BITS_MAX = 16
-SPREAD_MAX = 64
+SPREAD_DRIVES_MAX = 64
 """The number of leading drives in an order that are spread over failure domains. It exceeds the
 widest scheme, 32+16.
 """
@@ -49,11 +49,11 @@ PREFIX_LENGTH_MIN = 20
 default scheme, 10+4. Wider schemes get longer prefixes."""
 CACHED_SPARES_MIN = 4
 """The cached prefix of an order holds at least this many spares after the preferred drives."""
-BULK_DRIVES = 64
+NUMPY_DRIVES_MIN = 64
 """With at least this many drives, prefixes are computed with numpy, a block at a time."""
-BULK_DRAWS = 1 << 17
-"""Ranking all partitions uses numpy if it needs this many hashes, which repays loading it."""
-BLOCK_DRAWS = 1 << 15
+NUMPY_HASHES_MIN = 1 << 17
+"""The number of hashes from which ranking all partitions is worth the cost of loading numpy."""
+HASHES_PER_BLOCK = 1 << 15
 """The approximate number of hashes per block of partitions: about a millisecond of work."""
 
 
@@ -278,7 +278,7 @@ class PrefixTable:
         self.partition_count = partition_count
         drives = ranking.drives
         self._typecode = "I" if drives and drives[-1].slot >= 1 << 16 else "H"
-        self._block_rows = 1 << max(BLOCK_DRAWS // max(len(drives), 1), 8).bit_length()
+        self._block_rows = 1 << max(HASHES_PER_BLOCK // max(len(drives), 1), 8).bit_length()
         self._prefixes: _Prefixes | None = None
 
     def has_same_rows(self, other: "PrefixTable") -> bool:
@@ -290,7 +290,7 @@ class PrefixTable:
         """Return a partition's first `width` slots and a few more, as far as there are drives."""
         length, slots, is_computed = prefixes = self._prefixes_for(width)
         if not is_computed[partition]:
-            if len(self.ranking.drives) >= BULK_DRIVES and length <= SPREAD_MAX:
+            if len(self.ranking.drives) >= NUMPY_DRIVES_MIN and length <= SPREAD_DRIVES_MAX:
                 self._compute_block(prefixes, partition)
             else:
                 self._compute_row(prefixes, partition)
@@ -300,7 +300,8 @@ class PrefixTable:
         """Return the first `width` slots of every partition."""
         length, slots, is_computed = prefixes = self._prefixes_for(width)
         is_bulk = (
-            len(self.ranking.drives) * self.partition_count >= BULK_DRAWS and length <= SPREAD_MAX
+            len(self.ranking.drives) * self.partition_count >= NUMPY_HASHES_MIN
+            and length <= SPREAD_DRIVES_MAX
         )
         compute = self._compute_block if is_bulk else self._compute_row
         partition = 0
@@ -381,9 +382,9 @@ class DriveRanking:
         The hash is exponential with the effective weight as its rate, so a drive comes first in
         proportion to that weight. Ties are broken by slot.
         """
-        head, log, digest = _HASH_HEAD.pack(HASH_DOMAIN, partition), math.log, _digest
+        head, log, digest = _HASH_INPUT_PREFIX.pack(HASH_DOMAIN, partition), math.log, _digest
         draws = [
-            -log(((digest(head + slot) >> 11) + 0.5) / _UNIFORM) / weight
+            -log(((digest(head + slot) >> 11) + 0.5) / _HASH_TO_FRACTION_DIVISOR) / weight
             for slot, weight in self._draws
         ]
         return sorted(range(len(draws)), key=draws.__getitem__)
@@ -404,7 +405,7 @@ class DriveRanking:
         zone_cap = 1 if self._zone_count > 1 else len(ranked)
         host_cap = 1
         chosen: list[int] = []
-        while ranked and len(chosen) < SPREAD_MAX:
+        while ranked and len(chosen) < SPREAD_DRIVES_MAX:
             skipped: list[int] = []
             open_zones = sum([count < zone_cap for count in zone_counts])
             visited = 0

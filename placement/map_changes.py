@@ -9,7 +9,7 @@ import dataclasses
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from placement.balance import balance_map, rebalance_with_drives
-from placement.cluster_map import CLASSES_MAX, ClusterMap, DriveState, MapDrive
+from placement.cluster_map import STORAGE_CLASSES_MAX, ClusterMap, DriveState, MapDrive
 from placement.errors import OperatorError
 from placement.ids import DriveId, Epoch, Slot
 from placement.membership.records import DriveRecord
@@ -257,11 +257,11 @@ def with_storage_class_scheme(current: ClusterMap, name: str, scheme: Scheme) ->
     """Return a map that sets a storage class's scheme. Existing objects keep their scheme."""
     require_scheme_fits(current, scheme)
     classes = {**dict(current.classes), name: scheme}
-    if len(classes) > CLASSES_MAX:
+    if len(classes) > STORAGE_CLASSES_MAX:
         raise MapChangeError(
-            f"at most {CLASSES_MAX} storage classes can have a scheme",
+            f"at most {STORAGE_CLASSES_MAX} storage classes can have a scheme",
             "too_many_classes",
-            most=CLASSES_MAX,
+            most=STORAGE_CLASSES_MAX,
         )
     return dataclasses.replace(
         current, epoch=Epoch(current.epoch + 1), classes=tuple(sorted(classes.items()))

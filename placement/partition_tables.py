@@ -20,21 +20,21 @@ _Uint64s = NDArray[np.uint64]
 
 # Constants of 64-bit XXH3 for inputs of 9 to 16 bytes: the parts of the default secret that this
 # length uses, and the final multiplier (xxHash specification, "XXH3 algorithm").
-_FLIP_LOW = 0x1F67B3B7A4A44072 ^ 0x78E5C0CC4EE679CB
-_FLIP_HIGH = 0x2172FFCC7DD05A82 ^ 0x8E2443F7744608B8
-_AVALANCHE = np.uint64(0x165667919E3779F9)
+_XXH3_BITFLIP_LOW = 0x1F67B3B7A4A44072 ^ 0x78E5C0CC4EE679CB
+_XXH3_BITFLIP_HIGH = 0x2172FFCC7DD05A82 ^ 0x8E2443F7744608B8
+_XXH3_AVALANCHE_MULTIPLIER = np.uint64(0x165667919E3779F9)
 _HASHED_BYTES = 12
-_LOW = np.uint64(0xFFFFFFFF)
-_HALF = np.uint64(32)
-NEAR_TIE = 1e-12
-"""Draws within this relative distance could be ordered differently by another log function."""
+_LOW_32_BITS_MASK = np.uint64(0xFFFFFFFF)
+_HALF_WORD_BITS = np.uint64(32)
+NEAR_TIE_TOLERANCE = 1e-12
+"""Placement hashes within this relative distance may sort differently with another logarithm."""
 
 
 class BulkRanking:
     """Finds the first drives in the orders of many partitions, without ranking all drives.
 
     Its arrays have one row per partition and one column per drive, in the order of `self.drives`.
-    A prefix may be at most `placement.hashing.SPREAD_MAX` drives long.
+    A prefix may be at most `placement.hashing.SPREAD_DRIVES_MAX` drives long.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class BulkRanking:
         self._column_mask = (1 << len(drives).bit_length()) - 1
 
     def draws(self, partitions: range) -> Floats:
-        """Return the unweighted draws of these partitions."""
+        """Return each drive's unweighted placement hash for each of these partitions."""
         slot_count = (int(self._slots.max()) | 63) + 1
         if slot_count > 2 * len(self._slots):
             return _exponential_draws(self._domain, partitions, self._slots)
@@ -90,7 +90,7 @@ class BulkRanking:
             in_order = np.take_along_axis(keys, order, axis=1)
             positions = _spread_over_zones_and_hosts(order, self._host_zones[hosts], hosts)
             leading = np.take_along_axis(in_order, positions[:, :length], axis=1)
-        near = np.diff(in_order, axis=1) <= int(NEAR_TIE * (1 << 53)) + 2 * mask
+        near = np.diff(in_order, axis=1) <= int(NEAR_TIE_TOLERANCE * (1 << 53)) + 2 * mask
         return leading[:, :length] & mask, np.flatnonzero(near.any(axis=1)).tolist()
 
     def _drives_per_host(self, length: int) -> int:
@@ -118,7 +118,7 @@ class BulkRanking:
 
 @lru_cache(maxsize=1)
 def _draws_of_all_slots(domain: bytes, partitions: range, slot_count: int) -> Floats:
-    """Cached, because the maps of a lineage need the same draws, one map after the other."""
+    """Hash every (partition, slot) pair. Cached, because successive maps need the same hashes."""
     return _exponential_draws(domain, partitions, np.arange(slot_count))
 
 
@@ -140,27 +140,27 @@ def _exponential_draws(domain: bytes, partitions: range, slots: Integers) -> Flo
 def _hash_partition_slot_pairs(domain: bytes, partitions: _Uint64s, slots: _Uint64s) -> _Uint64s:
     """Return xxh3_64 of (domain, partition, slot), four little-endian bytes each, for all pairs."""
     head = np.uint64(int.from_bytes(domain, "little"))
-    low = (head | partitions << _HALF) ^ np.uint64(_FLIP_LOW)
+    low = (head | partitions << _HALF_WORD_BITS) ^ np.uint64(_XXH3_BITFLIP_LOW)
     # The second word is (partition, slot): one half depends on the row, the other on the column.
-    flip_low, flip_high = _FLIP_HIGH & 0xFFFFFFFF, _FLIP_HIGH >> 32
+    flip_low, flip_high = _XXH3_BITFLIP_HIGH & 0xFFFFFFFF, _XXH3_BITFLIP_HIGH >> 32
     row = (partitions ^ np.uint64(flip_low))[:, None]
     column = (slots ^ np.uint64(flip_high))[None, :]
     # Multiply the two words to 128 bits in 32-bit halves, then fold the product to 64 bits.
-    first, second = (low & _LOW)[:, None], (low >> _HALF)[:, None]
+    first, second = (low & _LOW_32_BITS_MASK)[:, None], (low >> _HALF_WORD_BITS)[:, None]
     low_low, high_low = first * row, second * row
     low_high = first * column
-    cross = low_high + ((low_low >> _HALF) + (high_low & _LOW))
+    cross = low_high + ((low_low >> _HALF_WORD_BITS) + (high_low & _LOW_32_BITS_MASK))
     mixed = second * column
-    mixed += cross >> _HALF
-    mixed += high_low >> _HALF
-    cross <<= _HALF
-    cross |= low_low & _LOW
+    mixed += cross >> _HALF_WORD_BITS
+    mixed += high_low >> _HALF_WORD_BITS
+    cross <<= _HALF_WORD_BITS
+    cross |= low_low & _LOW_32_BITS_MASK
     mixed ^= cross
-    mixed += column << _HALF
+    mixed += column << _HALF_WORD_BITS
     mixed += np.uint64(_HASHED_BYTES) + low.byteswap()[:, None] + row
     mixed ^= mixed >> np.uint64(37)
-    mixed *= _AVALANCHE
-    mixed ^= mixed >> _HALF
+    mixed *= _XXH3_AVALANCHE_MULTIPLIER
+    mixed ^= mixed >> _HALF_WORD_BITS
     return mixed
 
 

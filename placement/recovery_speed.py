@@ -15,19 +15,19 @@ class RecoverySpeed(StrEnum):
     @property
     def share(self) -> float:
         """The fraction of the drive's time that background work gets."""
-        return _LIMITS[self][0]
+        return _LIMITS_BY_SPEED[self][0]
 
     @property
     def step_bytes(self) -> int:
         """The largest background read or write that a client may have to wait for."""
-        return _LIMITS[self][1]
+        return _LIMITS_BY_SPEED[self][1]
 
 
 DEFAULT_RECOVERY_SPEED: Final = RecoverySpeed.NORMAL
 
 _CHECKSUM_ROOM_BYTES = 4096
 """Added to each step size, so that a round amount of data fits together with its checksums."""
-_LIMITS: Final = {
+_LIMITS_BY_SPEED: Final = {
     RecoverySpeed.LOW: (0.1, (256 << 10) + _CHECKSUM_ROOM_BYTES),
     RecoverySpeed.NORMAL: (0.25, (512 << 10) + _CHECKSUM_ROOM_BYTES),
     RecoverySpeed.HIGH: (0.6, (2 << 20) + _CHECKSUM_ROOM_BYTES),

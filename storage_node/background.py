@@ -22,14 +22,14 @@ from storage_node.node import Node
 T = TypeVar("T")
 R = TypeVar("R")
 
-COMMIT_ACCESSES = 3
+DISK_ACCESSES_PER_COMMIT = 3
 """The disk accesses of one commit, which flushes the shard file, the segment and the directory."""
-ACCESS_BYTES = 1 << 20
+BYTES_PER_DISK_ACCESS = 1 << 20
 """Verifying a shard counts as one extra disk access per this many bytes."""
 
 
 class BackgroundRequests:
-    """The shard operations of `Node` at one background priority.
+    """Runs a node's shard operations as background work of one priority.
 
     The drives of a request work independently of each other. A drive that is offline takes no turn.
     """
@@ -73,7 +73,7 @@ class BackgroundRequests:
             pending = deque(sorted(located))
             while pending:
                 position, length, _ = pending[0]
-                accesses = 1 + length // ACCESS_BYTES if verify else 1
+                accesses = 1 + length // BYTES_PER_DISK_ACCESS if verify else 1
                 turn = self._budget.turn(drive, self._priority, position, accesses=accesses)
                 async with turn as step:
                     while pending:
@@ -83,7 +83,7 @@ class BackgroundRequests:
                             break
             return [results[number] for number in range(len(wanted))]
 
-        return await self._by_drive(shards, lambda s: s[0], stat_on, ShardOutcome.DRIVE_FAILED)
+        return await self._run_per_drive(shards, lambda s: s[0], stat_on, ShardOutcome.DRIVE_FAILED)
 
     async def put(
         self, shards: Sequence[PutShardRequest], payload: memoryview
@@ -95,7 +95,9 @@ class BackgroundRequests:
                 self._node.put(batch, payload, stored.set_result)
                 return await asyncio.shield(stored)
 
-        return await self._by_drive(shards, lambda s: s.drive, put_on, ShardOutcome.DRIVE_FAILED)
+        return await self._run_per_drive(
+            shards, lambda s: s.drive, put_on, ShardOutcome.DRIVE_FAILED
+        )
 
     async def append(self, drive: DriveId, token: int, payload: memoryview) -> ShardOutcome:
         if drive not in self._node.drives:
@@ -112,16 +114,18 @@ class BackgroundRequests:
         async def commit_on(
             drive: DriveId, batch: list[CommitShardRequest]
         ) -> Sequence[ShardOutcome]:
-            async with self._budget.turn(drive, self._priority, accesses=COMMIT_ACCESSES):
+            async with self._budget.turn(drive, self._priority, accesses=DISK_ACCESSES_PER_COMMIT):
                 return await self._node.commit(batch)
 
         try:
-            return await self._by_drive(shards, lambda s: s.drive, commit_on, ShardOutcome.MISSING)
+            return await self._run_per_drive(
+                shards, lambda s: s.drive, commit_on, ShardOutcome.MISSING
+            )
         finally:
             # Discard the files that never got their turn. Committed tokens are no longer known.
             self._node.abort([shard.token for shard in shards])
 
-    async def _by_drive(
+    async def _run_per_drive(
         self,
         items: Sequence[T],
         drive_of: Callable[[T], DriveId],

@@ -21,7 +21,7 @@ from storage_node.drive.committer import (
     make_awaitable_outcomes,
 )
 from storage_node.drive.drive import Drive, NodeProcessRun
-from storage_node.drive.key_queries import LOOKUP_BLOBS_MIN, keys_between, keys_of_blobs
+from storage_node.drive.key_queries import THREADED_LOOKUP_BLOBS_MIN, keys_between, keys_of_blobs
 from storage_node.drive.reader import CachedRead, ShardReader
 from storage_node.drive.recovery import read_boot_id
 from storage_node.drive.segment_usage import SnapshotCoveredRevision
@@ -494,7 +494,7 @@ class Node:
             drive.counters.background_get_seconds += seconds * is_background
 
     async def locate(self, blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
-        if len(blobs) < LOOKUP_BLOBS_MIN:
+        if len(blobs) < THREADED_LOOKUP_BLOBS_MIN:
             return tuple([self._locate_inline(blob) for blob in blobs])
         by_blob: dict[BlobId, list[ShardInfo]] = {blob: [] for blob in blobs}
         sorted_blobs = sorted(by_blob)  # neighboring keys share an index page
@@ -532,7 +532,7 @@ class Node:
                 began = self._clock.monotonic()
                 page = sorted_blobs[start : start + LOOKUP_BLOBS_MAX]
                 holders.append((drive_id, await keys_of_blobs(drive, page)))
-                if len(page) >= LOOKUP_BLOBS_MIN:
+                if len(page) >= THREADED_LOOKUP_BLOBS_MIN:
                     await self.budget.pause(drive.id, self._clock.monotonic() - began)
         return holders
 

@@ -15,7 +15,7 @@ import xxhash
 from msgspec.structs import replace
 
 from placement.ids import DriveId
-from storage_node.background import ACCESS_BYTES
+from storage_node.background import BYTES_PER_DISK_ACCESS
 from storage_node.drive.segments import segment_path
 from storage_node.drive.shard_verification import (
     VerifiedRecord,
@@ -44,7 +44,7 @@ from storage_node.interface import READABLE
 from storage_node.node import Node
 from storage_node.scrub_step import GAPS_MAX, ScrubRequest, ScrubResult
 
-STEP_SECONDS = 5.0
+STEP_SECONDS_MAX = 5.0
 READ_SIZE_BYTES = (4 << 20) + (64 << 10)
 """The size of one scrub read, with room for checksums and an envelope. With shorter reads, a hard
 disk that also serves clients would spend most of its scrub time on seeks.
@@ -68,7 +68,7 @@ class DriveScrubber:
         self._request = request
         self._budget = node.budget
         self._now = asyncio.get_running_loop().time
-        self._ends_at = self._now() + STEP_SECONDS
+        self._ends_at = self._now() + STEP_SECONDS_MAX
         self._result = ScrubResult(request.position)
         self._samples_size_bytes = 0
         self._segment_bytes: int = sum(map(attrgetter("scanned"), drive.usage.stats.values()))
@@ -102,10 +102,10 @@ class DriveScrubber:
     def _update_position(self, **fields: object) -> None:
         self._result.position = replace(self._result.position, **fields)
 
-    def _update_done(self, segment_bytes: int, key: bytes) -> None:
-        self._result.done = self._fraction_at(segment_bytes, key)
+    def _update_progress(self, segment_bytes: int, key: bytes) -> None:
+        self._result.done = self._progress_at(segment_bytes, key)
 
-    def _fraction_at(self, segment_bytes: int, key: bytes) -> float:
+    def _progress_at(self, segment_bytes: int, key: bytes) -> float:
         """Return the scrub's progress (0 to 1) after `segment_bytes` and the index up to `key`."""
         segments = min(segment_bytes / max(self._segment_bytes, 1), 1.0)
         index = int.from_bytes(key[:4].ljust(4, b"\x00"), "big") / (1 << 32)
@@ -143,7 +143,7 @@ class DriveScrubber:
         unparsed = b""
         while True:
             self._update_position(offset=offset)
-            self._update_done(before_bytes + offset, result.position.after)
+            self._update_progress(before_bytes + offset, result.position.after)
             stats = drive.usage.stats.get(segment)
             if stats is None or offset >= stats.scanned or segment in dict(result.position.gaps):
                 return True
@@ -193,11 +193,11 @@ class DriveScrubber:
                 entry = decode_entry(data)
                 is_here = entry[:2] == expected[:2]
                 if key == record.key and entry[:4] == expected and envelope is not None:
-                    self._count(key, entry.length, envelope)
+                    self._count_verified_shard(key, entry.length, envelope)
                 elif key == record.key or is_here:
                     await self._check_suspect(key)
                     if is_here:
-                        self._count(key, record.payload_length)
+                        self._count_verified_shard(key, record.payload_length)
 
     # -- The index and the shard files --
 
@@ -213,24 +213,24 @@ class DriveScrubber:
                 raise IndexDamaged("its keys are out of order")
             await self._budget.pause(drive.id, self._now() - began)
             count = bisect_left(
-                rows, until, key=lambda row: self._fraction_at(self._segment_bytes, row[0])
+                rows, until, key=lambda row: self._progress_at(self._segment_bytes, row[0])
             )
             due = deque([(key, decode_entry(data)) for key, data in rows[:count]])
             while due:
                 if self._must_stop() or not await self._scrub_batch(self._take_batch(due)):
-                    self._update_done(self._segment_bytes, result.position.after)
+                    self._update_progress(self._segment_bytes, result.position.after)
                     return
             if count < INDEX_PAGE_SHARDS:
                 result.done = until
                 return
 
     def _take_batch(self, due: deque[_IndexRow]) -> list[_IndexRow]:
-        """Take the entries from `due` that one turn may read: one file if clients are active."""
+        """Take the next index entries to verify from `due`: one file if clients are active."""
         batch: list[_IndexRow] = []
         room_bytes = self._budget.step_bytes(self._drive.id)
         while due:
             _, entry = due[0]
-            room_bytes -= 0 if entry.segment else ACCESS_BYTES + entry.length
+            room_bytes -= 0 if entry.segment else BYTES_PER_DISK_ACCESS + entry.length
             if batch and room_bytes < 0:
                 break
             batch.append(due.popleft())
@@ -241,7 +241,7 @@ class DriveScrubber:
         envelopes = await self._verify_single_read_files(batch)
         for key, entry in batch:
             if key in envelopes:
-                self._count(key, entry.length, envelopes[key])
+                self._count_verified_shard(key, entry.length, envelopes[key])
             elif self._drive.health.has_failed or not await self._scrub_entry(key, entry):
                 return False
             self._update_position(after=key)
@@ -269,7 +269,7 @@ class DriveScrubber:
                     envelopes[key] = envelope
             return envelopes
 
-        accesses = sum([1 + entry.length // ACCESS_BYTES for _, entry in rows])
+        accesses = sum([1 + entry.length // BYTES_PER_DISK_ACCESS for _, entry in rows])
         async with self._budget.turn(drive.id, accesses=accesses):
             return await drive.calls("a read", verify)
 
@@ -281,7 +281,7 @@ class DriveScrubber:
             return await self._scrub_file(key, entry)
         elif not self._was_in_verified_segment(entry):
             await self._check_suspect(key)
-            self._count(key, entry.length)
+            self._count_verified_shard(key, entry.length)
         return True
 
     def _was_in_verified_segment(self, entry: IndexEntry) -> bool:
@@ -309,7 +309,7 @@ class DriveScrubber:
         if not is_intact and drive.health.has_failed:
             self._result.skipped += 1
         elif is_intact or key in self._result.damaged:
-            self._count(key, entry.length, envelope if is_intact else None)
+            self._count_verified_shard(key, entry.length, envelope if is_intact else None)
         return True
 
     async def _verify_in_parts(
@@ -339,7 +339,7 @@ class DriveScrubber:
         """Read a byte range at background priority, or return None if it is not all readable."""
         drive = self._drive
         try:
-            async with self._budget.turn(drive.id, accesses=1 + length // ACCESS_BYTES):
+            async with self._budget.turn(drive.id, accesses=1 + length // BYTES_PER_DISK_ACCESS):
                 data = await drive.calls("a read", lambda: read_range(drive, path, offset, length))
         except FileNotFoundError:
             await drive.probe.verify_in_thread()
@@ -359,7 +359,7 @@ class DriveScrubber:
         if key in drive.index.damaged:
             self._result.damaged.append(key)
 
-    def _count(self, key: bytes, length: int, envelope: bytes | None = None) -> None:
+    def _count_verified_shard(self, key: bytes, length: int, envelope: bytes | None = None) -> None:
         """Count a verified shard, and keep its envelope if the blob is sampled for decoding."""
         request, result = self._request, self._result
         result.shards += 1

@@ -25,28 +25,31 @@ from gateway.objects.errors import ObjectsError
 from gateway.operation import Operation
 from gateway.operations.buckets.cors import PREFLIGHT
 from gateway.operations.history.past_objects import cached_source_bucket
-from gateway.operations.objects.copy_object import COPY_SOURCE, parse_copy_source
+from gateway.operations.objects.copy_object import COPY_SOURCE_HEADER, parse_copy_source
 from gateway.operations.objects.service_objects import put_service_object
 from gateway.s3.errors import S3Error
 from gateway.s3.history_names import parse_history_bucket_name
 from gateway.s3.message import ObjectAccessLogRecord
-from gateway.website import WEBSITE
+from gateway.website import WEBSITE_OPERATION_NAME
 from placement.errors import PlacementError
 from placement.ids import BucketId
 
 DELIVERY_INTERVAL_SECONDS: Final = 300.0
-OBJECT_SIZE_BYTES: Final = 4 << 20
+DELIVERY_THRESHOLD_BYTES: Final = 4 << 20
 """The buffered size at which a log is delivered immediately."""
 BUFFERED_BYTES_MAX: Final = 32 << 20
 _DAY_SECONDS: Final = 24 * 3600
-_UNIQUE_SIZE_BYTES: Final = 8
-_OTHER_VERBS: Final = {WEBSITE: "WEBSITE.{}.OBJECT", PREFLIGHT: "REST.{}.PREFLIGHT"}
-_BATCH_DELETE: Final = "BATCH.DELETE.OBJECT"
-_SOURCE_VERBS: Final = {
+_KEY_SUFFIX_SIZE_BYTES: Final = 8
+_SPECIAL_OPERATION_LOG_NAMES: Final = {
+    WEBSITE_OPERATION_NAME: "WEBSITE.{}.OBJECT",
+    PREFLIGHT: "REST.{}.PREFLIGHT",
+}
+_BATCH_DELETE_LOG_NAME: Final = "BATCH.DELETE.OBJECT"
+_COPY_SOURCE_LOG_NAMES: Final = {
     "CopyObject": "REST.COPY.OBJECT_GET",
     "UploadPartCopy": "REST.COPY.PART_GET",
 }
-_SOURCE_ERROR_CODES: Final = frozenset({"AccessDenied", "NoSuchKey", "NoSuchVersion"})
+_COPY_SOURCE_ERROR_CODES: Final = frozenset({"AccessDenied", "NoSuchKey", "NoSuchVersion"})
 
 log = logging.getLogger("ostraka.bucket-logs")
 
@@ -82,14 +85,16 @@ class BucketLogs:
         if entry is not None and entry.record.logging is not None:
             self._buffer_log_line(entry, http, self._log_operation_name(http))
             for each in http.deletes:
-                self._buffer_log_line(entry, http, _BATCH_DELETE, each)
-        if COPY_SOURCE in http.headers:
+                self._buffer_log_line(entry, http, _BATCH_DELETE_LOG_NAME, each)
+        if COPY_SOURCE_HEADER in http.headers:
             self._log_copy_source_read(http)
 
     def _log_copy_source_read(self, http: HttpRequest) -> None:
         """Log the read of a copy's source, unless the request failed for an unrelated reason."""
-        verb = _SOURCE_VERBS.get(http.operation)
-        if verb is None or not (200 <= http.status < 300 or http.error_code in _SOURCE_ERROR_CODES):
+        verb = _COPY_SOURCE_LOG_NAMES.get(http.operation)
+        if verb is None or not (
+            200 <= http.status < 300 or http.error_code in _COPY_SOURCE_ERROR_CODES
+        ):
             return
         try:
             source = parse_copy_source(http.headers)
@@ -129,7 +134,7 @@ class BucketLogs:
         buffer.lines.append(line)
         buffer.size_bytes += len(line)
         self._buffered_bytes += len(line)
-        if buffer.size_bytes >= OBJECT_SIZE_BYTES:
+        if buffer.size_bytes >= DELIVERY_THRESHOLD_BYTES:
             self._deliver(buffer_key)
         elif self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(
@@ -144,7 +149,9 @@ class BucketLogs:
 
     def _log_operation_name(self, http: HttpRequest) -> str:
         verb = self._verbs.get(http.operation)
-        return verb or _OTHER_VERBS.get(http.operation, "REST.{}.UNKNOWN").format(http.method)
+        return verb or _SPECIAL_OPERATION_LOG_NAMES.get(http.operation, "REST.{}.UNKNOWN").format(
+            http.method
+        )
 
     def _requester(self, access_key: str) -> str:
         """Return the log's Requester field: a root's canonical ID, or a user or session ARN."""
@@ -180,7 +187,7 @@ class BucketLogs:
             region=source.record.region,
             source=source.name,
             at_seconds=day * _DAY_SECONDS if target.partition == EVENT_TIME else at_seconds,
-            unique=self._context.randomness.token(_UNIQUE_SIZE_BYTES).hex().upper(),
+            unique=self._context.randomness.token(_KEY_SUFFIX_SIZE_BYTES).hex().upper(),
         )
         try:
             entry = await metadata.buckets.read_unchecked(target.bucket)

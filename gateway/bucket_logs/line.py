@@ -16,9 +16,9 @@ from gateway.s3.message import ObjectAccessLogRecord
 
 _TEXT_LENGTH_MAX: Final = 2048
 _PRINTABLE: Final = "".join(c for c in string.printable if c.isprintable() and c not in '"\\')
-_SECRETS: Final = frozenset({"x-amz-signature", "signature", "x-amz-security-token"})
+_SECRET_PARAMETERS: Final = frozenset({"x-amz-signature", "signature", "x-amz-security-token"})
 _DIGITS: Final = re.compile(r"[0-9]{1,19}")
-_WORDS: Final = re.compile(r"(?<=[a-z])(?=[A-Z])|-")
+_WORD_BOUNDARY: Final = re.compile(r"(?<=[a-z])(?=[A-Z])|-")
 _RESOURCE_TYPES: Final = {
     "uploadId": "UPLOAD",
     "partNumber": "PART",
@@ -37,7 +37,7 @@ def operation_log_name(operation: Operation) -> str:
     subresource = next((name for name in names if name not in ("list-type", "x-id")), "")
     if "partNumber" in names:
         subresource = "partNumber"
-    kind = _RESOURCE_TYPES.get(subresource, _WORDS.sub("_", subresource).upper())
+    kind = _RESOURCE_TYPES.get(subresource, _WORD_BOUNDARY.sub("_", subresource).upper())
     if isinstance(kind, dict):
         kind = kind[match.resource]
     return f"REST.{match.method}.{kind or match.resource.value.upper()}"
@@ -111,7 +111,7 @@ def _escape_field(text: str) -> str:
 def _without_secrets(target: bytes) -> str:
     path, mark, query = target.decode("latin-1").partition("?")
     arguments = [
-        f"{name}=-" if unquote(name).lower() in _SECRETS else f"{name}{equals}{value}"
+        f"{name}=-" if unquote(name).lower() in _SECRET_PARAMETERS else f"{name}{equals}{value}"
         for name, equals, value in (each.partition("=") for each in query.split("&"))
     ]
     return path + mark + "&".join(arguments)

@@ -16,10 +16,10 @@ from gateway.domain.policy.evaluation import NO_MATCH, PolicyEvaluation, evaluat
 from gateway.domain.policy.principals import PrincipalMatch
 from gateway.domain.policy.public_access import is_public
 
-ENFORCED: Final = "BucketOwnerEnforced"
-PREFERRED: Final = "BucketOwnerPreferred"
+BUCKET_OWNER_ENFORCED: Final = "BucketOwnerEnforced"
+BUCKET_OWNER_PREFERRED: Final = "BucketOwnerPreferred"
 OBJECT_WRITER: Final = "ObjectWriter"
-OWNERSHIPS: Final = frozenset({ENFORCED, PREFERRED, OBJECT_WRITER})
+OWNERSHIPS: Final = frozenset({BUCKET_OWNER_ENFORCED, BUCKET_OWNER_PREFERRED, OBJECT_WRITER})
 
 _ROOT_LOCKOUT_EXEMPT_ACTIONS: Final = frozenset(
     {"s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"}
@@ -107,7 +107,7 @@ def is_permitted(
     if policy.denied:
         return False
     owner, granted = bucket.owner, policy.allowed
-    acls_enabled = bucket.ownership != ENFORCED
+    acls_enabled = bucket.ownership != BUCKET_OWNER_ENFORCED
     if (
         acls_enabled
         and existing is not None

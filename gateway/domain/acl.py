@@ -27,7 +27,7 @@ GRANTS_MAX = 100
 """The most grants in one ACL (S3 User Guide, "How is an access policy specified")."""
 
 BUCKET_OWNER_FULL_CONTROL: Final = "bucket-owner-full-control"
-_GROUP_GRANTS: Final[dict[str, Grants]] = {
+_GROUP_GRANTS_BY_CANNED_ACL: Final[dict[str, Grants]] = {
     "private": (),
     "public-read": ((ALL_USERS, READ),),
     "public-read-write": ((ALL_USERS, READ), (ALL_USERS, WRITE)),
@@ -37,10 +37,10 @@ _GROUP_GRANTS: Final[dict[str, Grants]] = {
     "bucket-owner-read": (),
     BUCKET_OWNER_FULL_CONTROL: (),
 }
-CANNED: Final = frozenset(_GROUP_GRANTS)
+CANNED_ACL_NAMES: Final = frozenset(_GROUP_GRANTS_BY_CANNED_ACL)
 _BUCKET_OWNER_GRANTS: Final = {"bucket-owner-read": READ, BUCKET_OWNER_FULL_CONTROL: FULL_CONTROL}
 
-_BUCKET_ACTIONS: Final = {
+_BUCKET_PERMISSION_BY_ACTION: Final = {
     "s3:ListBucket": READ,
     "s3:ListBucketVersions": READ,
     "s3:ListBucketMultipartUploads": READ,
@@ -51,7 +51,7 @@ _BUCKET_ACTIONS: Final = {
     "s3:GetBucketAcl": READ_ACP,
     "s3:PutBucketAcl": WRITE_ACP,
 }
-_OBJECT_ACTIONS: Final = {
+_OBJECT_PERMISSION_BY_ACTION: Final = {
     "s3:GetObject": READ,
     "s3:GetObjectVersion": READ,
     "s3:GetObjectAttributes": READ,
@@ -66,7 +66,7 @@ DELETE_ACTION: Final = "s3:DeleteObject"
 
 def canned_grants(name: str, owner: str, bucket_owner: str, *, of_bucket: bool) -> Grants | None:
     """Return the grants of a canned ACL for these canonical ids, or None for a private ACL."""
-    extra = _GROUP_GRANTS[name]
+    extra = _GROUP_GRANTS_BY_CANNED_ACL[name]
     permission = None if of_bucket else _BUCKET_OWNER_GRANTS.get(name)
     if permission is not None and owner != bucket_owner:
         return ((owner, FULL_CONTROL), (bucket_owner, permission))
@@ -105,12 +105,12 @@ def acl_grants_permission(
 
 def bucket_permission_for_action(action: str) -> str | None:
     """Return the bucket ACL permission that allows an action, or None if no ACL can allow it."""
-    return _BUCKET_ACTIONS.get(action)
+    return _BUCKET_PERMISSION_BY_ACTION.get(action)
 
 
 def object_permission_for_action(action: str) -> str | None:
     """Return the object ACL permission that allows an action, or None if no ACL can allow it."""
-    return _OBJECT_ACTIONS.get(action)
+    return _OBJECT_PERMISSION_BY_ACTION.get(action)
 
 
 def is_public(grants: Iterable[tuple[str, str]] | None) -> bool:

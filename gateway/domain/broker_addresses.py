@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-_LENGTH_MAX: Final = 2048
+_URL_LENGTH_MAX: Final = 2048
 _HOSTS_MAX: Final = 20
 _FORBIDDEN_CHARACTERS: Final = frozenset(" #")
 _SCHEMES: Final[dict[str, tuple[str, bool, int]]] = {
@@ -25,7 +25,7 @@ _SCHEMES: Final[dict[str, tuple[str, bool, int]]] = {
 }
 """For each URL scheme: the broker system, whether it uses TLS, and the default port."""
 SASL_MECHANISMS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
-_OPTIONS: Final[Mapping[str, frozenset[str]]] = {
+_URL_OPTIONS_BY_SYSTEM: Final[Mapping[str, frozenset[str]]] = {
     "kafka": frozenset({"sasl"}),
     "nats": frozenset({"jetstream"}),
     "amqp": frozenset({"exchange", "routing_key"}),
@@ -82,13 +82,13 @@ def broker_system_for_url(url: str) -> str:
 def parse_broker_address(url: str) -> BrokerAddress:
     """Parse and validate a message broker URL. Raises BrokerAddressInvalid."""
     if (
-        len(url) > _LENGTH_MAX
+        len(url) > _URL_LENGTH_MAX
         or not url.isascii()
         or not url.isprintable()
         or not _FORBIDDEN_CHARACTERS.isdisjoint(url)
     ):
         raise BrokerAddressInvalid(
-            f"an address must have at most {_LENGTH_MAX} ASCII characters, without spaces or #"
+            f"an address must have at most {_URL_LENGTH_MAX} ASCII characters, without spaces or #"
         )
     try:
         # Not `urlsplit`: recent versions reject a list of hosts that includes an IPv6 address.
@@ -102,9 +102,9 @@ def parse_broker_address(url: str) -> BrokerAddress:
         raise BrokerAddressInvalid(f"{url!r} is not an address of a message broker") from error
     if len(hosts) > (_HOSTS_MAX if system in _MULTI_HOST_SYSTEMS else 1):
         raise BrokerAddressInvalid(f"the {system} address has too many hosts")
-    unknown = sorted(options.keys() - _OPTIONS[system])
+    unknown = sorted(options.keys() - _URL_OPTIONS_BY_SYSTEM[system])
     if unknown:
-        known = ", ".join(sorted(_OPTIONS[system])) or "none"
+        known = ", ".join(sorted(_URL_OPTIONS_BY_SYSTEM[system])) or "none"
         raise BrokerAddressInvalid(
             f"unknown option in the {system} address; valid options: {known}"
         )

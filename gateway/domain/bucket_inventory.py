@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-ALL_VERSIONS: Final = ("VersionId", "IsLatest", "IsDeleteMarker")
+VERSION_COLUMNS: Final = ("VersionId", "IsLatest", "IsDeleteMarker")
 """The columns that follow Bucket and Key in a report that includes all versions."""
 OPTIONAL_FIELDS: Final = (
     *("Size", "LastModifiedDate", "ETag", "StorageClass", "IsMultipartUploaded"),
@@ -19,7 +19,7 @@ OPTIONAL_FIELDS: Final = (
     *("ObjectAccessControlList", "ObjectOwner", "LifecycleExpirationDate"),
 )
 """The optional report fields, in column order."""
-_WEEK_DAYS: Final = 7
+_DAYS_PER_WEEK: Final = 7
 _FIRST_SUNDAY: Final = 3
 """The day number of the first Sunday after the Unix epoch, which was a Thursday."""
 
@@ -50,7 +50,7 @@ InventoryRules = tuple[InventoryRule, ...]
 
 def report_column_names(rule: InventoryRule) -> tuple[str, ...]:
     """Return the column names of an inventory report, as listed in its manifest."""
-    versions = ALL_VERSIONS if rule.all_versions else ()
+    versions = VERSION_COLUMNS if rule.all_versions else ()
     return ("Bucket", "Key", *versions, *(f for f in OPTIONAL_FIELDS if f in rule.fields))
 
 
@@ -58,7 +58,7 @@ def next_report_due_ms(rule: InventoryRule, last_ms: int, day_ms: int) -> int:
     """Return when the next report is due: the next UTC day, or the next Sunday if it is weekly."""
     day = last_ms // day_ms + 1
     if rule.weekly:
-        day += (_FIRST_SUNDAY - day) % _WEEK_DAYS
+        day += (_FIRST_SUNDAY - day) % _DAYS_PER_WEEK
     return day * day_ms
 
 

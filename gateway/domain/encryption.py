@@ -18,32 +18,40 @@ from typing import Final
 
 import msgspec
 
-ENCRYPTION: Final = "x-amz-server-side-encryption"
-KEY_ID: Final = "x-amz-server-side-encryption-aws-kms-key-id"
-CONTEXT: Final = "x-amz-server-side-encryption-context"
-BUCKET_KEY: Final = "x-amz-server-side-encryption-bucket-key-enabled"
-CUSTOMER_ALGORITHM: Final = "x-amz-server-side-encryption-customer-algorithm"
-CUSTOMER_KEY: Final = "x-amz-server-side-encryption-customer-key"
-CUSTOMER_KEY_MD5: Final = "x-amz-server-side-encryption-customer-key-md5"
-SOURCE: Final = "x-amz-copy-source-"
+ENCRYPTION_HEADER: Final = "x-amz-server-side-encryption"
+KEY_ID_HEADER: Final = "x-amz-server-side-encryption-aws-kms-key-id"
+CONTEXT_HEADER: Final = "x-amz-server-side-encryption-context"
+BUCKET_KEY_HEADER: Final = "x-amz-server-side-encryption-bucket-key-enabled"
+CUSTOMER_ALGORITHM_HEADER: Final = "x-amz-server-side-encryption-customer-algorithm"
+CUSTOMER_KEY_HEADER: Final = "x-amz-server-side-encryption-customer-key"
+CUSTOMER_KEY_MD5_HEADER: Final = "x-amz-server-side-encryption-customer-key-md5"
+COPY_SOURCE_PREFIX: Final = "x-amz-copy-source-"
 """Replaces `x-amz-` in the headers that carry the customer key of a copy's source."""
 
-_CUSTOMER: Final = (CUSTOMER_ALGORITHM, CUSTOMER_KEY, CUSTOMER_KEY_MD5)
-_MANAGED: Final = (ENCRYPTION, KEY_ID, CONTEXT, BUCKET_KEY)
+_CUSTOMER_KEY_HEADERS: Final = (
+    CUSTOMER_ALGORITHM_HEADER,
+    CUSTOMER_KEY_HEADER,
+    CUSTOMER_KEY_MD5_HEADER,
+)
+_MANAGED_KEY_HEADERS: Final = (ENCRYPTION_HEADER, KEY_ID_HEADER, CONTEXT_HEADER, BUCKET_KEY_HEADER)
 HEADERS: Final = frozenset(
-    {*_MANAGED, *_CUSTOMER, *(name.replace("x-amz-", SOURCE, 1) for name in _CUSTOMER)}
+    {
+        *_MANAGED_KEY_HEADERS,
+        *_CUSTOMER_KEY_HEADERS,
+        *(name.replace("x-amz-", COPY_SOURCE_PREFIX, 1) for name in _CUSTOMER_KEY_HEADERS),
+    }
 )
 
 AES256: Final = "AES256"
 KMS: Final = "aws:kms"
-_KMS_DUAL: Final = "aws:kms:dsse"
+_KMS_DUAL_LAYER: Final = "aws:kms:dsse"
 DEFAULT_KMS_KEY: Final = "aws/s3"
 """The master key for aws:kms requests that name no key, as at AWS. The operator must create it."""
 KEY_SIZE_BYTES: Final = 32
 CONTEXT_SIZE_BYTES_MAX: Final = 8192
 _KEY_ARN: Final = re.compile(r"arn:aws[a-z-]*:kms:[a-z0-9-]*:[0-9]*:(?:key/)?(.+)")
 _WHOLE_KEY_ARN: Final = re.compile(r"arn:aws[a-z0-9-]*:kms:[a-z0-9-]*:[0-9]{12}:key/.+")
-MASTER_KEY_ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9/_.:@+=,-]{0,127}")
+MASTER_KEY_ID_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9/_.:@+=,-]{0,127}")
 
 
 class EncryptionKind(Enum):
@@ -115,11 +123,11 @@ def requested_encryption(
     Raises EncryptionError.
     """
     customer = parse_customer_key(headers)
-    managed = headers.get(ENCRYPTION)
+    managed = headers.get(ENCRYPTION_HEADER)
     if customer is not None:
         if managed is not None:
             raise _invalid_argument(
-                ENCRYPTION,
+                ENCRYPTION_HEADER,
                 managed,
                 "Server Side Encryption with Customer provided key is incompatible with the "
                 "encryption method specified",
@@ -138,20 +146,20 @@ def requested_encryption(
     if managed == AES256:
         _reject_kms_headers(headers)
         return EncryptionSpec(EncryptionKind.SSE_S3)
-    if managed == _KMS_DUAL:
+    if managed == _KMS_DUAL_LAYER:
         raise EncryptionError(
             EncryptionErrorCode.NOT_IMPLEMENTED,
             "Dual-layer encryption (aws:kms:dsse) is not offered.",
-            ENCRYPTION,
+            ENCRYPTION_HEADER,
         )
     if managed != KMS:
         raise _invalid_argument(
-            ENCRYPTION, managed, "The encryption method specified is not supported"
+            ENCRYPTION_HEADER, managed, "The encryption method specified is not supported"
         )
     bucket_key = _parse_bucket_key(headers)
     if bucket_key is None:
         bucket_key = default is not None and default.algorithm == KMS and default.bucket_key
-    key_id = headers.get(KEY_ID, "")
+    key_id = headers.get(KEY_ID_HEADER, "")
     if not key_id and default is not None and default.algorithm == KMS:
         key_id = default.key_id
     return EncryptionSpec(
@@ -175,7 +183,7 @@ def parse_default_encryption(
     algorithm: str, key_id: str, bucket_key: bool, blocked: tuple[str, ...]
 ) -> DefaultEncryption:
     """Validate a bucket's default encryption ("" for omitted values). Raises EncryptionError."""
-    if algorithm == _KMS_DUAL:
+    if algorithm == _KMS_DUAL_LAYER:
         raise EncryptionError(
             EncryptionErrorCode.NOT_IMPLEMENTED,
             "Dual-layer encryption (aws:kms:dsse) is not offered.",
@@ -202,8 +210,8 @@ def parse_key_id(text: str) -> str:
         return DEFAULT_KMS_KEY
     found = _KEY_ARN.fullmatch(text)
     key_id = text if found is None else found[1]
-    if MASTER_KEY_ID.fullmatch(key_id) is None:
-        raise _invalid_argument(KEY_ID, text, "The key identifier is malformed.")
+    if MASTER_KEY_ID_PATTERN.fullmatch(key_id) is None:
+        raise _invalid_argument(KEY_ID_HEADER, text, "The key identifier is malformed.")
     return key_id
 
 
@@ -253,11 +261,11 @@ def require_updatable_encryption(kind: str | None) -> None:
 
 
 def parse_customer_key(headers: Mapping[str, str], prefix: str = "x-amz-") -> CustomerKey | None:
-    """Parse a request's SSE-C key, or a copy source's if `prefix` is SOURCE. Return None if absent.
+    """Parse a request's SSE-C key, if any, or its copy source's with `COPY_SOURCE_PREFIX`.
 
     Raises EncryptionError if a header is missing or malformed.
     """
-    names = [name.replace("x-amz-", prefix, 1) for name in _CUSTOMER]
+    names = [name.replace("x-amz-", prefix, 1) for name in _CUSTOMER_KEY_HEADERS]
     algorithm, key_text, md5 = (headers.get(name) for name in names)
     if algorithm is None and key_text is None and md5 is None:
         return None
@@ -329,7 +337,7 @@ def _is_local_address(remote: str) -> bool:
 
 def reject_write_only_headers(headers: Mapping[str, str]) -> None:
     """Raise EncryptionError if a read has SSE-S3 or SSE-KMS headers, which only writes may have."""
-    for name in _MANAGED:
+    for name in _MANAGED_KEY_HEADERS:
         if name in headers:
             raise _invalid_argument(
                 name, headers[name], f"{name} header is not supported for this operation."
@@ -398,7 +406,7 @@ def _reject_kms_headers(headers: Mapping[str, str]) -> None:
 
     The bucket key flag is allowed, because it can modify the bucket's default encryption.
     """
-    for name in (KEY_ID, CONTEXT):
+    for name in (KEY_ID_HEADER, CONTEXT_HEADER):
         if name in headers:
             raise _invalid_argument(
                 name,
@@ -409,16 +417,18 @@ def _reject_kms_headers(headers: Mapping[str, str]) -> None:
 
 
 def _parse_bucket_key(headers: Mapping[str, str]) -> bool | None:
-    text = headers.get(BUCKET_KEY)
+    text = headers.get(BUCKET_KEY_HEADER)
     if text is None:
         return None
     if text.lower() not in ("true", "false"):
-        raise _invalid_argument(BUCKET_KEY, text, "The bucket key flag must be true or false.")
+        raise _invalid_argument(
+            BUCKET_KEY_HEADER, text, "The bucket key flag must be true or false."
+        )
     return text.lower() == "true"
 
 
 def _parse_encryption_context(headers: Mapping[str, str]) -> str:
-    text = headers.get(CONTEXT)
+    text = headers.get(CONTEXT_HEADER)
     if text is None:
         return ""
     decoded = _decode_base64(text) if len(text) <= CONTEXT_SIZE_BYTES_MAX else None
@@ -428,9 +438,9 @@ def _parse_encryption_context(headers: Mapping[str, str]) -> str:
         context = None
     if not isinstance(context, dict) or not all(isinstance(v, str) for v in context.values()):
         raise _invalid_argument(
-            CONTEXT,
+            CONTEXT_HEADER,
             text,
-            f"The header '{CONTEXT}' shall be Base64-encoded UTF-8 string holding JSON which "
+            f"The header '{CONTEXT_HEADER}' shall be Base64-encoded UTF-8 string holding JSON which "
             "represents a string-string map",
         )
     return json.dumps(context, sort_keys=True, separators=(",", ":")) if context else ""

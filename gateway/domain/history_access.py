@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from gateway.domain.access import (
-    ENFORCED,
+    BUCKET_OWNER_ENFORCED,
     BucketAccessRules,
     ObjectAccessRules,
     is_permitted,
@@ -45,7 +45,7 @@ def is_history_permitted(
     if (
         existing is not None
         and existing.owner != bucket.owner
-        and bucket.ownership != ENFORCED
+        and bucket.ownership != BUCKET_OWNER_ENFORCED
         and request.action != "s3:GetObjectTagging"
         and not is_permitted(request, bucket, existing, identity, session)
     ):

@@ -22,19 +22,19 @@ IMPORT_HEADER: Final = "x-ostraka-import"
 DIGEST_SIZE_BYTES: Final = 8
 LIFECYCLE_MARKER_HEADERS: Final = (("made-by", "lifecycle"),)
 """The `headers` in the record of a delete marker that a lifecycle rule created."""
-_HEADER: Final = re.compile(
+_IMPORT_HEADER_PATTERN: Final = re.compile(
     r"source=(?P<source>[0-9a-f]{16})"
     r"(?:;upload=(?P<upload>[0-9a-f]{32}))?"
     r"(?:;order=(?P<order>[0-9]{1,19})(?P<uuid>;uuid)?;etag=(?P<etag>[\w=-]{0,256}))?",
     re.ASCII,
 )
-_ORDER_MAX: Final = 1 << 63
+_VERSION_ORDER_MAX: Final = 1 << 63
 
 
 class ImportMark(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The proof that an import created a version. This is a stored format: only append fields.
+    """Marks a version as copied by `ostraka import`. This is a stored format: only append fields.
 
-    `source` identifies the source bucket. `state` is the `state_digest` that the import last gave
+    `source` identifies the source bucket. `state` is the `tags_and_lock_digest` last given to
     the version. `has_uuid` means that clients see the UUID at the end of the version id.
     `source_etag` is the ETag in the source if the version could not keep it.
     """
@@ -46,7 +46,7 @@ class ImportMark(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class ImportedVersion(NamedTuple):
-    """The identity that a new version has in the source. The id b"" is the null version."""
+    """An imported version's id and time in the source store. The id b"" is the null version."""
 
     version_id: bytes
     modified_ms: int
@@ -68,12 +68,12 @@ class ImportRequest(NamedTuple):
 
 
 class VersionOrigin(StrEnum):
-    """The creators of versions that an import distinguishes."""
+    """Who created a version, which decides whether an import may replace it."""
 
     IMPORT = "import"
     LIFECYCLE = "lifecycle"
     CLIENT = "client"
-    """Anyone else, including an import from another source."""
+    """The version was written by an S3 client, or imported from another source."""
 
 
 def format_import_header(request: ImportRequest) -> str:
@@ -89,7 +89,7 @@ def format_import_header(request: ImportRequest) -> str:
 
 def parse_import_header(text: str, replica: ReplicaVersionStamp | None) -> ImportRequest | None:
     """Parse an IMPORT_HEADER value. Return None if it is malformed or contradicts `replica`."""
-    match = _HEADER.fullmatch(text)
+    match = _IMPORT_HEADER_PATTERN.fullmatch(text)
     if match is None or (match["order"] is None) != (replica is None):
         return None
     request = ImportRequest(
@@ -101,7 +101,7 @@ def parse_import_header(text: str, replica: ReplicaVersionStamp | None) -> Impor
     if replica.version_id:
         is_consistent = order == order_from_version_id(replica.version_id)
     else:
-        is_consistent = order <= _ORDER_MAX and not has_uuid
+        is_consistent = order <= _VERSION_ORDER_MAX and not has_uuid
     try:
         etag = urlsafe_b64decode(match["etag"]).decode()
     except ValueError:
@@ -111,8 +111,8 @@ def parse_import_header(text: str, replica: ReplicaVersionStamp | None) -> Impor
     return request._replace(version=ImportedVersion(*replica, order, has_uuid, etag))
 
 
-def state_digest(tags: Tags, retention: Retention | None, is_held: bool) -> bytes:
-    """Return a digest of the attributes that can change after a version was created."""
+def tags_and_lock_digest(tags: Tags, retention: Retention | None, is_held: bool) -> bytes:
+    """Return a digest of a version's tags and lock, to detect changes after its import."""
     state = msgspec.msgpack.encode((sorted(tags), retention, is_held))
     return sha256(state).digest()[:DIGEST_SIZE_BYTES]
 
@@ -120,7 +120,7 @@ def state_digest(tags: Tags, retention: Retention | None, is_held: bool) -> byte
 def version_origin(
     source: bytes, mark: ImportMark | None, headers: tuple[tuple[str, str], ...]
 ) -> VersionOrigin:
-    """Return who created the version whose record has this mark and these headers."""
+    """Return whether an import from `source`, a lifecycle rule or a client created a version."""
     if mark is not None and mark.source == source:
         return VersionOrigin.IMPORT
     return VersionOrigin.LIFECYCLE if headers == LIFECYCLE_MARKER_HEADERS else VersionOrigin.CLIENT

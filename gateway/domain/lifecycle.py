@@ -15,7 +15,7 @@ import msgspec
 from gateway.domain.tags import Tags
 
 DAY_MS: Final = 24 * 60 * 60 * 1000
-_LAST_DAY_MS: Final = 253_402_214_400_000
+_EXPIRY_MS_MAX: Final = 253_402_214_400_000
 """The latest expiry time that responses can format: 31 December 9999."""
 
 
@@ -75,7 +75,7 @@ def midnight_after_days_ms(since_ms: int, days: int, day_ms: int = DAY_MS) -> in
 
     There is no rounding if `day_ms` is not the length of a real day.
     """
-    due = min(since_ms + days * day_ms, _LAST_DAY_MS)
+    due = min(since_ms + days * day_ms, _EXPIRY_MS_MAX)
     return due if day_ms != DAY_MS else -(-due // day_ms) * day_ms
 
 

@@ -14,8 +14,8 @@ import msgspec
 
 KEYS_MAX = 1000
 """Maximum number of keys and common prefixes in one response."""
-FIRST_PAGE_WITH_DELIMITER = 128
-SMALLEST_PAGE = 16
+FIRST_PAGE_KEYS_WITH_DELIMITER = 128
+PAGE_KEYS_MIN = 16
 
 
 class StartMode(Enum):
@@ -136,7 +136,7 @@ async def _list_with_common_prefixes(
     prefix, delimiter, keys_max = query.prefix, query.delimiter, query.keys_max
     listing = KeyListing([], [], [], None)
     keys, values, prefixes = listing.keys, listing.values, listing.prefixes
-    limit = min(keys_max + 1, FIRST_PAGE_WITH_DELIMITER)
+    limit = min(keys_max + 1, FIRST_PAGE_KEYS_WITH_DELIMITER)
     skip, size_delimiter = len(prefix), len(delimiter)
     while True:
         page = await source.page(prefix, start, limit)
@@ -168,7 +168,7 @@ async def _list_with_common_prefixes(
             listing.next = start
             return listing
         # A page that ended inside a common prefix was mostly wasted, so read less next time.
-        limit = max(limit // 4, SMALLEST_PAGE) if sought else limit * 4
+        limit = max(limit // 4, PAGE_KEYS_MIN) if sought else limit * 4
         limit = min(limit, room + 1)
 
 

@@ -9,7 +9,7 @@ from typing import Generic, Protocol, TypeVar
 
 import msgspec
 
-from gateway.domain.listing import FIRST_PAGE_WITH_DELIMITER, SMALLEST_PAGE, common_prefix
+from gateway.domain.listing import FIRST_PAGE_KEYS_WITH_DELIMITER, PAGE_KEYS_MIN, common_prefix
 
 UPLOADS_MAX = 1000
 """Maximum number of uploads and common prefixes in one response."""
@@ -108,7 +108,7 @@ async def list_uploads(source: UploadPageSource[T], query: UploadQuery) -> Uploa
         return listing
     position = query.after
     last: PositionAfterUpload | PositionAfterPrefix | None = None
-    limit = FIRST_PAGE_WITH_DELIMITER if query.delimiter else query.uploads_max + 1
+    limit = FIRST_PAGE_KEYS_WITH_DELIMITER if query.delimiter else query.uploads_max + 1
     while True:
         limit = min(limit, query.uploads_max + 1)
         page = await source.page(query.prefix, position, limit)
@@ -136,4 +136,4 @@ async def list_uploads(source: UploadPageSource[T], query: UploadQuery) -> Uploa
         if not page.more:
             return listing
         # A page that ended inside a common prefix was mostly wasted, so read less next time.
-        limit = max(limit // 4, SMALLEST_PAGE) if was_wasted else limit * 4
+        limit = max(limit // 4, PAGE_KEYS_MIN) if was_wasted else limit * 4

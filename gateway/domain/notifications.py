@@ -13,7 +13,7 @@ import msgspec
 from gateway.domain.imports import ImportRequest
 from gateway.domain.replication import ReplicaVersionStamp
 
-_KINDS: Final[dict[str, tuple[str, ...]]] = {
+_EVENT_TYPES_BY_FAMILY: Final[dict[str, tuple[str, ...]]] = {
     "ObjectCreated": ("Put", "Post", "Copy", "CompleteMultipartUpload"),
     "ObjectRemoved": ("Delete", "DeleteMarkerCreated"),
     "ObjectRestore": ("Post", "Completed", "Delete"),
@@ -27,7 +27,11 @@ _KINDS: Final[dict[str, tuple[str, ...]]] = {
 """The event types of each family. Some, such as archive restores, are accepted but never occur."""
 EVENTS: Final = frozenset(
     {
-        *(f"s3:{family}:{kind}" for family, kinds in _KINDS.items() for kind in (*kinds, "*")),
+        *(
+            f"s3:{family}:{kind}"
+            for family, kinds in _EVENT_TYPES_BY_FAMILY.items()
+            for kind in (*kinds, "*")
+        ),
         *("s3:ReducedRedundancyLostObject", "s3:LifecycleTransition", "s3:IntelligentTiering"),
         "s3:ObjectAcl:Put",
     }
@@ -46,8 +50,12 @@ MINIO_EVENTS: Final = EVENTS | {
 """The event names accepted in rules with MinIO ARNs. MinIO's clients request some of the extra ones
 by default, but they are never sent. Source: MinIO, internal/event/name.go.
 """
-DESTINATION_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,80}")
-_SERVICES: Final = {"Queue": "sqs", "Topic": "sns", "CloudFunction": "lambda"}
+DESTINATION_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_-]{1,80}")
+_ARN_SERVICE_BY_DESTINATION_KIND: Final = {
+    "Queue": "sqs",
+    "Topic": "sns",
+    "CloudFunction": "lambda",
+}
 _ARN: Final = re.compile(
     r"arn:(?:aws[a-z-]*:(sqs|sns|lambda):[^:]*:[^:]*:(?:function:)?([^:]+)"
     r"|minio:(sqs):[^:]*:([^:]+):[a-z]+)"
@@ -71,7 +79,7 @@ class NotificationRule(msgspec.Struct, array_like=True, frozen=True, kw_only=Tru
 NotificationRules = tuple[NotificationRule, ...]
 
 
-SERVICE: Final = "s3.amazonaws.com"
+SERVICE_PRINCIPAL: Final = "s3.amazonaws.com"
 """The principal in events that the store causes on its own, as at AWS."""
 
 
@@ -105,10 +113,10 @@ def rule_destination_name(rule: NotificationRule) -> str | None:
     The region and account are ignored, as is the target type in a MinIO ARN.
     """
     found = _ARN.fullmatch(rule.arn)
-    if found is None or (found[1] or found[3]) != _SERVICES[rule.kind]:
+    if found is None or (found[1] or found[3]) != _ARN_SERVICE_BY_DESTINATION_KIND[rule.kind]:
         return None
     name = found[2] or found[4]
-    return name if DESTINATION_NAME.fullmatch(name) else None
+    return name if DESTINATION_NAME_PATTERN.fullmatch(name) else None
 
 
 def is_minio_arn(arn: str) -> bool:
@@ -156,7 +164,10 @@ def _expand_events(events: tuple[str, ...]) -> set[str]:
         single
         for event in events
         for single in (
-            [event.replace("*", kind) for kind in _KINDS.get(event.split(":")[1], ("*",))]
+            [
+                event.replace("*", kind)
+                for kind in _EVENT_TYPES_BY_FAMILY.get(event.split(":")[1], ("*",))
+            ]
             if event.endswith("*")
             else [event]
         )

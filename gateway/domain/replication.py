@@ -28,13 +28,13 @@ REPLICA_HEADER: Final = "x-ostraka-replica"
 A write with this header creates the version only if it does not exist yet. Other stores ignore the
 header.
 """
-REMOTE_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,80}")
+REMOTE_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_-]{1,80}")
 DESTINATIONS_MAX: Final = 10
 """Maximum number of destinations per bucket. One transaction queues a version for all of them."""
 _DESTINATION_ID_SIZE_BYTES: Final = 8
-_DIGITS_MAX: Final = 15
-_ORDER_MAX: Final = 1 << 63
-_MODIFIED_MS_MAX: Final = _ORDER_MAX // 10**6
+_TIMESTAMP_DIGITS_MAX: Final = 15
+_VERSION_ORDER_MAX: Final = 1 << 63
+_MODIFIED_MS_MAX: Final = _VERSION_ORDER_MAX // 10**6
 """The latest time that a replica can have, because version orders are in nanoseconds."""
 _ARN: Final = re.compile(r"arn:aws[a-z-]*:s3:::(?:([^/]*)/)?([^/]+)")
 
@@ -75,7 +75,7 @@ class Replication(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
     role: str
     rules: tuple[ReplicationRule, ...]
     earlier: str = ""
-    """The destination of old version records that name none, because buckets had only one."""
+    """The destination assumed for records from releases that allowed only one per bucket."""
 
     @property
     def destinations(self) -> dict[bytes, str]:
@@ -122,13 +122,13 @@ def parse_replica_header(text: str) -> ReplicaVersionStamp | None:
     version, _, modified = text.partition(" ")
     if classify_version_id(version) is not VersionIdKind.NAMED:
         return None
-    if not (modified.isascii() and modified.isdigit() and len(modified) <= _DIGITS_MAX):
+    if not (modified.isascii() and modified.isdigit() and len(modified) <= _TIMESTAMP_DIGITS_MAX):
         return None
     if is_minio_version_id(version):
         return None
     version_id = version_bytes(version)
     if (
-        version_id and order_from_version_id(version_id) > _ORDER_MAX
+        version_id and order_from_version_id(version_id) > _VERSION_ORDER_MAX
     ):  # leave room for newer versions
         return None
     if int(modified) > _MODIFIED_MS_MAX:

@@ -7,8 +7,8 @@ from typing import Final
 
 ADMIN: Final = "ostraka/admin"
 LIFECYCLE: Final = "ostraka/lifecycle"
-REPORTS: Final = "ostraka/reports"
+REPORT_WRITER: Final = "ostraka/reports"
 """The writer of access logs and inventories."""
 REWIND: Final = "ostraka/rewind"
-DELETES: Final = "ostraka/deletes"
-"""Stands in a rewind for whoever made a delete, except for another rewind. It is never recorded."""
+ANY_DELETER: Final = "ostraka/deletes"
+"""A pseudo-requester that makes a rewind undo all deletes not made by rewinds. Never stored."""

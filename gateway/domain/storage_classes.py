@@ -20,18 +20,18 @@ TRANSITION_ORDER: Final = (
 """The S3 classes that lifecycle rules can move objects to. Objects only move forward in this order.
 Source: S3 User Guide, "Transitioning objects using Amazon S3 Lifecycle".
 """
-LIKE_STANDARD: Final = frozenset(
+CLASSES_STORED_LIKE_STANDARD: Final = frozenset(
     {"STANDARD_IA", "INTELLIGENT_TIERING", "ONEZONE_IA", "GLACIER_IR", "REDUCED_REDUNDANCY"}
 )
 """The classes whose guarantees STANDARD also meets. They are stored like STANDARD until the
 operator gives them a scheme.
 """
-ARCHIVES: Final = frozenset({"GLACIER", "DEEP_ARCHIVE"})
+ARCHIVE_CLASSES: Final = frozenset({"GLACIER", "DEEP_ARCHIVE"})
 """The classes whose objects can be read only after RestoreObject."""
 _UNSUPPORTED_CLASSES: Final = frozenset(
     {"OUTPOSTS", "SNOW", "EXPRESS_ONEZONE", "FSX_OPENZFS", "FSX_ONTAP"}
 )
-_NAME: Final = re.compile(r"[A-Z][A-Z0-9_]{0,31}")
+_CLASS_NAME_PATTERN: Final = re.compile(r"[A-Z][A-Z0-9_]{0,31}")
 
 RecordedScheme = tuple[int, int]
 """A scheme as stored in records: (k, m)."""
@@ -55,7 +55,7 @@ class StorageClassHasNoScheme(ValueError):
 
 def unsupported_reason(name: str) -> str | None:
     """Return the reason why a storage class is never supported, or None if it can be."""
-    if name in ARCHIVES:
+    if name in ARCHIVE_CLASSES:
         return f"{name} is not supported, because its objects must be restored before they are read"
     if name in _UNSUPPORTED_CLASSES:
         return f"{name} is not supported, because it is a different kind of storage"
@@ -66,7 +66,7 @@ def reason_class_cannot_have_scheme(name: str) -> str | None:
     """Return the reason why an operator cannot give this class a scheme, or None if they can."""
     if name == STANDARD:
         return "STANDARD always uses the bucket's scheme or the default scheme"
-    if _NAME.fullmatch(name) is None:
+    if _CLASS_NAME_PATTERN.fullmatch(name) is None:
         return (
             "a storage class name must be a capital letter followed by at most 31 capital "
             "letters, digits and underscores"
@@ -84,7 +84,7 @@ def choose_storage(
     scheme = schemes.for_class(storage_class) if storage_class else None
     if scheme is not None:
         return StorageChoice(storage_class, scheme)
-    if storage_class and storage_class not in LIKE_STANDARD:
+    if storage_class and storage_class not in CLASSES_STORED_LIKE_STANDARD:
         raise StorageClassHasNoScheme(storage_class)
     return StorageChoice(storage_class, scheme_from_record(bucket_scheme))
 

@@ -16,18 +16,18 @@ from gateway.domain.lifecycle import (
     midnight_after_days_ms,
     rule_matches,
 )
-from gateway.domain.storage_classes import ARCHIVES, TRANSITION_ORDER
+from gateway.domain.storage_classes import ARCHIVE_CLASSES, TRANSITION_ORDER
 from gateway.domain.tags import Tags
 
-ALL_CLASSES: Final = "all_storage_classes_128K"
-BY_CLASS: Final = "varies_by_storage_class"
-MINIMUMS: Final = frozenset({ALL_CLASSES, BY_CLASS})
+MINIMUM_SIZE_FOR_ALL_CLASSES: Final = "all_storage_classes_128K"
+MINIMUM_SIZE_BY_CLASS: Final = "varies_by_storage_class"
+MINIMUM_SIZE_MODES: Final = frozenset({MINIMUM_SIZE_FOR_ALL_CLASSES, MINIMUM_SIZE_BY_CLASS})
 """Values of x-amz-transition-default-minimum-object-size."""
 SIZE_BYTES_MIN: Final = 128 << 10
 """Smaller objects are not transitioned, unless the rule has a size filter."""
 INFREQUENT_DAYS_MIN: Final = 30
-_INFREQUENT: Final = frozenset({"STANDARD_IA", "ONEZONE_IA"})
-_RANK: Final = {name: rank for rank, name in enumerate(TRANSITION_ORDER)}
+_INFREQUENT_ACCESS_CLASSES: Final = frozenset({"STANDARD_IA", "ONEZONE_IA"})
+_RANK_BY_STORAGE_CLASS: Final = {name: rank for rank, name in enumerate(TRANSITION_ORDER)}
 
 
 def has_transitions(rules: LifecycleRules) -> bool:
@@ -107,22 +107,28 @@ def _is_large_enough(rule: LifecycleRule, target: str, size_bytes: int) -> bool:
     """
     if rule.size_above_bytes is not None or rule.size_below_bytes is not None:
         return True
-    exempt = target not in _RANK or (rule.transition_minimum == BY_CLASS and target in ARCHIVES)
-    if exempt and rule.transition_minimum != ALL_CLASSES:
+    exempt = target not in _RANK_BY_STORAGE_CLASS or (
+        rule.transition_minimum == MINIMUM_SIZE_BY_CLASS and target in ARCHIVE_CLASSES
+    )
+    if exempt and rule.transition_minimum != MINIMUM_SIZE_FOR_ALL_CLASSES:
         return True
     return size_bytes >= SIZE_BYTES_MIN
 
 
 def _choose_target(due: list[tuple[int, str]], present: str) -> str | None:
     """Choose among due transitions: the coldest S3 class, or a custom class that fell due later."""
-    highest = max((_RANK.get(name, -1) for _, name in due), default=-1)
-    left = [(at, name) for at, name in due if _RANK.get(name, highest) == highest]
+    highest = max((_RANK_BY_STORAGE_CLASS.get(name, -1) for _, name in due), default=-1)
+    left = [(at, name) for at, name in due if _RANK_BY_STORAGE_CLASS.get(name, highest) == highest]
     if not left:
         return None
     target = max(left)[1]
     if target == present:
         return None
-    if target in _RANK and present in _RANK and _RANK[target] < _RANK[present]:
+    if (
+        target in _RANK_BY_STORAGE_CLASS
+        and present in _RANK_BY_STORAGE_CLASS
+        and _RANK_BY_STORAGE_CLASS[target] < _RANK_BY_STORAGE_CLASS[present]
+    ):
         return None
     return target
 
@@ -130,9 +136,9 @@ def _choose_target(due: list[tuple[int, str]], present: str) -> str | None:
 def find_transition_error(rule: LifecycleRule) -> str | None:
     """Return S3's error message if a rule's transitions are invalid, otherwise None."""
     for move in (*rule.transitions, *rule.noncurrent_transitions):
-        if move.at_ms is None and move.storage_class in _INFREQUENT:
+        if move.at_ms is None and move.storage_class in _INFREQUENT_ACCESS_CLASSES:
             noncurrent = move in rule.noncurrent_transitions
-            name, action = _element_names(noncurrent=noncurrent)
+            name, action = _days_and_action_element_names(noncurrent=noncurrent)
             if move.days < INFREQUENT_DAYS_MIN:
                 return (
                     f"'{name}' in {action} action must be greater than or equal to"
@@ -141,14 +147,14 @@ def find_transition_error(rule: LifecycleRule) -> str | None:
     return _find_order_error(rule, noncurrent=False) or _find_order_error(rule, noncurrent=True)
 
 
-def _element_names(*, noncurrent: bool) -> tuple[str, str]:
+def _days_and_action_element_names(*, noncurrent: bool) -> tuple[str, str]:
     if noncurrent:
         return "NoncurrentDays", "NoncurrentVersionTransition"
     return "Days", "Transition"
 
 
 def _find_order_error(rule: LifecycleRule, *, noncurrent: bool) -> str | None:
-    name, action = _element_names(noncurrent=noncurrent)
+    name, action = _days_and_action_element_names(noncurrent=noncurrent)
     moves = rule.noncurrent_transitions if noncurrent else rule.transitions
     expiration = "NoncurrentVersionExpiration" if noncurrent else "Expiration"
     ends = (rule.noncurrent_days or None) if noncurrent else rule.expire_days
@@ -164,13 +170,15 @@ def _find_order_error(rule: LifecycleRule, *, noncurrent: bool) -> str | None:
                 f"'Date' in the Expiration action for prefix '{rule.prefix}' must be later than"
                 " 'Date' in the Transition action"
             )
-    ranked = sorted((m for m in moves if m.storage_class in _RANK), key=_storage_class_rank)
+    ranked = sorted(
+        (m for m in moves if m.storage_class in _RANK_BY_STORAGE_CLASS), key=_storage_class_rank
+    )
     for before, after in pairwise(ranked):
         if before.at_ms is not None or after.at_ms is not None:
             if (after.at_ms or 0) <= (before.at_ms or 0):
                 return _too_early_message(rule, "Date", action, after, before, "later than")
             continue
-        gap_days = INFREQUENT_DAYS_MIN if before.storage_class in _INFREQUENT else 1
+        gap_days = INFREQUENT_DAYS_MIN if before.storage_class in _INFREQUENT_ACCESS_CLASSES else 1
         if after.days < before.days + gap_days:
             relation = "30 days more than" if gap_days > 1 else "greater than"
             return _too_early_message(rule, name, action, after, before, relation)
@@ -178,7 +186,7 @@ def _find_order_error(rule: LifecycleRule, *, noncurrent: bool) -> str | None:
 
 
 def _storage_class_rank(move: Transition) -> int:
-    return _RANK[move.storage_class]
+    return _RANK_BY_STORAGE_CLASS[move.storage_class]
 
 
 def _too_early_message(

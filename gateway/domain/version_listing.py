@@ -10,9 +10,9 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 import msgspec
 
 from gateway.domain.listing import (
-    FIRST_PAGE_WITH_DELIMITER,
+    FIRST_PAGE_KEYS_WITH_DELIMITER,
     KEYS_MAX,
-    SMALLEST_PAGE,
+    PAGE_KEYS_MIN,
     StartMode,
     common_prefix,
     position_after_marker,
@@ -99,7 +99,7 @@ async def list_versions(source: VersionPageSource[T], query: VersionQuery) -> Ve
         return listing
     last: VersionItem[T] | bytes | None = None
     start: VersionPosition | None = query.after or VersionPosition(StartMode.AT, prefix)
-    limit = FIRST_PAGE_WITH_DELIMITER if query.delimiter else keys_max + 1
+    limit = FIRST_PAGE_KEYS_WITH_DELIMITER if query.delimiter else keys_max + 1
     while start is not None:
         room = keys_max - len(listing.items) - len(listing.prefixes)
         page = await source.page(prefix, start, min(limit, room + 1))
@@ -123,7 +123,7 @@ async def list_versions(source: VersionPageSource[T], query: VersionQuery) -> Ve
         if start is not None and isinstance(last, bytes) and start.key.startswith(last):
             start = VersionPosition(StartMode.PAST, last)
             # Versions read inside a common prefix were wasted, so read less next time.
-            limit = max(limit // 4, SMALLEST_PAGE)
+            limit = max(limit // 4, PAGE_KEYS_MIN)
         else:
             limit *= 4
     return listing

@@ -20,9 +20,9 @@ ENABLED = "Enabled"
 SUSPENDED = "Suspended"
 RANDOM_SIZE_BYTES = 16
 _ORDER_SIZE_BYTES = 8
-_WELL_FORMED = re.compile(r"[A-Za-z0-9._]{32}")
+_VERSION_ID_PATTERN = re.compile(r"[A-Za-z0-9._]{32}")
 _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-_ALPHABET = b"._"
+_BASE64_ALTCHARS = b"._"
 
 
 class VersionIdKind(Enum):
@@ -42,7 +42,7 @@ def classify_version_id(version_id: str | None) -> VersionIdKind:
         return VersionIdKind.CURRENT
     if (
         version_id == NULL_VERSION
-        or _WELL_FORMED.fullmatch(version_id)
+        or _VERSION_ID_PATTERN.fullmatch(version_id)
         or is_minio_version_id(version_id)
     ):
         return VersionIdKind.NAMED
@@ -92,14 +92,14 @@ def format_version_id(version_id: bytes) -> str:
     """Format a binary version id as clients see it."""
     if len(version_id) == RANDOM_SIZE_BYTES:
         return str(UUID(bytes=version_id))
-    return b64encode(version_id, _ALPHABET).decode() if version_id else NULL_VERSION
+    return b64encode(version_id, _BASE64_ALTCHARS).decode() if version_id else NULL_VERSION
 
 
 def version_bytes(text: str) -> bytes:
     """Convert a well-formed version id to binary form. "null" gives b""."""
     if text == NULL_VERSION:
         return b""
-    return UUID(text).bytes if is_minio_version_id(text) else b64decode(text, _ALPHABET)
+    return UUID(text).bytes if is_minio_version_id(text) else b64decode(text, _BASE64_ALTCHARS)
 
 
 def order_from_version_id(version_id: bytes) -> int:

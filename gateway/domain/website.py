@@ -9,9 +9,9 @@ from urllib.parse import quote
 
 import msgspec
 
-MOVED: Final = 301
-_SAFE: Final = "/-_.~!$&'()*+,;=:@"
-_SAFE_IN_RULES: Final = _SAFE + "?#"
+MOVED_PERMANENTLY: Final = 301
+_URL_SAFE_CHARACTERS: Final = "/-_.~!$&'()*+,;=:@"
+_RULE_URL_SAFE_CHARACTERS: Final = _URL_SAFE_CHARACTERS + "?#"
 """A rule's replacement text may start a query or a fragment, as in `resize?key=` or `#!/`."""
 
 
@@ -23,7 +23,7 @@ class Redirect(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
 
     host: str = ""
     protocol: str = ""
-    code: int = MOVED
+    code: int = MOVED_PERMANENTLY
     prefix: str | None = None  # replaces the prefix that the rule matched
     key: str | None = None  # replaces the whole key
     code_implied: bool = False  # `code` is the default, and is omitted from responses
@@ -70,7 +70,7 @@ def build_redirect_url(rule: RoutingRule, key: str, *, protocol: str, host: str)
     elif redirect.prefix is not None:
         replacement, key = redirect.prefix, key[len(rule.prefix or "") :]
     target = f"{redirect.protocol or protocol}://{redirect.host or host}"
-    return f"{target}/{quote(replacement, safe=_SAFE_IN_RULES)}{quote(key, safe=_SAFE)}"
+    return f"{target}/{quote(replacement, safe=_RULE_URL_SAFE_CHARACTERS)}{quote(key, safe=_URL_SAFE_CHARACTERS)}"
 
 
 def directory_redirect_location(key: str) -> str:
@@ -78,5 +78,5 @@ def directory_redirect_location(key: str) -> str:
 
     A leading slash in the key is escaped, because browsers treat "//" as the start of a host name.
     """
-    path = quote(key, safe=_SAFE)
+    path = quote(key, safe=_URL_SAFE_CHARACTERS)
     return f"/%2F{path[1:]}/" if path.startswith("/") else f"/{path}/"

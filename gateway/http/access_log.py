@@ -18,19 +18,19 @@ from placement.runtime.clock import Clock
 
 logger = logging.getLogger("ostraka.http")
 
-_FLUSH_SECONDS = 0.5
+_FLUSH_DELAY_SECONDS = 0.5
 _FLUSH_LINES = 512
 _WAITING_BYTES_MAX = 8 * 1024 * 1024
 _PIPE_WRITE_BYTES = 4096
 """The largest atomic write to a pipe (PIPE_BUF). It keeps workers' lines from mixing."""
 _AGENT_CHARACTERS_MAX = 256
 _TARGET_CHARACTERS_MAX = 2048
-_CLOSE_SECONDS = 5.0
-_REOPEN = b""
+_CLOSE_TIMEOUT_SECONDS = 5.0
+_REOPEN_SENTINEL = b""
 """A marker in the writer thread's queue that tells it to reopen the file."""
 _STDOUT = 1
-_KEY_SAFE = "!$&'()*+,-./:;=@_~"
-_UNQUOTED = re.compile(rf"[A-Za-z0-9{re.escape(_KEY_SAFE)}]*", re.ASCII)
+_KEY_SAFE_CHARACTERS = "!$&'()*+,-./:;=@_~"
+_SAFE_TEXT_PATTERN = re.compile(rf"[A-Za-z0-9{re.escape(_KEY_SAFE_CHARACTERS)}]*", re.ASCII)
 """Matches text that needs no percent-encoding."""
 
 
@@ -54,15 +54,15 @@ def _format_time(seconds: int) -> str:
 
 @lru_cache(maxsize=256)
 def _quote_agent(agent: str) -> str:
-    return quote(agent, safe=" " + _KEY_SAFE)
+    return quote(agent, safe=" " + _KEY_SAFE_CHARACTERS)
 
 
 def _quote_field(text: str) -> str:
     if not text:
         return "-"
-    if len(text) <= _TARGET_CHARACTERS_MAX and _UNQUOTED.fullmatch(text) is not None:
+    if len(text) <= _TARGET_CHARACTERS_MAX and _SAFE_TEXT_PATTERN.fullmatch(text) is not None:
         return text
-    return quote(text[:_TARGET_CHARACTERS_MAX], safe=_KEY_SAFE, errors="replace")
+    return quote(text[:_TARGET_CHARACTERS_MAX], safe=_KEY_SAFE_CHARACTERS, errors="replace")
 
 
 _quote_cached = lru_cache(maxsize=256)(_quote_field)
@@ -102,7 +102,7 @@ class AccessLog:
         if len(self._lines) >= _FLUSH_LINES:
             self.flush()
         elif self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(_FLUSH_SECONDS, self.flush)
+            self._timer = asyncio.get_running_loop().call_later(_FLUSH_DELAY_SECONDS, self.flush)
 
     def flush(self) -> None:
         """Pass the buffered lines to the writer thread."""
@@ -125,13 +125,13 @@ class AccessLog:
     def reopen(self) -> None:
         """Reopen the log file after it has been rotated."""
         self.flush()
-        self._queue.put(_REOPEN)
+        self._queue.put(_REOPEN_SENTINEL)
 
     async def close(self) -> None:
         """Write the remaining lines, waiting at most a few seconds."""
         self.flush()
         self._queue.put(None)
-        await asyncio.to_thread(self._thread.join, _CLOSE_SECONDS)
+        await asyncio.to_thread(self._thread.join, _CLOSE_TIMEOUT_SECONDS)
 
     def _open(self) -> int:
         if self._path is None:
@@ -141,7 +141,7 @@ class AccessLog:
 
     def _run_write_loop(self) -> None:
         while (block := self._queue.get()) is not None:
-            if block is _REOPEN:
+            if block is _REOPEN_SENTINEL:
                 self._replace_file()
                 continue
             self._write_block(block)

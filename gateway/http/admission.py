@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 STREAM_ABOVE_UNSENT_BYTES: Final = 8 << 20
-"""While more than this waits for clients in whole bodies, new responses should be streamed."""
+"""New responses should be streamed while unsent, fully buffered bodies exceed this total size."""
 
 
 class StalledResponse(NamedTuple):
@@ -53,7 +53,7 @@ class AdmissionControl(msgspec.Struct):
     body_bytes: int = 0
     rejected_total: int = 0
     unsent_body_bytes: int = 0
-    """The size of the whole response bodies that wait for their clients."""
+    """The total size of fully buffered response bodies that have not been sent yet."""
 
     def body_memory_cost_bytes(self, size_bytes: int | None) -> int:
         """Return the memory charged for a body of this length, which is None for a chunked body."""

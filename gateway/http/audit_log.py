@@ -19,9 +19,9 @@ from placement.runtime.clock import Clock
 WAITING_BYTES_MAX: Final = 8 << 20
 """Limit on the lines queued for a webhook. Further lines are dropped and counted."""
 MESSAGE_LINES_MAX: Final = 500
-_GATHER_SECONDS: Final = 0.5
-_PAUSE_SECONDS_MAX: Final = 30.0
-_CLOSE_SECONDS: Final = 5.0
+_BATCH_DELAY_SECONDS: Final = 0.5
+_RETRY_DELAY_SECONDS_MAX: Final = 30.0
+_CLOSE_TIMEOUT_SECONDS: Final = 5.0
 _TEXT_CHARACTERS_MAX: Final = 2048
 _UNAUTHENTICATED_CODES: Final = frozenset(
     {
@@ -199,7 +199,7 @@ class WebhookSink:
         if self._pause is not None:
             self._pause.cancel()  # Retry immediately, because this is the last chance.
         if self._sending is not None:
-            _, late = await asyncio.wait({self._sending}, timeout=_CLOSE_SECONDS)
+            _, late = await asyncio.wait({self._sending}, timeout=_CLOSE_TIMEOUT_SECONDS)
             for task in late:
                 task.cancel()
         if self._waiting:
@@ -208,19 +208,19 @@ class WebhookSink:
         self._webhooks.close()
 
     async def _send_batches(self) -> None:
-        pause = _GATHER_SECONDS
-        await self._sleep(_GATHER_SECONDS)
+        pause = _BATCH_DELAY_SECONDS
+        await self._sleep(_BATCH_DELAY_SECONDS)
         while self._waiting:
             batch = list(islice(self._waiting, MESSAGE_LINES_MAX))
             try:
                 await self._webhooks.post(self._webhook, "".join(batch).encode())
             except DeliveryFailed as error:
-                if pause == _GATHER_SECONDS:
+                if pause == _BATCH_DELAY_SECONDS:
                     log.warning("cannot deliver the audit log to the webhook (retrying): %s", error)
-                pause = min(pause * 2, _PAUSE_SECONDS_MAX)
+                pause = min(pause * 2, _RETRY_DELAY_SECONDS_MAX)
                 await self._sleep(pause)
                 continue
-            pause = _GATHER_SECONDS
+            pause = _BATCH_DELAY_SECONDS
             for line in batch:
                 self._waiting.popleft()
                 self._waiting_bytes -= len(line)
@@ -228,7 +228,7 @@ class WebhookSink:
     async def _sleep(self, seconds: float) -> None:
         """Sleep for `seconds` or until `close` is called. After that, sleep only briefly."""
         if self._closing:
-            seconds = min(seconds, _GATHER_SECONDS)
+            seconds = min(seconds, _BATCH_DELAY_SECONDS)
         self._pause = asyncio.ensure_future(self._clock.sleep(seconds))
         try:
             await asyncio.wait({self._pause})

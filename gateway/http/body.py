@@ -7,13 +7,13 @@ from gateway.http.chunked import ChunkedDecoder
 from gateway.http.message import BodyTooLargeError
 from gateway.s3.errors import ClientDisconnected
 
-_PIECE_BYTES = 64 * 1024
+_READ_SIZE_BYTES = 64 * 1024
 
 
 class BodySource(Protocol):
     """The connection that a request body is received from."""
 
-    def body_wanted(self) -> None:
+    def on_body_reader_waiting(self) -> None:
         """Send 100 Continue if it is due and resume reading, because a reader is waiting."""
         ...
 
@@ -29,7 +29,7 @@ class NoBody:
     async def read_all(self, limit_bytes: int) -> bytes:
         return b""
 
-    def take_now(self) -> bytes | None:
+    def take_if_received(self) -> bytes | None:
         return b""
 
 
@@ -91,7 +91,7 @@ class RequestBody:
         self._target = buffer
         self._filled_bytes = count
         self._waiter = self._loop.create_future()
-        self._source.body_wanted()
+        self._source.on_body_reader_waiting()
         try:
             await self._waiter
         finally:
@@ -102,7 +102,7 @@ class RequestBody:
     async def read_all(self, limit_bytes: int) -> bytes:
         if self.size_bytes is not None and self.size_bytes > limit_bytes:
             raise BodyTooLargeError
-        now = self.take_now()
+        now = self.take_if_received()
         if now is not None:
             if len(now) > limit_bytes:
                 raise BodyTooLargeError
@@ -112,14 +112,14 @@ class RequestBody:
             await self.read_into(memoryview(whole))
             return bytes(whole)
         pieces = bytearray()
-        piece = bytearray(min(_PIECE_BYTES, limit_bytes + 1))
+        piece = bytearray(min(_READ_SIZE_BYTES, limit_bytes + 1))
         while count := await self.read_into(memoryview(piece)):
             pieces += memoryview(piece)[:count]
             if len(pieces) > limit_bytes:
                 raise BodyTooLargeError
         return bytes(pieces)
 
-    def take_now(self) -> bytes | None:
+    def take_if_received(self) -> bytes | None:
         if not self.complete:
             return None
         buffered, self._buffered = self._buffered, b""

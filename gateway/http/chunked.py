@@ -10,7 +10,9 @@ _LINE_BYTES_MAX = 4096
 _TRAILERS_BYTES_MAX = 8192
 _SIZE_DIGITS_MAX = 15
 _HEX = frozenset(b"0123456789abcdefABCDEF")
-_TOKEN = frozenset(b"!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ")
+_HEADER_NAME_CHARACTERS = frozenset(
+    b"!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
+)
 
 
 class ChunkedDecoder:
@@ -89,7 +91,7 @@ class ChunkedDecoder:
             self._trailers_bytes > _TRAILERS_BYTES_MAX
             or not colon
             or not name
-            or not _TOKEN.issuperset(name)
+            or not _HEADER_NAME_CHARACTERS.issuperset(name)
         ):
             raise InvalidHttpError(BAD_CHUNK)
         _reject_control_characters(value)

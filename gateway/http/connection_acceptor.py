@@ -15,14 +15,14 @@ from gateway.http.trusted_proxies import TrustedProxies
 from placement.runtime.clock import call_at_tick
 
 BACKLOG = 4096
-ACCEPTS_MAX = 64
+ACCEPTS_PER_ITERATION_MAX = 64
 """Maximum number of connections accepted per event loop iteration."""
-PAUSE_SECONDS = 0.1
+ACCEPT_RETRY_DELAY_SECONDS = 0.1
 """How long accepting pauses after the process runs out of descriptors or memory."""
 WORKER_CHECK_SECONDS = 0.25
 """How often a worker checks for offline workers, whose pending connections it then accepts."""
 IDLE_WORKER_CHECK_SECONDS = 1.0
-"""How often a worker makes the same check while no worker has a connection."""
+"""How often a worker checks for offline workers while no worker has a connection."""
 
 _RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 
@@ -120,7 +120,7 @@ class ConnectionAcceptor:
         balancer = self._balancer
         if balancer is not None:
             self._receive_handovers()  # Include handed-over connections in this worker's count.
-        for _ in range(ACCEPTS_MAX):
+        for _ in range(ACCEPTS_PER_ITERATION_MAX):
             try:
                 connection, _ = listener.accept()
             except (BlockingIOError, ConnectionAbortedError):
@@ -139,7 +139,7 @@ class ConnectionAcceptor:
                 if self._pause is not None:
                     self._pause.cancel()
                 self._pause = self._loop.call_later(
-                    PAUSE_SECONDS,
+                    ACCEPT_RETRY_DELAY_SECONDS,
                     self._loop.add_reader,
                     self._listener,
                     self._accept,

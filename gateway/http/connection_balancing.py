@@ -18,12 +18,12 @@ from collections.abc import Callable, Mapping, Sequence
 
 from placement.runtime.system_calls import create_memory_file
 
-TOLERANCE = 8
-"""A worker hands connections over only if it has over 1/TOLERANCE more than another.
+IMBALANCE_TOLERANCE_DIVISOR = 8
+"""With divisor N, a worker hands connections over only if it has over 1/N more than another.
 
 A handover costs as much as a small request.
 """
-OFFLINE = 0xFFFFFFFF
+OFFLINE_WORKER_SENTINEL = 0xFFFFFFFF
 """The connection count that marks a worker as offline."""
 
 
@@ -36,13 +36,15 @@ def create_shared_connection_counts(workers: int) -> int:
 
 def mark_worker_offline(counts: int, number: int) -> None:
     """Mark an exited or hung worker as offline in the shared memory with descriptor `counts`."""
-    os.pwrite(counts, OFFLINE.to_bytes(4, sys.byteorder), 4 * number)
+    os.pwrite(counts, OFFLINE_WORKER_SENTINEL.to_bytes(4, sys.byteorder), 4 * number)
 
 
 def choose_worker(own_count: int, counts: Sequence[int]) -> int | None:
     """Return the worker that should take a new connection, or None to keep it here."""
     fewest = min(counts)
-    return counts.index(fewest) if own_count - fewest > fewest // TOLERANCE else None
+    return (
+        counts.index(fewest) if own_count - fewest > fewest // IMBALANCE_TOLERANCE_DIVISOR else None
+    )
 
 
 class ConnectionBalancer:
@@ -84,7 +86,9 @@ class ConnectionBalancer:
     def offline_listeners(self) -> set[socket.socket]:
         counts = self._counts.tolist()
         return {
-            listener for number, listener in self._listeners.items() if counts[number] == OFFLINE
+            listener
+            for number, listener in self._listeners.items()
+            if counts[number] == OFFLINE_WORKER_SENTINEL
         }
 
     def hand_over(self, connection: socket.socket, own_count: int) -> bool:
@@ -94,10 +98,10 @@ class ConnectionBalancer:
             try:
                 self.socket.sendmsg([b"c"], [rights], 0, self._path_of(to))
             except OSError:
-                self._counts[to] = OFFLINE
+                self._counts[to] = OFFLINE_WORKER_SENTINEL
                 continue
             # Count it for the receiver, so that a hung worker does not appear idle forever.
-            self._counts[to] = min(self._counts[to] + 1, OFFLINE)
+            self._counts[to] = min(self._counts[to] + 1, OFFLINE_WORKER_SENTINEL)
             connection.close()
             return True
         return False
@@ -112,7 +116,7 @@ class ConnectionBalancer:
 
     def leave(self) -> None:
         """Stop further handovers to this worker. Connections already sent can still be received."""
-        self._counts[self._number] = OFFLINE
+        self._counts[self._number] = OFFLINE_WORKER_SENTINEL
         os.unlink(self._path_of(self._number))
 
     def close(self) -> None:

@@ -29,7 +29,7 @@ class InvalidHttpError(Exception):
 # Codes and messages follow the Amazon S3 API Reference, "Error responses", where it defines them.
 BAD_REQUEST = ErrorResponse(400, "BadRequest", "An error occurred when parsing the HTTP request.")
 BAD_CONTENT_LENGTH = ErrorResponse(400, "BadRequest", "The Content-Length header is not valid.")
-TWO_FRAMINGS = ErrorResponse(
+CONFLICTING_BODY_FRAMING = ErrorResponse(
     400, "BadRequest", "A request must not have both Content-Length and Transfer-Encoding."
 )
 BAD_HOST = ErrorResponse(400, "BadRequest", "The Host header is missing, repeated or not valid.")
@@ -56,12 +56,12 @@ REQUEST_TIMEOUT = ErrorResponse(
     "Your socket connection to the server was not read from or written to within the timeout"
     " period. Idle connections will be closed.",
 )
-TRANSFER_ENCODING = ErrorResponse(
+UNSUPPORTED_TRANSFER_ENCODING = ErrorResponse(
     501,
     "NotImplemented",
     "A header you provided implies functionality that is not implemented: Transfer-Encoding.",
 )
-HTTP_VERSION = ErrorResponse(
+UNSUPPORTED_HTTP_VERSION = ErrorResponse(
     505, "HttpVersionNotSupported", "The HTTP version is not supported; use HTTP/1.1."
 )
 SLOW_DOWN = ErrorResponse(503, "SlowDown", "Please reduce your request rate.")

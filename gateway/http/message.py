@@ -34,7 +34,7 @@ class RawBody(Protocol):
         """Read the rest of the body. Raise BodyTooLargeError if it exceeds `limit_bytes`."""
         ...
 
-    def take_now(self) -> bytes | None:
+    def take_if_received(self) -> bytes | None:
         """Take the rest of the body if it has been fully received, otherwise return None."""
         ...
 
@@ -59,7 +59,7 @@ class HttpRequest(msgspec.Struct, eq=False):
     host_id: str = ""
     tls_version: str = ""
     prefers_stream: bool = False
-    """Whether many clients are slow, so that a whole body might stay in memory for long."""
+    """Whether to stream the response to save memory, because many clients are reading slowly."""
     # Set by the application for the logs.
     operation: str = ""
     bucket: str = ""
@@ -68,8 +68,8 @@ class HttpRequest(msgspec.Struct, eq=False):
     identity: str = ""
     """The identities that an IAM action referred to."""
     error_code: str = ""
-    met_bug: bool = False
-    met_unreadable: bool = False
+    had_internal_error: bool = False
+    had_unreadable_data: bool = False
     """Whether the request needed data that could not be read."""
     deletes: Sequence[ObjectAccessLogRecord] = ()
     # Set by the protocol before `FinishedCallback` is called. Status 0 means that no response was sent.

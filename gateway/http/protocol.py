@@ -289,14 +289,14 @@ class HttpProtocol(asyncio.BufferedProtocol):
         since = self._deadline.since(self._timeout_tracking_state())
         return math.inf if since is None and self._serial else since
 
-    def dismiss(self) -> None:
+    def close_idle(self) -> None:
         """Close an idle connection early to make room. The client reconnects when it needs to."""
         assert self._phase is ConnectionPhase.HEAD
         self._close()
 
     # Called by the body.
 
-    def body_wanted(self) -> None:
+    def on_body_reader_waiting(self) -> None:
         if self._continue_due:
             self._continue_due = False
             self._writer.write(_CONTINUE)
@@ -526,7 +526,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         return self._internal_error(request)
 
     def _internal_error(self, request: HttpRequest) -> S3Response:
-        request.met_bug = True
+        request.had_internal_error = True
         request.error_code = error_responses.INTERNAL_ERROR.code
         return self._worker.error_response(error_responses.INTERNAL_ERROR, request.request_id)
 

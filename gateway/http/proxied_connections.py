@@ -6,11 +6,11 @@ from typing import Final
 
 from gateway.http.proxy_protocol import SIZE_BYTES_MAX, ProxyHeader, read_proxy_header
 
-_FIRST_BYTE_SECONDS: Final = 75.0
+_FIRST_BYTE_TIMEOUT_SECONDS: Final = 75.0
 """Time limit for the first byte. Proxies may open connections in advance."""
-_HEADER_SECONDS: Final = 3.0
+_HEADER_TIMEOUT_SECONDS: Final = 3.0
 """Time limit from the header's first byte to its last. Proxies send it in one piece."""
-_POLL_SECONDS: Final = 0.01
+_HEADER_POLL_INTERVAL_SECONDS: Final = 0.01
 
 
 def peer_ip_address(connection: socket.socket) -> str:
@@ -24,12 +24,12 @@ async def receive_proxy_header(connection: socket.socket) -> ProxyHeader:
 
     Raise ValueError if it is invalid, or OSError if the connection closes or times out first.
     """
-    async with asyncio.timeout(_FIRST_BYTE_SECONDS):
+    async with asyncio.timeout(_FIRST_BYTE_TIMEOUT_SECONDS):
         await _wait_readable(connection)
-    async with asyncio.timeout(_HEADER_SECONDS):
+    async with asyncio.timeout(_HEADER_TIMEOUT_SECONDS):
         # Poll, because peeked data stays readable and there is no event to wait for.
         while (header := read_proxy_header(_peek(connection))) is None:  # noqa: ASYNC110
-            await asyncio.sleep(_POLL_SECONDS)
+            await asyncio.sleep(_HEADER_POLL_INTERVAL_SECONDS)
     if header.size_bytes:
         connection.recv(header.size_bytes)
     return header

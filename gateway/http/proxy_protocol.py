@@ -13,19 +13,19 @@ SIZE_BYTES_MAX: Final = 4096
 """Maximum size of a PROXY header. Addresses and TLS details take a few hundred bytes."""
 _TEXT_PREFIX: Final = b"PROXY "
 _LINE_SIZE_BYTES_MAX: Final = 107
-_LINE: Final = re.compile(
+_V1_HEADER_PATTERN: Final = re.compile(
     rb"PROXY (?:UNKNOWN(?: [^\r\n]*)?|TCP([46]) ([0-9A-Fa-f:.]{2,39}) [0-9A-Fa-f:.]{2,39} "
     rb"[0-9]{1,5} [0-9]{1,5})\r\n"
 )
 _SIGNATURE: Final = b"\r\n\r\n\0\r\nQUIT\n"
 _HEAD_SIZE_BYTES: Final = 16
-_LOCAL: Final = 0x20
-_PROXY: Final = 0x21
-_ADDRESSES: Final = {0x11: (4, 12), 0x21: (16, 36)}
+_LOCAL_COMMAND: Final = 0x20
+_PROXY_COMMAND: Final = 0x21
+_ADDRESS_SIZES_BY_FAMILY: Final = {0x11: (4, 12), 0x21: (16, 36)}
 """Maps the family and transport byte to the size of one address and of the whole address block."""
-_TLS: Final = 0x20
-_TLS_VERSION: Final = 0x21
-_OVER_TLS: Final = 0x01
+_TLV_TYPE_TLS: Final = 0x20
+_TLV_TYPE_TLS_VERSION: Final = 0x21
+_CLIENT_USED_TLS_FLAG: Final = 0x01
 
 
 class ProxyHeader(NamedTuple):
@@ -68,7 +68,7 @@ def _parse_v1_text_header(data: bytes) -> ProxyHeader | None:
         if len(data) >= _LINE_SIZE_BYTES_MAX:
             raise ValueError("the PROXY header line is too long")
         return None
-    match = _LINE.fullmatch(data[:end])
+    match = _V1_HEADER_PATTERN.fullmatch(data[:end])
     if match is None:
         raise ValueError("the PROXY header line is not valid")
     if match[1] is None:
@@ -84,19 +84,19 @@ def _parse_v2_binary_header(data: bytes) -> ProxyHeader | None:
         return None
     command, kind = data[12], data[13]
     end = _HEAD_SIZE_BYTES + int.from_bytes(data[14:16], "big")
-    if command not in (_LOCAL, _PROXY) or end > SIZE_BYTES_MAX:
+    if command not in (_LOCAL_COMMAND, _PROXY_COMMAND) or end > SIZE_BYTES_MAX:
         raise ValueError("the PROXY header has an unsupported version or is too long")
     if len(data) < end:
         return None
-    if command == _LOCAL:
+    if command == _LOCAL_COMMAND:
         return ProxyHeader(end)
-    if kind not in _ADDRESSES:  # Not TCP, so there is no usable client address.
+    if kind not in _ADDRESS_SIZES_BY_FAMILY:  # Not TCP, so there is no usable client address.
         return ProxyHeader(end)
-    size_bytes, both_size_bytes = _ADDRESSES[kind]
+    size_bytes, both_size_bytes = _ADDRESS_SIZES_BY_FAMILY[kind]
     payload = data[_HEAD_SIZE_BYTES:end]
     if len(payload) < both_size_bytes:
         raise ValueError("the addresses in the PROXY header are truncated")
-    secure, version = _parse_tls_field(_parse_tlvs(payload[both_size_bytes:]).get(_TLS))
+    secure, version = _parse_tls_field(_parse_tlvs(payload[both_size_bytes:]).get(_TLV_TYPE_TLS))
     return ProxyHeader(end, str(ip_address(payload[:size_bytes])), secure, version)
 
 
@@ -106,9 +106,9 @@ def _parse_tls_field(value: bytes | None) -> tuple[bool | None, str]:
         return None, ""
     if len(value) < 5:
         raise ValueError("the TLS field in the PROXY header is truncated")
-    if not value[0] & _OVER_TLS:
+    if not value[0] & _CLIENT_USED_TLS_FLAG:
         return False, ""
-    version = _parse_tlvs(value[5:]).get(_TLS_VERSION, b"").decode("latin-1")
+    version = _parse_tlvs(value[5:]).get(_TLV_TYPE_TLS_VERSION, b"").decode("latin-1")
     return True, version.removeprefix("TLSv")
 
 

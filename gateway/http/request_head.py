@@ -15,11 +15,11 @@ from gateway.http.error_responses import InvalidHttpError
 END_OF_HEAD = b"\r\n\r\n"
 
 _CONTENT_LENGTH_MAX = (1 << 63) - 1
-_HOST = re.compile(r"[A-Za-z0-9._~%:\[\]-]*")
-_FIRST_BYTES = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZ\r")
-_HASH = ord("#")
+_HOST_PATTERN = re.compile(r"[A-Za-z0-9._~%:\[\]-]*")
+_VALID_FIRST_BYTES = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZ\r")
+_URL_FRAGMENT_MARK = ord("#")
 """The byte "#", as an int because searching bytes for an int is faster."""
-_LINES_MAX = 512
+_CACHED_LINES_MAX = 512
 _LINE_CHARACTERS_MAX = 256
 _CACHEABLE_HEADERS = frozenset(
     {
@@ -29,7 +29,7 @@ _CACHEABLE_HEADERS = frozenset(
     }
 )
 """Headers whose values repeat across many requests, so their parsed lines are cached."""
-_HOSTS_MAX = 512
+_CACHED_HOSTS_MAX = 512
 
 
 class RequestHead(msgspec.Struct, eq=False, gc=False):
@@ -66,12 +66,12 @@ class HeadParser:
         if not is_http11 and version != b"HTTP/1.0":
             known = version.startswith(b"HTTP/") and len(version) == 8
             raise InvalidHttpError(
-                error_responses.HTTP_VERSION if known else error_responses.BAD_REQUEST
+                error_responses.UNSUPPORTED_HTTP_VERSION if known else error_responses.BAD_REQUEST
             )
         headers = self._parse_headers(data)
         if target[:1] != b"/":
             target = _convert_target_to_origin_form(target, headers)
-        elif _HASH in target:
+        elif _URL_FRAGMENT_MARK in target:
             raise InvalidHttpError(error_responses.BAD_TARGET)
         host = headers.get("host")
         if host is not None:
@@ -113,7 +113,7 @@ class HeadParser:
         name, _, value = line.partition(":")
         name, value = name.lower(), value.strip(" \t")
         if name in _CACHEABLE_HEADERS and len(line) <= _LINE_CHARACTERS_MAX:
-            if len(self._lines) >= _LINES_MAX:
+            if len(self._lines) >= _CACHED_LINES_MAX:
                 self._lines.clear()
             self._lines[line] = name, value
         return name, value
@@ -121,9 +121,9 @@ class HeadParser:
     def _check_host(self, host: str) -> None:
         if host in self._hosts:
             return
-        if not _HOST.fullmatch(host):
+        if not _HOST_PATTERN.fullmatch(host):
             raise InvalidHttpError(error_responses.BAD_HOST)
-        if len(self._hosts) < _HOSTS_MAX:
+        if len(self._hosts) < _CACHED_HOSTS_MAX:
             self._hosts.add(host)
 
 
@@ -182,7 +182,7 @@ def _join_repeated_headers(pairs: list[tuple[str, str]]) -> dict[str, str]:
 
 def is_invalid_head_prefix(data: bytes) -> bool:
     """Return whether an incomplete request head is already certain to be invalid."""
-    return data[0] not in _FIRST_BYTES or b"\n\n" in data
+    return data[0] not in _VALID_FIRST_BYTES or b"\n\n" in data
 
 
 def _convert_target_to_origin_form(target: bytes, headers: dict[str, str]) -> bytes:
@@ -211,11 +211,11 @@ def _parse_body_framing(headers: dict[str, str], is_http11: bool) -> tuple[int |
     coding = headers.get("transfer-encoding")
     if coding is not None:
         if length is not None:
-            raise InvalidHttpError(error_responses.TWO_FRAMINGS)
+            raise InvalidHttpError(error_responses.CONFLICTING_BODY_FRAMING)
         if not is_http11:
             raise InvalidHttpError(error_responses.BAD_REQUEST)
         if coding.lower() != "chunked":
-            raise InvalidHttpError(error_responses.TRANSFER_ENCODING)
+            raise InvalidHttpError(error_responses.UNSUPPORTED_TRANSFER_ENCODING)
         return None, True
     if length is None:
         return None, False

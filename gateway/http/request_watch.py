@@ -17,7 +17,7 @@ WATCHER_TIMEOUT_SECONDS: Final = 10.0
 WATCHERS_MAX: Final = 8
 BUFFERED_REQUESTS_MAX: Final = 2000
 STATS_ENTRIES_MAX: Final = 1000
-OTHERS: Final = "…"
+STATS_OVERFLOW_LABEL: Final = "…"
 """The catch-all name for requests counted after `STATS_ENTRIES_MAX` is reached."""
 _KEY_CHARACTERS_MAX: Final = 1024
 
@@ -96,7 +96,7 @@ class _Watcher:
         self.stats: dict[tuple[str, str], OperationStats] = {}
         self.lost = 0
 
-    def note(self, request: HttpRequest, at_ms: int) -> None:
+    def record_request(self, request: HttpRequest, at_ms: int) -> None:
         if not self.poll.filter.matches(request):
             return
         if self.poll.counts:
@@ -109,7 +109,7 @@ class _Watcher:
     def _add_request_to_stats(self, request: HttpRequest) -> None:
         name = (request.operation or "-", request.bucket)
         if name not in self.stats and len(self.stats) >= STATS_ENTRIES_MAX:
-            name = (OTHERS, OTHERS)
+            name = (STATS_OVERFLOW_LABEL, STATS_OVERFLOW_LABEL)
         stats = self.stats.setdefault(name, OperationStats())
         stats.requests += 1
         stats.errors += request.status >= 400 or request.status == 0
@@ -122,7 +122,7 @@ class _Watcher:
 class RequestTraceCollector:
     """Collects one process's finished requests for operators who are tracing them.
 
-    Call `note` only while `is_on` is set.
+    Call `record_request` only while `is_on` is set.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -130,7 +130,7 @@ class RequestTraceCollector:
         self._clock = clock
         self._watchers: dict[str, _Watcher] = {}
 
-    def note(self, request: HttpRequest) -> None:
+    def record_request(self, request: HttpRequest) -> None:
         """Pass a finished request to all watchers. Call this on the event loop."""
         now, at_ms = self._clock.monotonic(), self._clock.now_ms()
         for name, watcher in tuple(self._watchers.items()):
@@ -138,7 +138,7 @@ class RequestTraceCollector:
                 del self._watchers[name]
                 self.is_on = bool(self._watchers)
             else:
-                watcher.note(request, at_ms)
+                watcher.record_request(request, at_ms)
 
     def collect(self, poll: TracePoll) -> TraceSample:
         """Return and clear the requests traced for a client. Its first poll starts the trace."""

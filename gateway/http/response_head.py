@@ -11,7 +11,7 @@ RETRY_AFTER_SECONDS = 1
 _STATUS_LINES = {
     status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n" for status in HTTPStatus
 }
-_BODILESS = frozenset((204, 304))
+_STATUSES_WITHOUT_BODY = frozenset((204, 304))
 
 
 class UnsafeHeaderError(Exception):
@@ -20,7 +20,7 @@ class UnsafeHeaderError(Exception):
 
 def has_body(method: str, status: int) -> bool:
     """Return whether a response with this status to this method has a body (RFC 9110, 6.4.1)."""
-    return method != "HEAD" and status not in _BODILESS
+    return method != "HEAD" and status not in _STATUSES_WITHOUT_BODY
 
 
 def format_shared_headers(*, now_seconds: float, host_id: str) -> str:
@@ -44,7 +44,11 @@ def encode_head(
     status = response.status
     start = _STATUS_LINES.get(status) or f"HTTP/1.1 {status} \r\n"
     # A 204 must not have a Content-Length. For a 304 it is optional and easy to get wrong.
-    size = "" if length is None or status in _BODILESS else f"Content-Length: {length}\r\n"
+    size = (
+        ""
+        if length is None or status in _STATUSES_WITHOUT_BODY
+        else f"Content-Length: {length}\r\n"
+    )
     end = "\r\n" if keep_alive else "Connection: close\r\n\r\n"
     try:
         return f"{start}{fixed}x-amz-request-id: {request_id}\r\n{lines}{size}{end}".encode(

@@ -16,23 +16,23 @@ from placement.runtime.system_calls import limit_unsent_bytes, unacknowledged_by
 
 logger = logging.getLogger("ostraka.http")
 
-_JOIN_BYTES_MAX = 64 * 1024
+_BODY_JOINED_TO_HEAD_BYTES_MAX = 64 * 1024
 """Largest body that is joined to its head. Larger ones are written separately, uncopied."""
-_GATHERED_BYTES_MAX = 4096
+_DEFERRED_SEND_BYTES_MAX = 4096
 """Size below which a response stays buffered until the end of the event loop iteration.
 
 Sending it earlier would wake a client, which could take the CPU while other responses are still
 pending.
 """
-_WAKE_UP_BYTES = 4096
-"""How much a plain transport gets once its socket is full, so that it reports the next room."""
+_FULL_SOCKET_QUEUE_BYTES = 4096
+"""Bytes queued on a non-TLS transport whose socket is full, so that it signals when it drains."""
 _TLS_SLICE_BYTES = 256 * 1024
 """How much is encrypted at once. The transport keeps at most one slice for a stalled client."""
-_CROWD_REQUESTS = 64
-"""With more requests than this in progress, the two limits below apply."""
-_CROWD_TLS_SLICE_BYTES = 32 * 1024
-_CROWD_KERNEL_UNSENT_BYTES = 1024 * 1024
-"""The kernel would otherwise queue up to 4 MiB for each stalled client."""
+_HIGH_LOAD_REQUEST_THRESHOLD = 64
+"""Above this many concurrent requests, TLS writes and kernel send queues are kept smaller."""
+_HIGH_LOAD_TLS_SLICE_BYTES = 32 * 1024
+_HIGH_LOAD_KERNEL_UNSENT_BYTES = 1024 * 1024
+"""Limit on a socket's send queue under load. By default, a stalled client can hold 4 MiB."""
 _WRITEV_BUFFERS_MAX = 1024
 _LAST_CHUNK = b"0\r\n\r\n"
 
@@ -79,7 +79,7 @@ class ResponseWriter:
         the TLS handshake is still buffered."""
         self._secure = secure
         self._gathers = True
-        self._transport.set_write_buffer_limits(high=_GATHERED_BYTES_MAX, low=0)
+        self._transport.set_write_buffer_limits(high=_DEFERRED_SEND_BYTES_MAX, low=0)
 
     def pause(self) -> None:
         """Record that the transport's buffer is above its limit."""
@@ -105,7 +105,7 @@ class ResponseWriter:
     def write_whole(self, head: bytes, body: bytes) -> None:
         """Write a response's head and body in one call."""
         self._written_bytes += len(head) + len(body)
-        if len(body) <= _JOIN_BYTES_MAX:
+        if len(body) <= _BODY_JOINED_TO_HEAD_BYTES_MAX:
             self._transport.write(head + body)
         else:
             self._transport.writelines((head, body))
@@ -134,7 +134,7 @@ class ResponseWriter:
             self._admission.unsent_body_bytes -= body_bytes
 
     def check_stall(self) -> int | None:
-        """Return the `body_bytes` of a drain that has lasted since the previous call, or None."""
+        """Return the buffered body's size if sending is blocked since the last check, or None."""
         previous, self._checked_waiter = self._checked_waiter, self._waiter
         return None if previous is None or previous.done() else self._body_bytes
 
@@ -166,7 +166,7 @@ class ResponseWriter:
             return False
         except DataUnreadable as error:
             logger.warning("request %s: the response was aborted: %s", request.request_id, error)
-            request.met_unreadable = True
+            request.had_unreadable_data = True
             request.error_code = ErrorCode.SERVICE_UNAVAILABLE.code
             return False
         except Exception:
@@ -186,7 +186,7 @@ class ResponseWriter:
                 "request %s: the response body does not match its Content-Length",
                 request.request_id,
             )
-            request.met_bug = True
+            request.had_internal_error = True
             request.error_code = INTERNAL_ERROR.code
             return False
         return True
@@ -211,13 +211,13 @@ class ResponseWriter:
         transport = self._transport
         if transport.is_closing():
             raise ClientDisconnected
-        is_crowded = self._admission.requests > _CROWD_REQUESTS
-        if is_crowded != self._is_kernel_limited:
-            self._limit_kernel_queue(is_limited=is_crowded)
+        is_under_high_load = self._admission.requests > _HIGH_LOAD_REQUEST_THRESHOLD
+        if is_under_high_load != self._is_kernel_limited:
+            self._limit_kernel_queue(is_limited=is_under_high_load)
         size = sum(map(len, group))
         rest: Sequence[Buffer] = group
         if self._secure:
-            slice_bytes = _CROWD_TLS_SLICE_BYTES if is_crowded else _TLS_SLICE_BYTES
+            slice_bytes = _HIGH_LOAD_TLS_SLICE_BYTES if is_under_high_load else _TLS_SLICE_BYTES
             if head:
                 transport.write(head)
             while rest and not self._paused:
@@ -226,7 +226,7 @@ class ResponseWriter:
         else:
             rest = self._write_to_socket([head, *group] if head else group)
             if rest:
-                front, rest = split_buffers(rest, len(head) + _WAKE_UP_BYTES)
+                front, rest = split_buffers(rest, len(head) + _FULL_SOCKET_QUEUE_BYTES)
                 transport.write(b"".join(front))
         group.decline(sum(map(len, rest)))
         size -= group.declined_bytes
@@ -251,7 +251,7 @@ class ResponseWriter:
         self._is_kernel_limited = is_limited
         connection = self._transport.get_extra_info("socket")
         if connection.family != socket.AF_UNIX:
-            limit_unsent_bytes(connection, _CROWD_KERNEL_UNSENT_BYTES if is_limited else 0)
+            limit_unsent_bytes(connection, _HIGH_LOAD_KERNEL_UNSENT_BYTES if is_limited else 0)
 
     def unsent_bytes(self) -> int:
         """Return the number of bytes still buffered in the transport."""

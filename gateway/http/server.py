@@ -21,7 +21,7 @@ from gateway.http.worker_state import WorkerState
 from placement.runtime.clock import Clock, Randomness, pause_until_tick
 from placement.runtime.tls import server_context
 
-_CANCELLED_SECONDS = 2.0
+_CANCEL_TIMEOUT_SECONDS = 2.0
 """How long cancelled requests may take to clean up."""
 
 
@@ -188,4 +188,4 @@ async def _abort_connections(worker: WorkerState) -> None:
     for task in running:
         task.cancel()
     if running:
-        await asyncio.wait(running, timeout=_CANCELLED_SECONDS)
+        await asyncio.wait(running, timeout=_CANCEL_TIMEOUT_SECONDS)

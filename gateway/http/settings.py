@@ -20,9 +20,9 @@ class HttpSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The process's descriptor limit. A quarter is reserved for files and other sockets."""
     requests_max: int = 1280
     stalled_responses_max: int = 1024
-    """Further responses that wait for their clients are aborted, to leave room for fast clients."""
+    """Maximum number of responses blocked by slow clients. Any beyond this number are aborted."""
     stalled_body_bytes_max: int = 32 * 1024 * 1024
-    """Limit on the whole bodies of stalled responses. TLS doubles their memory."""
+    """Maximum total size of buffered bodies blocked by slow clients. TLS doubles their memory."""
     body_memory_bytes_max: int = 256 * 1024 * 1024
     body_memory_request_bytes_max: int = 4 * 1024 * 1024
     """The largest body that an operation buffers completely, which is CompleteMultipartUpload's."""

@@ -6,7 +6,7 @@ import ssl
 
 from placement.runtime.tls_transport import TlsTransport, complete_handshake
 
-HANDSHAKE_SECONDS = 60.0
+HANDSHAKE_TIMEOUT_SECONDS = 60.0
 
 
 class _LingeringTlsTransport(TlsTransport):
@@ -55,5 +55,7 @@ async def accept_tls(
     """Perform the server's handshake on a connection, and start `protocol`. Raises OSError."""
     loop = asyncio.get_running_loop()
     handshake: asyncio.Future[None] = loop.create_future()
-    transport = _LingeringTlsTransport(protocol, context, None, handshake, HANDSHAKE_SECONDS)
+    transport = _LingeringTlsTransport(
+        protocol, context, None, handshake, HANDSHAKE_TIMEOUT_SECONDS
+    )
     await complete_handshake(loop.connect_accepted_socket(lambda: transport, connection), handshake)

@@ -12,16 +12,18 @@ from typing import Final, NamedTuple
 
 from gateway.http.error_responses import BAD_FORWARDING, InvalidHttpError
 
-UNKNOWN: Final = "unknown"
+UNKNOWN_ADDRESS: Final = "unknown"
 """The address used when a proxy hides the client's. It matches no network in a policy."""
 _HOPS_MAX: Final = 32
 """Maximum number of chained proxies that are followed."""
-_NODE: Final = re.compile(r"(?:\[([0-9A-Fa-f:.]+)\]|([0-9.]+))(?::[0-9]{1,5})?", re.ASCII)
+_ADDRESS_AND_PORT_PATTERN: Final = re.compile(
+    r"(?:\[([0-9A-Fa-f:.]+)\]|([0-9.]+))(?::[0-9]{1,5})?", re.ASCII
+)
 _ADDRESS_CHARACTERS_MAX: Final = 45
-_PAIR: Final = re.compile(
+_FORWARDED_PARAMETER_PATTERN: Final = re.compile(
     r'[ \t]*(?:([!#$%&\'*+.^_`|~0-9A-Za-z-]+)=(?:"((?:[^"\\]|\\.)*)"|([^\s",;=]*)))?[ \t]*([,;]|$)'
 )
-_HOST: Final = re.compile(r"[A-Za-z0-9._~%:\[\]-]{1,262}")
+_HOST_PATTERN: Final = re.compile(r"[A-Za-z0-9._~%:\[\]-]{1,262}")
 _DEFAULT_PORTS: Final = {True: "443", False: "80"}
 
 
@@ -95,7 +97,7 @@ class TrustedProxies:
     def _client_from_forwarded_header(self, text: str, peer: str) -> _ForwardedValues:
         """Determine the client from a Forwarded header, or raise InvalidHttpError."""
         elements = _parse_forwarded(text)
-        nodes = [each.get("for", UNKNOWN) for each in elements]
+        nodes = [each.get("for", UNKNOWN_ADDRESS) for each in elements]
         # The header gives only the protocol or host.
         if not any("for" in each for each in elements):
             return _ForwardedValues(
@@ -108,10 +110,10 @@ class TrustedProxies:
     def _find_client(self, nodes: Sequence[str]) -> tuple[str, int]:
         """Return the last address that is not a trusted proxy, and the number of proxies after it.
         Earlier entries come from that client and could be forged."""
-        remote, hop = UNKNOWN, -1
+        remote, hop = UNKNOWN_ADDRESS, -1
         for node in reversed(nodes[-_HOPS_MAX:]):
-            remote, hop = parse_ip_address(node.strip()) or UNKNOWN, hop + 1
-            if remote == UNKNOWN or not self.trusts(remote):
+            remote, hop = parse_ip_address(node.strip()) or UNKNOWN_ADDRESS, hop + 1
+            if remote == UNKNOWN_ADDRESS or not self.trusts(remote):
                 break
         return remote, hop
 
@@ -119,7 +121,7 @@ class TrustedProxies:
 def parse_ip_address(node: str) -> str | None:
     """Return the IP address in `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1` or `[2001:db8::1]:80`, or
     None for other text. IPv4-mapped addresses are returned as IPv4."""
-    match = _NODE.fullmatch(node)
+    match = _ADDRESS_AND_PORT_PATTERN.fullmatch(node)
     text = node if match is None else match[1] or match[2]
     if len(text) > _ADDRESS_CHARACTERS_MAX or "%" in text:
         return None
@@ -148,7 +150,7 @@ def _forwarded_host(received: str, forwarded: str, *, secure: bool) -> str:
     """
     if not forwarded:
         return ""
-    if _HOST.fullmatch(forwarded) is None:
+    if _HOST_PATTERN.fullmatch(forwarded) is None:
         raise InvalidHttpError(BAD_FORWARDING)
     if forwarded.lower() == received.lower():
         return ""
@@ -169,7 +171,7 @@ def _parse_forwarded(text: str) -> list[dict[str, str]]:
     elements: list[dict[str, str]] = [{}]
     position = 0
     while True:
-        match = _PAIR.match(text, position)
+        match = _FORWARDED_PARAMETER_PATTERN.match(text, position)
         if match is None:
             raise InvalidHttpError(BAD_FORWARDING)
         if match[1] is not None:

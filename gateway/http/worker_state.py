@@ -21,12 +21,12 @@ from placement.runtime.stages import StageRunner
 
 logger = logging.getLogger("ostraka.http")
 
-_SWEEP_SECONDS = 1.0
+_TIMEOUT_CHECK_INTERVAL_SECONDS = 1.0
 _EVICTION_DIVISOR = 64
 """`make_room` closes about one in this many connections at a time."""
 _SCRATCH_BYTES = 64 * 1024
-_ID_STEP = 0x9E3779B97F4A7C15
-_ID_MASK = (1 << 64) - 1
+_REQUEST_ID_STEP = 0x9E3779B97F4A7C15
+_REQUEST_ID_MASK = (1 << 64) - 1
 
 
 class Connection(Protocol):
@@ -44,7 +44,7 @@ class Connection(Protocol):
         """Return the time at which the connection became idle, or None if it is busy."""
         ...
 
-    def dismiss(self) -> None:
+    def close_idle(self) -> None:
         """Close an idle connection before its timeout."""
         ...
 
@@ -115,7 +115,7 @@ class WorkerState:
     def new_request_id(self) -> str:
         """Return a request id of 16 hexadecimal digits, like AWS's. Ids are unique within a worker
         and start at a random value."""
-        self._id = (self._id + _ID_STEP) & _ID_MASK
+        self._id = (self._id + _REQUEST_ID_STEP) & _REQUEST_ID_MASK
         return f"{self._id:016X}"
 
     def error_response(self, error: ErrorResponse, request_id: str) -> S3Response:
@@ -148,12 +148,14 @@ class WorkerState:
         for _, connection in idle[: 1 + len(self.connections) // _EVICTION_DIVISOR]:
             # Discard it now, because it closes only in the next loop iteration.
             self.connections.discard(connection)
-            connection.dismiss()
+            connection.close_idle()
         return bool(idle)
 
     def _refresh_date_and_check_timeouts(self) -> None:
         """Update the Date header and enforce all connections' timeouts, once per second."""
-        self._timer = call_at_tick(_SWEEP_SECONDS, self._refresh_date_and_check_timeouts)
+        self._timer = call_at_tick(
+            _TIMEOUT_CHECK_INTERVAL_SECONDS, self._refresh_date_and_check_timeouts
+        )
         self.fixed_headers = format_shared_headers(
             now_seconds=self.clock.machine_ns() // 1_000_000_000, host_id=self.host_id
         )

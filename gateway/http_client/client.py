@@ -26,16 +26,16 @@ USER_AGENT: Final = "Ostraka"
 _READ_SIZE_BYTES: Final = 64 << 10
 _HEAD_SIZE_BYTES_MAX: Final = 64 << 10
 _REQUEST_TARGET: Final = re.compile(r"[!-~]+")
-_CONTINUE_SECONDS: Final = 1.0
+_EXPECT_CONTINUE_TIMEOUT_SECONDS: Final = 1.0
 """How long to wait for 100 Continue before sending the body. Some servers never send it."""
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
-_IDLE_MAX: Final = 64
-_IDLE_SECONDS: Final = 30.0
+_IDLE_CONNECTIONS_MAX: Final = 64
+_IDLE_TIMEOUT_SECONDS: Final = 30.0
 """Idle connections expire after this time, because a firewall may have dropped them silently."""
 
 REQUEST_ERRORS: Final = (OSError, ValueError, httptools.HttpParserError)
 """The exceptions of a failed request: network errors, invalid URLs and malformed responses."""
-_CONNECTION_CLOSED: Final = (ConnectionError, ssl.SSLError)
+_CONNECTION_CLOSED_ERRORS: Final = (ConnectionError, ssl.SSLError)
 """The exceptions that show that the server has closed an idle connection."""
 
 
@@ -202,7 +202,7 @@ class Connection(asyncio.Protocol):
             await self.wait_until(lambda: response.status)
             return
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_CONTINUE_SECONDS):
+            async with asyncio.timeout(_EXPECT_CONTINUE_TIMEOUT_SECONDS):
                 await self.wait_until(lambda: response.may_continue or response.status)
 
     async def send(self, data: Buffer) -> None:
@@ -329,7 +329,7 @@ class _ConnectionPool:
 
     def take_idle(self, origin: Origin) -> Connection | None:
         """Take an idle connection to the origin out of the pool, closing expired ones."""
-        oldest = asyncio.get_running_loop().time() - _IDLE_SECONDS
+        oldest = asyncio.get_running_loop().time() - _IDLE_TIMEOUT_SECONDS
         for entry in reversed(tuple(self._idle)):
             idle_origin, connection = entry
             if not connection.is_open or connection.idle_since < oldest:
@@ -347,7 +347,7 @@ class _ConnectionPool:
         if response.is_complete and response.keep_alive and is_quiet and not self._is_closed:
             connection.mark_idle()
             self._idle.append((origin, connection))
-            if len(self._idle) > _IDLE_MAX:
+            if len(self._idle) > _IDLE_CONNECTIONS_MAX:
                 self._idle.popleft()[1].close()
         else:
             connection.close()
@@ -440,7 +440,7 @@ class HttpClient:
                 try:
                     is_streamed = request.streamed_size_bytes > 0
                     await connection.begin(data, response, expects_continue=is_streamed)
-                except _CONNECTION_CLOSED:
+                except _CONNECTION_CLOSED_ERRORS:
                     if idle is None or response.size_bytes:
                         raise
                     idle = None  # The server had closed it. Try once more, on a new connection.

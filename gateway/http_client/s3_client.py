@@ -24,8 +24,8 @@ from gateway.s3.sigv4 import format_sigv4_timestamp
 from placement.buffer import Buffer
 from placement.runtime.clock import Clock
 
-CONNECT_SECONDS: Final = 10.0
-STALL_SECONDS: Final = 60.0
+CONNECT_TIMEOUT_SECONDS: Final = 10.0
+STALL_TIMEOUT_SECONDS: Final = 60.0
 """A request fails if no byte is sent or received for this long."""
 RESPONSE_SIZE_BYTES_MAX: Final = 1 << 20
 
@@ -74,7 +74,7 @@ class S3Client:
         *,
         pinned_certificate: str = "",
         tls: ssl.SSLContext | None = None,
-        stall_seconds: float = STALL_SECONDS,
+        stall_seconds: float = STALL_TIMEOUT_SECONDS,
         response_size_bytes_max: int = RESPONSE_SIZE_BYTES_MAX,
     ) -> None:
         """Create a client that accepts successful responses up to `response_size_bytes_max`.
@@ -87,7 +87,7 @@ class S3Client:
         self._http = HttpClient(
             timeout_seconds=stall_seconds,
             body_size_bytes_max=response_size_bytes_max,
-            connect_seconds=CONNECT_SECONDS,
+            connect_seconds=CONNECT_TIMEOUT_SECONDS,
             pinned_certificate=pinned_certificate,
             tls=tls,
         )

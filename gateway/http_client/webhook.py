@@ -8,7 +8,7 @@ from gateway.http_client.client import REQUEST_ERRORS, HttpClient, Request
 
 TIMEOUT_SECONDS: Final = 10.0
 """Time limit for connecting, sending and receiving the response headers."""
-_BODY_SECONDS: Final = 0.5
+_RESPONSE_BODY_TIMEOUT_SECONDS: Final = 0.5
 """Time limit for the response body, which is read only so that the connection can be reused."""
 _RESPONSE_SIZE_BYTES_MAX: Final = 64 << 10
 
@@ -58,6 +58,6 @@ class WebhookClient:
         request = Request.to_url("POST", webhook.url, headers, message)
         async with self._http.exchange(request) as connection:
             with contextlib.suppress(*REQUEST_ERRORS):
-                async with asyncio.timeout(_BODY_SECONDS):
+                async with asyncio.timeout(_RESPONSE_BODY_TIMEOUT_SECONDS):
                     await connection.read_body()
             return connection.response.status

@@ -42,7 +42,7 @@ class IamConditionKeys:
         return self._request_keys.values(key) if tags is None else tag_values(tags, tag)
 
 
-_PARAMETERS = {
+_PARAMETER_BY_CONDITION_KEY = {
     "sts:externalid": "ExternalId",
     "sts:rolesessionname": "RoleSessionName",
     "sts:durationseconds": "DurationSeconds",
@@ -60,7 +60,7 @@ def call_condition_keys(
     """Return the condition keys for a call on a resource that belongs to the account `owner`."""
     parameter_keys: dict[str, Sequence[str]] = {
         key: (value,)
-        for key, parameter in _PARAMETERS.items()
+        for key, parameter in _PARAMETER_BY_CONDITION_KEY.items()
         if (value := call.form.get(parameter)) is not None
     }
     if keys := call.form.raw_tag_keys():

@@ -20,7 +20,7 @@ from gateway.metadata.records import AccessKeyRecord
 
 ENTITIES_MAX: Final = 100
 """The maximum length of a page that has details."""
-_DOCUMENTS_MAX: Final = 3
+_POLICY_DOCUMENTS_PER_ENTITY_MAX: Final = 3
 _DOCUMENT_SIZE_BYTES_MAX: Final = 4096
 
 
@@ -36,11 +36,13 @@ async def entity_details(call: ActionCall, entity: IamEntity) -> Element:
         attached = await grants.attached_policies(identities, entity)
         details["AttachedPolicyNames"] = [name for name, _ in attached]
     if allows(f"List{title}Policies"):
-        documents_max = _DOCUMENTS_MAX if allows(f"Get{title}Policy") else 0
+        documents_max = _POLICY_DOCUMENTS_PER_ENTITY_MAX if allows(f"Get{title}Policy") else 0
         details["InlinePolicies"] = [
             {
                 "PolicyName": name,
-                "PolicyDocument": _short_document(packed) if index < documents_max else None,
+                "PolicyDocument": _encode_policy_if_small(packed)
+                if index < documents_max
+                else None,
             }
             for index, (name, packed) in enumerate(record.inline)
         ]
@@ -61,7 +63,7 @@ async def entity_details(call: ActionCall, entity: IamEntity) -> Element:
     return details
 
 
-def _short_document(packed: bytes) -> str | None:
+def _encode_policy_if_small(packed: bytes) -> str | None:
     """Return an encoded policy document, or None if it is too large for a listing."""
     document = unpack_policy(packed)
     return encode_policy(document.decode()) if len(document) <= _DOCUMENT_SIZE_BYTES_MAX else None

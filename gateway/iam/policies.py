@@ -12,7 +12,7 @@ from gateway.domain.identity.iam import (
     IamError,
     IamErrorCode,
 )
-from gateway.domain.identity.managed_policies import ALL, managed_policy
+from gateway.domain.identity.managed_policies import BUILT_IN_POLICIES, managed_policy
 from gateway.iam.action import ActionCall, IamAction
 from gateway.iam.response_elements import (
     Element,
@@ -30,8 +30,8 @@ from gateway.metadata.identities.records import IamRecord
 
 _ARN_LENGTH_MIN, _ARN_LENGTH_MAX = 20, 2048
 _DESCRIPTION_LENGTH_MAX = 1000
-_SCOPES = ("All", "AWS", "Local")
-_USAGES = ("PermissionsPolicy", "PermissionsBoundary")
+_LIST_POLICIES_SCOPES = ("All", "AWS", "Local")
+_POLICY_USAGE_FILTERS = ("PermissionsPolicy", "PermissionsBoundary")
 
 
 def policy_arn(call: ActionCall) -> str:
@@ -65,7 +65,7 @@ def parse_managed_document(call: ActionCall) -> str:
 
 def lists_only_permissions_boundaries(call: ActionCall) -> bool:
     """Return whether a listing asks only for permissions boundaries, and so must be empty."""
-    return call.form.choice("PolicyUsageFilter", _USAGES) == "PermissionsBoundary"
+    return call.form.choice("PolicyUsageFilter", _POLICY_USAGE_FILTERS) == "PermissionsBoundary"
 
 
 async def _create(call: ActionCall) -> ActionResult:
@@ -101,7 +101,7 @@ async def _list(call: ActionCall) -> ActionResult:
     """List customer managed policies, then built-in ones. There are few enough to read them all."""
     form = call.form
     scope, only_boundaries = (
-        form.choice("Scope", _SCOPES) or "All",
+        form.choice("Scope", _LIST_POLICIES_SCOPES) or "All",
         lists_only_permissions_boundaries(call),
     )
     marker, limit, prefix = form.marker(), form.limit(), form.path_prefix()
@@ -123,7 +123,7 @@ async def _list(call: ActionCall) -> ActionResult:
         attached = await count_built_in_attachments(call.identities, call.account_id)
         items += [
             ("2/" + each.name, built_in_policy_element(each, attached[each.arn]))
-            for each in ALL
+            for each in BUILT_IN_POLICIES
             if (attached[each.arn] or not attached_only)
             and each.name.lower().startswith(form.name_prefix())
         ]

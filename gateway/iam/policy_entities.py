@@ -11,7 +11,7 @@ from gateway.iam.responses import ActionResult
 from gateway.metadata.identities import policy_attachments
 from gateway.metadata.identities.identities import IamEntity
 
-_FILTERS: Final = ("User", "Role", "Group", "LocalManagedPolicy", "AWSManagedPolicy")
+_ENTITY_TYPE_FILTERS: Final = ("User", "Role", "Group", "LocalManagedPolicy", "AWSManagedPolicy")
 
 
 def _attached_entity_element(entity: IamEntity) -> Element:
@@ -32,7 +32,7 @@ async def _attached_entities(call: ActionCall) -> list[IamEntity]:
 async def _list_entities_for_policy(call: ActionCall) -> ActionResult:
     """List groups, then roles, then users, each sorted by name. All count toward the page size."""
     form = call.form
-    entity_filter, prefix = form.choice("EntityFilter", _FILTERS), form.path_prefix()
+    entity_filter, prefix = form.choice("EntityFilter", _ENTITY_TYPE_FILTERS), form.path_prefix()
     only_boundaries = lists_only_permissions_boundaries(call)
     items = [
         (f"{each.kind.title}/{each.record.name.lower()}", each)

@@ -5,7 +5,7 @@ from typing import Final
 from gateway.domain.identity.iam import POLICY
 from gateway.domain.identity.managed_policies import managed_policy
 from gateway.domain.identity.policy_versions import (
-    VERSION_ID,
+    VERSION_ID_PATTERN,
     PolicyVersion,
     PolicyVersions,
     parse_version_number,
@@ -30,7 +30,9 @@ _BUILT_IN_VERSION: Final = PolicyVersion(1, 0, b"")
 
 
 def _version_id(call: ActionCall) -> str:
-    return call.form.required("VersionId", length_max=_VERSION_ID_LENGTH_MAX, pattern=VERSION_ID)
+    return call.form.required(
+        "VersionId", length_max=_VERSION_ID_LENGTH_MAX, pattern=VERSION_ID_PATTERN
+    )
 
 
 async def _create(call: ActionCall) -> ActionResult:

@@ -23,10 +23,10 @@ from gateway.http_client.client import REQUEST_ERRORS, HttpClient
 from placement.runtime.clock import Clock
 
 CACHE_SECONDS: Final = 300.0
-REFETCH_SECONDS: Final = 10.0
+REFETCH_INTERVAL_SECONDS_MIN: Final = 10.0
 """Minimum time before keys are fetched again after a failure or for an unknown key id."""
 TIMEOUT_SECONDS: Final = 5.0
-WAIT_SECONDS: Final = 10.0
+FETCH_WAIT_TIMEOUT_SECONDS: Final = 10.0
 """How long a request waits for a fetch. Without this limit, tokens of a hung provider would tie up
 all of a worker's requests."""
 DOCUMENT_SIZE_BYTES_MAX: Final = 256 * 1024
@@ -34,7 +34,7 @@ _FETCH_SECONDS_MAX: Final = 60.0
 """Time limit for a whole fetch, which continues after its callers have stopped waiting."""
 _CONCURRENT_FETCHES_MAX: Final = 2
 _PROVIDERS_MAX: Final = 100
-_DISCOVERY: Final = "/.well-known/openid-configuration"
+_DISCOVERY_PATH: Final = "/.well-known/openid-configuration"
 
 log = logging.getLogger("ostraka.iam")
 
@@ -66,19 +66,22 @@ class ProviderKeys:
         cached = self._cache.get(url)
         age = 0.0 if cached is None else self._clock.monotonic() - cached.fetched_at
         if cached is not None and (
-            age < REFETCH_SECONDS
+            age < REFETCH_INTERVAL_SECONDS_MIN
             or (age < CACHE_SECONDS and has_signing_key_for_token(token, cached.keys))
         ):
             return cached.keys
         failed_at = self._failed_at.get(url)
-        if failed_at is not None and self._clock.monotonic() - failed_at < REFETCH_SECONDS:
+        if (
+            failed_at is not None
+            and self._clock.monotonic() - failed_at < REFETCH_INTERVAL_SECONDS_MIN
+        ):
             # These requests are unauthenticated, so they must not be able to flood the provider.
             raise ProviderUnreachable("fetching the provider's keys failed a moment ago")
         fetch = self._fetches.get(url)
         if fetch is None:  # Concurrent callers share one fetch.
             fetch = self._fetches[url] = asyncio.ensure_future(self._refresh(url))
             fetch.add_done_callback(lambda _: self._fetches.pop(url))
-        await asyncio.wait((fetch,), timeout=WAIT_SECONDS)
+        await asyncio.wait((fetch,), timeout=FETCH_WAIT_TIMEOUT_SECONDS)
         keys = fetch.result() if fetch.done() else None
         if keys is None:
             raise ProviderUnreachable("the provider's keys could not be fetched")
@@ -104,7 +107,7 @@ class ProviderKeys:
 
 
 async def _fetch_keys(url: str) -> tuple[ProviderKey, ...]:
-    discovery = json.loads(await _fetch(url.rstrip("/") + _DISCOVERY))
+    discovery = json.loads(await _fetch(url.rstrip("/") + _DISCOVERY_PATH))
     keys_url = str(discovery.get("jwks_uri")) if isinstance(discovery, dict) else ""
     if not keys_url.startswith("https:") and urlsplit(keys_url)[:2] != urlsplit(url)[:2]:
         # Registering a provider must not make the store call other services on its network.

@@ -40,7 +40,7 @@ async def find_provider(call: ActionCall) -> IamEntity:
 
 async def _create(call: ActionCall) -> ActionResult:
     form = call.form
-    url = form.required("Url", length_max=255, pattern=iam.PROVIDER_URL)
+    url = form.required("Url", length_max=255, pattern=iam.PROVIDER_URL_PATTERN)
     record = IamRecord(
         kind="",
         unique_id="",
@@ -49,7 +49,7 @@ async def _create(call: ActionCall) -> ActionResult:
         created_ms=0,
         description=url,
         tags=form.tags(PROVIDER),
-        clients=form.members("ClientIDList", count_max=iam.CLIENTS_MAX, length_max=255),
+        clients=form.members("ClientIDList", count_max=iam.PROVIDER_CLIENT_IDS_MAX, length_max=255),
         thumbprints=_parse_thumbprints(call),
     )
     provider = await call.identities.create(
@@ -86,8 +86,10 @@ async def _add_client(call: ActionCall) -> None:
         clients = entity.record.clients
         if client in clients:
             return None
-        if len(clients) >= iam.CLIENTS_MAX:
-            raise iam.limit_exceeded_error("ClientIdsPerOpenIdConnectProvider", iam.CLIENTS_MAX)
+        if len(clients) >= iam.PROVIDER_CLIENT_IDS_MAX:
+            raise iam.limit_exceeded_error(
+                "ClientIdsPerOpenIdConnectProvider", iam.PROVIDER_CLIENT_IDS_MAX
+            )
         return EntityChange(msgspec.structs.replace(entity.record, clients=(*clients, client)))
 
     await _update_provider(call, decide)

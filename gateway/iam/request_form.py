@@ -19,15 +19,15 @@ from gateway.domain.identity.iam_tags import (
 from gateway.domain.tags import Tags
 
 FIELDS_MAX: Final = 400
-ITEMS_MAX: Final = 1000
-ITEMS_DEFAULT: Final = 100
+PAGE_ITEMS_MAX: Final = 1000
+PAGE_ITEMS_DEFAULT: Final = 100
 DOCUMENT_LENGTH_MAX: Final = 131_072
 """Maximum length of a policy as sent. The policy size quotas do not count whitespace."""
 _NAME_LENGTH_MAX: Final = 128
 """Maximum length of a name to look up. The limit for new names may be lower."""
 _MARKER_LENGTH_MAX: Final = 1024
-_TAG: Final = "Tags.member."
-_DOCUMENT: Final = re.compile(r"[\t\n\r\x20-\xff]+")
+_TAG_PARAMETER_PREFIX: Final = "Tags.member."
+_POLICY_DOCUMENT_PATTERN: Final = re.compile(r"[\t\n\r\x20-\xff]+")
 
 
 class IamForm:
@@ -81,13 +81,15 @@ class IamForm:
 
     def name(self, kind: EntityKind) -> str:
         """Return the required UserName, GroupName, RoleName or PolicyName parameter."""
-        pattern = iam.MINIO_NAME if kind is iam.GROUP else iam.NAME
+        pattern = iam.MINIO_NAME_PATTERN if kind is iam.GROUP else iam.NAME_PATTERN
         return self.required(f"{kind.title}Name", length_max=_NAME_LENGTH_MAX, pattern=pattern)
 
     def validated_new_name(self, kind: EntityKind, argument: str = "") -> str:
         """Return the name for a new or renamed entity, checked against its type's length limit."""
         return self.required(
-            argument or f"{kind.title}Name", length_max=kind.name_length_max, pattern=iam.NAME
+            argument or f"{kind.title}Name",
+            length_max=kind.name_length_max,
+            pattern=iam.NAME_PATTERN,
         )
 
     def optional_name(self, kind: EntityKind) -> str | None:
@@ -97,20 +99,24 @@ class IamForm:
 
     def policy_name(self) -> str:
         """Return the required PolicyName parameter of an inline policy."""
-        return self.required("PolicyName", length_max=iam.POLICY_NAME_LENGTH_MAX, pattern=iam.NAME)
+        return self.required(
+            "PolicyName", length_max=iam.POLICY_NAME_LENGTH_MAX, pattern=iam.NAME_PATTERN
+        )
 
     def path(self, argument: str = "Path") -> str | None:
         """Validate and return a path parameter, or None if it is absent."""
-        return self.text(argument, length_max=iam.PATH_LENGTH_MAX, pattern=iam.PATH)
+        return self.text(argument, length_max=iam.PATH_LENGTH_MAX, pattern=iam.PATH_PATTERN)
 
     def path_prefix(self) -> str:
         """Return the PathPrefix parameter, which defaults to "/"."""
-        prefix = self.text("PathPrefix", length_max=iam.PATH_LENGTH_MAX, pattern=iam.PATH_PREFIX)
+        prefix = self.text(
+            "PathPrefix", length_max=iam.PATH_LENGTH_MAX, pattern=iam.PATH_PREFIX_PATTERN
+        )
         return prefix or "/"
 
     def document(self, name: str) -> str:
         """Return a required parameter that holds a policy document."""
-        return self.required(name, length_max=DOCUMENT_LENGTH_MAX, pattern=_DOCUMENT)
+        return self.required(name, length_max=DOCUMENT_LENGTH_MAX, pattern=_POLICY_DOCUMENT_PATTERN)
 
     def choice(self, name: str, known: Sequence[str]) -> str | None:
         """Return an optional parameter whose value must be one of `known`."""
@@ -160,14 +166,16 @@ class IamForm:
         values: list[tuple[str, str]] = []
         for number in range(1, TAGS_MAX + 2):
             key = self.text(
-                f"{_TAG}{number}.Key", length_max=TAG_KEY_LENGTH_MAX, pattern=TAG_PATTERN
+                f"{_TAG_PARAMETER_PREFIX}{number}.Key",
+                length_max=TAG_KEY_LENGTH_MAX,
+                pattern=TAG_PATTERN,
             )
             if key is None:
                 break
             if number > TAGS_MAX:
                 raise iam.limit_exceeded_error(f"TagsPer{kind.title}", TAGS_MAX)
             value = self.text(
-                f"{_TAG}{number}.Value",
+                f"{_TAG_PARAMETER_PREFIX}{number}.Value",
                 length_max=TAG_VALUE_LENGTH_MAX,
                 length_min=0,
                 pattern=TAG_PATTERN,
@@ -177,15 +185,18 @@ class IamForm:
 
     def raw_tags(self) -> Tags:
         """Return the Tags.member.N parameters without validating them."""
-        keys = self._raw_members(_TAG + "{}.Key")
+        keys = self._raw_members(_TAG_PARAMETER_PREFIX + "{}.Key")
         return tuple(
-            (key, self._fields.get(f"{_TAG}{number}.Value", ""))
+            (key, self._fields.get(f"{_TAG_PARAMETER_PREFIX}{number}.Value", ""))
             for number, key in enumerate(keys, 1)
         )
 
     def raw_tag_keys(self) -> tuple[str, ...]:
         """Return the keys of the tags that the request sets or removes, without validating them."""
-        return (*self._raw_members(_TAG + "{}.Key"), *self._raw_members("TagKeys.member.{}"))
+        return (
+            *self._raw_members(_TAG_PARAMETER_PREFIX + "{}.Key"),
+            *self._raw_members("TagKeys.member.{}"),
+        )
 
     def _raw_members(self, name: str) -> list[str]:
         values: list[str] = []
@@ -195,11 +206,11 @@ class IamForm:
 
     @property
     def has_tags(self) -> bool:
-        return f"{_TAG}1.Key" in self._fields
+        return f"{_TAG_PARAMETER_PREFIX}1.Key" in self._fields
 
     def limit(self) -> int:
         """Return the page size from the MaxItems parameter."""
-        return self.number("MaxItems", 1, ITEMS_MAX) or ITEMS_DEFAULT
+        return self.number("MaxItems", 1, PAGE_ITEMS_MAX) or PAGE_ITEMS_DEFAULT
 
     def name_prefix(self) -> str:
         """Return a listing's NamePrefix, an Ostraka extension, in lower case."""

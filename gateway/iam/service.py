@@ -31,10 +31,10 @@ from gateway.s3.payload import buffer_unsized_body, make_payload
 from gateway.s3.signature import UNSIGNED_PAYLOAD, VerifiedSignature
 
 BODY_SIZE_BYTES_MAX: Final = 256 * 1024
-_FORM: Final = "application/x-www-form-urlencoded"
-_SERVICE: Final = re.compile(r"/(iam|sts)/aws4_request\b")
-_NANOSECONDS: Final = 1_000_000_000
-_UNVERIFIED_BODY: Final = VerifiedSignature(UNSIGNED_PAYLOAD)
+_FORM_CONTENT_TYPE: Final = "application/x-www-form-urlencoded"
+_SIGNED_SERVICE_PATTERN: Final = re.compile(r"/(iam|sts)/aws4_request\b")
+_NANOSECONDS_PER_SECOND: Final = 1_000_000_000
+_PLACEHOLDER_SIGNATURE: Final = VerifiedSignature(UNSIGNED_PAYLOAD)
 _IAM_ERROR_CODES: Final = {
     "InvalidAccessKeyId": ("InvalidClientTokenId", 403),
     "InvalidToken": ("InvalidClientTokenId", 403),
@@ -49,7 +49,7 @@ _IAM_ERROR_CODES: Final = {
 
 def is_iam_or_sts_request(request: S3Request) -> bool:
     """Return whether a POST to the service root is a form-encoded IAM or STS request."""
-    return request.headers.get("content-type", "").lower().startswith(_FORM)
+    return request.headers.get("content-type", "").lower().startswith(_FORM_CONTENT_TYPE)
 
 
 class IamService:
@@ -61,7 +61,7 @@ class IamService:
 
     async def __call__(self, request: S3Request, http: HttpRequest) -> S3Response:
         """Handle one request. Errors become error responses."""
-        service = _SERVICE.search(request.headers.get("authorization", ""))
+        service = _SIGNED_SERVICE_PATTERN.search(request.headers.get("authorization", ""))
         name = "sts" if service is None else service[1]
         try:
             return await self._dispatch(request, http, None if service is None else name)
@@ -129,14 +129,14 @@ async def read_signed_body(
     )
     body = await _read_body(request, http)
     signed = msgspec.structs.replace(claim, signed_payload=hashlib.sha256(body).hexdigest())
-    signed.verify(secret, context.clock.machine_ns() / _NANOSECONDS)
+    signed.verify(secret, context.clock.machine_ns() / _NANOSECONDS_PER_SECOND)
     return principal, secret, body
 
 
 async def _read_body(request: S3Request, http: HttpRequest) -> bytes:
     """Read the whole body before it has been authenticated. Raises MaxMessageLengthExceeded."""
     raw = await buffer_unsized_body(http.body)
-    payload = make_payload(request.headers, raw, _UNVERIFIED_BODY, body_checksums=False)
+    payload = make_payload(request.headers, raw, _PLACEHOLDER_SIGNATURE, body_checksums=False)
     return await payload.read_document(BODY_SIZE_BYTES_MAX)
 
 

@@ -31,10 +31,10 @@ from gateway.metadata.identities.policies import load_identity_policy
 from gateway.s3.message import Principal, PrincipalSession
 
 _ARN_LENGTH_MAX: Final = 2048
-_NAMES_MAX: Final = 100
-_ENTRIES_MAX: Final = 50
+_ACTIONS_OR_RESOURCES_MAX: Final = 100
+_CONTEXT_ENTRIES_MAX: Final = 50
 _POLICIES_MAX: Final = 20
-_CONTEXT: Final = "ContextEntries.member."
+_CONTEXT_ENTRY_PREFIX: Final = "ContextEntries.member."
 
 
 class _SourcePolicy(NamedTuple):
@@ -45,7 +45,7 @@ class _SourcePolicy(NamedTuple):
     policy: Policy
 
 
-class _RecordingKeys:
+class _MissingConditionKeyTracker:
     """Supplies condition keys, and records those that were requested but have no value."""
 
     def __init__(self, source: ConditionKeySource) -> None:
@@ -172,16 +172,18 @@ def _evaluate_all(
 ) -> ActionResult:
     """Evaluate every requested action on every requested resource."""
     form = call.form
-    actions = form.members("ActionNames", count_max=_NAMES_MAX, length_max=128)
+    actions = form.members("ActionNames", count_max=_ACTIONS_OR_RESOURCES_MAX, length_max=128)
     if not actions:
         raise IamError(IamErrorCode.VALIDATION, "ActionNames must not be empty.")
-    resources = form.members("ResourceArns", count_max=_NAMES_MAX, length_max=_ARN_LENGTH_MAX)
+    resources = form.members(
+        "ResourceArns", count_max=_ACTIONS_OR_RESOURCES_MAX, length_max=_ARN_LENGTH_MAX
+    )
     bucket = _bucket_rules(call)
     condition_keys = call_condition_keys(call, call.account_id, dict(_context_entries(call)))
     results: list[ResultValue] = []
     for action in actions:
         for resource in resources or ("*",):
-            keys = _RecordingKeys(condition_keys)
+            keys = _MissingConditionKeyTracker(condition_keys)
             access_request = AccessRequest(caller, action, resource, keys)
             result = _evaluate_request(access_request, policies, bucket, session)
             results.append({**result, "MissingContextValues": sorted(keys.missing)})
@@ -234,13 +236,13 @@ def _bucket_rules(call: ActionCall) -> BucketAccessRules:
 
 def _context_entries(call: ActionCall) -> Iterator[tuple[str, Sequence[str]]]:
     """Yield the condition keys and values in the ContextEntries parameter."""
-    for number in range(1, _ENTRIES_MAX + 1):
-        entry = f"{_CONTEXT}{number}"
+    for number in range(1, _CONTEXT_ENTRIES_MAX + 1):
+        entry = f"{_CONTEXT_ENTRY_PREFIX}{number}"
         key = call.form.text(f"{entry}.ContextKeyName", length_max=256)
         if key is None:
             return
         values = call.form.members(
-            f"{entry}.ContextKeyValues", count_max=_ENTRIES_MAX, length_max=1024
+            f"{entry}.ContextKeyValues", count_max=_CONTEXT_ENTRIES_MAX, length_max=1024
         )
         yield normalize_condition_key(key), values
 

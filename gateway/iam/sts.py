@@ -23,16 +23,16 @@ from gateway.metadata.identities.policies import load_trust_policy, pack_policy
 from gateway.metadata.identities.sessions import NewSession
 from gateway.s3.headers import format_iso8601
 
-_ACTIONS_MAX: Final = 32
+_CHECKED_ACTIONS_MAX: Final = 32
 """The most actions that GetCallerIdentity checks against the caller's policies."""
 _SESSION_NAME: Final = re.compile(r"[\w+=,.@-]*", re.ASCII)
 _TOKEN_SECONDS_MAX: Final = 129_600
 _TOKEN_SECONDS_DEFAULT: Final = 43_200
-_ROOT_SECONDS_MAX: Final = 3600
-_CHAINED_SECONDS_MAX: Final = 3600
+_ROOT_SESSION_SECONDS_MAX: Final = 3600
+_CHAINED_SESSION_SECONDS_MAX: Final = 3600
 """Maximum session duration with role chaining, in which one role assumes another."""
 _ROLE_SECONDS_DEFAULT: Final = 3600
-_MINIO_SECONDS_MAX: Final = 7 * 24 * 3600
+_MINIO_SESSION_SECONDS_MAX: Final = 7 * 24 * 3600
 ASSUME_ROLE: Final = "sts:AssumeRole"
 
 
@@ -156,7 +156,7 @@ def _describe_access(call: ActionCall) -> ActionResult:
     limits = [] if request.caller.is_root else [principal.policies]
     if session is not None:
         limits.append((session,))
-    actions = call.form.members("ActionNames", count_max=_ACTIONS_MAX, length_max=128)
+    actions = call.form.members("ActionNames", count_max=_CHECKED_ACTIONS_MAX, length_max=128)
     folders = named_folders((each for policies in limits for each in policies), request.variable)
     return {
         "Folders": [
@@ -177,7 +177,7 @@ async def _get_session_token(call: ActionCall) -> ActionResult:
     seconds = call.form.number("DurationSeconds", iam.SESSION_SECONDS_MIN, _TOKEN_SECONDS_MAX)
     seconds = seconds or _TOKEN_SECONDS_DEFAULT
     if not principal.user:
-        seconds = min(seconds, _ROOT_SECONDS_MAX)
+        seconds = min(seconds, _ROOT_SESSION_SECONDS_MAX)
     session = call.metadata.accounts.sessions.issue(
         principal.account_id,
         principal.user_id,
@@ -203,7 +203,7 @@ async def _issue_minio_session(call: ActionCall) -> ActionResult:
             policy = pack_policy(translate_identity_policy(document).encode())
         except MalformedPolicy as error:
             raise IamError(IamErrorCode.MALFORMED_POLICY, str(error)) from error
-    seconds = form.number("DurationSeconds", iam.SESSION_SECONDS_MIN, _MINIO_SECONDS_MAX)
+    seconds = form.number("DurationSeconds", iam.SESSION_SECONDS_MIN, _MINIO_SESSION_SECONDS_MAX)
     session = call.metadata.accounts.sessions.issue(
         principal.account_id,
         principal.user_id,
@@ -244,7 +244,9 @@ async def _assume_role(call: ActionCall) -> ActionResult:
         access_request, trust, role.account_id, principal.policies
     ):
         raise iam.access_denied_error(principal.arn, ASSUME_ROLE, arn)
-    seconds_max = _CHAINED_SECONDS_MAX if principal.role_arn else iam.ROLE_SESSION_SECONDS_MAX
+    seconds_max = (
+        _CHAINED_SESSION_SECONDS_MAX if principal.role_arn else iam.ROLE_SESSION_SECONDS_MAX
+    )
     return issue_role_session(
         call,
         role,

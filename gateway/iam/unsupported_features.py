@@ -9,7 +9,7 @@ from gateway.iam.responses import ActionResult
 from gateway.iam.users import target_user_name
 from gateway.metadata.identities.key_holders import find_key_holder
 
-_ASSIGNMENTS = ("Assigned", "Unassigned", "Any")
+_MFA_ASSIGNMENT_STATUSES = ("Assigned", "Unassigned", "Any")
 
 
 def _empty_list(member: str, call: ActionCall) -> ActionResult:
@@ -50,7 +50,7 @@ async def _list_service_credentials(call: ActionCall) -> ActionResult:
 
 
 async def _list_virtual_mfa_devices(call: ActionCall) -> ActionResult:
-    call.form.choice("AssignmentStatus", _ASSIGNMENTS)
+    call.form.choice("AssignmentStatus", _MFA_ASSIGNMENT_STATUSES)
     return _empty_list("VirtualMFADevices", call)
 
 

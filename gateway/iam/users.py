@@ -3,7 +3,7 @@
 from functools import partial
 
 from gateway.domain.identity import iam
-from gateway.domain.identity.access_keys import ACCESS_KEY, ACCESS_KEY_RULE, SECRET
+from gateway.domain.identity.access_keys import ACCESS_KEY_PATTERN, ACCESS_KEY_RULE, SECRET_PATTERN
 from gateway.domain.identity.iam import USER, IamError, IamErrorCode
 from gateway.domain.identity.policy_versions import VERSIONS_MAX
 from gateway.domain.policy.access_request import root_arn
@@ -22,7 +22,7 @@ from gateway.metadata.records import ServiceAccountRecord
 from gateway.s3.headers import format_iso8601, parse_iso8601
 
 _ACCESS_KEY_LENGTH_MAX = 128
-_STATES = {"Active": True, "Inactive": False}
+_IS_ACTIVE_BY_KEY_STATUS = {"Active": True, "Inactive": False}
 
 
 def reject_permissions_boundary(call: ActionCall) -> None:
@@ -81,9 +81,9 @@ async def _get_account_summary(call: ActionCall) -> ActionResult:
                 "PoliciesQuota": iam.POLICY.quota,
                 "AccessKeysPerUserQuota": iam.ACCESS_KEYS_MAX,
                 "GroupsPerUserQuota": iam.GROUPS_OF_USER_MAX,
-                "AttachedPoliciesPerUserQuota": iam.ATTACHED_MAX,
-                "AttachedPoliciesPerGroupQuota": iam.ATTACHED_MAX,
-                "AttachedPoliciesPerRoleQuota": iam.ATTACHED_MAX,
+                "AttachedPoliciesPerUserQuota": iam.ATTACHED_POLICIES_MAX,
+                "AttachedPoliciesPerGroupQuota": iam.ATTACHED_POLICIES_MAX,
+                "AttachedPoliciesPerRoleQuota": iam.ATTACHED_POLICIES_MAX,
                 "UserPolicySizeQuota": iam.USER.inline_size_max,
                 "GroupPolicySizeQuota": iam.GROUP.inline_size_max,
                 "PolicySizeQuota": iam.MANAGED_POLICY_SIZE_MAX,
@@ -108,7 +108,7 @@ def target_user_name(call: ActionCall) -> str | None:
 
 def _parse_access_key_id(call: ActionCall) -> str:
     return call.form.required(
-        "AccessKeyId", length_max=_ACCESS_KEY_LENGTH_MAX, length_min=3, pattern=iam.NAME
+        "AccessKeyId", length_max=_ACCESS_KEY_LENGTH_MAX, length_min=3, pattern=iam.NAME_PATTERN
     )
 
 
@@ -126,12 +126,12 @@ def _imported_key(call: ActionCall) -> grants.ImportedKey | None:
         raise IamError(
             IamErrorCode.VALIDATION, "AccessKeyId and SecretAccessKey must be specified together."
         )
-    if not ACCESS_KEY.fullmatch(access_key):
+    if not ACCESS_KEY_PATTERN.fullmatch(access_key):
         raise IamError(
             IamErrorCode.VALIDATION,
             f"The access key must have {ACCESS_KEY_RULE}",
         )
-    if not SECRET.fullmatch(secret):
+    if not SECRET_PATTERN.fullmatch(secret):
         raise IamError(
             IamErrorCode.VALIDATION,
             "The secret key must be 8 to 128 printable ASCII characters without spaces.",
@@ -204,7 +204,7 @@ async def _update_key(call: ActionCall) -> None:
     status = call.form.get("Status")
     if status is None:
         raise missing_parameter_error("Status")
-    active = _STATES.get(status)
+    active = _IS_ACTIVE_BY_KEY_STATUS.get(status)
     if active is None:
         raise IamError(IamErrorCode.VALIDATION, "Status must be Active or Inactive.")
     await grants.set_access_key_active(

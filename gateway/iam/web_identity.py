@@ -35,7 +35,7 @@ from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import load_trust_policy
 
 _PERMISSION = "sts:AssumeRoleWithWebIdentity"
-_NANOSECONDS = 1_000_000_000
+_NANOSECONDS_PER_SECOND = 1_000_000_000
 
 
 async def _assume_role_with_web_identity(call: ActionCall) -> ActionResult:
@@ -50,7 +50,9 @@ async def _assume_role_with_web_identity(call: ActionCall) -> ActionResult:
         provider = await _find_issuer(call, role, token)
         url = provider.record.description
         verify(token, await call.required_http_context.provider_keys.get(url, token))
-        now_seconds = call.required_http_context.context.clock.machine_ns() / _NANOSECONDS
+        now_seconds = (
+            call.required_http_context.context.clock.machine_ns() / _NANOSECONDS_PER_SECOND
+        )
         client = check_claims(token, provider.record.clients, now_seconds)
         if token.authorizes(arn) is False:
             raise TokenInvalid(

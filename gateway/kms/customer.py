@@ -15,7 +15,7 @@ from gateway.kms.interface import DATA_KEY_SIZE_BYTES, DataKey, KeyUnusable
 from placement.runtime.clock import Randomness
 
 _SALT_SIZE_BYTES: Final = 16
-_LABEL: Final = b"ostraka customer key v1\x00"
+_KEY_DERIVATION_LABEL: Final = b"ostraka customer key v1\x00"
 _NONCE: Final = bytes(12)  # A fixed nonce is safe because each wrapping key is used once.
 
 
@@ -23,17 +23,19 @@ def new_customer_data_key(customer_key: bytes, randomness: Randomness) -> DataKe
     """Generate a random data key and wrap it with the customer's key."""
     key = randomness.token(DATA_KEY_SIZE_BYTES)
     salt = randomness.token(_SALT_SIZE_BYTES)
-    return DataKey(key, salt + _wrapping_cipher(customer_key, salt).encrypt(_NONCE, key, _LABEL))
+    return DataKey(
+        key, salt + _wrapping_cipher(customer_key, salt).encrypt(_NONCE, key, _KEY_DERIVATION_LABEL)
+    )
 
 
 def unwrap_customer_data_key(customer_key: bytes, wrapped: bytes) -> bytes:
     """Decrypt a wrapped data key. Raise KeyUnusable if the customer's key is wrong."""
     salt, sealed = wrapped[:_SALT_SIZE_BYTES], wrapped[_SALT_SIZE_BYTES:]
     try:
-        return _wrapping_cipher(customer_key, salt).decrypt(_NONCE, sealed, _LABEL)
+        return _wrapping_cipher(customer_key, salt).decrypt(_NONCE, sealed, _KEY_DERIVATION_LABEL)
     except (InvalidTag, ValueError) as error:
         raise KeyUnusable("the data key cannot be decrypted with the customer's key") from error
 
 
 def _wrapping_cipher(customer_key: bytes, salt: bytes) -> AESGCM:
-    return AESGCM(hmac.digest(customer_key, _LABEL + salt, "sha256"))
+    return AESGCM(hmac.digest(customer_key, _KEY_DERIVATION_LABEL + salt, "sha256"))

@@ -12,7 +12,7 @@ import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from gateway.domain.encryption import MASTER_KEY_ID
+from gateway.domain.encryption import MASTER_KEY_ID_PATTERN
 from gateway.kms.interface import (
     DATA_KEY_SIZE_BYTES,
     DataKey,
@@ -37,7 +37,7 @@ from placement.metastore.interface import (
 from placement.metastore.pages import iter_keys_with_prefix
 from placement.runtime.clock import Clock, Randomness
 
-STORE_KEY: Final = "ostraka/sse-s3"
+STORE_MASTER_KEY_ID: Final = "ostraka/sse-s3"
 """The id of the master key for SSE-S3 and encryption at rest. The key is created on first use."""
 _VERSION_SIZE_BYTES: Final = 4
 
@@ -108,7 +108,7 @@ class KeyRing:
         if versions is None:
             versions = await self._load_master_key_ciphers(key_id)
         if not versions:
-            if key_id != STORE_KEY:
+            if key_id != STORE_MASTER_KEY_ID:
                 raise KeyNotFound(key_id)
             versions = await self._make_store_key()
         nonce = self._randomness.token(NONCE_SIZE_BYTES)
@@ -146,18 +146,18 @@ class KeyRing:
         return ciphers
 
     async def _make_store_key(self) -> tuple[AESGCM, ...]:
-        attempts = self._transactions.attempts(KeyNotFound(STORE_KEY))
+        attempts = self._transactions.attempts(KeyNotFound(STORE_MASTER_KEY_ID))
         while await attempts.next():
             with contextlib.suppress(KeyExists):  # Another gateway created it first.
-                await self._create(STORE_KEY)
-            if ciphers := await self._load_master_key_ciphers(STORE_KEY):
+                await self._create(STORE_MASTER_KEY_ID)
+            if ciphers := await self._load_master_key_ciphers(STORE_MASTER_KEY_ID):
                 return ciphers
 
     # Administration
 
     async def create(self, key_id: str) -> KeyInfo:
         """Create a master key. Raise KeyExists or KeyIdInvalid if the id is taken or invalid."""
-        if MASTER_KEY_ID.fullmatch(key_id) is None or key_id.startswith("ostraka/"):
+        if MASTER_KEY_ID_PATTERN.fullmatch(key_id) is None or key_id.startswith("ostraka/"):
             raise KeyIdInvalid(
                 "a key id must consist of 1 to 128 letters, digits or /_.:@+=,- and begin with a "
                 "letter or digit; the prefix ostraka/ is reserved"

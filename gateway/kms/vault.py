@@ -31,18 +31,18 @@ from placement.runtime.clock import Clock, Randomness
 from placement.runtime.tls import TlsFiles, client_context
 from placement.runtime.user_files import read_secret_file
 
-PREFIX: Final = b"vault:"
+CIPHERTEXT_PREFIX: Final = b"vault:"
 TIMEOUT_SECONDS: Final = 5.0
 CONCURRENT_REQUESTS_MAX: Final = 4
-WAIT_SECONDS: Final = 10.0
+OPERATION_TIMEOUT_SECONDS: Final = 10.0
 """Time limit for an operation, including its time in the queue. Without it, a hung Vault would tie
 up all of a worker's requests."""
 RESPONSE_SIZE_BYTES_MAX: Final = 64 << 10
 REDIRECTS_MAX: Final = 3
 PROBE_CIPHERTEXT: Final = "vault:v1:" + "A" * 64
 """A well-formed ciphertext that no key can decrypt."""
-CACHED_MAX: Final = 4096
-CACHED_SECONDS: Final = 60.0
+CACHED_KEYS_MAX: Final = 4096
+KEY_CACHE_TTL_SECONDS: Final = 60.0
 """How long data keys are cached, and thus stay usable after Vault disables their master key."""
 
 log = logging.getLogger("ostraka.kms")
@@ -93,11 +93,11 @@ class VaultTransit:
         return wrapped.encode()
 
     async def unwrap_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
-        if not wrapped.startswith(PREFIX):
+        if not wrapped.startswith(CIPHERTEXT_PREFIX):
             return await self._fallback.unwrap_data_key(key_id, wrapped, context)
         cache_key = (key_id, wrapped, context)
         cached = self._cache.get(cache_key)
-        if cached is not None and self._clock.monotonic() - cached[0] < CACHED_SECONDS:
+        if cached is not None and self._clock.monotonic() - cached[0] < KEY_CACHE_TTL_SECONDS:
             return cached[1]
         payload = {"ciphertext": wrapped.decode(), "associated_data": _base64(context)}
         plaintext = (await self._run_transit_operation("decrypt", key_id, payload)).get("plaintext")
@@ -113,7 +113,7 @@ class VaultTransit:
     def _cache_data_key(self, cache_key: tuple[str, bytes, bytes], key: bytes) -> None:
         self._cache[cache_key] = (self._clock.monotonic(), key)
         self._cache.move_to_end(cache_key)
-        if len(self._cache) > CACHED_MAX:
+        if len(self._cache) > CACHED_KEYS_MAX:
             self._cache.popitem(last=False)
 
     async def _run_transit_operation(
@@ -121,7 +121,7 @@ class VaultTransit:
     ) -> Mapping[str, Any]:
         """Run a transit operation and return the response's `data`, or raise a KeyServiceError."""
         try:
-            async with asyncio.timeout(WAIT_SECONDS), self._concurrency:
+            async with asyncio.timeout(OPERATION_TIMEOUT_SECONDS), self._concurrency:
                 status, document = await self._request(verb, key_id, payload)
                 if status == HTTPStatus.FORBIDDEN and verb == "encrypt":
                     # Encrypting with a missing key would create it, which policies usually deny.

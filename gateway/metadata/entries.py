@@ -60,10 +60,10 @@ class BucketEntry(NamedTuple):
     @property
     def unchanged(self) -> Compare:
         """A transaction condition that the bucket is unchanged."""
-        return self.unchanged_for(None)
+        return self.unchanged_condition_for(None)
 
-    def unchanged_for(self, cause: EventCause | None) -> Compare:
-        """Return `unchanged` for a commit of objects, whose requester the history records."""
+    def unchanged_condition_for(self, cause: EventCause | None) -> Compare:
+        """Return the condition that the bucket is unchanged, with the requester for its history."""
         history = self.record.history
         if history is None or not history.is_on:
             return key_unchanged_condition(keys.bucket(self.name), self.mod_revision)

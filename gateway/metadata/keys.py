@@ -83,29 +83,29 @@ byte order is kept, and no key's record is a prefix of another's.
 
 from placement.ids import BlobId, BucketId, Epoch, GroupId, Partition, Slot, UploadId
 
-END = b"\x00\x01"
+KEY_TERMINATOR = b"\x00\x01"
 MAP_CURRENT = b"m/current"
 BUCKETS = b"b/"
-_DELETED = "~DELETED/"
+_DELETED_BUCKET_NAME_PREFIX = "~DELETED/"
 """Starts the hidden names of deleted buckets. A bucket's name in a path has no slash, and one in a
 host name has no capitals."""
-DELETED_BUCKETS = BUCKETS + _DELETED.encode()
-"""Sorts after the keys of all other buckets."""
+DELETED_BUCKETS = BUCKETS + _DELETED_BUCKET_NAME_PREFIX.encode()
+"""The key prefix of deleted buckets, which sorts after the keys of all other buckets."""
 OWNED_BUCKETS = b"w/"
 ACCOUNTS = b"a/"
 ACCESS_KEYS = b"k/"
 IDENTITIES = b"i/"
 OBJECTS = b"o/"
-MARKERS = b"x/"
+DELETE_MARKERS = b"x/"
 VERSIONS = b"v/"
 UPLOADS = b"u/"
-FINISHED = b"f/"
+FINISHED_UPLOADS = b"f/"
 PARTS = b"p/"
 GARBAGE = b"g/"
 TOMBSTONES = b"g/end/"
-REFERENCES = b"r/"
+BLOB_GROUP_REFERENCES = b"r/"
 REDUCED_WIDTH = b"n/"
-DAMAGE = b"d/"
+DAMAGE_MARKS = b"d/"
 DAMAGE_MARK_VALUE = b"\x01"
 """The value of every damage mark. All information is in the key."""
 KMS_KEYS = b"e/"
@@ -113,18 +113,18 @@ REPAIR = b"h/repair/"
 SCRUB = b"h/scrub"
 SCRUB_PASSES = b"h/scrub/drives"
 SWEEP = b"h/sweep"
-SUSPECTS = SWEEP + b"/suspect/"
+SUSPECTED_ORPHANS = SWEEP + b"/suspect/"
 QUARANTINE = b"h/aside/"
 LIFECYCLE = b"h/lifecycle"
 USAGE_CHECKPOINT = b"h/usage"
 BACKFILLS = b"h/existing/"
-REPORTS = b"h/report/"
+INVENTORY_REPORTS = b"h/report/"
 SNAPSHOT = b"h/snapshot"
 SNAPSHOT_PARTS = b"h/part/"
 TRAFFIC = b"h/traffic/"
-SPACE = b"h/space"
-SIZES = b"h/size/"
-REBUILT = b"m/rebuilt"
+SPACE_TREND = b"h/space"
+BUCKET_SIZE_TRENDS = b"h/size/"
+METADATA_REBUILT = b"m/rebuilt"
 DESTINATIONS = b"t/"
 EVENTS = b"q/"
 REMOTES = b"l/"
@@ -135,22 +135,22 @@ ACCOUNT_QUOTAS = b"z/q/a/"
 USAGE = b"z/u/"
 STORE_SETTINGS = b"z/s"
 HISTORY_LIMIT = b"z/h"
-GARBAGE_WAITING = b"z/g"
+GARBAGE_COUNT = b"z/g"
 USAGE_WATCH_MARK = b"z/m"
 DRIVE_MARKS = b"m/mark/"
 RESTORED_DRIVES = b"m/restored/"
 LINEAGE = b"m/lineage"
 MIGRATION = b"m/migration"
-WINDOWS = b"m/window/"
-WINDOWED = b"m/windowed"
+WRITE_WINDOWS = b"m/window/"
+WRITE_WINDOWS_STARTED = b"m/windowed"
 LONG_READS = b"m/reading/"
 SLOW_HARDWARE = b"m/slow"
 STORE_TIME = b"m/time"
 CANARY = b"C/"
 PAST_OBJECTS = b"H/"
 DELETED_VERSIONS = b"V/"
-RETAINED = (PAST_OBJECTS, DELETED_VERSIONS)
-"""The families in which bucket history keeps object records, which hold their blobs as copies do."""
+HISTORY_RECORD_PREFIXES = (PAST_OBJECTS, DELETED_VERSIONS)
+"""The key prefixes of object records in bucket history. These records keep their blobs alive."""
 PAST_SETTINGS = b"T/"
 PENDING_CHANGES = b"P/"
 CHANGE_PAGES = b"L/"
@@ -160,13 +160,13 @@ GENERATION_ENDS = b"G/"
 RUNNING_REWINDS = b"W/r/"
 ENDED_REWINDS = b"W/e/"
 INSTANT_SIZE_BYTES = 12
-_ORDER_MAX = (1 << 64) - 1
+_VERSION_ORDER_MAX = (1 << 64) - 1
 _DESTINATION_MARK = b"\xfe"
 """Precedes a destination id in replication keys. No version order starts with this byte."""
-_BUCKET_SIZE_BYTES = len(REPLICATIONS) + 8
-_QUEUE_SIZE_BYTES = _BUCKET_SIZE_BYTES + len(_DESTINATION_MARK) + 8
+_BUCKET_PREFIX_SIZE_BYTES = len(REPLICATIONS) + 8
+_QUEUE_PREFIX_SIZE_BYTES = _BUCKET_PREFIX_SIZE_BYTES + len(_DESTINATION_MARK) + 8
 """Lengths of the replication key prefixes of a bucket and of one destination's queue."""
-_GROUP_SIZE_BYTES = 16
+_GROUP_ID_SIZE_BYTES = 16
 ROOT_ACCOUNT_ID = "000000000000"
 
 
@@ -183,13 +183,13 @@ def map_epoch_key(epoch: Epoch) -> bytes:
     return b"m/epoch/" + epoch.to_bytes(8, "big")
 
 
-def window(number: int) -> bytes:
+def write_window_key(number: int) -> bytes:
     """Return the key of an open write window."""
-    return WINDOWS + number.to_bytes(8, "big")
+    return WRITE_WINDOWS + number.to_bytes(8, "big")
 
 
 def window_number(key: bytes) -> int:
-    return int.from_bytes(key[len(WINDOWS) :], "big")
+    return int.from_bytes(key[len(WRITE_WINDOWS) :], "big")
 
 
 def long_read_key(group: bytes, lease: int) -> bytes:
@@ -207,11 +207,11 @@ def bucket(name: str) -> bytes:
 
 def deleted_bucket_name(account_id: str, name: str, bucket_id: bytes) -> str:
     """Return the hidden name under which a deleted bucket's record is kept."""
-    return f"{_DELETED}{account_id}/{name}/{bucket_id.hex()}"
+    return f"{_DELETED_BUCKET_NAME_PREFIX}{account_id}/{name}/{bucket_id.hex()}"
 
 
 def is_deleted_bucket(name: str) -> bool:
-    return name.startswith(_DELETED)
+    return name.startswith(_DELETED_BUCKET_NAME_PREFIX)
 
 
 def name_before_deletion(hidden_name: str) -> str:
@@ -288,7 +288,7 @@ def current_objects_prefix(bucket_id: BucketId) -> bytes:
 
 def current_object_key(bucket_id: BucketId, key: bytes) -> bytes:
     """Return the key of an object's current record. `key` is the S3 key in UTF-8."""
-    return OBJECTS + bucket_id + escape(key) + END
+    return OBJECTS + bucket_id + escape(key) + KEY_TERMINATOR
 
 
 def s3_key_of_record_key(record_key: bytes) -> bytes:
@@ -296,9 +296,9 @@ def s3_key_of_record_key(record_key: bytes) -> bytes:
     return unescape(record_key[10:-2])
 
 
-def marker(object_key: bytes) -> bytes:
+def delete_marker_key(object_key: bytes) -> bytes:
     """Return the key at which an object's current delete marker is stored."""
-    return MARKERS + object_key[2:]
+    return DELETE_MARKERS + object_key[2:]
 
 
 def null_version_pointer_key(object_key: bytes) -> bytes:
@@ -321,18 +321,18 @@ def version(object_key: bytes, order: int) -> bytes:
 
 def order_suffix(order: int) -> bytes:
     """Encode a version's order as the suffix of its key, so that higher orders sort first."""
-    return (_ORDER_MAX - order).to_bytes(8, "big")
+    return (_VERSION_ORDER_MAX - order).to_bytes(8, "big")
 
 
 def order_of_version(version_key: bytes) -> int:
-    return _ORDER_MAX - int.from_bytes(version_key[-8:], "big")
+    return _VERSION_ORDER_MAX - int.from_bytes(version_key[-8:], "big")
 
 
 def current_key_of_version(record_key: bytes) -> bytes:
     """Convert the key of any version, marker or retained record to that of the current record."""
     if record_key.startswith(VERSIONS):
         return OBJECTS + record_key[2:-8]
-    if record_key.startswith(RETAINED):
+    if record_key.startswith(HISTORY_RECORD_PREFIXES):
         order_size = 8 * record_key.startswith(DELETED_VERSIONS)
         return OBJECTS + record_key[2 : -INSTANT_SIZE_BYTES - order_size]
     return OBJECTS + record_key[2:]
@@ -348,12 +348,12 @@ def bucket_uploads_prefix(bucket_id: BucketId) -> bytes:
 
 
 def upload(bucket_id: BucketId, key: bytes, upload_id: UploadId) -> bytes:
-    return UPLOADS + bucket_id + escape(key) + END + upload_id
+    return UPLOADS + bucket_id + escape(key) + KEY_TERMINATOR + upload_id
 
 
 def finished_upload_key(upload_key: bytes) -> bytes:
     """Return the key to which an upload's record moves when the upload is completed."""
-    return FINISHED + upload_key[2:]
+    return FINISHED_UPLOADS + upload_key[2:]
 
 
 def upload_parts_prefix(upload_id: UploadId) -> bytes:
@@ -381,17 +381,17 @@ def tombstone_key(name: bytes) -> bytes:
 
 def group_references_prefix(group: GroupId | bytes) -> bytes:
     """Return the key prefix of the references to a blob group."""
-    return REFERENCES + group + b"/"
+    return BLOB_GROUP_REFERENCES + group + b"/"
 
 
-def reference(group: GroupId | bytes, record_key: bytes) -> bytes:
+def group_reference_key(group: GroupId | bytes, record_key: bytes) -> bytes:
     """Return the key that records that an additional record uses a blob group."""
     return group_references_prefix(group) + record_key
 
 
 def record_key_of_reference(key: bytes) -> bytes:
     """Return the key of the record that holds this reference to a blob group."""
-    return key[len(REFERENCES) + _GROUP_SIZE_BYTES + 1 :]
+    return key[len(BLOB_GROUP_REFERENCES) + _GROUP_ID_SIZE_BYTES + 1 :]
 
 
 def reencode_marker_key(record_key: bytes) -> bytes:
@@ -402,14 +402,14 @@ def reencode_marker_key(record_key: bytes) -> bytes:
     return REDUCED_WIDTH + record_key
 
 
-def damage(partition: Partition, slot: Slot) -> bytes:
+def damage_mark_key(partition: Partition, slot: Slot) -> bytes:
     """Return the key of a damage mark: a note that a write to `partition` skipped a drive."""
-    return DAMAGE + partition.to_bytes(2, "big") + slot.to_bytes(2, "big")
+    return DAMAGE_MARKS + partition.to_bytes(2, "big") + slot.to_bytes(2, "big")
 
 
 def slot_of_damage_mark(key: bytes) -> bytes:
     """Return the encoded drive slot in a damage mark's key, or b"" for any other key."""
-    return key[-2:] if key.startswith(DAMAGE) else b""
+    return key[-2:] if key.startswith(DAMAGE_MARKS) else b""
 
 
 def kms_key(key_id: str) -> bytes:
@@ -439,18 +439,18 @@ def traffic_trend_prefix(span: bytes) -> bytes:
     return TRAFFIC + span
 
 
-def traffic(span: bytes, number: int) -> bytes:
+def traffic_slot_key(span: bytes, number: int) -> bytes:
     """Return the key of the request counts for one time slot of the traffic trend."""
     return traffic_trend_prefix(span) + number.to_bytes(8, "big")
 
 
 def size_trend_key(bucket_id: BucketId | bytes) -> bytes:
-    return SIZES + bucket_id
+    return BUCKET_SIZE_TRENDS + bucket_id
 
 
-def report(bucket_id: BucketId, configuration: str) -> bytes:
+def inventory_report_key(bucket_id: BucketId, configuration: str) -> bytes:
     """Return the key of the progress record of an S3 Inventory configuration's latest report."""
-    return REPORTS + bucket_id + configuration.encode()
+    return INVENTORY_REPORTS + bucket_id + configuration.encode()
 
 
 def destination(name: str) -> bytes:
@@ -492,7 +492,7 @@ def replication_queue_prefix(bucket_id: BucketId, destination: bytes) -> bytes:
     return replication_queues_prefix(replication_tasks_prefix(bucket_id)) + destination
 
 
-def replication(queue: bytes, order: int, commit_id: bytes, *, is_new: bool) -> bytes:
+def replication_task_key(queue: bytes, order: int, commit_id: bytes, *, is_new: bool) -> bytes:
     """Return the key of a replication task.
 
     `order` is the version's order, and `commit_id` identifies the write that queues the task. A
@@ -502,7 +502,7 @@ def replication(queue: bytes, order: int, commit_id: bytes, *, is_new: bool) -> 
     return queue + order.to_bytes(8, "big") + rank + commit_id[1:]
 
 
-def backfill(queue: bytes) -> bytes:
+def backfill_progress_key(queue: bytes) -> bytes:
     """Return the key that tracks progress in queueing existing versions for replication."""
     return BACKFILLS + queue[len(REPLICATIONS) :]
 
@@ -526,7 +526,7 @@ def failed_replication_key(key: bytes, at_ms: int) -> bytes:
 
 def is_failed_replication(replication_key: bytes) -> bool:
     """Return whether the replication task at this key has failed before."""
-    return replication_key.startswith(b"\xff", _QUEUE_SIZE_BYTES)
+    return replication_key.startswith(b"\xff", _QUEUE_PREFIX_SIZE_BYTES)
 
 
 def queue_prefix_of_task(replication_key: bytes) -> bytes:
@@ -534,23 +534,25 @@ def queue_prefix_of_task(replication_key: bytes) -> bytes:
 
     Legacy tasks, from when a bucket had only one destination, give the bucket's prefix instead.
     """
-    is_queued = replication_key.startswith(_DESTINATION_MARK, _BUCKET_SIZE_BYTES)
-    return replication_key[: _QUEUE_SIZE_BYTES if is_queued else _BUCKET_SIZE_BYTES]
+    is_queued = replication_key.startswith(_DESTINATION_MARK, _BUCKET_PREFIX_SIZE_BYTES)
+    return replication_key[: _QUEUE_PREFIX_SIZE_BYTES if is_queued else _BUCKET_PREFIX_SIZE_BYTES]
 
 
 def with_destination(key: bytes, destination: bytes) -> bytes:
     """Convert the key of a legacy task or progress record to its key under a destination."""
-    place = _BUCKET_SIZE_BYTES + (len(BACKFILLS) - len(REPLICATIONS)) * key.startswith(BACKFILLS)
+    place = _BUCKET_PREFIX_SIZE_BYTES + (len(BACKFILLS) - len(REPLICATIONS)) * key.startswith(
+        BACKFILLS
+    )
     return key[:place] + _DESTINATION_MARK + destination + key[place:]
 
 
 def bucket_of_queue(queue: bytes) -> BucketId:
-    return BucketId(queue[len(REPLICATIONS) : _BUCKET_SIZE_BYTES])
+    return BucketId(queue[len(REPLICATIONS) : _BUCKET_PREFIX_SIZE_BYTES])
 
 
 def destination_of_queue(queue: bytes) -> bytes:
     """Return the destination id in a queue's prefix or a task's key, or b"" for a legacy queue."""
-    return queue[_BUCKET_SIZE_BYTES + len(_DESTINATION_MARK) : _QUEUE_SIZE_BYTES]
+    return queue[_BUCKET_PREFIX_SIZE_BYTES + len(_DESTINATION_MARK) : _QUEUE_PREFIX_SIZE_BYTES]
 
 
 def bucket_quota_key(bucket_id: BucketId) -> bytes:

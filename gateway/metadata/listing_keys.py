@@ -9,5 +9,5 @@ def listing_start_key(objects: bytes, start: ListingPosition) -> bytes:
     """Return the key at which a listing of the current objects under `objects` starts."""
     bound = objects + keys.escape(start.key)
     if start.origin is StartMode.AFTER:
-        return prefix_end(bound + keys.END)
+        return prefix_end(bound + keys.KEY_TERMINATOR)
     return prefix_end(bound) if start.origin is StartMode.PAST else bound

@@ -16,7 +16,7 @@ from gateway.domain.identity import iam
 from gateway.domain.identity.iam import ROLE, USER, EntityKind, IamError
 from gateway.domain.policy.document import Policy
 from gateway.domain.policy.errors import MalformedPolicy
-from gateway.domain.policy.principals import INVALID
+from gateway.domain.policy.principals import INVALID_PRINCIPAL_MESSAGE
 from gateway.metadata.identities.accounts import Accounts
 from gateway.metadata.identities.identities import IamEntity, Identities
 from gateway.metadata.identities.policies import pack_policy, unpack_policy
@@ -55,9 +55,9 @@ async def _resolve_arn(identities: Identities, arn: str) -> PolicyPrincipal | No
     try:
         entity = await identities.find(account_id, kind, name)
     except IamError:
-        raise MalformedPolicy(INVALID) from None
+        raise MalformedPolicy(INVALID_PRINCIPAL_MESSAGE) from None
     if not session and entity.arn.partition(":iam:")[2] != arn.partition(":iam:")[2]:
-        raise MalformedPolicy(INVALID)
+        raise MalformedPolicy(INVALID_PRINCIPAL_MESSAGE)
     return PolicyPrincipal(
         written=arn, unique_id=entity.record.unique_id + session, account_id=account_id
     )
@@ -72,7 +72,7 @@ async def _resolve_id(identities: Identities, accounts: Accounts, written: str) 
             return PolicyPrincipal(
                 written=written, unique_id=written, account_id=account.account_id
             )
-    raise MalformedPolicy(INVALID)
+    raise MalformedPolicy(INVALID_PRINCIPAL_MESSAGE)
 
 
 async def current_arns(

@@ -22,8 +22,8 @@ HISTORY_VERSION = 2
 Releases without bucket history reject it, so they can neither write to the bucket without recording
 the change nor drop the settings.
 """
-_PREFIX = bytes([VERSION])
-_ABSENT = msgspec.Raw()
+_FORMAT_VERSION_PREFIX = bytes([VERSION])
+_ABSENT_FIELD = msgspec.Raw()
 
 
 class Record(msgspec.Struct, array_like=True, frozen=True, kw_only=True, gc=False):
@@ -184,12 +184,12 @@ class ListedVersion(ListedObject, frozen=True, kw_only=True):
     legal_hold: msgspec.Raw
     encryption: msgspec.Raw
     delete_marker: bool
-    group_owner: msgspec.Raw = _ABSENT
-    acl: msgspec.Raw = _ABSENT
-    scheme: msgspec.Raw = _ABSENT
+    group_owner: msgspec.Raw = _ABSENT_FIELD
+    acl: msgspec.Raw = _ABSENT_FIELD
+    scheme: msgspec.Raw = _ABSENT_FIELD
     hold_lifted: bool = False
-    replication: msgspec.Raw = _ABSENT
-    replicas: msgspec.Raw = _ABSENT
+    replication: msgspec.Raw = _ABSENT_FIELD
+    replicas: msgspec.Raw = _ABSENT_FIELD
     imported: ImportMark | None = None
 
 
@@ -467,7 +467,7 @@ _listed_decoder = msgspec.msgpack.Decoder(list[int | ListedObject])
 _versions_decoder = msgspec.msgpack.Decoder(list[int | ListedVersion])
 
 
-_ARRAY = struct.Struct(">BI")
+_MSGPACK_ARRAY_HEADER = struct.Struct(">BI")
 """The header of a MessagePack array: 0xdd and the number of elements."""
 
 
@@ -485,7 +485,7 @@ def encode(record: Record) -> bytes:
         return record.stored
     if type(record) is BucketRecord and record.history is not None:
         return bytes([HISTORY_VERSION]) + _encoder.encode(record)
-    return _PREFIX + _encoder.encode(record)
+    return _FORMAT_VERSION_PREFIX + _encoder.encode(record)
 
 
 def decode(kind: type[R], data: bytes) -> R:
@@ -518,7 +518,7 @@ def _decode_many(
 ) -> list[R]:
     """Decode many records with one decoder call, which is cheaper than one call per record."""
     try:
-        found = decoder.decode(_ARRAY.pack(0xDD, 2 * len(values)) + b"".join(values))
+        found = decoder.decode(_MSGPACK_ARRAY_HEADER.pack(0xDD, 2 * len(values)) + b"".join(values))
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise RecordError(f"damaged ObjectRecord: {error}") from error
     heads = found[1::2]

@@ -10,10 +10,6 @@ of its shards. Applying the parts in order gives all keys as of one revision. Th
 The snapshot is complete once its change parts reach the revision of its last page. Each further
 change part brings it to a later revision. The next snapshot continues the changes where the
 previous one stopped, so its change parts can also update the earlier snapshot.
-
-Once the changes reach the last page's revision the snapshot is complete, and each further change
-part advances it. The next snapshot continues the changes where the previous one stopped, so its
-change parts can also advance the earlier snapshot.
 """
 
 import zlib
@@ -26,8 +22,8 @@ from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, Record, RecordError
 from placement.membership.records import MEMBERSHIP_PREFIXES
 
-PAGES = "pages"
-CHANGES = "changes"
+PART_KIND_PAGES = "pages"
+PART_KIND_CHANGES = "changes"
 PART_SIZE_BYTES = 1 << 20
 """Size at which a snapshot part is closed. A page of keys is never split between parts."""
 COMPLETE_SNAPSHOTS_KEPT = 2
@@ -45,18 +41,18 @@ _EXCLUDED_PREFIXES = (
     keys.SWEEP,
     keys.QUARANTINE,
     keys.LIFECYCLE,
-    keys.REPORTS,
+    keys.INVENTORY_REPORTS,
     keys.SNAPSHOT,
     keys.SNAPSHOT_PARTS,
     keys.TRAFFIC,
-    keys.SPACE,
-    keys.SIZES,
+    keys.SPACE_TREND,
+    keys.BUCKET_SIZE_TRENDS,
     keys.USAGE,
     keys.USAGE_CHECKPOINT,
     keys.USAGE_WATCH_MARK,
-    keys.GARBAGE_WAITING,
-    keys.WINDOWS,
-    keys.WINDOWED,
+    keys.GARBAGE_COUNT,
+    keys.WRITE_WINDOWS,
+    keys.WRITE_WINDOWS_STARTED,
     keys.LONG_READS,
     keys.SLOW_HARDWARE,
     keys.STORE_TIME,
@@ -73,7 +69,7 @@ _decoder = msgspec.msgpack.Decoder(list[KeyChange])
 class SnapshotPart(Record, frozen=True, kw_only=True):
     """Describes one part of a snapshot, both in the metadata and in its shards' envelopes.
 
-    `chain` is the snapshot's unique id, and `number` orders snapshots. `kind` is PAGES or CHANGES.
+    `chain` is the snapshot's unique id, and `number` orders snapshots. `kind` is pages or changes.
     Changes cover the revisions after `first_revision` up to `last_revision`; pages were read
     between the two. `whole` means that the snapshot is complete with this part, at `last_revision`,
     which was current at `as_of_ms`. `digest` is the blob's xxh3-128.
@@ -152,7 +148,7 @@ class MetadataRebuiltRecord(Record, frozen=True, kw_only=True):
     as_of_ms: int = 0
     behind: bool = False
     diverged_ms: int | None = None
-    """The time after which some drive has seen another history than this metadata."""
+    """The time after which the commits recorded on some drive diverge from this metadata."""
 
     @property
     def complete_until_ms(self) -> int:

@@ -33,12 +33,12 @@ from gateway.metadata.records import (
 )
 from placement.metastore.interface import KeyValue
 
-_GROUP_SIZE_BYTES = 16
-_GROUP_HEAD = bytes((0xC4, _GROUP_SIZE_BYTES))
+_GROUP_ID_SIZE_BYTES = 16
+_GROUP_ID_MSGPACK_HEADER = bytes((0xC4, _GROUP_ID_SIZE_BYTES))
 """The MessagePack header of a 16-byte value. The group is the first such field in a record."""
 _LONG_ARRAY, _SHORT_TEXT, _SHORT_TEXT_MAX = 0xDC, 0xA0, 32
 """The MessagePack headers of an array of over 15 elements and of a string under 32 bytes."""
-_ETAG = bytes(16)
+_PLACEHOLDER_ETAG = bytes(16)
 _FIELD_TYPES = ObjectRecord.__annotations__
 
 H = TypeVar("H", bound=ListedObject)
@@ -103,7 +103,7 @@ def attributes_of_listed_version(version: ListedVersion) -> ObjectRecord:
         "encryption",
         "acl",
     )
-    if version.modified_ms or version.etag != _ETAG:
+    if version.modified_ms or version.etag != _PLACEHOLDER_ETAG:
         with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
             fields = {
                 name: msgspec.msgpack.decode(raw, type=_FIELD_TYPES[name])
@@ -164,17 +164,17 @@ def _placeholder_fields(record_key: bytes, value: bytes) -> ObjectRecord:
         order = keys.order_of_version(record_key)
         version_id = _version_id_of(order)
     digest = xxhash.xxh3_128_digest(value)
-    at = value.find(_GROUP_HEAD)
-    group = value[at + 2 : at + 2 + _GROUP_SIZE_BYTES] if at >= 0 else b""
+    at = value.find(_GROUP_ID_MSGPACK_HEADER)
+    group = value[at + 2 : at + 2 + _GROUP_ID_SIZE_BYTES] if at >= 0 else b""
     return ObjectRecord(
         owner=_recover_owner(value),
-        group=group if len(group) == _GROUP_SIZE_BYTES else digest,
+        group=group if len(group) == _GROUP_ID_SIZE_BYTES else digest,
         size_bytes=0,
-        etag=_ETAG,
+        etag=_PLACEHOLDER_ETAG,
         modified_ms=0,
         commit_id=digest[:8],
         version_id=version_id,
         order=order,
-        delete_marker=record_key.startswith(keys.MARKERS),
+        delete_marker=record_key.startswith(keys.DELETE_MARKERS),
         group_owner=record_key,
     )

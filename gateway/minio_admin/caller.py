@@ -9,7 +9,7 @@ from gateway.authorization import has_minio_policy, to_policy_caller
 from gateway.domain.access import is_allowed_by_identity
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import EntityKind, IamError, IamErrorCode
-from gateway.domain.identity.managed_policies import PREFIX, managed_policy
+from gateway.domain.identity.managed_policies import ARN_PREFIX, managed_policy
 from gateway.domain.policy.access_request import AccessRequest
 from gateway.domain.policy.document import read_policy
 from gateway.domain.policy.evaluation import evaluate
@@ -147,7 +147,7 @@ class MinioCaller:
 
     async def find_for_writing(self, kind: EntityKind, name: str) -> IamEntity | None:
         """Validate the name of an entity that may have to be created, and return it if it exists."""
-        if len(name) > _NAME_LENGTH_MAX or not iam.MINIO_NAME.fullmatch(name):
+        if len(name) > _NAME_LENGTH_MAX or not iam.MINIO_NAME_PATTERN.fullmatch(name):
             raise invalid_input(
                 f"A {kind.word} name must have 1 to {_NAME_LENGTH_MAX} letters, digits, single spaces or characters from _ + = , . @ : -"
             )
@@ -177,8 +177,8 @@ class MinioCaller:
         policy = await self.try_find(iam.POLICY, name)
         if policy is not None:
             return policy.arn
-        if managed_policy(PREFIX + name) is not None:
-            return PREFIX + name
+        if managed_policy(ARN_PREFIX + name) is not None:
+            return ARN_PREFIX + name
         raise iam.no_such_entity_error(iam.POLICY, name)
 
 

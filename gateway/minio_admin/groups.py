@@ -38,14 +38,16 @@ async def update_group(caller: MinioCaller, request: MinioAdminRequest) -> None:
     name, members = optional_text(body, "group"), body.get("members") or []
     if not isinstance(members, list):  # MinIO's Python client sends a single string
         members = [members]
-    if not name or not all(isinstance(each, str) and iam.NAME.fullmatch(each) for each in members):
+    if not name or not all(
+        isinstance(each, str) and iam.NAME_PATTERN.fullmatch(each) for each in members
+    ):
         raise invalid_input("The request must specify a group name and a list of member names.")
     if not body.get("isRemove"):
         await _add_members(caller, name, members)
     elif members:
         await caller.require_permission("RemoveUserFromGroup", GroupName=name)
         for each in members:
-            await grants.change_links(
+            await grants.change_policies_and_groups(
                 caller.identities, caller.account_id, USER, each, leave=[name]
             )
     else:
@@ -61,7 +63,9 @@ async def _add_members(caller: MinioCaller, name: str, members: list[str]) -> No
         await caller.require_permission("CreateGroup", GroupName=name)
         await caller.create(GROUP, name)
     for each in members:
-        await grants.change_links(caller.identities, caller.account_id, USER, each, join=[name])
+        await grants.change_policies_and_groups(
+            caller.identities, caller.account_id, USER, each, join=[name]
+        )
 
 
 async def _delete_group(caller: MinioCaller, name: str) -> None:
@@ -85,14 +89,14 @@ async def set_group_status(caller: MinioCaller, request: MinioAdminRequest) -> N
     enabled = parse_status(request.required_parameter("status"))
     action = "DeleteGroupPolicy" if enabled else "PutGroupPolicy"
     await caller.require_permission(action, GroupName=name)
-    await store_status(caller, name, is_enabled=enabled)
+    await save_enabled_status(caller, name, is_enabled=enabled)
 
 
 def is_enabled(group: IamEntity) -> bool:
     return all(name != DISABLING_POLICY for name, _ in group.record.inline)
 
 
-async def store_status(caller: MinioCaller, name: str, *, is_enabled: bool) -> None:
+async def save_enabled_status(caller: MinioCaller, name: str, *, is_enabled: bool) -> None:
     """Enable or disable a group, without checking the caller's permissions."""
     identities, account_id = caller.identities, caller.account_id
     if not is_enabled:

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from gateway.context import Context
-from gateway.domain.encryption import ENCRYPTION, KEY_ID, KMS, requested_encryption
+from gateway.domain.encryption import ENCRYPTION_HEADER, KEY_ID_HEADER, KMS, requested_encryption
 from gateway.domain.policy.validation import validate_bucket_policy
 from gateway.metadata.policy_principals import bind_principals
 from gateway.minio_admin.import_items import StoreSpace
@@ -29,7 +29,7 @@ async def read_space(context: Context, _request: MinioAdminRequest) -> Any:
 
 async def check_kms_key(context: Context, request: MinioAdminRequest) -> None:
     """Raise the error that an upload with this KMS key would get."""
-    headers = {ENCRYPTION: KMS, KEY_ID: request.required_parameter("name")}
+    headers = {ENCRYPTION_HEADER: KMS, KEY_ID_HEADER: request.required_parameter("name")}
     settings = requested_encryption(headers, None)
     assert settings is not None
     await generate_encryption_key(context, settings)

@@ -103,10 +103,10 @@ class _Importer:
         result, origin = ImportResult(is_new=True), self._origin
         if policy is not None:
             is_same = unpack_policy(policy.record.document) == unpack_policy(wanted.document)
-            result = _compare(document=is_same)
+            result = _result_from_comparisons(document=is_same)
             if not _is_untranslated_canned_policy(policy, wanted):
                 origin = policy.record.origin
-        if self._should_write(result, origin):
+        if self._should_write_identity(result, origin):
             await policies.store_policy(self._caller, name, wanted, origin=self._origin)
         return result
 
@@ -115,18 +115,20 @@ class _Importer:
         result, attached = ImportResult(is_new=True), set()
         if group is not None:
             attached = await self._attached_policies(group)
-            result = _compare(
+            result = _result_from_comparisons(
                 policies=attached == set(item.policies) and self._has_no_own_policies(group),
                 status=groups.is_enabled(group) is item.is_enabled,
             )
-        if self._should_write(result, self._origin if group is None else group.record.origin):
+        if self._should_write_identity(
+            result, self._origin if group is None else group.record.origin
+        ):
             if group is None:
                 await self._caller.create(GROUP, item.name, origin=self._origin)
             if not item.is_enabled:
-                await groups.store_status(self._caller, item.name, is_enabled=False)
-            await self._replace_links(GROUP, attached, set())
+                await groups.save_enabled_status(self._caller, item.name, is_enabled=False)
+            await self._replace_policies_and_groups(GROUP, attached, set())
             if item.is_enabled:
-                await groups.store_status(self._caller, item.name, is_enabled=True)
+                await groups.save_enabled_status(self._caller, item.name, is_enabled=True)
         return result
 
     async def _import_user(self) -> ImportResult:
@@ -140,21 +142,25 @@ class _Importer:
             attached = await self._attached_policies(user)
             found = await self._identities.get_entities_by_ids(self._account_id, user.record.groups)
             joined = {each.record.name for each in found if each is not None}
-            result = _compare(
+            result = _result_from_comparisons(
                 secret=key is not None
                 and self._identities.credentials.open_secret(key) == item.secret,
                 status=key is not None and key.active is item.is_enabled and not key.expires_ms,
                 policies=attached == set(item.policies) and self._has_no_own_policies(user),
                 groups=joined == set(item.groups),
             )
-        if self._should_write(result, self._origin if user is None else user.record.origin):
+        if self._should_write_identity(
+            result, self._origin if user is None else user.record.origin
+        ):
             if user is None:
                 await self._caller.create(USER, item.name, origin=self._origin)
             elif not item.is_enabled:
-                await users.store_status(self._caller, user, is_enabled=False)
-            await self._replace_links(USER, attached, joined)
+                await users.save_enabled_status(self._caller, user, is_enabled=False)
+            await self._replace_policies_and_groups(USER, attached, joined)
             # The key comes last, so that it never works without the policies that restrict it.
-            await users.store_key(self._caller, item.name, item.secret, active=item.is_enabled)
+            await users.save_access_key(
+                self._caller, item.name, item.secret, active=item.is_enabled
+            )
         return result
 
     async def _import_service_account(self) -> ImportResult:
@@ -178,7 +184,7 @@ class _Importer:
                 )
             return ImportResult(is_new=True)
         is_same_parent = await self._is_parent(stored.user_id)
-        result = _compare(
+        result = _result_from_comparisons(
             parent=is_same_parent,
             secret=stored.secret == item.secret,
             status=stored.settings.active is item.is_enabled,
@@ -187,7 +193,7 @@ class _Importer:
             name=stored.settings.name == item.label,
             description=stored.settings.description == item.description,
         )
-        if self._should_write(result, stored.settings.origin):
+        if self._should_write_identity(result, stored.settings.origin):
             changed = wanted._replace(user_id=stored.user_id) if is_same_parent else None
             await service_accounts.change_service_account(
                 identities, account_id, item.name, stored.user_id, lambda _: changed
@@ -206,7 +212,7 @@ class _Importer:
             await find_key_holder(self._identities, self._account_id, parent)
         ).user_id == user_id
 
-    def _should_write(self, result: ImportResult, origin: str) -> bool:
+    def _should_write_identity(self, result: ImportResult, origin: str) -> bool:
         """Return whether to change an identity. Raises IamError if it has another origin."""
         if result.differences and origin != self._origin:
             raise IamError(
@@ -239,9 +245,11 @@ class _Importer:
     async def _attached_policies(self, entity: IamEntity) -> set[str]:
         return {name for name, _ in await grants.attached_policies(self._identities, entity)}
 
-    async def _replace_links(self, kind: EntityKind, attached: set[str], joined: set[str]) -> None:
+    async def _replace_policies_and_groups(
+        self, kind: EntityKind, attached: set[str], joined: set[str]
+    ) -> None:
         item, arn = self._item, self._caller.policy_arn
-        await grants.change_links(
+        await grants.change_policies_and_groups(
             self._identities,
             self._account_id,
             kind,
@@ -253,7 +261,7 @@ class _Importer:
         )
 
 
-def _compare(**is_same: bool) -> ImportResult:
+def _result_from_comparisons(**is_same: bool) -> ImportResult:
     return ImportResult(differences=tuple(name for name, same in is_same.items() if not same))
 
 

@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import GROUP, POLICY, USER, EntityKind, IamError, IamErrorCode
-from gateway.domain.identity.managed_policies import ALL, PREFIX, managed_policy
+from gateway.domain.identity.managed_policies import ARN_PREFIX, BUILT_IN_POLICIES, managed_policy
 from gateway.domain.identity.policy_versions import VERSIONS_MAX
 from gateway.domain.policy.document import VERSIONS
 from gateway.domain.policy.errors import MalformedPolicy
@@ -71,7 +71,7 @@ async def remove_policy(caller: MinioCaller, request: MinioAdminRequest) -> None
     """Delete a policy that is not attached, with all its versions. A missing policy is not an error."""
     name = request.required_parameter("name")
     policy = await caller.try_find(POLICY, name)
-    if policy is None and managed_policy(PREFIX + name) is None:
+    if policy is None and managed_policy(ARN_PREFIX + name) is None:
         await caller.require_permission("DeletePolicy", PolicyName=name)
         return
     arn = await caller.policy_arn(name)
@@ -99,7 +99,7 @@ async def policy_info(caller: MinioCaller, request: MinioAdminRequest) -> Any:
         document = json.loads(CANNED_POLICIES[name])
     else:
         arn = await caller.policy_arn(name)
-        document = json.loads(next(each.document for each in ALL if each.arn == arn))
+        document = json.loads(next(each.document for each in BUILT_IN_POLICIES if each.arn == arn))
     if request.query.get("v") != "2":
         return document
     date = format_iso8601(created_ms)
@@ -109,7 +109,7 @@ async def policy_info(caller: MinioCaller, request: MinioAdminRequest) -> Any:
 async def list_policies(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     """Return the documents of all attachable policies, by name."""
     await caller.require_permission("ListPolicies")
-    documents = {each.name: json.loads(each.document) for each in ALL}
+    documents = {each.name: json.loads(each.document) for each in BUILT_IN_POLICIES}
     documents |= {name: json.loads(document) for name, document in CANNED_POLICIES.items()}
     return documents | {
         each.record.name: _decode_policy_document(each) for each in await caller.list_all(POLICY)
@@ -129,7 +129,9 @@ async def effective_policy_document(caller: MinioCaller, user: IamEntity | None)
             {each for holder in (user, *groups) if holder for each in holder.record.attached}
         )
         own = await caller.identities.get_entities_by_ids(caller.account_id, attached)
-        documents = [json.loads(each.document) for each in ALL if each.arn in attached]
+        documents = [
+            json.loads(each.document) for each in BUILT_IN_POLICIES if each.arn in attached
+        ]
         for document in (*documents, *(_decode_policy_document(each) for each in own if each)):
             listed = next(
                 (value for name, value in document.items() if name.lower() == "statement"), None
@@ -176,7 +178,7 @@ async def change_attachments(
     missing = [
         each
         for each in dict.fromkeys((*attach, *detach))
-        if await caller.try_find(POLICY, each) is None and managed_policy(PREFIX + each) is None
+        if await caller.try_find(POLICY, each) is None and managed_policy(ARN_PREFIX + each) is None
     ]
     arns = {
         each: iam.arn(caller.account_id, POLICY, "/", each)
@@ -196,7 +198,7 @@ async def change_attachments(
         await caller.require_permission("CreatePolicy", PolicyName=each)
     for each in to_create:
         await store_policy(caller, each, translate_policy(CANNED_POLICIES[each]))
-    await grants.change_links(
+    await grants.change_policies_and_groups(
         caller.identities,
         caller.account_id,
         kind,
@@ -221,8 +223,8 @@ def _parse_attachment_request(request: MinioAdminRequest) -> tuple[EntityKind, s
     ):
         raise invalid_input("The request must include a list of policy names.")
     names = split_policy_names(",".join(policies))
-    if len(names) > iam.MINIO_LINKS_MAX:
-        raise iam.limit_exceeded_error("PoliciesPerRequest", iam.MINIO_LINKS_MAX)
+    if len(names) > iam.MINIO_POLICIES_OR_GROUPS_MAX:
+        raise iam.limit_exceeded_error("PoliciesPerRequest", iam.MINIO_POLICIES_OR_GROUPS_MAX)
     return USER if user else GROUP, user or group, names
 
 

@@ -50,11 +50,11 @@ from gateway.s3.headers import format_iso8601
 from gateway.s3.message import Principal, S3Request, S3Response
 
 MINIO_BUCKET: Final = "minio"
-MINIO_ADMIN: Final = "MinioAdmin"
+MINIO_ADMIN_OPERATION: Final = "MinioAdmin"
 """The operation label for MinIO admin API requests in logs and metrics."""
-_KEY: Final = re.compile(r"admin/v\d+/.+")
-_CLIENTS: Final = re.compile(r"MinIO \([^)]*\) (?!minio-go/)")
-_REGION: Final = re.compile(r"Credential=[^,\s]*/\d{8}/([^/,]*)/s3/aws4_request")
+_ADMIN_PATH_PATTERN: Final = re.compile(r"admin/v\d+/.+")
+_ADMIN_USER_AGENT_PATTERN: Final = re.compile(r"MinIO \([^)]*\) (?!minio-go/)")
+_SIGNED_REGION_PATTERN: Final = re.compile(r"Credential=[^,\s]*/\d{8}/([^/,]*)/s3/aws4_request")
 
 
 class MinioRoute(NamedTuple):
@@ -142,7 +142,7 @@ _STORE_ROUTES: Final[
 """Requests that only the store's root may make, so that no account can lift its own quotas."""
 _SUBJECT_PARAMETERS: Final = ("accessKey", "bucket", "group", "name", "policyName", "userOrGroup")
 """Query parameters that identify a user, group, policy or bucket."""
-_ALTERNATIVES: Final = {
+_ADVICE_BY_UNSUPPORTED_PATH: Final = {
     "service": "To restart the store, run: systemctl restart ostraka, or kubectl rollout restart",
     "import-iam": "To copy users and policies from MinIO, run: ostraka import",
     "import-bucket-metadata": "To copy bucket settings from MinIO, run: ostraka import",
@@ -155,8 +155,8 @@ def is_admin_request(request: S3Request) -> bool:
     """Return whether this is a MinIO admin request rather than one for a bucket called "minio"."""
     return (
         request.bucket == MINIO_BUCKET
-        and _KEY.fullmatch(request.key or "") is not None
-        and _CLIENTS.match(request.headers.get("user-agent", "")) is not None
+        and _ADMIN_PATH_PATTERN.fullmatch(request.key or "") is not None
+        and _ADMIN_USER_AGENT_PATTERN.match(request.headers.get("user-agent", "")) is not None
         and "authorization" in request.headers
     )
 
@@ -185,7 +185,7 @@ class MinioAdmin:
 
     async def __call__(self, request: S3Request, http: HttpRequest) -> S3Response:
         """Handle one request. Errors become error responses."""
-        http.operation = MINIO_ADMIN
+        http.operation = MINIO_ADMIN_OPERATION
         http.identity = _audit_subject(request)
         try:
             return await self._dispatch(request, http)
@@ -255,7 +255,7 @@ class MinioAdmin:
         self, request: S3Request, http: HttpRequest
     ) -> tuple[Principal, str, bytes]:
         """Return (principal, secret key, body). MinIO clients send no region, so any is valid."""
-        region = _REGION.search(request.headers["authorization"])
+        region = _SIGNED_REGION_PATTERN.search(request.headers["authorization"])
         claim = sigv4.parse_header(request, self._context.region if region is None else region[1])
         signed = await read_signed_body(self._context, claim, request, http)
         request.principal = signed[0]
@@ -263,7 +263,7 @@ class MinioAdmin:
 
 
 def _unsupported_message(path: str) -> str:
-    for start, advice in _ALTERNATIVES.items():
+    for start, advice in _ADVICE_BY_UNSUPPORTED_PATH.items():
         if path.startswith(start):
             return f"This is not MinIO. {advice}"
     return "This is not MinIO. On one of the store's machines, run: ostraka admin --help"

@@ -16,11 +16,11 @@ from gateway.minio_admin.request import MinioAdminRequest, invalid_input, option
 from gateway.minio_admin.users import validate_key
 from gateway.s3.headers import format_iso8601, parse_iso8601
 
-_STATES: Final = {"on": True, "enabled": True, "off": False, "disabled": False}
-_NEVER: Final = ("0001-01-01T00:00:00Z", "")
+_IS_ENABLED_BY_STATUS: Final = {"on": True, "enabled": True, "off": False, "disabled": False}
+_NO_EXPIRY_VALUES: Final = ("0001-01-01T00:00:00Z", "")
 """Values that mean no expiry, besides the Unix epoch."""
 _LABEL_LENGTH_MAX: Final = 1024
-_LIST: Final = "admin:ListServiceAccounts"
+_LIST_ADMIN_ACTION: Final = "admin:ListServiceAccounts"
 
 
 async def add_service_account(caller: MinioCaller, request: MinioAdminRequest) -> Any:
@@ -51,7 +51,7 @@ async def update_service_account(caller: MinioCaller, request: MinioAdminRequest
     # Changing a secret or policy gives as much power as creating a key.
     for action in ("UpdateAccessKey", "CreateAccessKey"):
         await _authorize(caller, "admin:UpdateServiceAccount", action, user, expires_ms)
-    if status and status not in _STATES:
+    if status and status not in _IS_ENABLED_BY_STATUS:
         raise invalid_input("The status must be on or off.")
 
     def change(account: ServiceAccount) -> ServiceAccount:
@@ -61,7 +61,7 @@ async def update_service_account(caller: MinioCaller, request: MinioAdminRequest
             account._replace(
                 secret=secret, expires_ms=expires_ms if expiry else account.expires_ms
             ),
-            active=_STATES.get(status, account.settings.active),
+            active=_IS_ENABLED_BY_STATUS.get(status, account.settings.active),
             name=_parse_label(body, "newName") or account.settings.name,
             description=_parse_label(body, "newDescription") or account.settings.description,
         )
@@ -83,7 +83,7 @@ async def delete_service_account(caller: MinioCaller, request: MinioAdminRequest
 async def service_account_info(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     """Describe a service account, with its own policy or else the policies of its parent."""
     account, user = await _find(caller, request)
-    await _authorize(caller, _LIST, "ListAccessKeys", user)
+    await _authorize(caller, _LIST_ADMIN_ACTION, "ListAccessKeys", user)
     settings = account.settings
     if settings.policy:
         policy = unpack_policy(settings.minio_policy or settings.policy).decode()
@@ -99,7 +99,7 @@ async def service_account_info(caller: MinioCaller, request: MinioAdminRequest) 
 async def list_service_accounts(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     """List the service accounts of one parent."""
     user = await _resolve_parent(caller, request.query.get("user", ""))
-    await _authorize(caller, _LIST, "ListAccessKeys", user)
+    await _authorize(caller, _LIST_ADMIN_ACTION, "ListAccessKeys", user)
     return {"accounts": await _list_for_parent(caller, user)}
 
 
@@ -115,7 +115,7 @@ async def list_access_keys(caller: MinioCaller, request: MinioAdminRequest) -> A
     list_type = request.query.get("listType", "all")
     result = {}
     for user in parents:
-        await _authorize(caller, _LIST, "ListAccessKeys", user)
+        await _authorize(caller, _LIST_ADMIN_ACTION, "ListAccessKeys", user)
         if user is not None and await caller.try_find(USER, user) is None:
             continue
         accounts = (
@@ -222,7 +222,7 @@ def _parse_label(body: dict[str, Any], name: str) -> str:
 
 def _parse_future_expiry(caller: MinioCaller, text: str) -> int:
     """Parse an expiry time into Unix milliseconds, or 0 for no expiry."""
-    expires_ms = 0 if text in _NEVER else parse_iso8601(text)
+    expires_ms = 0 if text in _NO_EXPIRY_VALUES else parse_iso8601(text)
     if expires_ms is None or 0 < expires_ms <= caller.identities.credentials.now_ms():
         raise invalid_input("The expiry must be a time in the future.")
     return expires_ms

@@ -21,7 +21,7 @@ from gateway.minio_admin.request import MinioAdminRequest
 from gateway.s3.headers import format_iso8601
 from placement.metastore.interface import OPERATIONS_MAX
 
-_NEVER: Final = "0001-01-01T00:00:00Z"
+_ZERO_TIMESTAMP: Final = "0001-01-01T00:00:00Z"
 
 
 def summarize_usage(records: Iterable[UsageRecord]) -> dict[str, Any]:
@@ -38,7 +38,7 @@ def summarize_usage(records: Iterable[UsageRecord]) -> dict[str, Any]:
     }
     counted_ms = max((usage.counted_ms for usage in newest.values()), default=None)
     return {
-        "lastUpdate": _NEVER if counted_ms is None else format_iso8601(counted_ms),
+        "lastUpdate": _ZERO_TIMESTAMP if counted_ms is None else format_iso8601(counted_ms),
         "objectsCount": sum(each["objectsCount"] for each in buckets.values()),
         "versionsCount": sum(each["versionsCount"] for each in buckets.values()),
         "objectsTotalSize": sum(each["size"] for each in buckets.values()),

@@ -6,7 +6,7 @@ A MinIO user is an access key, so it maps to an IAM user with an access key of t
 from collections.abc import Sequence
 from typing import Any
 
-from gateway.domain.identity.access_keys import ACCESS_KEY, ACCESS_KEY_RULE
+from gateway.domain.identity.access_keys import ACCESS_KEY_PATTERN, ACCESS_KEY_RULE
 from gateway.domain.identity.iam import ACCESS_KEY_SUBJECT, SECRET_KEY_SUBJECT, USER, IamError
 from gateway.domain.identity.managed_policies import managed_policy
 from gateway.metadata import keys
@@ -30,7 +30,7 @@ _SECRET_LENGTHS = range(8, 129)
 
 def validate_key(access_key: str, secret: str) -> None:
     """Raise InvalidInput unless an access key and its secret can be stored."""
-    if not ACCESS_KEY.fullmatch(access_key):
+    if not ACCESS_KEY_PATTERN.fullmatch(access_key):
         raise invalid_input(f"The access key must have {ACCESS_KEY_RULE}", ACCESS_KEY_SUBJECT)
     if len(secret) not in _SECRET_LENGTHS or not secret.isprintable():
         raise invalid_input(
@@ -53,7 +53,7 @@ async def add_user(caller: MinioCaller, request: MinioAdminRequest) -> None:
     elif name in user.record.access_keys:
         await caller.require_permission("DeleteAccessKey", UserName=name)
     try:
-        await store_key(caller, name, secret, active=active)
+        await save_access_key(caller, name, secret, active=active)
     except IamError:
         if user is None:
             await caller.identities.delete(caller.account_id, USER, name)
@@ -64,7 +64,7 @@ async def add_user(caller: MinioCaller, request: MinioAdminRequest) -> None:
         )
 
 
-async def store_key(caller: MinioCaller, name: str, secret: str, *, active: bool) -> None:
+async def save_access_key(caller: MinioCaller, name: str, secret: str, *, active: bool) -> None:
     """Create or replace the access key that has a user's name, without checking permissions."""
     identities, key = caller.identities, grants.ImportedKey(name, secret)
     if name in (await caller.find(USER, name)).record.access_keys:
@@ -99,10 +99,10 @@ async def set_user_status(caller: MinioCaller, request: MinioAdminRequest) -> No
     name = request.required_parameter("accessKey")
     is_enabled = parse_status(request.required_parameter("status"))
     await caller.require_permission("UpdateAccessKey", UserName=name)
-    await store_status(caller, await caller.find(USER, name), is_enabled=is_enabled)
+    await save_enabled_status(caller, await caller.find(USER, name), is_enabled=is_enabled)
 
 
-async def store_status(caller: MinioCaller, user: IamEntity, *, is_enabled: bool) -> None:
+async def save_enabled_status(caller: MinioCaller, user: IamEntity, *, is_enabled: bool) -> None:
     """Enable or disable a user's own access keys, on which its service accounts depend."""
     for key in user.record.access_keys:
         await grants.set_access_key_active(

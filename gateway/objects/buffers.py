@@ -13,9 +13,9 @@ from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, StripeGeometry
 from placement.schemes import Scheme
 from storage_node.io.shard_file import BLOCK_SIZE_BYTES
 
-LATE_BUFFERS_PER_BUFFER = 3
+SLOW_CLIENT_BUFFER_RATIO = 3
 """Extra buffers that slow clients may hold, per regular buffer (up to 48 MiB per process)."""
-UNUSED_SECONDS = 1.0
+BUFFER_IDLE_TIMEOUT_SECONDS = 1.0
 """Buffers that are unused for this long are freed, so an idle process holds none."""
 BATCH_STRIPES = 2
 """Stripes that are received, encoded and written together (2 MiB). Fewer need more thread handoffs;
@@ -127,7 +127,7 @@ class BufferPool:
     def _start_idle_timer(self) -> None:
         self._unused = len(self._free)
         loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(UNUSED_SECONDS, self._free_idle_buffers)
+        self._timer = loop.call_later(BUFFER_IDLE_TIMEOUT_SECONDS, self._free_idle_buffers)
 
     def _free_idle_buffers(self) -> None:
         self._timer = None
@@ -191,7 +191,7 @@ class WriteBuffers:
         if before is not None:
             buffer = max(buffer, before.buffers.size_bytes)
             region = max(region, before.regions.size_bytes)
-        late_max = LATE_BUFFERS_PER_BUFFER * count
+        late_max = SLOW_CLIENT_BUFFER_RATIO * count
         self.buffers: BufferPool = BufferPool(buffer, count, late_max, RECEIVE_OFFSET_BYTES)
         self.regions: BufferPool = BufferPool(region, max(1, count * 3 // 4))
 

@@ -16,7 +16,7 @@ REPEAT_AFTER_SECONDS = 600.0
 """Minimum time before a shard is reported again. By then the report was lost, or the shard was
 damaged again.
 """
-RUNNING_MAX = 16
+CONCURRENT_REPORTS_MAX = 16
 """Maximum number of concurrent reports. More are dropped, since the next reader will find the same
 damage.
 """
@@ -37,7 +37,7 @@ class DamageReports:
         shard = (location.drive, ShardId(blob, location.index))
         now = asyncio.get_running_loop().time()
         reported_at = self._reported_at.get(shard, -math.inf)
-        if now - reported_at < REPEAT_AFTER_SECONDS or len(self._running) >= RUNNING_MAX:
+        if now - reported_at < REPEAT_AFTER_SECONDS or len(self._running) >= CONCURRENT_REPORTS_MAX:
             return
         self._reported_at[shard] = now
         self._reported_at.move_to_end(shard)

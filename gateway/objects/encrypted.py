@@ -32,27 +32,27 @@ from placement.schemes import Scheme
 
 SALT_SIZE_BYTES = 16
 _SCRATCH_BLOCKS = 16
-_LABEL = b"ostraka blob v1\x00"
+_KEY_DERIVATION_LABEL = b"ostraka blob v1\x00"
 
 
 class BlobCipher:
     """Encrypts and decrypts one blob's blocks with AES-256-GCM. Never reuse it for other data."""
 
     def __init__(self, data_key: bytes, salt: bytes) -> None:
-        self._aead = AESGCM(hmac.digest(data_key, _LABEL + salt, "sha256"))
+        self._aead = AESGCM(hmac.digest(data_key, _KEY_DERIVATION_LABEL + salt, "sha256"))
 
     def seal(self, number: int, plain: Buffer) -> bytes:
         """Encrypt block `number` and return its ciphertext and tag."""
-        return self._aead.encrypt(number.to_bytes(12, "big"), plain, _LABEL)
+        return self._aead.encrypt(number.to_bytes(12, "big"), plain, _KEY_DERIVATION_LABEL)
 
     def encrypt_block_into(self, number: int, plain: Buffer, stored: memoryview) -> None:
         """Encrypt block `number` into the buffer `stored`."""
-        self._aead.encrypt_into(number.to_bytes(12, "big"), plain, _LABEL, stored)
+        self._aead.encrypt_into(number.to_bytes(12, "big"), plain, _KEY_DERIVATION_LABEL, stored)
 
     def open(self, number: int, stored: Buffer) -> bytes:
         """Decrypt block `number`. Raises BlobDamaged if authentication fails."""
         try:
-            return self._aead.decrypt(number.to_bytes(12, "big"), stored, _LABEL)
+            return self._aead.decrypt(number.to_bytes(12, "big"), stored, _KEY_DERIVATION_LABEL)
         except InvalidTag as error:
             raise _authentication_error(number) from error
 
@@ -60,7 +60,7 @@ class BlobCipher:
         """Decrypt block `number` into the start of a buffer. Raises BlobDamaged."""
         room = room[: len(stored) - TAG_SIZE_BYTES]
         try:
-            self._aead.decrypt_into(number.to_bytes(12, "big"), stored, _LABEL, room)
+            self._aead.decrypt_into(number.to_bytes(12, "big"), stored, _KEY_DERIVATION_LABEL, room)
         except InvalidTag as error:
             raise _authentication_error(number) from error
 
@@ -142,10 +142,10 @@ async def stage_encrypted_unsized_body(
     *,
     scheme: Scheme | None = None,
 ) -> StagedWrite:
-    """Encrypt and stage a body of unknown size, like `Objects.stage_to_end`."""
+    """Encrypt and stage a body of unknown size, like `Objects.stage_unsized_body`."""
     sealing = EncryptingBody(body, cipher, digests)
     size_bytes = stored_size(size_bytes_max)
-    return await objects.stage_to_end(sealing, size_bytes, NoHashing(), scheme=scheme)
+    return await objects.stage_unsized_body(sealing, size_bytes, NoHashing(), scheme=scheme)
 
 
 class EncryptingBody:
@@ -213,7 +213,7 @@ class EncryptingBody:
             loop = asyncio.get_running_loop()
             self._hashing = (
                 loop.run_in_executor(None, self._digests.update_md5, plain),
-                loop.run_in_executor(None, self._digests.update_rest, plain),
+                loop.run_in_executor(None, self._digests.update_other_digests, plain),
             )
         return plain
 

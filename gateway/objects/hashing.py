@@ -19,7 +19,7 @@ class Hashing(Protocol):
         """Add the bytes to the MD5 digest, and to any digest that is computed in the same loop."""
         ...
 
-    def update_rest(self, buffer: memoryview) -> None:
+    def update_other_digests(self, buffer: memoryview) -> None:
         """Add the bytes to all other digests."""
         ...
 
@@ -29,7 +29,7 @@ class NoHashing:
 
     def update_md5(self, buffer: memoryview) -> None: ...
 
-    def update_rest(self, buffer: memoryview) -> None: ...
+    def update_other_digests(self, buffer: memoryview) -> None: ...
 
 
 class Md5Queue:
@@ -85,4 +85,4 @@ async def hash_in_memory_body(
 def _update_digests(digests: Hashing, data: bytes) -> None:
     view = memoryview(data)
     digests.update_md5(view)
-    digests.update_rest(view)
+    digests.update_other_digests(view)

@@ -13,7 +13,7 @@ ENTRY_OVERHEAD_BYTES = 300
 """The approximate memory that an entry needs besides the blob's bytes."""
 LIFETIME_SECONDS = 10.0
 """After this time a blob is read from its shards again, which reports any damage to them."""
-CANDIDATES_MAX = 8192
+ADMISSION_CANDIDATES_MAX = 8192
 
 
 class HotBlobCache:
@@ -38,7 +38,7 @@ class HotBlobCache:
             self._remove(blob)
         elif blob not in self._candidates:
             self._candidates[blob] = None
-            if len(self._candidates) > CANDIDATES_MAX:
+            if len(self._candidates) > ADMISSION_CANDIDATES_MAX:
                 self._candidates.popitem(last=False)
             self._evict(now)
             return

@@ -81,7 +81,7 @@ class Objects(Protocol):
         """Receive and hash `size_bytes` from the body, using a few buffers from a bounded pool."""
         ...
 
-    async def stage_to_end(
+    async def stage_unsized_body(
         self,
         body: DecodedBody,
         size_bytes_max: int,

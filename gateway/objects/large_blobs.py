@@ -31,19 +31,19 @@ from storage_node.io.shard_file import BLOCK_SIZE_BYTES, ShardFile
 AppendToShard = Callable[[int, Sequence[Buffer]], Awaitable[bool]]
 """A function that sends data for one shard index to its node, and returns False on failure."""
 
-LATE_SECONDS = 20.0
+LAGGING_DRIVE_TIMEOUT_SECONDS = 20.0
 """A drive counts as failed if its write takes this long and at least half of the other writes have
 finished.
 """
-STALLED_SECONDS = 60.0
+WRITE_TIMEOUT_SECONDS = 60.0
 """The write timeout when most writes are still running, as when drives share a busy disk."""
-IDLE_SECONDS = 0.05
+RELEASE_BUFFERS_AFTER_SECONDS = 0.05
 """Time to fill a buffer after which a slow request must release its other pooled memory."""
-SLOW_SECONDS = 1.0
+SLOW_CLIENT_THRESHOLD_SECONDS = 1.0
 """Time to fill a buffer after which the pool may allocate an extra one for other requests."""
-FILL_SECONDS = 60.0
+BUFFER_FILL_TIMEOUT_SECONDS = 60.0
 """Time to fill a buffer (under 35 kB/s) after which a request fails if others are waiting."""
-LANES_MAX = 2
+CONCURRENT_BATCHES_MAX = 2
 """Maximum number of batches of one body that are being encoded or written at once."""
 
 
@@ -181,7 +181,9 @@ class LargeWriter:
         while shards:
             opening = self._threads.disks.submit(self._open, shards)
             self._abandoned.append(opening)
-            _, late = await asyncio.wait((asyncio.wrap_future(opening),), timeout=LATE_SECONDS)
+            _, late = await asyncio.wait(
+                (asyncio.wrap_future(opening),), timeout=LAGGING_DRIVE_TIMEOUT_SECONDS
+            )
             if not late:
                 opening.result()
                 break
@@ -196,7 +198,7 @@ class LargeWriter:
     ) -> _Batch:
         """Fill the buffer from the body, releasing other pooled memory if the client is slow.
 
-        Raises RequestTimeout after `FILL_SECONDS` if other requests are waiting for a buffer.
+        Raises RequestTimeout after `BUFFER_FILL_TIMEOUT_SECONDS` if other requests need a buffer.
         """
         loop = asyncio.get_running_loop()
         filled = asyncio.Event()
@@ -207,10 +209,10 @@ class LargeWriter:
                 def idle() -> None:
                     nonlocal idling
                     idling = loop.create_task(
-                        self._release_while_slow(buffer, buffers, filled, limit)
+                        self._release_buffers_of_slow_client(buffer, buffers, filled, limit)
                     )
 
-                timer = loop.call_later(IDLE_SECONDS, idle)
+                timer = loop.call_later(RELEASE_BUFFERS_AFTER_SECONDS, idle)
                 try:
                     batch = await self._fill_batch_from_body(body, buffer, first)
                     filled.set()
@@ -227,7 +229,7 @@ class LargeWriter:
             raise S3Error(ErrorCode.REQUEST_TIMEOUT) from error
         return batch
 
-    async def _release_while_slow(
+    async def _release_buffers_of_slow_client(
         self,
         buffer: memoryview,
         buffers: list[memoryview],
@@ -247,10 +249,10 @@ class LargeWriter:
         for one in others:
             pool.release(one)
         loop = asyncio.get_running_loop()
-        end = loop.time() + FILL_SECONDS
+        end = loop.time() + BUFFER_FILL_TIMEOUT_SECONDS
         is_late = False
         try:
-            while not await _wait_for_event(filled, SLOW_SECONDS):
+            while not await _wait_for_event(filled, SLOW_CLIENT_THRESHOLD_SECONDS):
                 is_late = is_late or pool.exempt_slow_buffer()
                 if loop.time() >= end and pool.has_waiters:
                     limit.reschedule(loop.time())
@@ -260,7 +262,7 @@ class LargeWriter:
 
     async def _start_batch(self, batch: _Batch, append: AppendToShard) -> None:
         """Start to encode, write and send a batch. Its MD5 is already queued."""
-        while len(self._lanes) >= LANES_MAX:
+        while len(self._lanes) >= CONCURRENT_BATCHES_MAX:
             await self._finish_oldest_write()
         regions = self._memory.regions
         region = regions.try_acquire()
@@ -425,7 +427,10 @@ class LargeWriter:
         count = sum(len(pieces) for pieces in writes.values())
         waiting = {asyncio.wrap_future(write): write for write in writes if not write.done()}
         left: set[asyncio.Future[None]] = set(waiting)
-        for seconds in (LATE_SECONDS, STALLED_SECONDS - LATE_SECONDS):
+        for seconds in (
+            LAGGING_DRIVE_TIMEOUT_SECONDS,
+            WRITE_TIMEOUT_SECONDS - LAGGING_DRIVE_TIMEOUT_SECONDS,
+        ):
             if left:
                 _, left = await asyncio.wait(left, timeout=seconds)
             late = sum(len(writes[waiting[future]]) for future in left)
@@ -501,7 +506,7 @@ class LargeWriter:
         slot = self._layout.slot_size_bytes
         for position, size in enumerate(batch.sizes):
             stripe = batch.buffer[position * slot : (position + 1) * slot]
-            self._digests.update_rest(stripe[:size])
+            self._digests.update_other_digests(stripe[:size])
             length = -(-size // k)
             begins = [start + at + CHECKSUM_SIZE_BYTES for start in starts]
             fragments = [region[begin : begin + length] for begin in begins]

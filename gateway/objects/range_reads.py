@@ -18,7 +18,7 @@ from placement.buffer import Buffer, split_buffers
 SMALL_BLOB_SIZE_BYTES_MAX = 64 << 10
 """Reads of blobs up to this size never wait for memory. The limit on requests bounds them."""
 SHARD_STEP_SIZE_BYTES = 1 << 20
-"""While there are few reads, a step grows to this much per shard, but at most to twice its size."""
+"""Bytes to fetch per shard at once under low load, capped at twice the usual read size."""
 
 
 async def stored_ranges(pieces: Iterable[tuple[BlobRef, int, int]]) -> AsyncIterator[BlobRange]:
@@ -60,13 +60,13 @@ class _RangeRead:
         self._step_size_bytes = STEP_SIZE_BYTES
         self._is_large = wanted.ref.size_bytes > SMALL_BLOB_SIZE_BYTES_MAX
         budget.open_reads += self._is_large
-        self._uncrowded_step_bytes = self._choose_uncrowded_step_bytes()
+        self._uncrowded_step_bytes = self._choose_low_load_step_bytes()
         """This changes only before reading ahead, so that the next step matches what was read."""
 
     async def fetch_step(self) -> None:
         """Fetch, verify and decrypt the step at the current position. Raises `BlobDamaged`."""
         budget, reader = self._budget, self._reader
-        if not budget.is_crowded:
+        if not budget.is_under_high_load:
             self._step_size_bytes = self._uncrowded_step_bytes
         else:  # smaller steps cost less than reading data twice
             limit_bytes = max(budget.fair_share_bytes, STEP_SIZE_BYTES // 2)
@@ -79,8 +79,8 @@ class _RangeRead:
         try:
             budget.release(self)  # the fetch's share now covers what was read ahead
             ahead = None
-            if end < self.end and not budget.is_crowded:
-                self._uncrowded_step_bytes = self._choose_uncrowded_step_bytes()
+            if end < self.end and not budget.is_under_high_load:
+                self._uncrowded_step_bytes = self._choose_low_load_step_bytes()
                 ahead = self._plan_step(end, self._uncrowded_step_bytes)[0]
             buffers = await reader.read(step, ahead)
         finally:
@@ -115,7 +115,7 @@ class _RangeRead:
         self._budget.release(self)
         self._budget.open_reads -= self._is_large
 
-    def _choose_uncrowded_step_bytes(self) -> int:
+    def _choose_low_load_step_bytes(self) -> int:
         """Return the largest step that fits. Each step costs interpreter time and disk seeks."""
         if not self._budget.has_room_for_double_steps:
             return STEP_SIZE_BYTES

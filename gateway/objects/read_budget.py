@@ -12,8 +12,8 @@ from placement.runtime.priority_limiter import PriorityLimiter
 
 FETCHING_BYTES_MAX = 32 << 20
 RETAINED_BYTES_MAX = 48 << 20
-UNCROWDED_READS_MAX = 12
-"""The number of reads that can each retain a full step and read another one ahead."""
+READS_WITH_READ_AHEAD_MAX = 12
+"""The most concurrent reads that can each buffer a full batch of stripes and prefetch the next."""
 
 
 class RetainingRead(Protocol):
@@ -35,13 +35,13 @@ class ReadBudget:
         self._retained: OrderedDict[RetainingRead, int] = OrderedDict()
 
     @property
-    def is_crowded(self) -> bool:
+    def is_under_high_load(self) -> bool:
         """Whether the open reads would exceed the budget with full steps and read-ahead."""
-        return self.open_reads > UNCROWDED_READS_MAX
+        return self.open_reads > READS_WITH_READ_AHEAD_MAX
 
     @property
     def has_room_for_double_steps(self) -> bool:
-        return 2 * self.open_reads < UNCROWDED_READS_MAX
+        return 2 * self.open_reads < READS_WITH_READ_AHEAD_MAX
 
     @property
     def fair_share_bytes(self) -> int:

@@ -12,7 +12,7 @@ from placement.ids import BlobId, DriveId
 from storage_node.interface import NodeInterface, ShardInfo
 
 BLOBS_PER_CALL = 128
-NODE_SECONDS_MAX = 5.0
+NODE_TIMEOUT_SECONDS = 5.0
 """A node that takes longer than this to respond counts as offline."""
 
 
@@ -99,7 +99,7 @@ class _ShardSearch:
         self, name: str, blobs: Sequence[BlobId]
     ) -> Sequence[Sequence[ShardInfo]]:
         try:
-            async with asyncio.timeout(NODE_SECONDS_MAX):
+            async with asyncio.timeout(NODE_TIMEOUT_SECONDS):
                 return await self._nodes[name].locate(blobs)
         except (PeerUnavailable, TimeoutError):
             self._topology.record_unreachable(name)

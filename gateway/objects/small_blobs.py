@@ -17,12 +17,12 @@ from placement.runtime.batch_delay import BatchSendTimer
 from placement.runtime.cpu_pressure import CpuPressure
 from storage_node.interface import CHECKSUM_SIZE_BYTES, NodeInterface, PutShardRequest, ShardOutcome
 
-ROUNDS_MAX = 4
+SEND_ATTEMPTS_MAX = 4
 """The maximum number of times that shards are sent to other drives after their drives failed."""
 MESSAGE_SIZE_BYTES_MAX = 120 << 10
 """Writes share a message only up to this size, so that it does not count as a bulk transfer."""
-DELAYED_SIZE_BYTES_MAX = MESSAGE_SIZE_BYTES_MAX // 8
-"""A write that sends more to one node does not wait for others, because few would share a message."""
+BATCHED_WRITE_SIZE_BYTES_MAX = MESSAGE_SIZE_BYTES_MAX // 8
+"""Writes larger than this per node are not delayed for batching, as few would fit in a message."""
 
 Message = tuple[list[PutShardRequest], list[Buffer]]
 """A put request to one node: the shard descriptors and the buffers that hold their data."""
@@ -49,7 +49,7 @@ async def store_small_blob_shards(
     staged.failed_slots = tuple(
         drive.slot for index, drive in targets.items() if results[index] is not ShardOutcome.STORED
     )
-    for _ in range(ROUNDS_MAX):
+    for _ in range(SEND_ATTEMPTS_MAX):
         failed = _record_outcomes(results, targets, staged, topology)
         tried.update(drive.drive_id for drive in targets.values())
         order = topology.write_order(BlobId(staged.ref.blob))
@@ -141,7 +141,7 @@ def _size_bytes(message: Message) -> int:
     return sum([len(put.envelope) for put in puts]) + sum(map(len, payload))
 
 
-class _Write(msgspec.Struct):
+class _PendingBlobWrite(msgspec.Struct):
     """The outcomes of one blob's shards by index, and the future that receives them all."""
 
     unanswered_nodes: int
@@ -157,10 +157,10 @@ class _SharedMessage:
         self.payload: list[Buffer] = []
         self.size_bytes = 0
         self._payload_bytes = 0
-        self._writes: list[tuple[_Write, int]] = []
+        self._writes: list[tuple[_PendingBlobWrite, int]] = []
         """Each write, and the position in `puts` at which its shards end."""
 
-    def add(self, write: _Write, message: Message, size_bytes: int) -> None:
+    def add(self, write: _PendingBlobWrite, message: Message, size_bytes: int) -> None:
         puts, payload = message
         start = self._payload_bytes
         self.puts += [msgspec.structs.replace(put, offset=start + put.offset) for put in puts]
@@ -169,7 +169,7 @@ class _SharedMessage:
         self._payload_bytes += sum(map(len, payload))
         self._writes.append((write, len(self.puts)))
 
-    def settle(self, outcomes: Sequence[ShardOutcome]) -> None:
+    def deliver_outcomes(self, outcomes: Sequence[ShardOutcome]) -> None:
         start = 0
         for write, end in self._writes:
             for position in range(start, end):
@@ -199,7 +199,7 @@ class ShardBatcher:
         self._nodes = nodes
         self._topology = topology
         self._delay = BatchSendTimer(self._send_soon, cpu_pressure)
-        self._waiting: list[tuple[_Write, Mapping[str, Message]]] = []
+        self._waiting: list[tuple[_PendingBlobWrite, Mapping[str, Message]]] = []
         self._is_scheduled = False
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -208,9 +208,9 @@ class ShardBatcher:
 
         If a node is unreachable, all its shards count as failed.
         """
-        write = _Write(len(messages), {}, asyncio.get_running_loop().create_future())
+        write = _PendingBlobWrite(len(messages), {}, asyncio.get_running_loop().create_future())
         self._waiting.append((write, messages))
-        if max(map(_size_bytes, messages.values())) > DELAYED_SIZE_BYTES_MAX:
+        if max(map(_size_bytes, messages.values())) > BATCHED_WRITE_SIZE_BYTES_MAX:
             self._send_soon()
         else:
             self._delay.schedule(len(self._waiting))
@@ -249,4 +249,4 @@ class ShardBatcher:
         except Exception as error:
             message.fail(error)
         finally:
-            message.settle(outcomes)
+            message.deliver_outcomes(outcomes)

@@ -61,7 +61,7 @@ from storage_node.interface import (
 from storage_node.rpc.put_and_commit import PutAndCommitClient
 
 BUFFERS_DEFAULT = 12
-THREADS = 4
+CPU_THREADS = 4
 """Number of threads for CPU-bound work: hashing and encoding."""
 DISK_THREADS = 64
 """Maximum number of disk I/O threads. They start on demand, and the limit allows for threads that
@@ -69,7 +69,7 @@ hang on a stuck drive.
 """
 _BLOB_ID_SIZE_BYTES = 16
 _IDS_PER_BATCH = 32
-ID_DRAWS_MAX = 16
+BLOB_ID_ATTEMPTS_MAX = 16
 """How many ids are tried for a new blob in search of a partition without slow drives."""
 
 
@@ -101,7 +101,7 @@ class ObjectStore:
         self._joint = joint
         self._buffers = buffers
         self._memory: WriteBuffers | None = None
-        self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="blob")
+        self._threads = ThreadPoolExecutor(CPU_THREADS, thread_name_prefix="blob")
         self._disk_threads = ThreadPoolExecutor(DISK_THREADS, thread_name_prefix="disk")
         self._damage = DamageReports(nodes)
         self.counts = DegradedBlobCounts()
@@ -153,7 +153,7 @@ class ObjectStore:
         await hash_in_memory_body(digests, data, self._threads)
         return StagedBytes(ref, group or GroupId(blob), plan, map_compare, data, scheme)
 
-    async def stage_to_end(
+    async def stage_unsized_body(
         self,
         body: DecodedBody,
         size_bytes_max: int,
@@ -192,7 +192,7 @@ class ObjectStore:
         blob = _as_staged_blob(staged)
         if isinstance(blob, StagedBytes):
             fresh = await self.stage_bytes(
-                blob.data, group=_group_to_keep(blob), scheme=blob.requested_scheme
+                blob.data, group=_blob_group_for_restaging(blob), scheme=blob.requested_scheme
             )
         else:
             try:
@@ -202,7 +202,7 @@ class ObjectStore:
                     body,
                     blob.ref.size_bytes,
                     NoHashing(),
-                    _group_to_keep(blob),
+                    _blob_group_for_restaging(blob),
                     blob.requested_scheme,
                 )
             except BlobDamaged as error:
@@ -256,7 +256,7 @@ class ObjectStore:
         blob = _as_staged_blob(staged)
         self._topology.evict_cached_damage_marks(
             [
-                keys.damage(self._topology.partition(BlobId(blob.ref.blob)), d.slot)
+                keys.damage_mark_key(self._topology.partition(BlobId(blob.ref.blob)), d.slot)
                 for d in self._topology.map.drives
             ]
         )
@@ -361,8 +361,8 @@ class ObjectStore:
         partition has no slow drive is best, because its shards never have to move.
         """
         topology, slow = self._topology, self._topology.slow_slots
-        for _ in range(ID_DRAWS_MAX):
-            blob = self._draw_blob_id(group)
+        for _ in range(BLOB_ID_ATTEMPTS_MAX):
+            blob = self._random_blob_id(group)
             plan = topology.plan_write(blob, size_bytes, scheme)
             if plan is None:
                 raise _too_few_drives_error(topology, scheme)
@@ -371,7 +371,7 @@ class ObjectStore:
         assert plan is not None
         return blob, plan, topology.map_compare
 
-    def _draw_blob_id(self, group: GroupId | None) -> BlobId:
+    def _random_blob_id(self, group: GroupId | None) -> BlobId:
         """Return a random id, which ends in `SNAPSHOT_ID_SUFFIX` for a metadata snapshot."""
         if not self._ids:
             # One system call for many ids.
@@ -461,7 +461,10 @@ class ObjectStore:
         if slots and self._marks_damage:
             partition = self._topology.partition(BlobId(blob.ref.blob))
             if marks_in_commit:
-                puts = [Put(keys.damage(partition, slot), keys.DAMAGE_MARK_VALUE) for slot in slots]
+                puts = [
+                    Put(keys.damage_mark_key(partition, slot), keys.DAMAGE_MARK_VALUE)
+                    for slot in slots
+                ]
             else:
                 marks = await self._topology.ensure_damage_marks(partition, slots)
                 compares += tuple(map(exists, marks))
@@ -482,7 +485,7 @@ def _as_staged_blob(staged: StagedWrite) -> StagedBlob:
     return staged
 
 
-def _group_to_keep(blob: StagedBlob) -> GroupId | None:
+def _blob_group_for_restaging(blob: StagedBlob) -> GroupId | None:
     """Return the blob group to keep when a blob is staged again, or None if it is its own."""
     return None if blob.group == blob.ref.blob else blob.group
 

@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from gateway.domain.storage.drive_load import DriveLoads
 from gateway.domain.storage.poll_schedule import SMALL_CLUSTER_NODES, PollSchedule
 from gateway.domain.storage.write_plan import (
-    COPIES_SIZE_BYTES_MAX,
+    FULL_COPY_SIZE_BYTES_MAX,
     WritePlan,
     avoid_slow_drives,
     plan_write,
@@ -65,23 +65,23 @@ from storage_node.rpc.node_watches import NodeWatches
 _log = logging.getLogger("ostraka.topology")
 
 POLL_SECONDS = 1.0
-POLL_SECONDS_MAX = 3.0
+POLL_TIMEOUT_SECONDS = 3.0
 """A node that takes longer than this to report counts as offline."""
 RETRY_SECONDS = 0.5
 UPGRADE_REMINDER_SECONDS = 60.0
 """Interval between log messages saying that this program is too old for the cluster map."""
-MARKS_MAX = 1 << 16
-MARK_RETRIES = 2
-SLOW_SECONDS = 5.0
+CACHED_DAMAGE_MARKS_MAX = 1 << 16
+DAMAGE_MARK_RETRIES = 2
+AVOID_SLOW_DRIVE_SECONDS = 5.0
 """How long reads avoid a drive after a slow response."""
 
-_CURRENT = Range(keys.MAP_CURRENT)
-_WINDOWS = Range(keys.WINDOWS, prefix_end(keys.WINDOWS), keys_only=True)
-_SLOW = Range(keys.SLOW_HARDWARE)
-_WATCHED = (_CURRENT, Range(keys.SLOW_HARDWARE, prefix_end(keys.WINDOWS)))
-"""The keys between these two ranges change often, and would wake every process each time."""
+_CURRENT_MAP_RANGE = Range(keys.MAP_CURRENT)
+_WRITE_WINDOWS_RANGE = Range(keys.WRITE_WINDOWS, prefix_end(keys.WRITE_WINDOWS), keys_only=True)
+_SLOW_HARDWARE_RANGE = Range(keys.SLOW_HARDWARE)
+_WATCHED_RANGES = (_CURRENT_MAP_RANGE, Range(keys.SLOW_HARDWARE, prefix_end(keys.WRITE_WINDOWS)))
+"""The watched key ranges. They exclude the busy keys in between, which would wake every process."""
 _MAPS_PER_READ = 64
-_WRITABLE = (DriveCondition.UP, DriveCondition.RECOVERING)
+_WRITABLE_DRIVE_CONDITIONS = (DriveCondition.UP, DriveCondition.RECOVERING)
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -187,7 +187,7 @@ class Topology:
 
     @property
     def map_revision(self) -> int:
-        """The mod_revision of `m/current`, which commits compare."""
+        """The revision of the key naming the current map. Commits require it to be unchanged."""
         return self._map_revision
 
     @property
@@ -242,8 +242,8 @@ class Topology:
         """
         return self._steady_since < moment
 
-    def are_nodes_quiet_since(self, moment: float) -> bool:
-        """Return whether, in addition to `is_steady_since`, no node has had a shard to repair."""
+    def is_steady_without_repairs_since(self, moment: float) -> bool:
+        """Return whether the cluster has been stable, with no shard to repair, since `moment`."""
         names = self._nodes if self._view is None else self._view.nodes
         return self.is_steady_since(moment) and self._node_watches.are_quiet_since(names, moment)
 
@@ -279,7 +279,7 @@ class Topology:
 
         Return None if fewer than m + 1 drives are writable.
         """
-        key = (size_bytes <= COPIES_SIZE_BYTES_MAX, scheme)
+        key = (size_bytes <= FULL_COPY_SIZE_BYTES_MAX, scheme)
         cache = self._plans.get(key)
         if cache is None:
             target = scheme_for_blob_size(scheme or self.map.scheme, size_bytes)
@@ -316,29 +316,31 @@ class Topology:
     def record_outcome(self, drive: DriveId, outcome: ShardOutcome) -> None:
         """Record an operation's outcome on a drive, so that failed and full drives are avoided."""
         if outcome is ShardOutcome.DRIVE_FAILED:
-            self._record_failures(self._failed_at, [drive])
+            self._record_drive_failure_timestamps(self._failed_at, [drive])
         elif outcome is ShardOutcome.DRIVE_FULL:
-            self._record_failures(self._full_at, [drive])
+            self._record_drive_failure_timestamps(self._full_at, [drive])
 
     def record_unreachable(self, node: str) -> None:
         """Avoid an unreachable node's drives until the node reports again."""
         drives = [drive.drive_id for drive in self._drives.values() if drive.node == node]
-        self._record_failures(self._failed_at, drives)
+        self._record_drive_failure_timestamps(self._failed_at, drives)
 
     def record_connected(self, node: str) -> None:
-        """Poll a node at once, because status takes a connection as proof that the node is used."""
+        """Poll a newly connected node at once, because status reports assume that it is in use."""
         if self._tasks:  # otherwise the topology has not started, or is closed
             self._tasks = [task for task in self._tasks if not task.done()]
             self._tasks.append(asyncio.create_task(self.poll([node])))
 
     def record_slow(self, drive: DriveId) -> None:
-        """Record a slow read, so that reads prefer other drives for `SLOW_SECONDS`."""
+        """Record a slow read, so that reads prefer other drives for `AVOID_SLOW_DRIVE_SECONDS`."""
         if (placed := self._drives.get(drive)) is not None:
-            self._slow_until[drive] = self._clock.monotonic() + SLOW_SECONDS
+            self._slow_until[drive] = self._clock.monotonic() + AVOID_SLOW_DRIVE_SECONDS
             self._unhealthy |= {placed.slot}
             self._schedule.request(placed.node)
 
-    def _record_failures(self, times: dict[DriveId, float], drives: Sequence[DriveId]) -> None:
+    def _record_drive_failure_timestamps(
+        self, times: dict[DriveId, float], drives: Sequence[DriveId]
+    ) -> None:
         """Record the time of a failure of these drives, and have their nodes polled."""
         is_new = any(drive not in times for drive in drives)
         for drive in drives:
@@ -355,11 +357,11 @@ class Topology:
 
         Marks that this process wrote earlier are assumed to exist. Raises `MetastoreUnavailable`.
         """
-        marks = [keys.damage(partition, slot) for slot in slots]
+        marks = [keys.damage_mark_key(partition, slot) for slot in slots]
         for mark in marks:
             if mark not in self._marks:
                 await self._write_damage_mark(mark)
-                if len(self._marks) >= MARKS_MAX:
+                if len(self._marks) >= CACHED_DAMAGE_MARKS_MAX:
                     self._marks.clear()
                 self._marks.add(mark)
         return marks
@@ -370,7 +372,7 @@ class Topology:
         Marks are needed when a machine stops, which is also when etcd may change its leader.
         """
         txn = Txn((absent(mark),), (Put(mark, keys.DAMAGE_MARK_VALUE),))
-        for _ in range(MARK_RETRIES):
+        for _ in range(DAMAGE_MARK_RETRIES):
             with contextlib.suppress(OutcomeUnknown):
                 await self._metastore.txn(txn)
                 return
@@ -400,7 +402,7 @@ class Topology:
 
     async def poll_due_nodes(self) -> None:
         """Fetch the state of the drives of those nodes that are due in this round."""
-        if self._can_skip_round():
+        if self._can_skip_poll():
             for node in self._nodes.values():
                 node.close_deleted_files()
             self.loads.decay(self._drives)
@@ -416,8 +418,8 @@ class Topology:
         await self.poll(self._schedule.next_round(list(self._nodes)))
         self.loads.decay(self._drives)
 
-    def _can_skip_round(self) -> bool:
-        """Return whether this process reads nothing, and its nodes would report trouble.
+    def _can_skip_poll(self) -> bool:
+        """Return whether polling is needless: no reads run, and nodes would report failures.
 
         A cluster's nodes must send heartbeats, because one that hangs or is cut off reports nothing.
         """
@@ -425,8 +427,11 @@ class Topology:
             len(self._nodes) <= SMALL_CLUSTER_NODES
             and not (self._unhealthy or self.loads.is_reading)
             and self._clock.monotonic() - self._polled_at < SAFETY_POLL_SECONDS
-            and self.are_nodes_quiet_since(self._polled_at)
-            and (self._view is None or all(map(self._node_watches.is_beating, self._view.nodes)))
+            and self.is_steady_without_repairs_since(self._polled_at)
+            and (
+                self._view is None
+                or all(map(self._node_watches.has_recent_heartbeat, self._view.nodes))
+            )
         )
 
     def _contradicts_membership(self, drive: MapDrive) -> bool:
@@ -442,9 +447,9 @@ class Topology:
     async def _poll_node(self, name: str, node: NodeInterface) -> Sequence[DriveReport]:
         requested_at = self._clock.monotonic()
         # A node that has missed a heartbeat has already been silent for a round.
-        waited = POLL_SECONDS if self._node_watches.is_beating(name) is False else 0.0
+        waited = POLL_SECONDS if self._node_watches.has_recent_heartbeat(name) is False else 0.0
         try:
-            async with asyncio.timeout(POLL_SECONDS_MAX - waited):
+            async with asyncio.timeout(POLL_TIMEOUT_SECONDS - waited):
                 reports = await node.reports()
         except (PeerUnavailable, TimeoutError):
             self.record_unreachable(name)
@@ -482,7 +487,7 @@ class Topology:
         known = self._read_revision
         for _ in range(8):
             found_current, found_windows, found_slow = await self._metastore.read(
-                [_CURRENT, _WINDOWS, _SLOW]
+                [_CURRENT_MAP_RANGE, _WRITE_WINDOWS_RANGE, _SLOW_HARDWARE_RANGE]
             )
             if not found_current.kvs:
                 raise MetastoreUnavailable(
@@ -588,7 +593,7 @@ class Topology:
             failed = drive.drive_id in self._failed_at
             registered = self._is_registered(drive.drive_id)
             full = drive.drive_id in self._full_at
-            if condition in _WRITABLE and registered and not failed and not full:
+            if condition in _WRITABLE_DRIVE_CONDITIONS and registered and not failed and not full:
                 writable.add(drive.slot)
             if (condition not in READABLE or failed) and drive.state is not DriveState.OUT:
                 self.outage_seen_at = now
@@ -619,7 +624,7 @@ class Topology:
 
     async def _watch_cluster_map(self) -> None:
         async with asyncio.TaskGroup() as group:
-            for watched in _WATCHED:
+            for watched in _WATCHED_RANGES:
                 group.create_task(self._watch_range(watched))
 
     async def _watch_range(self, watched: Range) -> None:
@@ -647,4 +652,4 @@ class Topology:
 
 
 def _is_topology_key(key: bytes) -> bool:
-    return key in (keys.MAP_CURRENT, keys.SLOW_HARDWARE) or key.startswith(keys.WINDOWS)
+    return key in (keys.MAP_CURRENT, keys.SLOW_HARDWARE) or key.startswith(keys.WRITE_WINDOWS)

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, Protocol
 from gateway.authorization import ANONYMOUS, access_denied, object_owner
 from gateway.context import Context
 from gateway.domain import acl
-from gateway.domain.access import ENFORCED, PREFERRED
+from gateway.domain.access import BUCKET_OWNER_ENFORCED, BUCKET_OWNER_PREFERRED
 from gateway.metadata.entries import BucketEntry
 from gateway.s3.documents.access import BY_EMAIL, CANONICAL_USER, GROUP, XSI, RequestedGrant
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
@@ -28,7 +28,7 @@ _ALL_HEADERS: Final = frozenset({CANNED_HEADER, *GRANT_HEADERS})
 _GRANTEE: Final = re.compile(
     r'\s*(id|emailAddress|uri)\s*=\s*(?:"([^"]*)"|([^",\s]+))\s*', re.IGNORECASE
 )
-_KINDS: Final = {"id": CANONICAL_USER, "emailaddress": BY_EMAIL, "uri": GROUP}
+_GRANTEE_KINDS: Final = {"id": CANONICAL_USER, "emailaddress": BY_EMAIL, "uri": GROUP}
 
 
 class RequestedAcl(NamedTuple):
@@ -71,7 +71,7 @@ def parse_acl_headers(
             ErrorCode.INVALID_REQUEST,
             "Specifying both Canned ACLs and Header Grants is not allowed",
         )
-    if canned not in acl.CANNED:
+    if canned not in acl.CANNED_ACL_NAMES:
         raise invalid_argument(CANNED_HEADER, canned, "The canned ACL is not valid.")
     return RequestedAcl(canned)
 
@@ -84,7 +84,7 @@ def _parse_grant_header(name: str, text: str, permission: str) -> list[Requested
         if match is None or (match.end() < len(text) and text[match.end()] != ","):
             raise invalid_argument(name, text, "Argument format not recognized")
         value = match[2] if match[2] is not None else match[3]
-        grants.append(RequestedGrant(_KINDS[match[1].lower()], value, permission))
+        grants.append(RequestedGrant(_GRANTEE_KINDS[match[1].lower()], value, permission))
         position = match.end() + 1
     return grants
 
@@ -144,7 +144,7 @@ def default_ownership(entry: BucketEntry, principal: Principal) -> ObjectOwnersh
     record = entry.record
     return _ownership_without_acl(
         record.owner
-        if record.ownership == ENFORCED
+        if record.ownership == BUCKET_OWNER_ENFORCED
         else object_owner(principal.account_id, record.owner)
     )
 
@@ -165,12 +165,15 @@ async def new_object_ownership(
     if requested is None:
         return default_ownership(entry, principal)
     record = entry.record
-    if record.ownership == ENFORCED:
+    if record.ownership == BUCKET_OWNER_ENFORCED:
         if not await _is_bucket_owner_full_control(context, requested, record.owner):
             raise S3Error(ErrorCode.ACL_NOT_SUPPORTED)
         return ObjectOwnership(record.owner, None)
     owner = object_owner(principal.account_id, record.owner)
-    if record.ownership == PREFERRED and requested.canned == acl.BUCKET_OWNER_FULL_CONTROL:
+    if (
+        record.ownership == BUCKET_OWNER_PREFERRED
+        and requested.canned == acl.BUCKET_OWNER_FULL_CONTROL
+    ):
         return ObjectOwnership(record.owner, None)
     grants = await resolve_acl(
         context, requested, owner=owner, bucket_owner=record.owner, of_bucket=False
@@ -277,7 +280,8 @@ async def owner_elements(
     bucket_owner = entry.record.owner
     # With ACLs disabled, the bucket owner owns every object.
     effective_owners = {
-        each: bucket_owner if entry.record.ownership == ENFORCED else each for each in owner_ids
+        each: bucket_owner if entry.record.ownership == BUCKET_OWNER_ENFORCED else each
+        for each in owner_ids
     }
     accounts = await look_up_accounts(context, effective_owners.values(), principal)
     return {each: account_element("Owner", accounts[effective_owners[each]]) for each in owner_ids}

@@ -22,7 +22,7 @@ from gateway.objects.manifest import blob_layouts
 from gateway.s3.errors import ErrorCode, S3Error
 
 STORAGE_CLASS: Final = "x-amz-storage-class"
-_REQUESTED: Final = "StorageClassRequested"
+_REQUESTED_CLASS_ERROR_ELEMENT: Final = "StorageClassRequested"
 _DEFAULT_STORAGE: Final = StorageChoice()
 
 
@@ -36,10 +36,12 @@ def parse_storage_class(headers: Mapping[str, str]) -> str:
         return ""
     reason = unsupported_reason(name)
     if reason is not None:
-        details = {"Header": STORAGE_CLASS, _REQUESTED: name}
+        details = {"Header": STORAGE_CLASS, _REQUESTED_CLASS_ERROR_ELEMENT: name}
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, f"The storage class {reason}.", details=details)
     if not name:
-        raise S3Error(ErrorCode.INVALID_STORAGE_CLASS, details={_REQUESTED: name})
+        raise S3Error(
+            ErrorCode.INVALID_STORAGE_CLASS, details={_REQUESTED_CLASS_ERROR_ELEMENT: name}
+        )
     return name
 
 
@@ -52,7 +54,7 @@ def resolve_storage(context: Context, entry: BucketEntry, storage_class: str) ->
         return choose_storage(storage_class, bucket_scheme, context.objects.schemes)
     except StorageClassHasNoScheme:
         raise S3Error(
-            ErrorCode.INVALID_STORAGE_CLASS, details={_REQUESTED: storage_class}
+            ErrorCode.INVALID_STORAGE_CLASS, details={_REQUESTED_CLASS_ERROR_ELEMENT: storage_class}
         ) from None
 
 

@@ -24,7 +24,7 @@ class ObjectAddress(msgspec.Struct, frozen=True, gc=False):
     virtual_host: bool = False
 
 
-_SERVICE: Final = ObjectAddress(None, None)
+_SERVICE_ROOT_ADDRESS: Final = ObjectAddress(None, None)
 _PERCENT: Final = ord("%")
 """A byte as an int, because searching bytes for an int is faster."""
 _PLUS: Final = ord("+")
@@ -58,7 +58,7 @@ def parse_address(raw_path: bytes, host: str, domains: Sequence[str] = ()) -> Ob
         if not bucket:
             if key:  # "//key" has an empty bucket name
                 raise S3Error(ErrorCode.INVALID_URI)
-            return _SERVICE
+            return _SERVICE_ROOT_ADDRESS
     if not key:
         return ObjectAddress(bucket, None, virtual_host)
     if len(key) > MAX_KEY_BYTES // 4:

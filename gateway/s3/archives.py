@@ -47,7 +47,7 @@ class EntryBody:
             filled += len(piece)
         return filled
 
-    def take_now(self) -> bytes | None:
+    def take_if_received(self) -> bytes | None:
         return None
 
     async def read_all(self) -> bytes:

@@ -22,7 +22,7 @@ else:
     HAS_NATIVE_MD5, HAS_NATIVE_SHA256 = True, HAS_SHA256
 
 Update = Callable[[memoryview, int], int]
-Combine = Callable[[int, int, int], int]
+CombineCrcs = Callable[[int, int, int], int]
 
 
 class Hash(Protocol):
@@ -35,7 +35,7 @@ class Hash(Protocol):
         """Return the hash of the bytes added so far."""
 
 
-_SIZES_BYTES: Final = {
+_DIGEST_SIZES_BYTES: Final = {
     "CRC32": 4,
     "CRC32C": 4,
     "CRC64NVME": 8,
@@ -70,7 +70,7 @@ class ChecksumAlgorithm(StrEnum):
         self.text = text
         self.header = f"x-amz-checksum-{text.lower()}"
         self.element = f"Checksum{text}"
-        self.size_bytes = _SIZES_BYTES[text]
+        self.size_bytes = _DIGEST_SIZES_BYTES[text]
         self.is_crc = text.startswith("CRC")
 
     def decode(self, value: str) -> bytes:
@@ -97,7 +97,7 @@ _CRC_UPDATE: Final[dict[ChecksumAlgorithm, Update]] = {
     ChecksumAlgorithm.CRC32C: crt.crc32c,
     ChecksumAlgorithm.CRC64NVME: crt.crc64nvme,
 }
-_CRC_COMBINE: Final[dict[ChecksumAlgorithm, Combine]] = {
+_CRC_COMBINE: Final[dict[ChecksumAlgorithm, CombineCrcs]] = {
     ChecksumAlgorithm.CRC32: crt.combine_crc32,
     ChecksumAlgorithm.CRC32C: crt.combine_crc32c,
     ChecksumAlgorithm.CRC64NVME: crt.combine_crc64nvme,
@@ -130,7 +130,7 @@ class Digests:
     """The running digests of one body, in two groups that two threads may update concurrently.
 
     `update_md5` updates MD5, and also SHA-256 if the native module computes both in one loop.
-    `update_rest` updates all other digests. Each method must see all bytes in order.
+    `update_other_digests` updates all other digests. Each method must see all bytes in order.
     """
 
     __slots__ = (
@@ -179,7 +179,7 @@ class Digests:
     def update(self, buffer: memoryview | bytes) -> None:
         """Update all digests in the calling thread. This is meant for small bodies."""
         self.update_md5(buffer)
-        self.update_rest(buffer)
+        self.update_other_digests(buffer)
 
     def update_md5(self, buffer: memoryview | bytes) -> None:
         """Update MD5. Raises SignatureDoesNotMatch if a pending chunk has a wrong signature."""
@@ -189,7 +189,7 @@ class Digests:
         elif self._md5 is not None:
             self._md5.update(buffer)
 
-    def update_rest(self, buffer: memoryview | bytes) -> None:
+    def update_other_digests(self, buffer: memoryview | bytes) -> None:
         """Update the digests that `update_md5` does not."""
         if self._sha256 is not None:
             self._sha256.update(buffer)
@@ -236,7 +236,7 @@ def describe_md5_implementation() -> str:
 
 def compute_checksum(algorithm: ChecksumAlgorithm, data: bytes) -> bytes:
     digests = Digests(algorithm, md5=False)
-    digests.update_rest(data)
+    digests.update_other_digests(data)
     result = digests.checksum
     assert result is not None
     return result

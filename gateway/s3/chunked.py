@@ -32,9 +32,11 @@ MAX_TRAILER_LINES: Final = 8
 SIGNATURE_TRAILER: Final = "x-amz-trailer-signature"
 
 _EMPTY_SHA256: Final = hashlib.sha256().hexdigest()
-_SIGNED_LINE: Final = re.compile(rb"([0-9a-fA-F]{1,12});chunk-signature=([0-9a-f]{64})\r\n")
-_SIGNED_END: Final = re.compile(rb"\r\n0;chunk-signature=([0-9a-f]{64})\r\n\r\n")
-_SIZE: Final = re.compile(rb"[ \t]*([0-9a-fA-F]{1,12})[ \t]*")
+_SIGNED_CHUNK_HEADER_PATTERN: Final = re.compile(
+    rb"([0-9a-fA-F]{1,12});chunk-signature=([0-9a-f]{64})\r\n"
+)
+_SIGNED_FINAL_CHUNK_PATTERN: Final = re.compile(rb"\r\n0;chunk-signature=([0-9a-f]{64})\r\n\r\n")
+_CHUNK_SIZE_PATTERN: Final = re.compile(rb"[ \t]*([0-9a-fA-F]{1,12})[ \t]*")
 _SIGNATURE_PARAMETER: Final = "chunk-signature"
 _SHA256_BYTES: Final = 32
 
@@ -71,7 +73,7 @@ class _ChunkVerifier:
 
 
 class PendingChunks:
-    """Signed chunks that the decoder has passed on, and that whoever hashes the data verifies.
+    """A queue of decoded chunks whose signatures are verified later, when the data is hashed.
 
     The decoder adds a chunk before it returns any of the chunk's data. One other thread may call
     `advance` and `verify` in turn.
@@ -182,11 +184,11 @@ class AwsChunkedDecoder:
         """
         if not self._hashes_chunks or self._trailer_signed:
             return None
-        head = _SIGNED_LINE.match(raw)
+        head = _SIGNED_CHUNK_HEADER_PATTERN.match(raw)
         if head is None or int(head[1], 16) != self._undeclared_bytes or not self._undeclared_bytes:
             return None
         end = head.end() + self._undeclared_bytes
-        tail = _SIGNED_END.fullmatch(raw, end)
+        tail = _SIGNED_FINAL_CHUNK_PATTERN.fullmatch(raw, end)
         if tail is None:
             return None
         data = raw[head.end() : end]
@@ -262,7 +264,7 @@ class AwsChunkedDecoder:
 
     def _start_chunk(self, line: bytes) -> None:
         size, _, parameter = line.partition(b";")
-        match = _SIZE.fullmatch(size)
+        match = _CHUNK_SIZE_PATTERN.fullmatch(size)
         if match is None:
             raise S3Error(ErrorCode.BODY_TERMINATED)
         size_bytes = int(match[1], 16)

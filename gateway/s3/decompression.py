@@ -15,9 +15,9 @@ from gateway.s3.errors import ErrorCode, S3Error, invalid_request
 from gateway.s3.message import DecodedBody
 
 STEP_BYTES: Final = 256 << 10
-_GZIP: Final = b"\x1f\x8b\x08"
-_S2: Final = (b"\xff\x06\x00\x00S2sTwO", b"\xff\x06\x00\x00sNaPpY")
-_UNSUPPORTED: Final = {
+_GZIP_MAGIC: Final = b"\x1f\x8b\x08"
+_S2_MAGICS: Final = (b"\xff\x06\x00\x00S2sTwO", b"\xff\x06\x00\x00sNaPpY")
+_UNSUPPORTED_FORMAT_MAGICS: Final = {
     "bzip2": tuple(b"BZh%d1AY&SY" % level for level in range(1, 10)),
     "LZ4": (b"\x04\x22\x4d\x18",),
     "xz": (b"\xfd7zXZ\x00",),
@@ -25,8 +25,8 @@ _UNSUPPORTED: Final = {
     "Zstandard": (b"\x28\xb5\x2f\xfd", b"\x50\x2a\x4d\x18"),
 }
 _S2_BLOCK_BYTES_MAX: Final = 4 << 20
-_S2_COMPRESSED: Final = 0
-_S2_DATA_FRAMES: Final = (_S2_COMPRESSED, 1)
+_S2_COMPRESSED_FRAME: Final = 0
+_S2_DATA_FRAMES: Final = (_S2_COMPRESSED_FRAME, 1)
 _S2_FRAMES: Final = (*_S2_DATA_FRAMES, 0x99, 0xFE, 0xFF)
 """The frame types. Those without data are the index, padding and the stream's signature."""
 _S2_REPEAT_BASES: Final = (4, 1 << 8, 1 << 16)
@@ -71,15 +71,17 @@ async def open_decompressed(body: DecodedBody, size_bytes_max: int) -> ChunkRead
     """
     source = ChunkReader(_read_chunks(body))
     start = bytes((await source.peek())[:16])
-    for name, signatures in _UNSUPPORTED.items():
+    for name, signatures in _UNSUPPORTED_FORMAT_MAGICS.items():
         if start.startswith(signatures):
             raise S3Error(
                 ErrorCode.NOT_IMPLEMENTED,
                 f"{name} archives are not supported. Send a tar archive, either uncompressed or"
                 " compressed with gzip or S2.",
             )
-    if start.startswith((_GZIP, *_S2)):
-        chunks = _decompress_gzip(source) if start.startswith(_GZIP) else _decompress_s2(source)
+    if start.startswith((_GZIP_MAGIC, *_S2_MAGICS)):
+        chunks = (
+            _decompress_gzip(source) if start.startswith(_GZIP_MAGIC) else _decompress_s2(source)
+        )
         return ChunkReader(_limit_size(chunks, size_bytes_max))
     return source
 
@@ -134,7 +136,9 @@ async def _decompress_s2(source: ChunkReader) -> AsyncIterator[bytes]:
         block = b""
         if kind in _S2_DATA_FRAMES:
             try:
-                block = await _decode_s2_block(frame[4:]) if kind == _S2_COMPRESSED else frame[4:]
+                block = (
+                    await _decode_s2_block(frame[4:]) if kind == _S2_COMPRESSED_FRAME else frame[4:]
+                )
             except IndexError:
                 raise _damaged_error("S2") from None
             crc = crc32c(block)

@@ -17,8 +17,8 @@ BOUNDARY_LIMIT_BYTES: Final = 256
 """Maximum length of a form boundary. RFC 2046 allows 70 bytes, but some clients use more."""
 FILE_FIELD: Final = "file"
 
-_PIECE_BYTES: Final = 4 * 1024
-_PARAMETER: Final = re.compile(
+_READ_SIZE_BYTES: Final = 4 * 1024
+_HEADER_PARAMETER_PATTERN: Final = re.compile(
     r';[ \t]*([!#$%&\'*+.^_`|~0-9A-Za-z-]+)[ \t]*=[ \t]*(?:"((?:[^"\\]|\\.)*)"|([^;"\s]*))[ \t]*',
     re.DOTALL,
 )
@@ -59,7 +59,7 @@ def _parse_parameters(text: str) -> tuple[str, dict[str, str]]:
     position = len(value)
     parameters: dict[str, str] = {}
     while semicolon and position < len(text) and text[position:].strip("; \t"):
-        match = _PARAMETER.match(text, position)
+        match = _HEADER_PARAMETER_PATTERN.match(text, position)
         if match is None:
             raise malformed_form("a header has malformed parameters")
         position = match.end()
@@ -306,7 +306,7 @@ class FormFile:
         parser = FormParser(self._boundary, after_file=True)
         parser.feed(data)
         while not parser.stopped:
-            data = await self._read_bytes(_PIECE_BYTES)
+            data = await self._read_bytes(_READ_SIZE_BYTES)
             if not data:
                 raise malformed_form("the form has no closing boundary")
             parser.feed(data)
@@ -334,7 +334,7 @@ async def read_form(body: SizedBody, boundary: bytes) -> tuple[FormParser, FormF
     parser = FormParser(boundary)
     unread_bytes = body.size_bytes
     while not parser.stopped:
-        piece = memoryview(bytearray(min(_PIECE_BYTES, unread_bytes)))
+        piece = memoryview(bytearray(min(_READ_SIZE_BYTES, unread_bytes)))
         count = await body.read_into(piece) if piece else 0
         if count == 0:
             raise malformed_form("the form has no closing boundary")

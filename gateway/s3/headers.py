@@ -16,14 +16,14 @@ Source: S3 User Guide, "Working with object metadata".
 """
 METADATA_PREFIX: Final = "x-amz-meta-"
 DEFAULT_CONTENT_TYPE: Final = "binary/octet-stream"
-STORE_HEADERS: Final = (
+REPLICATION_AND_IMPORT_HEADERS: Final = (
     "x-ostraka-replica",
     "x-ostraka-import",
     "x-minio-source-replication-request",
 )
 """Headers that mark a request as part of a replication or an import."""
 
-_DAYS: Final = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
+_WEEKDAY_NAMES: Final = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 _MONTHS: Final = (
     *("Jan", "Feb", "Mar", "Apr", "May", "Jun"),
     *("Jul", "Aug", "Sep", "Oct", "Nov", "Dec"),
@@ -36,7 +36,7 @@ def format_http_date(seconds: int) -> str:
     """Format seconds since the epoch as an IMF-fixdate (RFC 9110, section 5.6.7)."""
     moment = datetime.fromtimestamp(seconds, UTC)
     return (
-        f"{_DAYS[moment.weekday()]}, {moment.day:02} {_MONTHS[moment.month - 1]} {moment.year:04}"
+        f"{_WEEKDAY_NAMES[moment.weekday()]}, {moment.day:02} {_MONTHS[moment.month - 1]} {moment.year:04}"
         f" {moment.hour:02}:{moment.minute:02}:{moment.second:02} GMT"
     )
 
@@ -199,7 +199,7 @@ class ByteRange(NamedTuple):
 
 
 _RANGE: Final = re.compile(r"bytes=(\d+)?-(\d+)?", re.ASCII | re.IGNORECASE)
-_POSITION_MAX: Final = 10**18
+_RANGE_OFFSET_MAX: Final = 10**18
 """An offset beyond any object, substituted for range positions of more than 18 digits."""
 _COPY_RANGE: Final = re.compile(r"bytes=(\d{1,19})-(\d{1,19})", re.ASCII)
 
@@ -208,7 +208,7 @@ def _parse_position(digits: str | None) -> int | None:
     if digits is None:
         return None
     digits = digits.lstrip("0") or "0"
-    return int(digits) if len(digits) <= 18 else _POSITION_MAX
+    return int(digits) if len(digits) <= 18 else _RANGE_OFFSET_MAX
 
 
 def parse_range(text: str, if_range: str = "") -> ByteRange | None:
@@ -238,9 +238,9 @@ def parse_copy_range(text: str) -> ByteRange:
     return ByteRange(int(match[1]), int(match[2]), text)
 
 
-def is_sent_by_store(headers: Mapping[str, str]) -> bool:
+def is_replication_or_import(headers: Mapping[str, str]) -> bool:
     """Return whether a request copies a version from another store, with its metadata as it is."""
-    return any(name in headers for name in STORE_HEADERS)
+    return any(name in headers for name in REPLICATION_AND_IMPORT_HEADERS)
 
 
 def user_metadata(headers: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
@@ -257,7 +257,7 @@ def user_metadata(headers: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
             continue
         name, text = header[len(METADATA_PREFIX) :], decode_rfc2047(value)
         size_bytes += len(name) + min(len(value), len(value if text is None else text.encode()))
-        if text and _is_plain_text(text) and not is_sent_by_store(headers):
+        if text and _is_plain_text(text) and not is_replication_or_import(headers):
             metadata.append((name, text))
         else:
             metadata.append((name, value))
@@ -351,8 +351,8 @@ _CONTENT_HEADERS: Final = (
     "expires",
 )
 _HEADER_NAME: Final = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")
-_CONTROLS: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
-_OVERRIDES: Final = {
+_CONTROL_CHARACTER_PATTERN: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+_HEADER_BY_OVERRIDE_PARAMETER: Final = {
     f"response-{name}": name
     for name in (
         "cache-control",
@@ -395,7 +395,7 @@ def is_header_name(name: str) -> bool:
 
 def is_header_value(value: str) -> bool:
     """Return whether the text is a valid header value, with no control characters except tabs."""
-    return _CONTROLS.search(value) is None
+    return _CONTROL_CHARACTER_PATTERN.search(value) is None
 
 
 def response_overrides(query: Mapping[str, str]) -> dict[str, str]:
@@ -405,7 +405,7 @@ def response_overrides(query: Mapping[str, str]) -> dict[str, str]:
     """
     overrides: dict[str, str] = {}
     for name, value in query.items():
-        header = _OVERRIDES.get(name)
+        header = _HEADER_BY_OVERRIDE_PARAMETER.get(name)
         if header is None:
             continue
         if any(character < " " or character == "\x7f" for character in value):

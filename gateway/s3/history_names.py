@@ -22,12 +22,14 @@ SNAPSHOT_NAME_LENGTH_MAX: Final = 32
 KEEP_SECONDS_MAX: Final = 3650 * 86400
 _NAME_LENGTH_MAX: Final = 63
 _SEPARATOR: Final = "--"
-_LABEL: Final = re.compile(r"[a-z0-9]+(?:-[a-z0-9]+)*")
-_TIME: Final = re.compile(r"([0-9]{8}t[0-9]{6})([0-9]{6})?z")
+_LABEL_PATTERN: Final = re.compile(r"[a-z0-9]+(?:-[a-z0-9]+)*")
+_TIME_LABEL_PATTERN: Final = re.compile(r"([0-9]{8}t[0-9]{6})([0-9]{6})?z")
 _TIME_FORMAT: Final = "%Y%m%dt%H%M%S"
 _HASH_LENGTH: Final = 13
 """The length of 64 bits in base 32."""
-_SHORTENED: Final = re.compile(rf"([a-z0-9][a-z0-9.-]{{2,}})([a-z2-7]{{{_HASH_LENGTH}}})-")
+_SHORTENED_NAME_PATTERN: Final = re.compile(
+    rf"([a-z0-9][a-z0-9.-]{{2,}})([a-z2-7]{{{_HASH_LENGTH}}})-"
+)
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 
@@ -45,11 +47,11 @@ class HistoryBucketName(NamedTuple):
 
 def is_snapshot_name(name: str) -> bool:
     """Return whether a bucket snapshot may have this name."""
-    return _is_label(name) and _TIME.fullmatch(name) is None
+    return _is_label(name) and _TIME_LABEL_PATTERN.fullmatch(name) is None
 
 
 def _is_label(text: str) -> bool:
-    return len(text) <= SNAPSHOT_NAME_LENGTH_MAX and _LABEL.fullmatch(text) is not None
+    return len(text) <= SNAPSHOT_NAME_LENGTH_MAX and _LABEL_PATTERN.fullmatch(text) is not None
 
 
 def time_label(microseconds: int) -> str:
@@ -61,7 +63,7 @@ def time_label(microseconds: int) -> str:
 
 def parse_time_label(label: str) -> int | None:
     """Return a label's time in microseconds since the epoch, or None if it is not a valid time."""
-    match = _TIME.fullmatch(label)
+    match = _TIME_LABEL_PATTERN.fullmatch(label)
     if match is None:
         return None
     try:
@@ -94,5 +96,5 @@ def parse_history_bucket_name(name: str) -> HistoryBucketName | None:
         return None
     if is_bucket_name(bucket):
         return HistoryBucketName(bucket, label)
-    match = _SHORTENED.fullmatch(bucket)
+    match = _SHORTENED_NAME_PATTERN.fullmatch(bucket)
     return None if match is None else HistoryBucketName(match[1], label, match[2])

@@ -46,12 +46,12 @@ class DataUnreadable(Exception):
 
 
 class OfferedGroup(list[Buffer]):
-    """A group of a `ResponseStream` of which the consumer may take only the beginning."""
+    """A group of response buffers. The consumer may send only its start and decline the rest."""
 
     declined_bytes = 0
 
     def decline(self, size_bytes: int) -> None:
-        """Let go of all buffers, and have the stream yield their last `size_bytes` again."""
+        """Release all buffers, and make the stream yield their last `size_bytes` again."""
         self.declined_bytes = size_bytes
         self.clear()
 
@@ -206,7 +206,7 @@ class S3Request(msgspec.Struct):
     tls_version: str = ""
     host_id: str = ""
     prefers_stream: bool = False
-    """Whether many clients are slow, so that a whole body might stay in memory for long."""
+    """Whether to stream the response, because slow clients would keep whole bodies in memory."""
 
     def get_header(self, name: str) -> str | None:
         """Return a header's value, also looking in a presigned URL's query for x-amz- headers."""

@@ -39,10 +39,10 @@ _DEFERRED_VERIFICATION_BYTES_MIN: Final = 1 << 20
 """From this body size on, signed chunks are hashed together with MD5 instead of by the decoder."""
 _MAX_SIZE_DIGITS: Final = 15
 _BODY_HEADERS: Final = frozenset({"content-md5", "x-amz-sdk-checksum-algorithm", "x-amz-trailer"})
-_WITH_TRAILERS: Final = (STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER)
+_MODES_WITH_TRAILERS: Final = (STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER)
 _CHECKSUM_PREFIX: Final = "x-amz-checksum-"
-_CHECKSUM_MODE: Final = "x-amz-checksum-mode"
-"""The header that requests an object's checksum. Unlike the others, it describes no body."""
+_CHECKSUM_MODE_HEADER: Final = "x-amz-checksum-mode"
+"""The header that requests a stored object's checksum. It does not describe the request body."""
 
 
 class UndecodedBody(Protocol):
@@ -54,7 +54,7 @@ class UndecodedBody(Protocol):
         """Fill the buffer and return the byte count, which is short only at the end of the body."""
         ...
 
-    def take_now(self) -> bytes | None:
+    def take_if_received(self) -> bytes | None:
         """Return the rest of the body if all of it has been received, otherwise None."""
         ...
 
@@ -73,7 +73,7 @@ class BytesBody:
         self._read_bytes += len(piece)
         return len(piece)
 
-    def take_now(self) -> bytes | None:
+    def take_if_received(self) -> bytes | None:
         data = self._data[self._read_bytes :]
         self._read_bytes = len(self._data)
         return data
@@ -208,13 +208,13 @@ class Payload:
         self._left_bytes -= count
         return count
 
-    def take_now(self) -> bytes | None:
+    def take_if_received(self) -> bytes | None:
         """Return the whole body if it has already been received, or None without consuming any.
 
         The body must be unread.
         """
         assert self._left_bytes == self.size_bytes
-        raw = self._raw.take_now()
+        raw = self._raw.take_if_received()
         if raw is None:
             return None
         decoder = self._decoder
@@ -239,7 +239,7 @@ class Payload:
         """Read the rest of a small body. Raises EntityTooLarge if it exceeds the limit."""
         if self._left_bytes > limit_bytes:
             raise S3Error(ErrorCode.ENTITY_TOO_LARGE)
-        if self._left_bytes == self.size_bytes and (data := self.take_now()) is not None:
+        if self._left_bytes == self.size_bytes and (data := self.take_if_received()) is not None:
             return data
         room = self._left_bytes
         if self._raw.size_bytes is not None:
@@ -349,7 +349,7 @@ def make_payload(
         size_bytes = raw.size_bytes
         if decoded_size_bytes is not None and decoded_size_bytes < size_bytes:
             raise incomplete_body_error(size_bytes, decoded_size_bytes)
-    if trailer is not None and not (verified.framed and form in _WITH_TRAILERS):
+    if trailer is not None and not (verified.framed and form in _MODES_WITH_TRAILERS):
         raise S3Error(ErrorCode.MALFORMED_TRAILER)
     skips_sha256 = decoder is not None or form == UNSIGNED_PAYLOAD
     return Payload(
@@ -367,7 +367,7 @@ def has_body_headers(headers: Mapping[str, str], verified: VerifiedSignature) ->
     if verified.framed or not _BODY_HEADERS.isdisjoint(headers):
         return True
     checksum_headers = "\n".join(headers).count(_CHECKSUM_PREFIX)
-    return checksum_headers > (1 if _CHECKSUM_MODE in headers else 0)
+    return checksum_headers > (1 if _CHECKSUM_MODE_HEADER in headers else 0)
 
 
 def verify_body_md5(expected: bytes, digests: Digests, *, document: bool = False) -> None:

@@ -54,9 +54,9 @@ _WELL_KNOWN_PAYLOADS: Final = frozenset(
         hashlib.sha256().hexdigest(),
     }
 )
-_MALFORMED: Final = "The authorization header is malformed; "
-_COMPONENTS: Final = (
-    f"{_MALFORMED}the authorization header requires three components: Credential, SignedHeaders, "
+_MALFORMED_PREFIX: Final = "The authorization header is malformed; "
+_MISSING_COMPONENTS_MESSAGE: Final = (
+    f"{_MALFORMED_PREFIX}the authorization header requires three components: Credential, SignedHeaders, "
     "and Signature."
 )
 _REGION_LENGTH_MAX: Final = 64
@@ -64,13 +64,15 @@ _CACHED_PREFIX_LENGTH_MAX: Final = 512
 """Maximum length of an Authorization header, up to the signature, whose parse result is cached."""
 _HEX_64: Final = re.compile(r"[0-9a-fA-F]{64}", re.ASCII)
 _TIMESTAMP: Final = re.compile(r"\d{8}T\d{6}Z", re.ASCII)
-_ESCAPE: Final = "%(?:[0189A-F][0-9A-F]|2[0-9A-C]|3[A-F]|40|5[B-E]|60|7[B-DF])"
-"""Matches a percent-escape that is required: for a byte neither unreserved nor a slash."""
-_CANONICAL_PATH: Final = re.compile(rf"[A-Za-z0-9\-._~/]*(?:{_ESCAPE}[A-Za-z0-9\-._~/]*)*".encode())
-_CANONICAL_COMPONENT: Final = re.compile(
-    rf"[A-Za-z0-9\-._~]*(?:(?:{_ESCAPE}|%2F)[A-Za-z0-9\-._~]*)*", re.ASCII
+_PERCENT_ESCAPE: Final = "%(?:[0189A-F][0-9A-F]|2[0-9A-C]|3[A-F]|40|5[B-E]|60|7[B-DF])"
+"""Matches the percent-escape of any byte except a slash or an unreserved character."""
+_CANONICAL_PATH: Final = re.compile(
+    rf"[A-Za-z0-9\-._~/]*(?:{_PERCENT_ESCAPE}[A-Za-z0-9\-._~/]*)*".encode()
 )
-_ESCAPED: Final = re.compile(r"(?:[A-Za-z0-9\-._~]|%[0-9A-F]{2})*", re.ASCII)
+_CANONICAL_COMPONENT: Final = re.compile(
+    rf"[A-Za-z0-9\-._~]*(?:(?:{_PERCENT_ESCAPE}|%2F)[A-Za-z0-9\-._~]*)*", re.ASCII
+)
+_ESCAPED_TEXT_PATTERN: Final = re.compile(r"(?:[A-Za-z0-9\-._~]|%[0-9A-F]{2})*", re.ASCII)
 """Matches text that may be signed exactly as sent, for compatibility with earlier releases.
 
 `+` is excluded, because a client that signs a literal `+` does not mean a space.
@@ -213,11 +215,11 @@ def parse_header(
         start, region, service, "location" in request.query
     )
     if not signature:
-        raise _malformed_header(_COMPONENTS)
+        raise _malformed_header(_MISSING_COMPONENTS_MESSAGE)
     timestamp, signed_at = _parse_request_time(headers)
     if timestamp[:8] != scope[:8]:
         raise _malformed_header(
-            f"{_MALFORMED}Invalid credential date. Date is not the same as X-Amz-Date."
+            f"{_MALFORMED_PREFIX}Invalid credential date. Date is not the same as X-Amz-Date."
         )
     content_sha256 = headers.get("x-amz-content-sha256")
     if service != SERVICE:
@@ -375,7 +377,7 @@ def canonical_query(
 
 
 def _is_escaped(text: str) -> bool:
-    return _ESCAPED.fullmatch(text) is not None
+    return _ESCAPED_TEXT_PATTERN.fullmatch(text) is not None
 
 
 def _component_as_sent(word: str) -> str:
@@ -394,10 +396,10 @@ _AUTHENTICATION_PARAMETERS: Final = frozenset(
         *("x-amz-signedheaders", "x-amz-signature", "x-amz-content-sha256", "x-amz-user-agent"),
     }
 )
-_CONDITIONS: Final = frozenset(
+_CONDITIONAL_HEADERS: Final = frozenset(
     {"if-match", "if-none-match", "if-modified-since", "if-unmodified-since"}
 )
-_CHECKSUM_VALUE: Final = re.compile(
+_CHECKSUM_HEADER_PATTERN: Final = re.compile(
     r"x-amz-(?:sdk-checksum-algorithm|checksum-(?!algorithm$|type$|mode$).*)"
 )
 
@@ -413,11 +415,11 @@ def copy_presigned_query_headers(request: S3Request, signed: tuple[str, ...] = (
         name: value
         for name, value in query_as_headers(request).items()
         if name in signed
-        or name in _CONDITIONS
+        or name in _CONDITIONAL_HEADERS
         or (
             name.startswith("x-amz-")
             and name not in _AUTHENTICATION_PARAMETERS
-            and _CHECKSUM_VALUE.fullmatch(name) is None
+            and _CHECKSUM_HEADER_PATTERN.fullmatch(name) is None
         )
     }
     merge_query_headers(request, moved)
@@ -464,8 +466,8 @@ def _missing_field_error(fields: Mapping[str, str]) -> S3Error:
     if len(fields) == 3:
         for name in ("Credential", "SignedHeaders", "Signature"):
             if name not in fields:
-                return _malformed_header(f"{_MALFORMED}missing {name}.")
-    return _malformed_header(_COMPONENTS)
+                return _malformed_header(f"{_MALFORMED_PREFIX}missing {name}.")
+    return _malformed_header(_MISSING_COMPONENTS_MESSAGE)
 
 
 def _parse_signed_header_names(signed_headers: str) -> tuple[str, ...]:
@@ -482,7 +484,7 @@ def _parse_fields(authorization: str) -> dict[str, str]:
         name, equals, value = field.strip().partition("=")
         if not equals or name in fields:
             raise _malformed_header(
-                f'{_MALFORMED}the authorization component "{field.strip()}" is malformed.'
+                f'{_MALFORMED_PREFIX}the authorization component "{field.strip()}" is malformed.'
             )
         fields[name] = value
     return fields
@@ -500,7 +502,7 @@ def parse_credential(
     The access key may contain slashes. A `region` of None accepts any region.
     """
     message_prefix = (
-        _MALFORMED
+        _MALFORMED_PREFIX
         if code is ErrorCode.AUTHORIZATION_HEADER_MALFORMED
         else "Error parsing the X-Amz-Credential parameter; "
     )

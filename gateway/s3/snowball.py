@@ -21,8 +21,8 @@ _ARCHIVE_HEADERS: Final = (
     *("x-amz-sdk-checksum-algorithm", SNOWBALL_HEADER, _OPTION_PREFIX),
 )
 """Prefixes of the headers that describe the archive, and that its entries do not inherit."""
-_HEADER_RECORD: Final = "minio.metadata."
-_VERSION_RECORD: Final = "minio.versionId"
+_PAX_METADATA_PREFIX: Final = "minio.metadata."
+_PAX_VERSION_ID_KEY: Final = "minio.versionId"
 _ENTRY_HEADERS: Final = (
     *("cache-control", "content-disposition", "content-encoding", "content-language"),
     *("content-type", "expires", "if-match", "if-none-match", METADATA_PREFIX),
@@ -31,7 +31,7 @@ _ENTRY_HEADERS: Final = (
 )
 """Prefixes of the headers that an entry may set. It cannot forge those that identify the caller."""
 _CONTROL_HEADERS: Final = ("content-md5", "if-", "x-amz-", "x-minio-", "x-ostraka-")
-"""Prefixes of the other headers that have a meaning, so that they must not be ignored."""
+"""Prefixes of the headers that affect an operation, and so must not be ignored in an entry."""
 _ENTRY_HEADERS_BYTES_MAX: Final = 16 << 10
 
 
@@ -87,15 +87,15 @@ def build_entry_key(entry: ArchiveEntry, options: SnowballOptions) -> str | None
 
 def build_entry_headers(entry: ArchiveEntry, options: SnowballOptions) -> dict[str, str]:
     """Return the inherited headers, overridden by the entry's own. Raises S3Error."""
-    if entry.records.get(_VERSION_RECORD):
+    if entry.records.get(_PAX_VERSION_ID_KEY):
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, "An entry cannot choose its version ID.")
     own: dict[str, str] = {}
     for record, text in entry.records.items():
-        if not record.startswith(_HEADER_RECORD):
+        if not record.startswith(_PAX_METADATA_PREFIX):
             continue
         if not _is_utf8(record + text):
             raise invalid_request("The metadata of an entry must be UTF-8 text.")
-        name = record.removeprefix(_HEADER_RECORD).lower()
+        name = record.removeprefix(_PAX_METADATA_PREFIX).lower()
         if name.startswith(_ENTRY_HEADERS):
             own[name] = text_to_header_value(name, text)
         elif name.startswith(_CONTROL_HEADERS):

@@ -7,19 +7,21 @@ other errors, so each such character is replaced with a placeholder before parsi
 import re
 from typing import Final
 
-_FORBIDDEN: Final = (
+_FORBIDDEN_CODE_POINTS: Final = (
     *(code for code in range(0x20) if code not in (0x09, 0x0A, 0x0D)),
     0xFFFE,
     0xFFFF,
 )
 _FIRST_PLACEHOLDER: Final = 0x10FE00
 """The start of a block of 256 private-use code points that serve as placeholders."""
-_TO_PLACEHOLDER: Final = {code: chr(_FIRST_PLACEHOLDER + (code & 0xFF)) for code in _FORBIDDEN}
+_TO_PLACEHOLDER: Final = {
+    code: chr(_FIRST_PLACEHOLDER + (code & 0xFF)) for code in _FORBIDDEN_CODE_POINTS
+}
 _FROM_PLACEHOLDER: Final = {
     ord(placeholder): chr(code) for code, placeholder in _TO_PLACEHOLDER.items()
 }
-_TO_REPLACEMENT: Final = dict.fromkeys(_FORBIDDEN, "\ufffd")
-_CHARACTER: Final = re.compile(
+_TO_REPLACEMENT: Final = dict.fromkeys(_FORBIDDEN_CODE_POINTS, "\ufffd")
+_CANDIDATE_CHARACTER_PATTERN: Final = re.compile(
     "[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff\U0010fe00-\U0010feff]"
     "|&#(?:x0*([0-9A-Fa-f]{1,6})|0*([0-9]{1,7}));"
 )
@@ -52,7 +54,7 @@ def insert_placeholders(text: bytes) -> bytes | None:
         is_changed = is_changed or placeholder is not None
         return match[0] if placeholder is None else placeholder
 
-    replaced = _CHARACTER.sub(replace, decoded)
+    replaced = _CANDIDATE_CHARACTER_PATTERN.sub(replace, decoded)
     return replaced.encode() if is_reversible and is_changed else None
 
 

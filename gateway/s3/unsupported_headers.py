@@ -4,14 +4,14 @@ from collections.abc import Mapping
 from typing import Final
 
 from gateway.s3.errors import not_implemented_header
-from gateway.s3.headers import is_sent_by_store
+from gateway.s3.headers import is_replication_or_import
 
 SNOWBALL_HEADER: Final = "x-amz-meta-snowball-auto-extract"
 """The header with which MinIO's clients request that an uploaded archive be extracted."""
-_SOURCE_STATE: Final = frozenset(
+_MINIO_SOURCE_HEADERS: Final = frozenset(
     {"x-minio-source-deletemarker", "x-minio-source-etag", "x-minio-source-mtime"}
 )
-_ACCEPTED_FROM_STORES: Final = _SOURCE_STATE | {SNOWBALL_HEADER}
+_ACCEPTED_REPLICATION_HEADERS: Final = _MINIO_SOURCE_HEADERS | {SNOWBALL_HEADER}
 """Headers that merely describe the original version in a replication or an import."""
 
 _ACCEPTED_VALUES: Final[dict[str, frozenset[str]]] = {
@@ -44,30 +44,34 @@ _ACCEPTED_VALUES: Final[dict[str, frozenset[str]]] = {
             "x-amz-website-redirect-location",
             "x-amz-write-offset-bytes",
             "x-minio-fanout-list",
-            *sorted(_SOURCE_STATE),
+            *sorted(_MINIO_SOURCE_HEADERS),
         ),
         frozenset[str](),
     ),
 }
 """Maps each restricted header to the values that every operation accepts."""
 
-_LOCK: Final = frozenset(
+_OBJECT_LOCK_HEADERS: Final = frozenset(
     {
         "x-amz-object-lock-legal-hold",
         "x-amz-object-lock-mode",
         "x-amz-object-lock-retain-until-date",
     }
 )
-_NEW_OBJECT: Final = _LOCK | {"x-amz-storage-class", "x-amz-website-redirect-location"}
+_NEW_OBJECT_HEADERS: Final = _OBJECT_LOCK_HEADERS | {
+    "x-amz-storage-class",
+    "x-amz-website-redirect-location",
+}
 _SUPPORTED_BY_OPERATION: Final = {
     # An empty bucket is deleted as requested, and any other bucket returns BucketNotEmpty.
     "DeleteBucket": frozenset({"x-minio-force-delete"}),
     "DeleteObject": frozenset({"x-amz-if-match-last-modified-time", "x-amz-if-match-size"}),
-    "PutObject": _NEW_OBJECT,
-    "PutObjectExtract": _NEW_OBJECT | {SNOWBALL_HEADER},
-    "CopyObject": _NEW_OBJECT | {SNOWBALL_HEADER},  # a copy only repeats the source's metadata
-    "CreateMultipartUpload": _NEW_OBJECT,
-    "PostObject": _NEW_OBJECT,
+    "PutObject": _NEW_OBJECT_HEADERS,
+    "PutObjectExtract": _NEW_OBJECT_HEADERS | {SNOWBALL_HEADER},
+    "CopyObject": _NEW_OBJECT_HEADERS
+    | {SNOWBALL_HEADER},  # a copy only repeats the source's metadata
+    "CreateMultipartUpload": _NEW_OBJECT_HEADERS,
+    "PostObject": _NEW_OBJECT_HEADERS,
     "PutBucketLifecycleConfiguration": frozenset({"x-amz-transition-default-minimum-object-size"}),
     "RenameObject": frozenset({"x-amz-rename-source"}),
 }
@@ -96,7 +100,7 @@ def _check_headers(operation_name: str, headers: Mapping[str, str]) -> None:
             value is None
             or value in accepted
             or name in _SUPPORTED_BY_OPERATION.get(operation_name, ())
-            or (name in _ACCEPTED_FROM_STORES and is_sent_by_store(headers))
+            or (name in _ACCEPTED_REPLICATION_HEADERS and is_replication_or_import(headers))
         ):
             continue
         raise not_implemented_header(name, operation=operation_name)

@@ -12,7 +12,7 @@ XML_HEADERS: Final = (("Content-Type", "application/xml"),)
 
 # Escaped: markup characters, carriage returns (which XML would normalize) and characters that XML
 # 1.0 forbids. AWS sends the latter as references too, and SDKs expect that.
-_ESCAPED: Final = {
+_ESCAPE_BY_CHARACTER: Final = {
     "&": "&amp;",
     "<": "&lt;",
     ">": "&gt;",
@@ -31,7 +31,7 @@ def escape(text: str) -> str:
     """
     if _NEEDS_ESCAPE.search(text) is None:
         return text
-    return _NEEDS_ESCAPE.sub(lambda match: _ESCAPED[match[0]], text)
+    return _NEEDS_ESCAPE.sub(lambda match: _ESCAPE_BY_CHARACTER[match[0]], text)
 
 
 def element(name: str, text: str) -> str:

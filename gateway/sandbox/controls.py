@@ -44,13 +44,19 @@ class _Controls:
     def operations(self) -> list[Operation]:
         resets = self._resets
         return [
-            _control("add-fault", FaultRule, self._add_fault),
-            _control("list-faults", _NoArguments, self._list_faults),
-            _control("clear-faults", _NoArguments, self._clear_faults),
-            _control("exists", _BucketArguments, self._exists),
-            _control("snapshot", _BucketArguments, partial(self._in_turn, resets.take_snapshot)),
-            _control("reset", _BucketArguments, partial(self._in_turn, resets.reset)),
-            _control("remove", _BucketArguments, partial(self._in_turn, resets.remove_bucket)),
+            _build_control_operation("add-fault", FaultRule, self._add_fault),
+            _build_control_operation("list-faults", _NoArguments, self._list_faults),
+            _build_control_operation("clear-faults", _NoArguments, self._clear_faults),
+            _build_control_operation("exists", _BucketArguments, self._check_bucket_exists),
+            _build_control_operation(
+                "snapshot", _BucketArguments, partial(self._run_exclusively, resets.take_snapshot)
+            ),
+            _build_control_operation(
+                "reset", _BucketArguments, partial(self._run_exclusively, resets.reset)
+            ),
+            _build_control_operation(
+                "remove", _BucketArguments, partial(self._run_exclusively, resets.remove_bucket)
+            ),
         ]
 
     async def _add_fault(self, rule: FaultRule) -> object:
@@ -65,10 +71,10 @@ class _Controls:
         self._injector.clear()
         return final_counts
 
-    async def _exists(self, arguments: _BucketArguments) -> object:
+    async def _check_bucket_exists(self, arguments: _BucketArguments) -> object:
         return {"exists": await self._resets.has_bucket(arguments.bucket)}
 
-    async def _in_turn(
+    async def _run_exclusively(
         self, action: Callable[[str], Awaitable[None]], arguments: _BucketArguments
     ) -> object:
         async def run() -> None:
@@ -79,7 +85,7 @@ class _Controls:
         return {}
 
 
-def _control(
+def _build_control_operation(
     name: str, kind: type[_Arguments], handle: Callable[[_Arguments], Awaitable[Any]]
 ) -> Operation:
     async def respond(_: Context, request: S3Request) -> S3Response:

@@ -21,8 +21,8 @@ from placement.runtime.stages import require_task
 
 FAULTS_MAX: Final = 10_000
 DELAY_SECONDS_MAX: Final = 3600
-_ERRORS: Final = {error.code: error for error in reversed(ErrorCode)}
-"""The first, most general member for each S3 error code."""
+_ERRORS_BY_CODE: Final = {error.code: error for error in reversed(ErrorCode)}
+"""Maps each S3 error code to the first, most general error that has this code."""
 
 
 class FaultRule(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -81,7 +81,7 @@ class FaultInjector:
             raise invalid_value("A dropped connection gets no error. Give either error or drop.")
         if rule.status is not None and not rule.error:
             raise invalid_value("A status needs an error code. Give error too.")
-        if rule.error and rule.status is None and rule.error not in _ERRORS:
+        if rule.error and rule.status is None and rule.error not in _ERRORS_BY_CODE:
             raise invalid_value(
                 f"{rule.error!r} is not a known S3 error code. Correct it, or give its HTTP status."
             )
@@ -139,14 +139,14 @@ class FaultInjector:
 
 def _error_response(http: HttpRequest, rule: FaultRule) -> S3Response:
     """Build the rule's error, whose code may be one that the gateway itself never returns."""
-    known = _ERRORS.get(rule.error)
+    known = _ERRORS_BY_CODE.get(rule.error)
     http.error_code = rule.error
     document = (
         f"{DECLARATION}<Error>{element('Code', rule.error)}"
         f"{element('Message', known.message if known else 'An injected error.')}"
         f"{element('RequestId', http.request_id)}{element('HostId', http.host_id)}</Error>"
     ).encode()
-    status = rule.status or _ERRORS[rule.error].status
+    status = rule.status or _ERRORS_BY_CODE[rule.error].status
     if http.method == "HEAD":
         return S3Response(status, list(XML_HEADERS), content_length=len(document))
     return S3Response(status, list(XML_HEADERS), document)

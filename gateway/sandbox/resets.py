@@ -40,11 +40,11 @@ from placement.runtime.attempts import Attempts
 RECORDS_MAX: Final = 200_000
 """The number of records that all snapshots together may hold, which bounds their memory."""
 _CHANGES_PER_TXN: Final = 50
-"""Few enough that records of the maximum size fit into one transaction."""
+"""The number of records per transaction, chosen so that records of the maximum size fit."""
 _PAGE_KEYS: Final = 2000
-_USAGE_POLLS: Final = 1000
+_USAGE_POLLS_MAX: Final = 1000
 _USAGE_POLL_SECONDS: Final = 0.001
-_WITH_BLOBS: Final = (keys.OBJECTS, keys.VERSIONS)
+_PREFIXES_WITH_BLOBS: Final = (keys.OBJECTS, keys.VERSIONS)
 
 
 class _Change(NamedTuple):
@@ -62,12 +62,12 @@ class _Snapshot:
     leases: Sequence[Put]
 
 
-def _prefixes(bucket_id: BucketId) -> tuple[bytes, ...]:
+def _bucket_key_prefixes(bucket_id: BucketId) -> tuple[bytes, ...]:
     """Return the key prefixes of everything that a bucket without history contains."""
     objects, uploads = keys.current_objects_prefix(bucket_id), keys.bucket_uploads_prefix(bucket_id)
     return (
         objects,
-        keys.marker(objects),
+        keys.delete_marker_key(objects),
         keys.noncurrent_versions_prefix(objects),
         keys.null_version_pointer_key(objects),
         uploads,
@@ -78,7 +78,7 @@ def _prefixes(bucket_id: BucketId) -> tuple[bytes, ...]:
 
 def _stored_versions(key: bytes, value: bytes | None) -> Iterator[ObjectRecord]:
     """Yield the record if it is an object version that has blobs."""
-    if value is not None and key.startswith(_WITH_BLOBS):
+    if value is not None and key.startswith(_PREFIXES_WITH_BLOBS):
         record = decode(ObjectRecord, value)
         if not record.delete_marker:
             yield record
@@ -102,7 +102,7 @@ def _build_txn(changes: Sequence[_Change], now_ms: int) -> Txn:
             garbage = blob_groups.garbage_write(key, old, now_ms)
             writes.put(garbage.key, garbage.value)
             if old.group_owner:
-                writes.delete(keys.reference(old.group, key))
+                writes.delete(keys.group_reference_key(old.group, key))
         if key.startswith(keys.UPLOADS):  # no snapshot has uploads, so this one is aborted
             upload_id = key[-16:]
             aborted = GarbageRecord(commit_id=b"", queued_ms=now_ms, group=upload_id, owner_key=key)
@@ -111,7 +111,7 @@ def _build_txn(changes: Sequence[_Change], now_ms: int) -> Txn:
             writes.put(key, wanted)
         for new in _stored_versions(key, wanted):
             if new.group_owner:
-                writes.put(keys.reference(new.group, key), b"")
+                writes.put(keys.group_reference_key(new.group, key), b"")
     compares = tuple(
         key_unchanged_condition(key, current.mod_revision if current else 0)
         for key, current, _ in changes
@@ -134,7 +134,11 @@ class BucketResets:
             raise NoSuchBucket(name)
         room = RECORDS_MAX - sum(len(s.records) for n, s in self.snapshots.items() if n != name)
         found = await self._metadata.snapshot(
-            entry, [Range(each, prefix_end(each), room + 1) for each in _prefixes(entry.bucket_id)]
+            entry,
+            [
+                Range(each, prefix_end(each), room + 1)
+                for each in _bucket_key_prefixes(entry.bucket_id)
+            ],
         )
         records = {kv.key: kv.value for result in found for kv in result.kvs}
         if len(records) > room:
@@ -216,11 +220,11 @@ class BucketResets:
     async def _publish_usage(
         self, name: str, bucket: BucketRecord, records: Mapping[bytes, bytes]
     ) -> None:
-        """Make quotas count `records` as the bucket's contents now, ahead of the keeper's count."""
+        """Publish the bucket's usage from `records`, so that quotas need not wait for a count."""
         quotas, bucket_id = self._metadata.quotas, BucketId(bucket.bucket_id)
         if not quotas.active and keys.bucket_quota_key(bucket_id) not in records:
             return
-        current, noncurrent = (_version_sizes(records, family) for family in _WITH_BLOBS)
+        current, noncurrent = (_version_sizes(records, family) for family in _PREFIXES_WITH_BLOBS)
         # The keeper replaces this usage only after its watch has reached the mark.
         mark = await self._metadata.transactions.run(Txn((), (Put(keys.USAGE_WATCH_MARK, b""),)))
         usage = UsageRecord(
@@ -236,7 +240,7 @@ class BucketResets:
         attempts = Attempts(BucketBusy(name))
         while await attempts.next():  # the keeper deletes the usage of a bucket it saw deleted
             await self._write([Put(keys.usage(bucket_id), encode(usage))])
-            for _ in range(_USAGE_POLLS):
+            for _ in range(_USAGE_POLLS_MAX):
                 # The same watch delivers a restored quota, which was written earlier.
                 seen = quotas.usage.get(bucket_id)
                 if seen is not None and seen.revision >= usage.revision:
@@ -247,7 +251,7 @@ class BucketResets:
         """Write the records that differ from `wanted`. Return False if another write interfered."""
         missing = dict(wanted)
         changes: list[_Change] = []
-        for prefix in _prefixes(bucket_id):
+        for prefix in _bucket_key_prefixes(bucket_id):
             async for kv in iter_keys_with_prefix(
                 self._metadata.metastore, prefix, page_keys=_PAGE_KEYS
             ):

@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from ops.admin.status import DriveStatus, StatusResponse
-from ops.config.keep_times import DEFAULT_KEEP_OFFER
+from ops.config.keep_times import DEFAULT_HISTORY_SUGGESTION
 from ops.health.inputs import ObservedDatabase
 from ops.health.problems import KINDS, Code
 from ops.health.result import Health, Severity
@@ -15,7 +15,7 @@ from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
 from ops.text.units import size_text
 from placement.metastore.etcd.versions import RECOMMENDED_VERSIONS, worst_known_bug
 
-CLOCK_SECONDS_MAX: Final = 1.0
+CLOCK_SKEW_WARNING_SECONDS: Final = 1.0
 """The clock skew at which doctor warns. S3 tolerates 15 minutes, but leases and ages suffer much
 earlier.
 """
@@ -30,7 +30,7 @@ LARGE_DATABASE_BYTES: Final = 8 << 30
 """The size from which PostgreSQL's default memory and checkpoint settings are too small."""
 SHARED_BUFFERS_BYTES_MIN: Final = 1 << 30
 WAL_SIZE_BYTES_MIN: Final = 8 << 30
-_SAMPLES_MIN: Final = 20
+_LATENCY_SAMPLES_MIN: Final = 20
 """The minimum number of flushes or commits for a meaningful mean duration."""
 _NETWORK_FILESYSTEMS: Final = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs", "ceph"})
 _VOLATILE_FILESYSTEMS: Final = frozenset({"tmpfs", "ramfs"})
@@ -129,7 +129,7 @@ def run_checks(inputs: DoctorInputs) -> list[Finding]:
 
 
 def give_advice(inputs: DoctorInputs) -> tuple[Finding, ...]:
-    offer = Finding("settings", DEFAULT_KEEP_OFFER, "default-history.md")
+    offer = Finding("settings", DEFAULT_HISTORY_SUGGESTION, "default-history.md")
     return (offer,) if inputs.is_default_keep_undecided else ()
 
 
@@ -157,7 +157,9 @@ def _check_clocks(inputs: DoctorInputs) -> _Findings:
             "sizing.md",
         )
     for name, ahead in inputs.clocks.items():
-        if CLOCK_SECONDS_MAX < abs(ahead) <= CLOCK_SKEW_SECONDS_MAX:  # more is a health problem
+        if (
+            CLOCK_SKEW_WARNING_SECONDS < abs(ahead) <= CLOCK_SKEW_SECONDS_MAX
+        ):  # more is a health problem
             way = "ahead" if ahead > 0 else "behind"
             yield (
                 f"the clock of {name} is {abs(ahead):.1f} s {way}: start chrony there",
@@ -202,7 +204,7 @@ def _check_postgres(inputs: DoctorInputs) -> _Findings:
             "OstrakaPostgresAtRisk",
         )
     commits, seconds = writer.status.batches, writer.status.commit_seconds
-    if commits >= _SAMPLES_MIN and seconds / commits > COMMIT_SECONDS_MAX:
+    if commits >= _LATENCY_SAMPLES_MIN and seconds / commits > COMMIT_SECONDS_MAX:
         yield (
             f"a commit to PostgreSQL takes {1000 * seconds / commits:.0f} ms",
             "OstrakaPostgresSlow",
@@ -223,13 +225,13 @@ def _check_space(inputs: DoctorInputs) -> _Findings:
 
 def _check_flush_times(inputs: DoctorInputs) -> _Findings:
     for drive, (count, seconds) in inputs.drive_flush_seconds.items():
-        if count >= _SAMPLES_MIN and seconds / count > DRIVE_FLUSH_SECONDS_MAX:
+        if count >= _LATENCY_SAMPLES_MIN and seconds / count > DRIVE_FLUSH_SECONDS_MAX:
             yield (
                 f"a flush of drive {drive} takes {1000 * seconds / count:.0f} ms",
                 "health.md",
             )
     if (
-        inputs.commits >= _SAMPLES_MIN
+        inputs.commits >= _LATENCY_SAMPLES_MIN
         and inputs.commit_seconds / inputs.commits > COMMIT_SECONDS_MAX
     ):
         mean = 1000 * inputs.commit_seconds / inputs.commits

@@ -9,7 +9,7 @@ from ops.store.clients import Clients
 from placement.cluster_map import DriveState
 from placement.membership.records import read_machines
 
-_NAMES_MAX = 10
+_NAMES_SHOWN_MAX = 10
 
 
 async def require_support(clients: Clients, feature: Feature, title: str) -> None:
@@ -57,4 +57,6 @@ def check_builds(
 
 def _join(names: Iterable[str]) -> str:
     ordered = sorted(names)
-    return ", ".join(ordered[:_NAMES_MAX]) + (", …" if len(ordered) > _NAMES_MAX else "")
+    return ", ".join(ordered[:_NAMES_SHOWN_MAX]) + (
+        ", …" if len(ordered) > _NAMES_SHOWN_MAX else ""
+    )

@@ -35,7 +35,7 @@ from placement.recovery_speed import parse_recovery_speed
 from placement.runtime.clock import Clock
 
 BUCKETS_PER_PAGE: Final = 500
-COUNT_SECONDS_MAX: Final = 20.0
+USAGE_COUNT_TIMEOUT_SECONDS: Final = 20.0
 """The time limit for counting a bucket that the keeper has not counted yet."""
 COUNT_NOW_OBJECTS_MAX: Final = 10_000
 """A bucket with up to this many objects is counted on request, to include the latest writes."""
@@ -158,18 +158,18 @@ class QuotaService:
             )
             for entry, usage, quota in zip(entries, usages, quotas, strict=True)
         ]
-        return BucketPage(tuple(await self._with_retained(entries, views)), page.more)
+        return BucketPage(tuple(await self._with_history_sizes(entries, views)), page.more)
 
-    async def _with_retained(
+    async def _with_history_sizes(
         self, entries: Sequence[BucketEntry], views: Sequence[BucketView]
     ) -> list[BucketView]:
-        found = await self._read_retained([e.bucket_id for e in entries if e.record.history])
+        found = await self._read_history_sizes([e.bucket_id for e in entries if e.record.history])
         return [
             replace(view, retained=found.get(entry.bucket_id))
             for entry, view in zip(entries, views, strict=True)
         ]
 
-    async def _read_retained(self, bucket_ids: Sequence[bytes]) -> dict[bytes, RetainedAmount]:
+    async def _read_history_sizes(self, bucket_ids: Sequence[bytes]) -> dict[bytes, RetainedAmount]:
         """Return what the histories of these buckets hold, by bucket id."""
         retained = {}
         heads = await get_all(self._metadata.metastore, [head_key(each) for each in bucket_ids])
@@ -192,11 +192,11 @@ class QuotaService:
         is_due = usage is None or (quota is None and usage.amount.objects <= COUNT_NOW_OBJECTS_MAX)
         if may_count and is_due:
             held = await self._count_usage(entry)
-        return (await self._with_retained([entry], [_to_bucket_view(entry, quota, held)]))[0]
+        return (await self._with_history_sizes([entry], [_to_bucket_view(entry, quota, held)]))[0]
 
     async def _count_usage(self, entry: BucketEntry) -> BucketUsage:
         count = BucketCount(bytes(entry.bucket_id), entry.name, entry.record.owner, {})
-        until = self._clock.monotonic() + COUNT_SECONDS_MAX
+        until = self._clock.monotonic() + USAGE_COUNT_TIMEOUT_SECONDS
         source = "counted"
         while (request := count.begin()) is not None:
             if self._clock.monotonic() > until:
@@ -225,7 +225,7 @@ class QuotaService:
             if usage.owner == record.account_id:
                 held = held.plus(usage.amount)
                 owned.append(bucket_id)
-        histories = (await self._read_retained(owned)).values()
+        histories = (await self._read_history_sizes(owned)).values()
         retained = RetainedAmount(
             sum(each.records for each in histories), sum(each.size_bytes for each in histories)
         )

@@ -30,18 +30,18 @@ from storage_node.interface import READABLE, DriveReport, NodeInterface, ShardHo
 
 OBJECTS_PER_PAGE = 5_000
 LOST_PER_PAGE = 500
-PAGE_SECONDS = 5.0
-"""The limits of one page of results. A page ends after the batch that reaches any of the three."""
+PAGE_TIME_LIMIT_SECONDS = 5.0
+"""The time limit for one page of results. Like the count limits, it is checked after each batch."""
 BATCH_BLOBS = 100
 """The number of blobs in one query, which occupies a node for some milliseconds.
 
 After each batch the scan pauses for as long as the batch took, leaving half the time to clients.
 """
-NODE_SECONDS = 5.0
+NODE_TIMEOUT_SECONDS = 5.0
 """A node's timeout for one batch. A node that exceeds it is skipped for the rest of the page."""
 BUCKETS_PER_READ = 100
-_IN_HISTORY = b"\xff"
-"""Precedes the whole key of a retained record in a position. No UTF-8 text starts with it."""
+_HISTORY_POSITION_PREFIX = b"\xff"
+"""The prefix of a scan position inside a bucket's history. No UTF-8 object key starts with it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,7 +182,7 @@ class LostObjectFinder:
         """Return a page of unreadable objects, filtered by bucket and prefix. Raises AdminError."""
         position = ScanPosition.parse(after)
         clock = self._clients.clock
-        until = clock.monotonic() + PAGE_SECONDS
+        until = clock.monotonic() + PAGE_TIME_LIMIT_SECONDS
         checker = _VersionLossChecker(self._clients, {r.drive: r for r in await self._reports()})
         lost: list[LostObject] = []
         examined = 0
@@ -218,12 +218,12 @@ class LostObjectFinder:
     ) -> AsyncIterator[list[KeyValue]]:
         """Yield pages of a bucket's versions and then of its retained records, from `start`."""
         metastore, within = self._clients.metastore, bucket.bucket_id + prefix
-        if not start.startswith(_IN_HISTORY):
+        if not start.startswith(_HISTORY_POSITION_PREFIX):
             async for kvs in scan_versions(metastore, within, bucket.bucket_id + start):
                 yield kvs
-            start = _IN_HISTORY
-        for family in keys.RETAINED if bucket.history is not None else ():
-            first = max(start.removeprefix(_IN_HISTORY), family + within)
+            start = _HISTORY_POSITION_PREFIX
+        for family in keys.HISTORY_RECORD_PREFIXES if bucket.history is not None else ():
+            first = max(start.removeprefix(_HISTORY_POSITION_PREFIX), family + within)
             if first < prefix_end(family + within):
                 async for page in iter_pages_with_prefix(
                     metastore, family + within, page_keys=PAGE_RECORDS, start=first
@@ -265,8 +265,8 @@ def _split_into_batches(bucket: str, kvs: Sequence[KeyValue]) -> Iterator[Versio
 
 
 def _position_after(version: ScannedVersion) -> ScanPosition:
-    if version.kv.key.startswith(keys.RETAINED):
-        return ScanPosition(version.bucket, _IN_HISTORY + version.kv.key + b"\x00")
+    if version.kv.key.startswith(keys.HISTORY_RECORD_PREFIXES):
+        return ScanPosition(version.bucket, _HISTORY_POSITION_PREFIX + version.kv.key + b"\x00")
     within = version.kv.key[len(keys.OBJECTS) + BUCKET_ID_SIZE_BYTES :]
     return ScanPosition(version.bucket, within + b"\x00")
 
@@ -399,7 +399,7 @@ class _VersionLossChecker:
             shards_needed=loss.needed,
             blobs_lost=loss.blobs,
             drives=tuple(sorted(drives, key=lambda drive: (drive.node, drive.path, drive.id))),
-            is_retained=version.kv.key.startswith(keys.RETAINED),
+            is_retained=version.kv.key.startswith(keys.HISTORY_RECORD_PREFIXES),
         )
 
 
@@ -408,7 +408,7 @@ async def _query_holders(
 ) -> Sequence[Sequence[ShardHolder]] | None:
     """Ask a node which drives hold each blob's shards. Return None if it does not respond."""
     try:
-        async with asyncio.timeout(NODE_SECONDS):
+        async with asyncio.timeout(NODE_TIMEOUT_SECONDS):
             return await node.holders(wanted)
     except (PeerUnavailable, TimeoutError):
         return None

@@ -28,9 +28,9 @@ from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.ids import BlobId, DriveId
 from storage_node.interface import READABLE, DriveReport, NodeInterface, ShardId, ShardOutcome
 
-VERIFY_SECONDS = 60.0
+VERIFY_TIMEOUT_SECONDS = 60.0
 """A node's timeout for reading its shards of one blob. After it they count as missing."""
-PAGE_SECONDS = 5.0
+PAGE_TIME_LIMIT_SECONDS = 5.0
 """The time limit for one page of results. It is checked after each blob."""
 
 
@@ -85,7 +85,7 @@ class ShardLocator:
     ) -> ShardsPage:
         """Return a page of an object version's blobs (default: current). Raises AdminError."""
         clock = self._clients.clock
-        until = clock.monotonic() + PAGE_SECONDS
+        until = clock.monotonic() + PAGE_TIME_LIMIT_SECONDS
         try:
             version = await self._require_version(bucket, key, version_id)
             refs = await self._read_blob_refs(version)
@@ -243,7 +243,7 @@ class _VerifiedShard:
 
 async def _verify_on_node(name: str, node: NodeInterface, blob: BlobId) -> Sequence[_VerifiedShard]:
     try:
-        async with asyncio.timeout(VERIFY_SECONDS):
+        async with asyncio.timeout(VERIFY_TIMEOUT_SECONDS):
             (infos,) = await node.locate([blob])
             wanted = [(info.drive, ShardId(blob, info.shard.index)) for info in infos]
             stats = await node.stat(wanted, verify=True) if wanted else ()

@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from ops.build import EARLIER_RELEASE
+from ops.build import EARLIER_RELEASE_BUILD_ID
 from ops.health.inputs import EmptyDirectory, EtcdMember, LastKnownDriveState, ObservedEtcdState
 from ops.health.restarts import NodeTraffic
 from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
@@ -145,7 +145,7 @@ class _NodeStats(msgspec.Struct):
     """The fields of a node's `STATS` response that health needs. Earlier releases send fewer."""
 
     now_ms: int = 0
-    build: str = EARLIER_RELEASE
+    build: str = EARLIER_RELEASE_BUILD_ID
     run: str = ""
     clients: list[tuple[str, str]] = []
     clients_without_database: list[str] = []
@@ -159,7 +159,7 @@ class NodeSurvey(msgspec.Struct):
     clock_offsets: dict[str, float] = {}
     versions: dict[str, str] = {}
     runs: dict[str, bytes] = {}
-    """The process that responded for each node. A new process responds before it has registered."""
+    """The run id of each node's responding process, which may not have registered in etcd yet."""
     clients_without_database: set[str] = set()
     traffic: dict[str, NodeTraffic] = {}
     empty_directories: dict[str, EmptyPath] = {}
@@ -169,7 +169,7 @@ class NodeSurvey(msgspec.Struct):
         """Whether nodes responded, all of them list their clients, and none has a gateway."""
         builds = {build for name, build in self.versions.items() if name.startswith("node ")}
         has_gateway = any(name.startswith("gateway ") for name in self.versions)
-        return bool(builds) and EARLIER_RELEASE not in builds and not has_gateway
+        return bool(builds) and EARLIER_RELEASE_BUILD_ID not in builds and not has_gateway
 
 
 class NodeSurveyor:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from gateway.metadata import keys
 from gateway.metadata.snapshots import is_included_in_snapshot
 from ops.admin.observations import NodeSurveyor
-from ops.build import EARLIER_RELEASE
+from ops.build import EARLIER_RELEASE_BUILD_ID
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
 from ops.store.session import cluster_session
@@ -16,13 +16,13 @@ from placement.metastore.interface import KeyValue, Put, Range, Txn, key_unchang
 from placement.metastore.transactions import EVERYTHING_AFTER
 
 PAGE_RECORDS = 500
-PAGES_PER_CHECK = 20
+PAGES_PER_SPACE_CHECK = 20
 """The number of pages to rewrite between free space checks and progress reports."""
 HEADROOM_BYTES_MIN = 64 << 20
 """The space that must stay free in etcd for clients. Each rewritten record adds a revision to its
 history.
 """
-_QUEUES = (keys.GARBAGE, keys.DAMAGE, keys.EVENTS, keys.REPLICATIONS)
+_QUEUE_PREFIXES = (keys.GARBAGE, keys.DAMAGE_MARKS, keys.EVENTS, keys.REPLICATIONS)
 
 
 async def upgrade_cluster_to_checksums(
@@ -31,7 +31,9 @@ async def upgrade_cluster_to_checksums(
     """Add checksums, unless a process of an earlier release is running. Raises OperationFailed."""
     async with cluster_session(settings) as clients:
         versions = (await NodeSurveyor(clients).survey()).versions
-        if outdated := sorted(name for name in versions if versions[name] == EARLIER_RELEASE):
+        if outdated := sorted(
+            name for name in versions if versions[name] == EARLIER_RELEASE_BUILD_ID
+        ):
             raise OperationFailed(
                 f"an earlier release, which cannot read checksums, still runs on: {', '.join(outdated)}."
                 " Upgrade these first"
@@ -58,7 +60,7 @@ async def _rewrite_all(etcd: EtcdMetastore, rewritten: int, report: Callable[[in
     """Scan all records once, and return `rewritten` plus the number that lacked a checksum."""
     last_key = b""
     while True:
-        for _ in range(PAGES_PER_CHECK):
+        for _ in range(PAGES_PER_SPACE_CHECK):
             page = Range(last_key + b"\x00", EVERYTHING_AFTER, limit=PAGE_RECORDS)
             count, next_key = await _rewrite_page(etcd, page)
             rewritten += count
@@ -90,4 +92,6 @@ async def _rewrite_page(etcd: EtcdMetastore, page: Range) -> tuple[int, bytes | 
 
 def _is_long_lived(kv: KeyValue) -> bool:
     """Return False for leases, queues and progress records, which are soon rewritten anyway."""
-    return is_included_in_snapshot(kv.key) and not kv.lease and not kv.key.startswith(_QUEUES)
+    return (
+        is_included_in_snapshot(kv.key) and not kv.lease and not kv.key.startswith(_QUEUE_PREFIXES)
+    )

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-from gateway.app import HEALTH
+from gateway.app import HEALTH_OPERATION
 from gateway.http.request_watch import OperationStats, TracedRequest, TraceSample
-from gateway.minio_admin.service import MINIO_ADMIN
+from gateway.minio_admin.service import MINIO_ADMIN_OPERATION
 from ops.monitoring.metrics import DriveCounts
 
 
@@ -56,6 +56,6 @@ def merge_tallies(samples: Sequence[TraceSample]) -> list[RequestTally]:
     for sample in samples:
         for operation, named, counts in sample.stats:
             # The paths of MinIO's own APIs begin with /minio, which is not a bucket.
-            bucket = "" if operation in (HEALTH, MINIO_ADMIN) else named
+            bucket = "" if operation in (HEALTH_OPERATION, MINIO_ADMIN_OPERATION) else named
             totals.setdefault((operation, bucket), RequestTally(operation, bucket)).add(counts)
     return list(totals.values())

@@ -6,8 +6,8 @@ from ops.admin.status import DriveStatus, StatusResponse
 from ops.health.text import join_first
 from ops.text.language import translate
 
-_GONE: Final = ("missing", "failed")
-_NAMED_MAX: Final = 4
+_OFFLINE_CONDITIONS: Final = ("missing", "failed")
+_NAMES_SHOWN_MAX: Final = 4
 
 
 def free_and_total_bytes(status: StatusResponse) -> tuple[int, int]:
@@ -29,7 +29,7 @@ def shared_disk_warning(status: StatusResponse) -> str:
     if len(shared[0]) == len(used):
         return translate("warnings.one_disk")
     worst = max(shared, key=len)
-    named = join_first(worst, _NAMED_MAX)
+    named = join_first(worst, _NAMES_SHOWN_MAX)
     warning = translate("warnings.shared_disk", named=named)
     if len(shared) > 1:
         warning = translate("warnings.shared_disks", number=len(shared), named=named)
@@ -41,5 +41,7 @@ def shared_disk_warning(status: StatusResponse) -> str:
 def _drives_in_use(status: StatusResponse) -> list[DriveStatus]:
     """Return the drives that are online and neither draining nor out."""
     return [
-        drive for drive in status.drives if drive.state not in _GONE and drive.map_state == "up"
+        drive
+        for drive in status.drives
+        if drive.state not in _OFFLINE_CONDITIONS and drive.map_state == "up"
     ]

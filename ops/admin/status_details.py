@@ -45,8 +45,8 @@ _JOB_LABELS: Final = {
 }
 """Plain names for the background jobs whose own name is not clear."""
 _JOBS_WITH_OWN_LINE: Final = ("moves", "scrub", "snapshot")
-_CONDITIONS: Final = {"up": "online", "away": "offline", "silent": "not responding"}
-_REDUNDANCY_UNCERTAIN: Final = (
+_DRIVE_CONDITION_LABELS: Final = {"up": "online", "away": "offline", "silent": "not responding"}
+_REDUNDANCY_UNCERTAIN_CODES: Final = (
     Code.REDUNDANCY_REDUCED,
     Code.NO_REDUNDANCY_LEFT,
     Code.NOT_SCANNED_YET,
@@ -147,7 +147,7 @@ def recovery_text(response: StatusResponse) -> str:
         return f"Not complete.{rebuilt} {advice}"
     if not (progress or offline or rebuilt):
         return ""
-    if any(map(health.has, _REDUNDANCY_UNCERTAIN)):
+    if any(map(health.has, _REDUNDANCY_UNCERTAIN_CODES)):
         return f"Not complete: full redundancy is not confirmed yet.{rebuilt}"
     if response.moving:
         return rebuilt.lstrip()  # no shard is missing, and the moves have their own line
@@ -271,7 +271,7 @@ def failure_text(job: JobStatus, now_seconds: float) -> str:
 
 def drive_status_text(condition: str, map_state: str, *, is_empty: bool) -> str:
     """Combine a drive's condition with its state in the cluster map."""
-    text = _CONDITIONS.get(condition, condition)
+    text = _DRIVE_CONDITION_LABELS.get(condition, condition)
     if map_state == "up":
         return text
     if map_state == "out":

@@ -18,7 +18,7 @@ class ClockReport(msgspec.Struct, frozen=True):
 
 async def read_clock_report(clock: StoreClock) -> ClockReport:
     await clock.refresh()
-    jump_ns, state = await clock.require_jump_ns(), clock.state
+    jump_ns, state = await clock.measure_wall_clock_lead_ns(), clock.state
     wall_ns = state.time_ns + jump_ns
     confirmed_ns = min(state.time_ns - state.unconfirmed_ns, wall_ns)
     return ClockReport(wall_ns // 1000, state.time_ns // 1000, confirmed_ns // 1000)

@@ -36,6 +36,6 @@ async def read_trends(metastore: Metastore, clock: Clock, span: str) -> HistoryR
         message = f"The span must be one of {', '.join(SPANS)}."
         raise AdminError(400, "InvalidArgument", message, "invalid_span", span=span)
     traffic = await read_traffic(metastore, SPANS[span])
-    (space,) = await metastore.get_many([keys.SPACE])
+    (space,) = await metastore.get_many([keys.SPACE_TREND])
     rates = RateSeries(*rates_of(SPANS[span], traffic, clock.now_ns() / 1e9))
     return HistoryResponse(SPANS[span].slot_seconds, rates, full_in_seconds(decode_samples(space)))

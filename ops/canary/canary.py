@@ -30,7 +30,7 @@ from ops.config.process_settings import NO_ENCRYPTION, NODE, EncryptionSettings
 from ops.config.quantities import parse_duration
 from ops.errors import OperationFailed
 from ops.store.clients import Clients
-from ops.store.drive_rest import PERIOD_SECONDS_MIN
+from ops.store.drive_rest import CANARY_INTERVAL_SECONDS_MIN
 from placement.errors import PlacementError
 from placement.metastore.interface import Range, prefix_end
 from placement.runtime.clock import pause_until_tick
@@ -47,14 +47,14 @@ TIMEOUT_SECONDS = 10.0
 """The time after which a test request counts as failed."""
 CLEANUP_TIMEOUT_SECONDS = 2.0
 """Longest wait for the deletion of shards, and for the running probe when the process stops."""
-LEFTOVER_SECONDS = 60.0
+LEFTOVER_AGE_SECONDS = 60.0
 """The age at which a canary's object counts as abandoned by a killed process. No probe takes this
 long.
 """
-LEFTOVERS_AT_ONCE = 100
+LEFTOVERS_PER_CLEANUP = 100
 SIZE_BYTES = 1024
 _OPERATIONS: Final = {operation.name: operation for operation in OPERATIONS}
-_TIMED_OUT: Final = "the request timed out"
+_TIMED_OUT_MESSAGE: Final = "the request timed out"
 
 log = logging.getLogger("ostraka.canary")
 
@@ -76,7 +76,7 @@ class _WrongResponse(Exception):
     """A request succeeded, but its response is not what was written."""
 
 
-class _Finished(msgspec.Struct, frozen=True):
+class _FinishedStep(msgspec.Struct, frozen=True):
     began: float
     ended: float
     error: str
@@ -108,7 +108,7 @@ class Canary:
             encryption=KeyServices(clients.keys, clients.keys, at_rest=encryption.at_rest),
         )
         self._key = randomness.token(8).hex()
-        self._finished: dict[Step, _Finished] = {}
+        self._finished: dict[Step, _FinishedStep] = {}
         self._running: tuple[Step, float] | None = None
         self._in_round = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
@@ -131,7 +131,7 @@ class Canary:
         await self._objects.close()
 
     def start_and_report(self) -> CanaryResult:
-        """Return `result`, and start the canary if nobody has needed it so far."""
+        """Start the canary if it is not running yet, and return its latest result."""
         self.start()
         return self.result()
 
@@ -142,7 +142,7 @@ class Canary:
             # A request can also hang while it is being cancelled.
             step, began = self._running
             if now - began > TIMEOUT_SECONDS:
-                finished[step] = _Finished(began, now, _TIMED_OUT)
+                finished[step] = _FinishedStep(began, now, _TIMED_OUT_MESSAGE)
         results = {
             step: StepResult(now - last.ended, last.ended - last.began, last.error)
             for step, last in finished.items()
@@ -184,7 +184,7 @@ class Canary:
             elif self._clock.monotonic() >= self._next_search:
                 await self._delete_leftovers()
             # A machine's canaries then write together, and its drives rest in between.
-            is_rest = pause_seconds >= PERIOD_SECONDS_MIN
+            is_rest = pause_seconds >= CANARY_INTERVAL_SECONDS_MIN
             now = self._clock.machine_ms() / 1000 if is_rest else self._clock.monotonic()
             await self._clock.sleep(pause_until_tick(now, pause_seconds))
 
@@ -210,7 +210,7 @@ class Canary:
                 log.exception("the canary's %s failed unexpectedly", step)
         finally:
             self._running = None
-        self._finished[step] = _Finished(began, self._clock.monotonic(), text)
+        self._finished[step] = _FinishedStep(began, self._clock.monotonic(), text)
         return not text
 
     async def _request(self, name: str, key: str, data: bytes = b"") -> bytes:
@@ -248,8 +248,8 @@ class Canary:
 
     async def _delete_leftovers(self) -> None:
         """Delete the objects of canaries that were killed before they could delete them."""
-        self._next_search = self._clock.monotonic() + LEFTOVER_SECONDS
-        search = Range(keys.CANARY, prefix_end(keys.CANARY), LEFTOVERS_AT_ONCE, keys_only=True)
+        self._next_search = self._clock.monotonic() + LEFTOVER_AGE_SECONDS
+        search = Range(keys.CANARY, prefix_end(keys.CANARY), LEFTOVERS_PER_CLEANUP, keys_only=True)
         try:
             async with asyncio.timeout(TIMEOUT_SECONDS):
                 page = await self._clients.metastore.range(search)
@@ -266,7 +266,7 @@ class Canary:
 def _describe_error(error: Exception) -> str:
     """Return the S3 error code that a client would get, and the cause. Return "" for a bug."""
     if isinstance(error, TimeoutError):
-        return _TIMED_OUT
+        return _TIMED_OUT_MESSAGE
     if isinstance(error, _WrongResponse):
         return str(error)
     known = to_s3_error(error)

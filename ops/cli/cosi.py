@@ -17,8 +17,8 @@ from ops.config.log_options import LogOptions
 from ops.config.port_options import Region
 from ops.processes.output import configure_logging, set_log_role
 
-_DRIVER_NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?")
-_SOCKET_ADDRESS = re.compile(r"unix:///[^\0?#%]*\.sock")
+_DRIVER_NAME_PATTERN = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z0-9])?")
+_SOCKET_ADDRESS_PATTERN = re.compile(r"unix:///[^\0?#%]*\.sock")
 
 
 @with_option_groups
@@ -62,9 +62,9 @@ def _check_options(endpoint: str, public_endpoint: str, driver_name: str, socket
         raise ConfigError("--endpoint must be the URL of the store's S3 port")
     check_base_url("--endpoint", endpoint)
     check_base_url("--public-endpoint", public_endpoint)
-    if not _DRIVER_NAME.fullmatch(driver_name):
+    if not _DRIVER_NAME_PATTERN.fullmatch(driver_name):
         raise ConfigError(
             f"--driver-name must be a domain name of at most 63 characters, not {driver_name!r}"
         )
-    if not _SOCKET_ADDRESS.fullmatch(socket):
+    if not _SOCKET_ADDRESS_PATTERN.fullmatch(socket):
         raise ConfigError(f"--socket must be like unix:///var/lib/cosi/cosi.sock, not {socket!r}")

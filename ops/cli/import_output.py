@@ -13,11 +13,11 @@ from ops.cli.admin.output import escape_unprintable, print_message, print_table
 from ops.cli.progress import ProgressDisplay
 from ops.importing.deletions import DeletionQuestion
 from ops.importing.entries import Entry, Outcome
-from ops.importing.report import VERSION, Phase, Progress, Report
+from ops.importing.report import VERSION_ENTRY_KIND, Phase, Progress, Report
 from ops.text.units import count_text, duration_text, size_text
 
-_UPDATE_SECONDS: Final = 0.5
-_LABELS: Final = {
+_UPDATE_INTERVAL_SECONDS: Final = 0.5
+_OUTCOME_LABELS: Final = {
     Outcome.COPIED: ("Copied", "To copy"),
     Outcome.UPDATED: ("Updated", "To update"),
     Outcome.DELETED: ("Deleted", "To delete"),
@@ -81,7 +81,7 @@ class ImportOutput:
         with self._display:
             while True:
                 before = clock()
-                await asyncio.sleep(_UPDATE_SECONDS)
+                await asyncio.sleep(_UPDATE_INTERVAL_SECONDS)
                 if progress is not self.report.progress:
                     progress, began = self.report.progress, before
                 if not self._is_prompting:
@@ -113,7 +113,9 @@ class ImportOutput:
             print_message(self._conclusion())
 
     def _print_tables(self) -> None:
-        outcomes = [each for each in _LABELS if each not in (Outcome.NOTE, Outcome.UNVERIFIED)]
+        outcomes = [
+            each for each in _OUTCOME_LABELS if each not in (Outcome.NOTE, Outcome.UNVERIFIED)
+        ]
         labels = [self._label(each) for each in outcomes]
         rows = [
             [kind, *(f"{counts[each]:,}" for each in outcomes)]
@@ -162,7 +164,7 @@ class ImportOutput:
         )
 
     def _print_entry(self, entry: Entry) -> None:
-        is_planned = self._dry_run and entry.kind != VERSION
+        is_planned = self._dry_run and entry.kind != VERSION_ENTRY_KIND
         is_remark = entry.outcome in (Outcome.NOTE, Outcome.LEFT_BEHIND, Outcome.UNVERIFIED)
         if not (is_remark or is_planned or self._verbose):
             return
@@ -179,7 +181,7 @@ class ImportOutput:
         print_message(_entry_text("Failed", entry), err=True)
 
     def _label(self, outcome: Outcome) -> str:
-        return _LABELS[outcome][self._dry_run]
+        return _OUTCOME_LABELS[outcome][self._dry_run]
 
 
 def _entry_text(label: str, entry: Entry) -> str:

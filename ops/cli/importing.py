@@ -18,7 +18,7 @@ from ops.config.gateway import check_base_url
 from ops.config.mistyped_paths import expand_ranges
 from ops.config.quantities import parse_size
 from ops.errors import OperationFailed, convert_errors
-from ops.importing.endpoints import REGION, Endpoint, Keys, read_profile_keys
+from ops.importing.endpoints import REGION_PATTERN, Endpoint, Keys, read_profile_keys
 from ops.store.running_store import find_running_stores
 from placement.runtime.malloc import tune_allocator
 from placement.runtime.tls import TlsFiles, client_context
@@ -191,7 +191,7 @@ def _source_endpoint(url: str, region: str, ca_file: Path | None, profile: str) 
     if "@" in url:  # do not echo the keys
         raise ConfigError("SOURCE must not contain keys. Put them into the environment")
     check_base_url("SOURCE", url or " ")
-    if not REGION.fullmatch(region):
+    if not REGION_PATTERN.fullmatch(region):
         raise ConfigError(f"--source-region must be like eu-west-1, not {region!r}")
 
     def read_keys() -> Keys:

@@ -33,7 +33,7 @@ from placement.runtime.user_files import read_secret_line
 from placement.runtime.user_text import TextError
 
 MACHINES_DEFAULT = 3
-READY_SECONDS = 60.0
+READY_TIMEOUT_SECONDS = 60.0
 Dir = Annotated[
     Path,
     typer.Option(
@@ -151,14 +151,14 @@ def _start_machine_service(start: StartPlan, logs: LogOptions) -> None:
 
 
 def _wait_for_gateway(settings: MachineSettings) -> None:
-    """Wait up to `READY_SECONDS` for the gateway, so that the store is usable afterwards."""
+    """Wait up to `READY_TIMEOUT_SECONDS` for the gateway, so that the store is usable afterwards."""
     import asyncio
 
     from ops.machine.agent import find_ready_url
     from placement.runtime.clock import SystemClock
 
     clock = SystemClock()
-    end = clock.monotonic() + READY_SECONDS
+    end = clock.monotonic() + READY_TIMEOUT_SECONDS
     print_status(
         "waiting until the cluster is ready. If you interrupt this command, the service keeps "
         "running"

@@ -9,7 +9,7 @@ import typer
 
 from ops.text.terminal import fit_message, terminal_width
 
-LOG_SECONDS: Final = 10.0
+LOG_INTERVAL_SECONDS: Final = 10.0
 _CLEAR_LINE: Final = "\r\x1b[K"
 
 
@@ -42,7 +42,7 @@ class ProgressDisplay:
         elif (width := terminal_width(sys.stderr)) is not None:
             typer.echo(_CLEAR_LINE + text[: width - 1], err=True, nl=False, color=True)
             self._is_on_screen = True
-        elif self._now() - self._logged_at >= LOG_SECONDS:
+        elif self._now() - self._logged_at >= LOG_INTERVAL_SECONDS:
             self._log(text)
 
     def clear(self) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from gateway.domain.identity.access_keys import ACCESS_KEY, ACCESS_KEY_RULE
+from gateway.domain.identity.access_keys import ACCESS_KEY_PATTERN, ACCESS_KEY_RULE
 from ops.config.environment import (
     ROOT_ACCESS_KEY,
     ROOT_ACCESS_KEY_FILE,
@@ -24,7 +24,7 @@ from ops.config.errors import ConfigError
 from ops.errors import convert_errors
 from placement.runtime.user_files import UserFileError, read_secret_file, read_text_file
 
-_SECRET_KEY = re.compile(r"[!-~]{8,128}")
+_SECRET_KEY_PATTERN = re.compile(r"[!-~]{8,128}")
 _MINIO_ROOT_USER = ("MINIO_ROOT_USER", "MINIO_ROOT_USER_FILE", "MINIO_ACCESS_KEY")
 
 _log = logging.getLogger("ostraka.config")
@@ -137,9 +137,9 @@ def validate_credentials(
     """
     if not isinstance(access_key, str) or not isinstance(secret_key, str):
         raise ConfigError("the access key and the secret key must be strings")
-    if not ACCESS_KEY.fullmatch(access_key):
+    if not ACCESS_KEY_PATTERN.fullmatch(access_key):
         raise ConfigError(f"{names[0]} must have {ACCESS_KEY_RULE}")
-    if not _SECRET_KEY.fullmatch(secret_key):
+    if not _SECRET_KEY_PATTERN.fullmatch(secret_key):
         raise ConfigError(f"{names[1]} must be 8 to 128 printable ASCII characters without spaces")
     return Credentials(access_key, Secret(secret_key))
 

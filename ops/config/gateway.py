@@ -17,7 +17,7 @@ from placement.runtime.tls import server_context
 from placement.runtime.user_files import UserFileError
 
 WORKERS_MAX = 64
-_DOMAIN = re.compile(
+_DOMAIN_PATTERN = re.compile(
     r"[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?(\.[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?)*"
 )
 
@@ -62,7 +62,7 @@ class GatewayConfig:
         if not self.bind or not self.bind.isascii() or not self.bind.isprintable():
             raise ConfigError(f"--bind must be an IP address or a host name, not {self.bind!r}")
         for domain in self.domains:
-            if len(domain) > 253 or not _DOMAIN.fullmatch(domain):
+            if len(domain) > 253 or not _DOMAIN_PATTERN.fullmatch(domain):
                 raise ConfigError(f"--domain must be a host name, not {domain!r}")
         try:
             TrustedProxies(self.trusted_proxies)

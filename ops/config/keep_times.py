@@ -7,7 +7,7 @@ from gateway.s3.history_names import KEEP_SECONDS_MAX
 from ops.config.errors import ConfigError
 from ops.config.quantities import parse_duration
 
-DEFAULT_KEEP_OFFER: Final = (
+DEFAULT_HISTORY_SUGGESTION: Final = (
     "deletes and overwrites in new buckets cannot be undone. To keep a week of history, run:"
     " ostraka admin settings set --default-keep 7d"
 )

@@ -27,16 +27,16 @@ from storage_node.formats.identity import IDENTITY_NAME
 
 BITNAMI_VOLUME: Final = "/bitnami/minio/data"
 BITNAMI_CERTIFICATES: Final = "/certs"
-SECRETS: Final = Path("/run/secrets")
+DOCKER_SECRETS_DIRECTORY: Final = Path("/run/secrets")
 """The directory of Docker's secrets, to which the `_FILE` variables may be relative."""
 _ALL_ADDRESSES: Final = "0.0.0.0"  # noqa: S104 - MinIO's default
-_ADDRESS: Final = re.compile(r"(?:(?:\[([0-9a-fA-F:.]+)\]|([\w.-]*)):)?([0-9]{1,5})")
+_ADDRESS_PATTERN: Final = re.compile(r"(?:(?:\[([0-9a-fA-F:.]+)\]|([\w.-]*)):)?([0-9]{1,5})")
 _KEY_VARIABLES: Final = (
     ("MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"),
     ("MINIO_ACCESS_KEY", "MINIO_SECRET_KEY"),
 )
-_STORE_DIRECTORIES: Final = re.compile(r"metadata|run|drive[0-9]*")
-_TRUE: Final = ("on", "yes", "true", "1")
+_STORE_DIRECTORY_PATTERN: Final = re.compile(r"metadata|run|drive[0-9]*")
+_TRUE_VALUES: Final = ("on", "yes", "true", "1")
 
 _log = logging.getLogger("ostraka.config")
 
@@ -70,7 +70,7 @@ class MinioVariables:
         return next((self._values[name] for name in names if name in self._values), "")
 
     def is_on(self, name: str, *, default: bool = False) -> bool:
-        return value.lower() in _TRUE if (value := self.get(name)) else default
+        return value.lower() in _TRUE_VALUES if (value := self.get(name)) else default
 
 
 def translate_minio_server(
@@ -167,7 +167,7 @@ def _read_credentials(variables: MinioVariables) -> Credentials | None:
 def _read_key(variables: MinioVariables, name: str) -> str:
     if not (file := variables.get(f"{name}_FILE")):
         return variables.get(name)
-    return read_named_secret(SECRETS / file, f"{name}_FILE")
+    return read_named_secret(DOCKER_SECRETS_DIRECTORY / file, f"{name}_FILE")
 
 
 def _find_directories(given: Sequence[str], variables: MinioVariables) -> list[Path]:
@@ -218,7 +218,7 @@ def _parse_addresses(
 
 
 def _parse_address(option: str, text: str) -> tuple[str, int]:
-    if (address := _ADDRESS.fullmatch(text)) is None:
+    if (address := _ADDRESS_PATTERN.fullmatch(text)) is None:
         raise ConfigError(f"{option} must be like :9000 or 127.0.0.1:9000, not {text!r}")
     return address[1] or address[2] or _ALL_ADDRESSES, int(address[3])
 
@@ -255,7 +255,11 @@ def _find_bucket_directories(directory: Path) -> Iterator[str]:
     """Yield the subdirectories that MinIO would show as buckets, as after `mkdir /data/NAME`."""
     for name in _list_directory(directory):
         path = directory / name
-        if is_bucket_name(name) and not _STORE_DIRECTORIES.fullmatch(name) and os.path.isdir(path):
+        if (
+            is_bucket_name(name)
+            and not _STORE_DIRECTORY_PATTERN.fullmatch(name)
+            and os.path.isdir(path)
+        ):
             content = _list_directory(path)
             if IDENTITY_NAME in content:
                 continue

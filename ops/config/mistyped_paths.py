@@ -12,8 +12,8 @@ from storage_node.formats.identity import MINIO_MARKER, minio_data_message
 ENTRIES_MAX = 10_000
 """The maximum number of directory entries to search for a similar name."""
 FSTAB = Path("/etc/fstab")
-_RANGE = re.compile(r"\{(\d{1,6})\.{2,3}(\d{1,6})\}")
-_NO_RANGE = re.compile(r"\{[^{}]*\.\.[^{}]*\}")
+_BRACE_RANGE_PATTERN = re.compile(r"\{(\d{1,6})\.{2,3}(\d{1,6})\}")
+_INVALID_RANGE_PATTERN = re.compile(r"\{[^{}]*\.\.[^{}]*\}")
 
 
 def expand_ranges(path: str, count_max: int) -> list[str]:
@@ -23,9 +23,9 @@ def expand_ranges(path: str, count_max: int) -> list[str]:
     """
     if "{" not in path or os.path.lexists(path):
         return [path]
-    pieces = _RANGE.split(path)
+    pieces = _BRACE_RANGE_PATTERN.split(path)
     if len(pieces) == 1:
-        if _NO_RANGE.search(path):
+        if _INVALID_RANGE_PATTERN.search(path):
             raise ValueError(f"{path!r} has an invalid range. Write ranges like {{1...6}}")
         return [path]
     ranges = []

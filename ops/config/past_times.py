@@ -8,14 +8,14 @@ from ops.config.quantities import parse_duration
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
-_AGO: Final = re.compile(r"([0-9][0-9a-zA-Z. ]*?[a-zA-Z])(?: +ago)?")
-_TIME: Final = re.compile(
+_AGO_PATTERN: Final = re.compile(r"([0-9][0-9a-zA-Z. ]*?[a-zA-Z])(?: +ago)?")
+_TIME_PATTERN: Final = re.compile(
     r"(?P<day>today|yesterday|[0-9]{4}-[0-9]{2}-[0-9]{2})?[ t]*"
     r"(?P<clock>[0-9]{1,2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]{1,9})?)?)? *"
     r"(?P<zone>z|utc|[+-][0-9]{2}(?::?[0-9]{2})?)?"
 )
-_COMPACT: Final = re.compile(r"([0-9]{8}t[0-9]{6})([0-9]{6})?z")
-_USAGE: Final = (
+_COMPACT_TIME_PATTERN: Final = re.compile(r"([0-9]{8}t[0-9]{6})([0-9]{6})?z")
+_INVALID_TIME_MESSAGE: Final = (
     "is not a time: give one like '2h ago', 09:30, 'yesterday 18:00', '2027-01-31 09:30' or"
     " 2027-01-31T09:30:00Z"
 )
@@ -39,16 +39,16 @@ def parse_past_time_us(
     except _AmbiguousTime:
         raise
     except (ValueError, OverflowError):
-        raise ValueError(f"{option} {_USAGE}") from None
+        raise ValueError(f"{option} {_INVALID_TIME_MESSAGE}") from None
     return max((moment - _EPOCH) // _MICROSECOND, 0)
 
 
 def _parse(text: str, now: datetime, local: tzinfo | None) -> datetime:
-    if compact := _COMPACT.fullmatch(text.lower()):
+    if compact := _COMPACT_TIME_PATTERN.fullmatch(text.lower()):
         return datetime.fromisoformat(f"{compact[1].upper()}.{compact[2] or 0}Z")
-    if ago := _AGO.fullmatch(text):
+    if ago := _AGO_PATTERN.fullmatch(text):
         return now - timedelta(seconds=parse_duration(ago[1]))
-    match = _TIME.fullmatch(text.lower())
+    match = _TIME_PATTERN.fullmatch(text.lower())
     if match is None or not (match["day"] or match["clock"]):
         raise ValueError(text)
     zone = local

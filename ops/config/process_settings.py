@@ -13,7 +13,7 @@ from placement.metastore.postgres.address import DatabaseAddress
 
 NODE = "local"
 """The name of the one node of `serve`."""
-BUSY = b"busy "
+STARTUP_PROGRESS_PREFIX = b"busy "
 """The prefix of a starting child's progress message, which extends the start timeout."""
 
 

@@ -6,9 +6,9 @@ from datetime import UTC, date, datetime, time, timedelta
 from typing import Final
 
 SECRET_LENGTH_MIN: Final = 8
-"""No secret key or token is shorter, so an error message may repeat a shorter text."""
+"""The minimum length of a secret key or token. Shorter input is safe to quote in an error."""
 
-_SIZE: Final = re.compile(
+_SIZE_PATTERN: Final = re.compile(
     r"([0-9]{1,19})(?:\.([0-9]{1,9}))?\s*(?:([kmgtpe])(i?))?b?", re.IGNORECASE | re.ASCII
 )
 _DURATION_TERM: Final = re.compile(r"([0-9]{1,12}(?:\.[0-9]{1,9})?) ?([A-Za-z]+) ?")
@@ -24,15 +24,15 @@ _MILLISECONDS_PER_UNIT: Final = {
     )
     for name in names.split()
 }
-_DATE: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
+_DATE_PATTERN: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 
 
 def parse_size(text: str) -> int:
     """Return the bytes in a size. G and GB are powers of 1000; Gi and GiB are powers of 1024."""
-    match = _SIZE.fullmatch(text.strip())
+    match = _SIZE_PATTERN.fullmatch(text.strip())
     if match is None:
         raise ValueError(
-            f"{_quote(text)} is not a size: give bytes, or a number and a unit like 10G or 4MiB"
+            f"{_quote_or_redact(text)} is not a size: give bytes, or a number and a unit like 10G or 4MiB"
         )
     whole, fraction, letter, binary = match.groups("")
     power = "kmgtpe".index(letter.lower()) + 1 if letter else 0
@@ -46,7 +46,7 @@ def parse_duration(text: str, unit: str = "s") -> float:
     milliseconds = _sum_duration_terms(text.strip())
     if milliseconds is None:
         raise ValueError(
-            f"{_quote(text)} is not a duration: give a number and a unit (ms, s, m, h, d or w), "
+            f"{_quote_or_redact(text)} is not a duration: give a number and a unit (ms, s, m, h, d or w), "
             "like 90s or 7d"
         )
     return milliseconds / _MILLISECONDS_PER_UNIT[unit]
@@ -63,7 +63,7 @@ def parse_deadline(text: str, now_seconds: float) -> datetime:
             return datetime.fromtimestamp(int(now_seconds), UTC) + timedelta(
                 milliseconds=milliseconds
             )
-        if _DATE.fullmatch(text):
+        if _DATE_PATTERN.fullmatch(text):
             return datetime.combine(date.fromisoformat(text), time(23, 59, 59), UTC)
         if (instant := datetime.fromisoformat(text)).tzinfo is not None:
             return instant.astimezone(UTC)
@@ -83,5 +83,5 @@ def _sum_duration_terms(text: str) -> float | None:
     return sum(float(number) * _MILLISECONDS_PER_UNIT[unit.lower()] for number, unit in terms)
 
 
-def _quote(text: str) -> str:
+def _quote_or_redact(text: str) -> str:
     return repr(text) if len(text) < SECRET_LENGTH_MIN else "the value"

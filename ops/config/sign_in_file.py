@@ -15,14 +15,14 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from gateway.domain.identity.iam import PROVIDER_URL, parse_role_arn
+from gateway.domain.identity.iam import PROVIDER_URL_PATTERN, parse_role_arn
 from gateway.http_client.client import is_loopback_http
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_base_url
 from ops.config.sign_in_settings import DEFAULT_SCOPES, SignInSettings
 from placement.runtime.user_files import UserFileError, read_json_file
 
-_SCOPE: Final = re.compile(r"[!#-\[\]-~]+")
+_SCOPE_PATTERN: Final = re.compile(r"[!#-\[\]-~]+")
 """The syntax of a scope (RFC 6749, 3.3): printable ASCII without spaces, quotes and backslashes."""
 
 
@@ -46,7 +46,7 @@ def read_sign_in_file(path: Path | None) -> SignInSettings | None:
     except UserFileError as error:
         raise ConfigError(f"{option}: {error.reason}") from error
     check_base_url(f"{option}: console_url", content.console_url)
-    if not PROVIDER_URL.fullmatch(content.issuer):
+    if not PROVIDER_URL_PATTERN.fullmatch(content.issuer):
         raise ConfigError(f"{option}: issuer must be like https://login.example.com/realms/main")
     for name, url in (("issuer", content.issuer), ("console_url", content.console_url)):
         parts = urlsplit(url)
@@ -64,7 +64,7 @@ def read_sign_in_file(path: Path | None) -> SignInSettings | None:
             raise ConfigError(f"{option}: {role!r} is not the ARN of a role")
     if not content.roles:
         raise ConfigError(f"{option}: roles must list at least one role that trusts the provider")
-    if "openid" not in content.scopes or not all(map(_SCOPE.fullmatch, content.scopes)):
+    if "openid" not in content.scopes or not all(map(_SCOPE_PATTERN.fullmatch, content.scopes)):
         raise ConfigError(
             f'{option}: scopes must include "openid" and have one scope in each string.'
             ' Example: ["openid", "profile", "email", "groups"]'

@@ -28,7 +28,7 @@ from ops.text.language import translate
 DELETES_PER_STEP: Final = 1000
 COPIES_PER_STEP: Final = 64
 CONCURRENCY: Final = 8
-REASONS_MAX: Final = 20
+FAILURE_REASONS_MAX: Final = 20
 ACTIONS: Final = ("delete", "restore", "copy", "move", "empty", "undo")
 _INVALID_IN_XML: Final = re.compile("[\0-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
 
@@ -64,7 +64,7 @@ class StepResult:
     def record_failure(self, key: str, error: ConsoleError) -> None:
         self.failed += 1
         self.first_error = self.first_error or error
-        if len(self.reasons) < REASONS_MAX:
+        if len(self.reasons) < FAILURE_REASONS_MAX:
             self.reasons.append(f"{key}: {error}")
 
     def merge(self, later: "StepResult") -> None:

@@ -17,7 +17,7 @@ from ops.text.language import translate
 
 NOTE_COOKIE: Final = "ostraka-console-note"
 """The cookie for a one-time message to the next page. A message in a URL could be forged."""
-_FAILURE_MARK: Final = "!"
+_FAILURE_NOTE_PREFIX: Final = "!"
 """The start of a note cookie that reports a failure. In the text itself, this is URL-encoded."""
 FORM_SIZE_BYTES_MAX: Final = 1 << 20
 NOTE_LENGTH_MAX: Final = 600
@@ -79,7 +79,7 @@ def set_note_cookie(response: Response, note: str, *, is_failure: bool = False) 
     """Set the cookie that makes the next page show `note`, and return the response."""
     if len(note) > NOTE_LENGTH_MAX:  # Browsers drop oversized cookies.
         note = note[:NOTE_LENGTH_MAX] + "…"
-    value = (_FAILURE_MARK if is_failure else "") + quote(note)
+    value = (_FAILURE_NOTE_PREFIX if is_failure else "") + quote(note)
     response.set_cookie(NOTE_COOKIE, value, max_age=60, httponly=True, samesite="strict")
     return response
 
@@ -87,7 +87,7 @@ def set_note_cookie(response: Response, note: str, *, is_failure: bool = False) 
 def read_note_cookie(request: Request) -> tuple[str, bool]:
     """Return the note that the previous response left, or "", and whether it reports a failure."""
     value = request.cookies.get(NOTE_COOKIE, "")
-    return unquote(value.removeprefix(_FAILURE_MARK)), value.startswith(_FAILURE_MARK)
+    return unquote(value.removeprefix(_FAILURE_NOTE_PREFIX)), value.startswith(_FAILURE_NOTE_PREFIX)
 
 
 async def gather_allowing_denials(*requests: Awaitable[Any]) -> list[Any]:

@@ -13,7 +13,7 @@ An action without a service is one of IAM. A resource that is not an ARN is an I
 user's account, such as "user/".
 """
 _RESOURCES_MAX: Final = 100
-_KEYS_OF_REAL_REQUESTS: Final = ("iam:", "aws:resourcetag/", "aws:requesttag/", "aws:tagkeys")
+_UNSIMULATED_CONDITION_KEYS: Final = ("iam:", "aws:resourcetag/", "aws:requesttag/", "aws:tagkeys")
 """Condition keys that a simulation lacks. An action that depends on one is offered."""
 
 
@@ -85,5 +85,5 @@ async def _simulate(
         (names[each["EvalActionName"]], arns[each["EvalResourceName"]])
         for each in response["EvaluationResults"]
         if each["EvalDecision"] == "allowed"
-        or any(key.startswith(_KEYS_OF_REAL_REQUESTS) for key in each["MissingContextValues"])
+        or any(key.startswith(_UNSIMULATED_CONDITION_KEYS) for key in each["MissingContextValues"])
     ]

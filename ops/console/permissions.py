@@ -23,9 +23,9 @@ FAILING_PRECONDITION: Final = {"if-match": '"0"'}
 PROBE_NAME: Final = ".ostraka-console"
 """The object name that is used to probe the permissions of a folder."""
 CONCURRENCY: Final = 8
-_PROBE_AGE_US: Final = 1_000_000
-"""How far back the probe of a user's access reads, so that the store never takes it for the future."""
-_ACTIONS: Final = (
+_HISTORY_PROBE_AGE_US: Final = 1_000_000
+"""How far in the past the probe of history access reads, to allow for clock skew."""
+_UNPROBED_ACTIONS: Final = (
     *("s3:CreateBucket", "s3:PutBucketVersioning", "s3:PutBucketObjectLockConfiguration"),
     *("s3:PutEncryptionConfiguration", "s3:PutObject", "s3:PutObjectTagging"),
     *("s3:PutObjectRetention", "s3:PutObjectLegalHold", "s3:DeleteObjectVersion"),
@@ -45,7 +45,7 @@ class OwnAccess(NamedTuple):
 
     folders: tuple[Folder, ...] = ()
     has_bucket_wildcard: bool = True
-    actions: frozenset[str] = frozenset(_ACTIONS)
+    actions: frozenset[str] = frozenset(_UNPROBED_ACTIONS)
 
 
 class Permissions(NamedTuple):
@@ -72,7 +72,9 @@ async def describe_own_access(store: StoreClient) -> OwnAccess:
     """Ask the store for a summary of the user's policies, which earlier releases do not give."""
     if store.is_root:
         return OwnAccess()
-    names = {f"ActionNames.member.{number}": name for number, name in enumerate(_ACTIONS, 1)}
+    names = {
+        f"ActionNames.member.{number}": name for number, name in enumerate(_UNPROBED_ACTIONS, 1)
+    }
     access = (await store.iam("GetCallerIdentity", DescribeAccess="true", **names)).get("Access")
     if not access:
         return OwnAccess()
@@ -124,7 +126,9 @@ async def probe_permissions(store: StoreClient, bucket: str, key: str) -> Permis
         describe_own_access(store),
     )
     # If the user's own policies allow no uploads, then a bucket policy does, and may allow more.
-    actions = _ACTIONS if can_upload and "s3:PutObject" not in access.actions else access.actions
+    actions = (
+        _UNPROBED_ACTIONS if can_upload and "s3:PutObject" not in access.actions else access.actions
+    )
     return Permissions(
         can_read=can_read,
         can_upload=can_upload,
@@ -160,7 +164,7 @@ async def can_open_history(store: StoreClient, bucket: str, prefix: str) -> bool
     """Return whether the user can read a folder's history or, as the operator, turn it on."""
     if store.is_operator:
         return True
-    label = time_label(store.clock.now_ns() // 1000 - _PROBE_AGE_US)
+    label = time_label(store.clock.now_ns() // 1000 - _HISTORY_PROBE_AGE_US)
     past_bucket = history_bucket_name(bucket, label)
     return await _succeeds(store.list_folder(past_bucket, prefix, "", limit=0))
 

@@ -22,7 +22,7 @@ EMPTY_SETTINGS: Final = {
     "logging": "<BucketLoggingStatus/>",
 }
 """The documents that clear the settings for which S3 has no DELETE operation."""
-_TAG: Final = re.compile(r"<[^>]+>[^<]*")
+_XML_TAG_PATTERN: Final = re.compile(r"<[^>]+>[^<]*")
 _EMPTY_DOCUMENT: Final = re.compile(r"(<\?[^>]*>\s*)?<[^>]+>(\s*</[^>]+>)?\s*")
 
 
@@ -71,7 +71,7 @@ def parse_buckets(body: bytes) -> tuple[tuple[Bucket, ...], str]:
     buckets = tuple(
         Bucket(fields["Name"], fields["CreationDate"])
         for node in _children(root, "Buckets")
-        for fields in _entries(node, "Bucket")
+        for fields in _children_as_dicts(node, "Bucket")
     )
     return buckets, _child_texts(root).get("ContinuationToken", "")
 
@@ -80,7 +80,7 @@ def parse_folder(body: bytes) -> FolderPage:
     """Parse a ListObjectsV2 response that was requested with `encoding-type=url`."""
     root = parse_document(body, "ListBucketResult")
     return FolderPage(
-        tuple(unquote_plus(each["Prefix"]) for each in _entries(root, "CommonPrefixes")),
+        tuple(unquote_plus(each["Prefix"]) for each in _children_as_dicts(root, "CommonPrefixes")),
         tuple(_parse_entry(node) for node in _children(root, "Contents")),
         _child_texts(root).get("NextContinuationToken", ""),
     )
@@ -107,7 +107,7 @@ def parse_latest_versions(body: bytes) -> FolderPage:
     """
     root = parse_document(body, "ListVersionsResult")
     return FolderPage(
-        tuple(unquote_plus(each["Prefix"]) for each in _entries(root, "CommonPrefixes")),
+        tuple(unquote_plus(each["Prefix"]) for each in _children_as_dicts(root, "CommonPrefixes")),
         tuple(each for each in _parse_version_entries(root) if each.is_latest),
         unquote_plus(_child_texts(root).get("NextKeyMarker", "")),
     )
@@ -115,7 +115,7 @@ def parse_latest_versions(body: bytes) -> FolderPage:
 
 def parse_delete_errors(body: bytes) -> tuple[tuple[str, str, str], ...]:
     """Parse a DeleteObjects response into the key, error code and message of each failure."""
-    entries = _entries(parse_document(body, "DeleteResult"), "Error")
+    entries = _children_as_dicts(parse_document(body, "DeleteResult"), "Error")
     return tuple((each["Key"], each.get("Code", ""), each.get("Message", "")) for each in entries)
 
 
@@ -123,7 +123,7 @@ def parse_parts(body: bytes) -> tuple[dict[int, tuple[str, int]], str]:
     """Parse a ListParts response into (ETag, size) by part number, and the next page's marker."""
     root = parse_document(body, "ListPartsResult")
     texts = _child_texts(root)
-    entries = _entries(root, "Part")
+    entries = _children_as_dicts(root, "Part")
     parts = {int(each["PartNumber"]): (each["ETag"], int(each["Size"])) for each in entries}
     has_more = texts.get("IsTruncated") == "true"
     return parts, texts.get("NextPartNumberMarker", "") if has_more else ""
@@ -131,7 +131,7 @@ def parse_parts(body: bytes) -> tuple[dict[int, tuple[str, int]], str]:
 
 def parse_uploads(body: bytes) -> tuple[tuple[str, str], ...]:
     """Parse a ListMultipartUploads response into (key, upload ID) pairs."""
-    entries = _entries(parse_document(body, "ListMultipartUploadsResult"), "Upload")
+    entries = _children_as_dicts(parse_document(body, "ListMultipartUploadsResult"), "Upload")
     return tuple((unquote_plus(each["Key"]), each["UploadId"]) for each in entries)
 
 
@@ -155,7 +155,7 @@ def parse_tags(body: bytes) -> tuple[tuple[str, str], ...]:
     return tuple(
         (fields["Key"], fields["Value"])
         for node in _children(parse_document(body, "Tagging"), "TagSet")
-        for fields in _entries(node, "Tag")
+        for fields in _children_as_dicts(node, "Tag")
     )
 
 
@@ -177,7 +177,7 @@ def format_setting(body: bytes) -> str:
         return ""
     lines: list[str] = []
     depth = 0
-    for tag in _TAG.findall(text.partition("?>")[2] or text):
+    for tag in _XML_TAG_PATTERN.findall(text.partition("?>")[2] or text):
         inside = tag.partition(">")[2]
         is_layout = tag.startswith("</") or "\n" in inside
         part = tag.strip() if is_layout and not inside.strip() else tag
@@ -233,7 +233,7 @@ def _children(parent: Any, name: str) -> Iterator[Any]:
     return (child for child in parent if name_of(child) == name)
 
 
-def _entries(parent: Any, name: str) -> Iterator[dict[str, str]]:
+def _children_as_dicts(parent: Any, name: str) -> Iterator[dict[str, str]]:
     return map(_child_texts, _children(parent, name))
 
 

@@ -9,7 +9,7 @@ from markdown_it import MarkdownIt
 from markdown_it.token import Token
 
 RUNBOOK_DIRECTORY: Final = Path(__file__).parents[1] / "runbooks"
-_NAME: Final = re.compile("Ostraka[A-Za-z]+")
+_RUNBOOK_NAME_PATTERN: Final = re.compile("Ostraka[A-Za-z]+")
 _TITLE_AND_SEVERITY: Final = re.compile(r"\A# .*\s+(Severity:.*)?")
 _MARKDOWN: Final = MarkdownIt("commonmark", {"html": False}).enable("table").disable("image")
 
@@ -18,7 +18,7 @@ _MARKDOWN: Final = MarkdownIt("commonmark", {"html": False}).enable("table").dis
 def runbook(name: str) -> str:
     """Return a runbook as HTML without its title and severity, or "" if it does not exist."""
     path = RUNBOOK_DIRECTORY / f"{name}.md"
-    if _NAME.fullmatch(name) is None or not path.is_file():
+    if _RUNBOOK_NAME_PATTERN.fullmatch(name) is None or not path.is_file():
         return ""
     return render_markdown(_TITLE_AND_SEVERITY.sub("", path.read_text(encoding="utf-8")))
 
@@ -41,7 +41,7 @@ def _restrict_links(tokens: list[Token]) -> None:
     for token in tokens:
         if token.type == "link_open":
             name = str(token.attrs["href"]).removesuffix(".md")
-            is_runbook = _NAME.fullmatch(name) is not None
+            is_runbook = _RUNBOOK_NAME_PATTERN.fullmatch(name) is not None
             token.attrs = {"href": f"/runbook?name={name}"}
         if token.type in ("link_open", "link_close"):
             token.hidden = not is_runbook

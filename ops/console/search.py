@@ -13,9 +13,9 @@ from ops.console.store import PAGE_KEYS, StoreClient
 from placement.runtime.clock import Clock
 
 SCAN_PAGE_SIZE: Final = 500
-SCAN_SECONDS: Final = 0.05
+SCAN_TIME_LIMIT_SECONDS: Final = 0.05
 """The time after which a request stops reading keys and returns its partial result."""
-ORDERS: Final = ("size", "changed")
+SORT_ORDERS: Final = ("size", "changed")
 """The sort orders that are available in addition to the default order by name."""
 
 
@@ -23,7 +23,7 @@ class FolderView(NamedTuple):
     """The filter and sort options of a folder listing.
 
     The listing shows keys that start with `prefix` and contain `text` after it. `order` is "" (by
-    name) or one of ORDERS, with the largest or newest first unless `ascending` is set. With
+    name) or one of SORT_ORDERS, with the largest or newest first unless `ascending` is set. With
     `recursive`, a sorted listing includes subfolders.
     """
 
@@ -156,7 +156,7 @@ async def _scan_pages(
     store: StoreClient, clock: Clock, view: FolderView, token: str
 ) -> AsyncIterator[FolderPage]:
     """Yield at least one listing page, and more until the time limit passes."""
-    deadline = clock.monotonic() + SCAN_SECONDS
+    deadline = clock.monotonic() + SCAN_TIME_LIMIT_SECONDS
     while True:
         page = await _list_page(store, view, token, SCAN_PAGE_SIZE)
         yield page

@@ -14,8 +14,8 @@ from placement.runtime.clock import Clock, Randomness
 SESSION_SECONDS: Final = 12 * 3600
 SIGN_IN_SECONDS: Final = 600
 """The time that a user has to sign in at the identity provider."""
-_SESSION: Final = b"console session"
-_SIGN_IN: Final = b"console sign-in"
+_SESSION_COOKIE_PURPOSE: Final = b"console session"
+_SIGN_IN_COOKIE_PURPOSE: Final = b"console sign-in"
 T = TypeVar("T", "Session", "PendingSignIn")
 
 
@@ -80,20 +80,22 @@ class SessionCookies:
         bounded = msgspec.structs.replace(
             session, expires_ms=expires_ms, is_operator=bool(session.is_operator)
         )
-        return self._seal(bounded, _SESSION)
+        return self._seal(bounded, _SESSION_COOKIE_PURPOSE)
 
     def find(self, cookie: str) -> Session | None:
         """Decrypt a session cookie. Return None if it is invalid or has expired."""
-        return self._unseal(cookie, Session, _SESSION)
+        return self._unseal(cookie, Session, _SESSION_COOKIE_PURPOSE)
 
     def encrypt_pending_sign_in(self, pending: PendingSignIn) -> str:
         """Return the cookie value for a pending sign-in, valid for SIGN_IN_SECONDS."""
         expires_ms = self._clock.now_ms() + SIGN_IN_SECONDS * 1000
-        return self._seal(msgspec.structs.replace(pending, expires_ms=expires_ms), _SIGN_IN)
+        return self._seal(
+            msgspec.structs.replace(pending, expires_ms=expires_ms), _SIGN_IN_COOKIE_PURPOSE
+        )
 
     def decrypt_pending_sign_in(self, cookie: str) -> PendingSignIn | None:
         """Decrypt a pending sign-in cookie. Return None if it is invalid or has expired."""
-        return self._unseal(cookie, PendingSignIn, _SIGN_IN)
+        return self._unseal(cookie, PendingSignIn, _SIGN_IN_COOKIE_PURPOSE)
 
     def _seal(self, value: msgspec.Struct, purpose: bytes) -> str:
         sealed = self._sealing.seal(msgspec.msgpack.encode(value), purpose, self._randomness)

@@ -32,7 +32,7 @@ from placement.runtime.user_files import UserFileError, read_secret_file
 
 TIMEOUT_SECONDS: Final = 10.0
 RESPONSE_SIZE_BYTES_MAX: Final = 256 << 10
-HOURS_MAX: Final = 12
+SESSION_HOURS_MAX: Final = 12
 _DISCOVERY_PATH: Final = "/.well-known/openid-configuration"
 _NAME_CLAIMS: Final = ("preferred_username", "email", "name", "sub")
 _ASSUME_ACTION: Final = "AssumeRoleWithWebIdentity"
@@ -153,7 +153,7 @@ class OidcSignInFlow:
     async def _assume_first_trusting_role(self, token: str, person: str) -> Session:
         """Assume the first configured role that trusts the token, for as long as it allows."""
         for role in self.settings.roles:
-            for hours in range(HOURS_MAX, 0, -1):
+            for hours in range(SESSION_HOURS_MAX, 0, -1):
                 parameters = {
                     "RoleArn": role,
                     "RoleSessionName": session_name(person),

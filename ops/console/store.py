@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode, urlsplit
 
-from gateway.domain.policy.principals import INVALID
+from gateway.domain.policy.principals import INVALID_PRINCIPAL_MESSAGE
 from gateway.domain.policy.validation import (
     validate_bucket_policy,
     validate_identity_policy,
@@ -208,7 +208,7 @@ class StoreClient:
         try:
             await self.request(method, bucket, query=query, body=text.encode(), headers=headers)
         except ConsoleError as error:
-            if error.store_message == INVALID:
+            if error.store_message == INVALID_PRINCIPAL_MESSAGE:
                 raise _policy_error(
                     describe_missing_principal(text, is_trust_policy=False)
                 ) from error
@@ -375,7 +375,7 @@ class StoreClient:
             response = await _send(client.request("POST", "", headers=headers, body=form))
         if response.status >= 300:
             code, message = parse_error(response.body)
-            if is_trust_policy and message == INVALID:
+            if is_trust_policy and message == INVALID_PRINCIPAL_MESSAGE:
                 raise _policy_error(
                     describe_missing_principal(parameters[field], is_trust_policy=True)
                 )

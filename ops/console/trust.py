@@ -3,7 +3,7 @@
 import json
 from typing import Any, Final, NamedTuple
 
-_PROVIDER: Final = ":oidc-provider/"
+_OIDC_ARN_INFIX: Final = ":oidc-provider/"
 
 
 class TrustedPrincipal(NamedTuple):
@@ -26,7 +26,7 @@ def trust_policy(trust: TrustedPrincipal) -> str:
     """Build the JSON trust policy that lets the given principal assume a role."""
     statement: dict[str, Any] = {"Effect": "Allow"}
     if trust.kind == "provider":
-        name = trust.principal.partition(_PROVIDER)[2]
+        name = trust.principal.partition(_OIDC_ARN_INFIX)[2]
         equals = {f"{name}:aud": trust.client}
         statement |= {
             "Principal": {"Federated": trust.principal},
@@ -65,7 +65,7 @@ def _infer_trust(statement: dict[str, Any]) -> TrustedPrincipal:
             else TrustedPrincipal("person", arn)
         )
     arn = str(principal["Federated"])
-    name = arn.partition(_PROVIDER)[2]
+    name = arn.partition(_OIDC_ARN_INFIX)[2]
     conditions = statement["Condition"]
     claims = {**conditions["StringEquals"], **conditions.get("ForAnyValue:StringEquals", {})}
     client = claims.pop(f"{name}:aud")

@@ -23,7 +23,7 @@ from ops.text.language import translate
 
 UNDO_COOKIE: Final = "ostraka-console-undo"
 _COOKIE_LENGTH_MAX: Final = 3800
-_PROBED_CHANGES: Final = 8
+_PERMISSION_PROBE_CHANGES: Final = 8
 
 
 class Deletion(NamedTuple):
@@ -85,7 +85,7 @@ def read_undo_offer(request: Request, bucket: str) -> str:
 async def is_undo_denied(store: StoreClient, offer: str) -> bool:
     """Return whether the user may read none of the first objects of an encoded `Deletion`."""
     try:
-        sources, _ = await find_deleted(store, Deletion.parse(offer), "", _PROBED_CHANGES)
+        sources, _ = await find_deleted(store, Deletion.parse(offer), "", _PERMISSION_PROBE_CHANGES)
     except ConsoleError as error:
         return error.status == 403
     return not await can_read_any(store, sources)

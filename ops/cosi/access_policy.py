@@ -23,7 +23,7 @@ _WRITE_ACTIONS: Final = (
     "s3:PutObjectVersionTagging",
 )
 _PRIVATE_ACLS: Final = ("private", "bucket-owner-full-control")
-"""Many clients send one of these with every upload. They give nobody else access."""
+"""The canned ACLs that give nobody else access. Many clients send one with every upload."""
 
 
 def format_access_policy(bucket: str, *, read_only: bool) -> str:

@@ -19,8 +19,8 @@ from ops.cosi.store_client import StoreClient
 from ops.cosi.stubs import cosi_pb2
 from ops.cosi.users import Users
 
-_USER_NAME: Final = re.compile(r"[A-Za-z0-9_+=,.@-]{1,64}")
-_BUCKET_WAIT_SECONDS: Final = 2.0
+_USER_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_+=,.@-]{1,64}")
+_BUCKET_LOCK_TIMEOUT_SECONDS: Final = 2.0
 
 _log = logging.getLogger("ostraka.cosi")
 
@@ -89,7 +89,7 @@ class Driver:
         self, request: cosi_pb2.DriverGrantBucketAccessRequest, _context: ServicerContext
     ) -> cosi_pb2.DriverGrantBucketAccessResponse:
         bucket, user = _validate_bucket_name("bucket_id", request.bucket_id), request.name
-        if not _USER_NAME.fullmatch(user):
+        if not _USER_NAME_PATTERN.fullmatch(user):
             raise invalid_argument(f"name must be a valid IAM user name, not {user!r:.80}.")
         if request.authentication_type != cosi_pb2.Key:
             raise invalid_argument("The BucketAccessClass's authenticationType must be Key.")
@@ -116,7 +116,7 @@ class Driver:
         driver_name, _, user = request.account_id.partition("/")
         # The sidecar also sends the revocations of other drivers. If they succeeded here, it would
         # remove the BucketAccess, possibly before the right driver has seen it.
-        if driver_name != self._config.name or not _USER_NAME.fullmatch(user):
+        if driver_name != self._config.name or not _USER_NAME_PATTERN.fullmatch(user):
             raise invalid_argument(
                 f"The account {request.account_id!r:.140} was not issued by {self._config.name}."
             )
@@ -130,7 +130,7 @@ class Driver:
         """Exclude other calls for a bucket. Raises CosiError if another call takes too long."""
         with self._busy_changed:
             if not self._busy_changed.wait_for(
-                lambda: bucket not in self._busy_buckets, _BUCKET_WAIT_SECONDS
+                lambda: bucket not in self._busy_buckets, _BUCKET_LOCK_TIMEOUT_SECONDS
             ):
                 raise CosiError(
                     StatusCode.ABORTED, f"Another operation on the bucket {bucket} is in progress."

@@ -38,7 +38,10 @@ class Users:
         """Give a user access to a bucket, creating the user if necessary, and return its key."""
         with contextlib.suppress(self._iam.exceptions.EntityAlreadyExistsException):
             self._iam.create_user(UserName=user, Path=self._path(bucket))
-        tags = {tag["Key"]: tag["Value"] for tag in self._read_own(bucket, user).get("Tags", ())}
+        tags = {
+            tag["Key"]: tag["Value"]
+            for tag in self._read_managed_user(bucket, user).get("Tags", ())
+        }
         self._iam.put_user_policy(
             UserName=user,
             PolicyName=_POLICY_NAME,
@@ -73,7 +76,7 @@ class Users:
     def revoke(self, bucket: str, user: str) -> None:
         """Delete a user, if it exists, with everything that an administrator added to it."""
         try:
-            self._read_own(bucket, user)
+            self._read_managed_user(bucket, user)
         except self._iam.exceptions.NoSuchEntityException:
             return
         for access_key in self._list_access_keys(user):
@@ -96,7 +99,7 @@ class Users:
     def _path(self, bucket: str) -> str:
         return f"/cosi/{self._driver_name}/{bucket}/"
 
-    def _read_own(self, bucket: str, user: str) -> dict[str, Any]:
+    def _read_managed_user(self, bucket: str, user: str) -> dict[str, Any]:
         """Return a user. Raises CosiError unless this driver created it for this bucket."""
         found: dict[str, Any] = self._iam.get_user(UserName=user)["User"]
         if found["Path"] != self._path(bucket) or found["UserName"] != user:

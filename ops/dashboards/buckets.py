@@ -3,15 +3,20 @@
 from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Variable
 from ops.dashboards.queries import STORE, aggregate
 
-_BUCKETS = STORE.where('bucket=~"$bucket"')
+_SELECTED_BUCKETS = STORE.where('bucket=~"$bucket"')
 
 
 def _growth(metric: str) -> Query:
-    return aggregate("max", f"deriv({_BUCKETS.series(metric)}[$__rate_interval])", by="bucket")
+    return aggregate(
+        "max", f"deriv({_SELECTED_BUCKETS.series(metric)}[$__rate_interval])", by="bucket"
+    )
 
 
-def _share(metric: str, limit: str) -> Query:
-    used, allowed = _BUCKETS.max(metric, by="bucket"), _BUCKETS.max(limit, by="bucket")
+def _used_fraction(metric: str, limit: str) -> Query:
+    used, allowed = (
+        _SELECTED_BUCKETS.max(metric, by="bucket"),
+        _SELECTED_BUCKETS.max(limit, by="bucket"),
+    )
     return Query(f"{used} / {allowed}", used.legend)
 
 
@@ -42,7 +47,7 @@ BUCKETS = Dashboard(
                     title="Size",
                     description="Logical size of current objects, noncurrent versions and parts of "
                     "incomplete uploads.",
-                    queries=(_BUCKETS.max("ostraka_bucket_size_bytes", by="bucket"),),
+                    queries=(_SELECTED_BUCKETS.max("ostraka_bucket_size_bytes", by="bucket"),),
                     unit="bytes",
                     width=12,
                     stacked=True,
@@ -50,7 +55,7 @@ BUCKETS = Dashboard(
                 Panel(
                     title="Objects",
                     description="Number of current objects and noncurrent versions.",
-                    queries=(_BUCKETS.max("ostraka_bucket_objects", by="bucket"),),
+                    queries=(_SELECTED_BUCKETS.max("ostraka_bucket_objects", by="bucket"),),
                     width=12,
                     stacked=True,
                 ),
@@ -78,7 +83,9 @@ BUCKETS = Dashboard(
                     title="Size quota used",
                     description="Shows only buckets with a size quota. At 100%, writes are "
                     "rejected.",
-                    queries=(_share("ostraka_bucket_size_bytes", "ostraka_bucket_quota_bytes"),),
+                    queries=(
+                        _used_fraction("ostraka_bucket_size_bytes", "ostraka_bucket_quota_bytes"),
+                    ),
                     unit="percentunit",
                     kind=PanelType.BARS,
                     width=12,
@@ -88,7 +95,9 @@ BUCKETS = Dashboard(
                     title="Object quota used",
                     description="Shows only buckets with an object quota. At 100%, new objects are "
                     "rejected.",
-                    queries=(_share("ostraka_bucket_objects", "ostraka_bucket_quota_objects"),),
+                    queries=(
+                        _used_fraction("ostraka_bucket_objects", "ostraka_bucket_quota_objects"),
+                    ),
                     unit="percentunit",
                     kind=PanelType.BARS,
                     width=12,

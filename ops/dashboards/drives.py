@@ -3,9 +3,9 @@
 from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Variable
 from ops.dashboards.queries import STORE, Selector
 
-_DRIVES = STORE.where('drive=~"$drive"')
-FLUSHES = 'operation="flush"'
-_UNAVAILABLE = _DRIVES.where('state!~"up|recovering"')
+_SELECTED_DRIVES = STORE.where('drive=~"$drive"')
+FLUSH_MATCHER = 'operation="flush"'
+_UNAVAILABLE_DRIVES = _SELECTED_DRIVES.where('state!~"up|recovering"')
 
 
 def mean_latency(drives: Selector, *, by: str) -> Query:
@@ -27,8 +27,8 @@ DRIVES = Dashboard(
                     title="Unavailable and slow drives",
                     description="1 for each drive that is failed, missing, full or slow.",
                     queries=(
-                        _UNAVAILABLE.max("ostraka_drive_state", by="drive, state"),
-                        _DRIVES.max("ostraka_drive_slow", "{{drive}} slow", by="drive"),
+                        _UNAVAILABLE_DRIVES.max("ostraka_drive_state", by="drive, state"),
+                        _SELECTED_DRIVES.max("ostraka_drive_slow", "{{drive}} slow", by="drive"),
                     ),
                     maximum=1,
                 ),
@@ -37,8 +37,8 @@ DRIVES = Dashboard(
                     description="Percentage of each drive's capacity that is in use.",
                     queries=(
                         Query(
-                            f"1 - max by (drive) ({_DRIVES.series('ostraka_drive_free_bytes')}"
-                            f" / {_DRIVES.series('ostraka_drive_capacity_bytes')})",
+                            f"1 - max by (drive) ({_SELECTED_DRIVES.series('ostraka_drive_free_bytes')}"
+                            f" / {_SELECTED_DRIVES.series('ostraka_drive_capacity_bytes')})",
                             "{{drive}}",
                         ),
                     ),
@@ -49,7 +49,7 @@ DRIVES = Dashboard(
                 Panel(
                     title="Shards",
                     description="Number of shards on each drive.",
-                    queries=(_DRIVES.max("ostraka_drive_shards", by="drive"),),
+                    queries=(_SELECTED_DRIVES.max("ostraka_drive_shards", by="drive"),),
                 ),
                 Panel(
                     title="Drives per node",
@@ -60,13 +60,13 @@ DRIVES = Dashboard(
                 Panel(
                     title="Errors",
                     description="Failed operations per second.",
-                    queries=(_DRIVES.max_rate("ostraka_drive_errors_total", by="drive"),),
+                    queries=(_SELECTED_DRIVES.max_rate("ostraka_drive_errors_total", by="drive"),),
                     width=12,
                 ),
                 Panel(
                     title="Quarantined shards",
                     description="Shards that failed checksum verification. Repair replaces them.",
-                    queries=(_DRIVES.max("ostraka_drive_quarantined_shards", by="drive"),),
+                    queries=(_SELECTED_DRIVES.max("ostraka_drive_quarantined_shards", by="drive"),),
                     width=12,
                 ),
             ),
@@ -77,19 +77,25 @@ DRIVES = Dashboard(
                 Panel(
                     title="Operations by drive",
                     description="Shard operations of all types per second.",
-                    queries=(_DRIVES.sum_rate("ostraka_shard_operations_total", by="drive"),),
+                    queries=(
+                        _SELECTED_DRIVES.sum_rate("ostraka_shard_operations_total", by="drive"),
+                    ),
                     unit="ops",
                 ),
                 Panel(
                     title="Operations by type",
                     description="Shard operations per second on the selected drives.",
-                    queries=(_DRIVES.sum_rate("ostraka_shard_operations_total", by="operation"),),
+                    queries=(
+                        _SELECTED_DRIVES.sum_rate("ostraka_shard_operations_total", by="operation"),
+                    ),
                     unit="ops",
                 ),
                 Panel(
                     title="Throughput by operation",
                     description="Shard bytes per second.",
-                    queries=(_DRIVES.sum_rate("ostraka_shard_bytes_total", by="operation"),),
+                    queries=(
+                        _SELECTED_DRIVES.sum_rate("ostraka_shard_bytes_total", by="operation"),
+                    ),
                     unit="Bps",
                 ),
             ),
@@ -100,20 +106,20 @@ DRIVES = Dashboard(
                 Panel(
                     title="Mean latency by drive",
                     description="A drive that is much slower than the others may be failing.",
-                    queries=(mean_latency(_DRIVES, by="drive"),),
+                    queries=(mean_latency(_SELECTED_DRIVES, by="drive"),),
                     unit="s",
                 ),
                 Panel(
                     title="Mean latency by operation",
                     description="Writes wait for flushes, so flush latency determines write "
                     "latency.",
-                    queries=(mean_latency(_DRIVES, by="operation"),),
+                    queries=(mean_latency(_SELECTED_DRIVES, by="operation"),),
                     unit="s",
                 ),
                 Panel(
                     title="Mean flush latency by drive",
                     description="A flush makes a group of writes durable.",
-                    queries=(mean_latency(_DRIVES.where(FLUSHES), by="drive"),),
+                    queries=(mean_latency(_SELECTED_DRIVES.where(FLUSH_MATCHER), by="drive"),),
                     unit="s",
                 ),
             ),

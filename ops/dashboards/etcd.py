@@ -4,7 +4,7 @@ from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Thresh
 from ops.dashboards.queries import STORE
 from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES
 
-_METADATA = STORE.where('kind="metadata"')
+_METADATA_SELECTOR = STORE.where('kind="metadata"')
 _FILE_SIZE = STORE.where('kind="file"').max("ostraka_metadata_size_bytes")
 _QUOTA = STORE.min("ostraka_metadata_quota_bytes")
 _ETCD_QUOTA = STORE.min("etcd_server_quota_backend_bytes")
@@ -42,7 +42,7 @@ ETCD = Dashboard(
                     description="Requests per second that all processes send to the metadata "
                     "store. `serve` reads its database file directly, so it reports no reads.",
                     queries=(
-                        _METADATA.sum_rate("ostraka_commit_members_total", "transactions"),
+                        _METADATA_SELECTOR.sum_rate("ostraka_commit_members_total", "transactions"),
                         STORE.sum_rate("ostraka_metadata_reads_total", "reads"),
                     ),
                     unit="ops",
@@ -53,8 +53,8 @@ ETCD = Dashboard(
                     description="Time from sending a batched request to receiving its response.",
                     queries=(
                         Query(
-                            f"{_METADATA.sum_rate('ostraka_commit_seconds_total')} / clamp_min("
-                            f"{_METADATA.sum_rate('ostraka_commits_total')}, 0.001)",
+                            f"{_METADATA_SELECTOR.sum_rate('ostraka_commit_seconds_total')} / clamp_min("
+                            f"{_METADATA_SELECTOR.sum_rate('ostraka_commits_total')}, 0.001)",
                             "writes",
                         ),
                         Query(

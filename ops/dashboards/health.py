@@ -3,9 +3,9 @@
 from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Threshold
 from ops.dashboards.queries import STORE, aggregate
 
-_PARITY = STORE.where('kind="parity"')
+_PARITY_SELECTOR = STORE.where('kind="parity"')
 _CAPACITY = aggregate("sum", STORE.max("ostraka_drive_capacity_bytes", by="job, drive"), "capacity")
-_FREE = aggregate("sum", STORE.max("ostraka_drive_free_bytes", by="job, drive"), "free")
+_FREE_BYTES = aggregate("sum", STORE.max("ostraka_drive_free_bytes", by="job, drive"), "free")
 RED_AT_ZERO = (Threshold(None, "red"), Threshold(1, "orange"), Threshold(2, "green"))
 GREEN_AT_ZERO = (Threshold(None, "green"), Threshold(1, "orange"))
 
@@ -22,7 +22,7 @@ def _tolerance_panel(title: str, description: str, metric: str, unit: str = "sho
     )
 
 
-def _positive(query: Query) -> Query:
+def _only_positive_values(query: Query) -> Query:
     return Query(f"{query} > 0", query.legend)
 
 
@@ -38,7 +38,9 @@ HEALTH = Dashboard(
                     title="State",
                     description="The state that `ostraka admin status` shows. Two lines mean that "
                     "gateways disagree.",
-                    queries=(_positive(STORE.max("ostraka_health_state", by="job, state")),),
+                    queries=(
+                        _only_positive_values(STORE.max("ostraka_health_state", by="job, state")),
+                    ),
                     width=8,
                 ),
                 Panel(
@@ -105,7 +107,7 @@ HEALTH = Dashboard(
                 Panel(
                     title="Configured tolerance",
                     description="Number of parity shards (m) in the scheme for new objects.",
-                    queries=(_PARITY.max("ostraka_scheme_shards"),),
+                    queries=(_PARITY_SELECTOR.max("ostraka_scheme_shards"),),
                     kind=PanelType.NUMBER,
                     width=6,
                     height=5,
@@ -136,7 +138,7 @@ HEALTH = Dashboard(
                     "time.",
                     queries=(
                         STORE.min("ostraka_remaining_tolerance", "current"),
-                        _PARITY.max("ostraka_scheme_shards", "configured"),
+                        _PARITY_SELECTOR.max("ostraka_scheme_shards", "configured"),
                     ),
                     width=12,
                 ),
@@ -190,7 +192,9 @@ HEALTH = Dashboard(
                     title="Recovery speed",
                     description="The level that `ostraka admin settings set --recovery-speed` "
                     "selects. It limits background work on drives that clients use.",
-                    queries=(_positive(STORE.max("ostraka_recovery_speed", by="job, level")),),
+                    queries=(
+                        _only_positive_values(STORE.max("ostraka_recovery_speed", by="job, level")),
+                    ),
                     width=12,
                 ),
             ),
@@ -201,7 +205,7 @@ HEALTH = Dashboard(
                 Panel(
                     title="Space used",
                     description="Percentage of the total drive capacity that is in use.",
-                    queries=(Query(f"1 - {_FREE} / {_CAPACITY}"),),
+                    queries=(Query(f"1 - {_FREE_BYTES} / {_CAPACITY}"),),
                     unit="percentunit",
                     kind=PanelType.NUMBER,
                     width=6,
@@ -216,7 +220,7 @@ HEALTH = Dashboard(
                     title="Raw capacity",
                     description="Total and free space of all drives, including erasure coding "
                     "overhead.",
-                    queries=(_CAPACITY, _FREE),
+                    queries=(_CAPACITY, _FREE_BYTES),
                     unit="bytes",
                     width=9,
                 ),

@@ -4,8 +4,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any
 
-COLUMNS = 24
-JOB_METRIC = "ostraka_write_quorum"
+GRID_COLUMNS = 24
+STORE_SELECTOR_METRIC = "ostraka_write_quorum"
 """A metric that every gateway exports. Its job label fills the dashboards' store selector."""
 
 
@@ -86,7 +86,7 @@ class Dashboard:
 
     def document(self) -> dict[str, Any]:
         """Return the dashboard as Grafana's JSON model."""
-        variables = (Variable("job", JOB_METRIC, "job"), *self.variables)
+        variables = (Variable("job", STORE_SELECTOR_METRIC, "job"), *self.variables)
         return {
             "uid": f"ostraka-{self.name}",
             "title": f"Ostraka / {self.title}",
@@ -150,14 +150,14 @@ def _lay_out(rows: tuple[Row, ...]) -> list[dict[str, Any]]:
     panels: list[dict[str, Any]] = []
     top = 0
     for row in rows:
-        position = {"x": 0, "y": top, "w": COLUMNS, "h": 1}
+        position = {"x": 0, "y": top, "w": GRID_COLUMNS, "h": 1}
         panels.append(
             {"id": len(panels) + 1, "type": "row", "title": row.title, "gridPos": position,
              "collapsed": False, "panels": []}
         )  # fmt: skip
         left, top, tallest = 0, top + 1, 0
         for panel in row.panels:
-            if left + panel.width > COLUMNS:
+            if left + panel.width > GRID_COLUMNS:
                 left, top, tallest = 0, top + tallest, 0
             position = {"x": left, "y": top, "w": panel.width, "h": panel.height}
             panels.append({"id": len(panels) + 1, "gridPos": position, **_panel_json(panel)})

@@ -1,10 +1,10 @@
 """The node dashboard: its drives, their latency, and its process."""
 
-from ops.dashboards.drives import FLUSHES, mean_latency
+from ops.dashboards.drives import FLUSH_MATCHER, mean_latency
 from ops.dashboards.model import Dashboard, Panel, Query, Row, Variable
 from ops.dashboards.queries import STORE
 
-_NODES = STORE.where('instance=~"$instance"')
+_SELECTED_NODES = STORE.where('instance=~"$instance"')
 
 
 def _panel(title: str, description: str, query: Query, unit: str = "short") -> Panel:
@@ -24,36 +24,40 @@ NODE = Dashboard(
                 _panel(
                     "Drives by state",
                     "Number of drives in each state, as reported by the node.",
-                    _NODES.max("ostraka_node_drives", by="node, state"),
+                    _SELECTED_NODES.max("ostraka_node_drives", by="node, state"),
                 ),
                 _panel(
                     "Operations by drive",
                     "Shard operations of all types per second.",
-                    _NODES.sum_rate("ostraka_shard_operations_total", by="instance, drive"),
+                    _SELECTED_NODES.sum_rate(
+                        "ostraka_shard_operations_total", by="instance, drive"
+                    ),
                     "ops",
                 ),
                 _panel(
                     "Operations by type",
                     "Shard operations per second on all of the node's drives.",
-                    _NODES.sum_rate("ostraka_shard_operations_total", by="instance, operation"),
+                    _SELECTED_NODES.sum_rate(
+                        "ostraka_shard_operations_total", by="instance, operation"
+                    ),
                     "ops",
                 ),
                 _panel(
                     "Throughput by drive",
                     "Shard bytes per second.",
-                    _NODES.sum_rate("ostraka_shard_bytes_total", by="instance, drive"),
+                    _SELECTED_NODES.sum_rate("ostraka_shard_bytes_total", by="instance, drive"),
                     "Bps",
                 ),
                 _panel(
                     "Mean latency by drive",
                     "A drive that is much slower than the others may be failing.",
-                    mean_latency(_NODES, by="instance, drive"),
+                    mean_latency(_SELECTED_NODES, by="instance, drive"),
                     "s",
                 ),
                 _panel(
                     "Mean flush latency by drive",
                     "A flush makes a group of writes durable.",
-                    mean_latency(_NODES.where(FLUSHES), by="instance, drive"),
+                    mean_latency(_SELECTED_NODES.where(FLUSH_MATCHER), by="instance, drive"),
                     "s",
                 ),
             ),
@@ -64,18 +68,20 @@ NODE = Dashboard(
                 _panel(
                     "CPU",
                     "CPU cores used by each process.",
-                    _NODES.sum_rate("ostraka_process_cpu_seconds_total", by="instance, process"),
+                    _SELECTED_NODES.sum_rate(
+                        "ostraka_process_cpu_seconds_total", by="instance, process"
+                    ),
                 ),
                 _panel(
                     "Event loop lag",
                     "Longest timer delay in the last one to two minutes.",
-                    _NODES.max("ostraka_event_loop_lag_seconds", by="instance, process"),
+                    _SELECTED_NODES.max("ostraka_event_loop_lag_seconds", by="instance, process"),
                     "s",
                 ),
                 _panel(
                     "Resident memory",
                     "Resident set size of each process.",
-                    _NODES.where('kind="resident"').max(
+                    _SELECTED_NODES.where('kind="resident"').max(
                         "ostraka_process_memory_bytes", by="instance, process"
                     ),
                     "bytes",

@@ -12,9 +12,9 @@ from ops.dashboards.postgres import POSTGRES
 from ops.dashboards.processes import PROCESSES
 from ops.dashboards.traffic import TRAFFIC
 
-OPS = Path(__file__).parents[1]
-CHART_FILES = OPS.parent / "helm" / "ostraka" / "files"
-ALERTS = OPS / "alerts" / "ostraka.yaml"
+OPS_DIRECTORY = Path(__file__).parents[1]
+CHART_FILES = OPS_DIRECTORY.parent / "helm" / "ostraka" / "files"
+ALERTS = OPS_DIRECTORY / "alerts" / "ostraka.yaml"
 DASHBOARDS = (HEALTH, TRAFFIC, BUCKETS, NODE, DRIVES, PROCESSES, ETCD, POSTGRES)
 
 
@@ -26,6 +26,6 @@ def render_generated_files() -> dict[Path, str]:
     files = {CHART_FILES / "alerts.yaml": ALERTS.read_text()}
     for dashboard in DASHBOARDS:
         content = json.dumps(dashboard.document(), indent=1) + "\n"
-        for directory in (OPS / "dashboards" / "json", CHART_FILES / "dashboards"):
+        for directory in (OPS_DIRECTORY / "dashboards" / "json", CHART_FILES / "dashboards"):
             files[directory / f"ostraka-{dashboard.name}.json"] = content
     return files

@@ -3,13 +3,13 @@
 from ops.dashboards.model import Dashboard, Panel, PanelType, Query, Row, Threshold
 from ops.dashboards.queries import STORE
 
-_IN_USE = STORE.max("ostraka_postgres_in_use")
+_IS_POSTGRES_IN_USE = STORE.max("ostraka_postgres_in_use")
 _FILE_SIZE = STORE.where('kind="file"').max("ostraka_metadata_size_bytes")
 _COMMITS = STORE.max_rate("ostraka_postgres_commits_total", "commits")
 _COMMIT_SECONDS = STORE.max_rate("ostraka_postgres_commit_seconds_total")
 
 
-_TWO_ARE_SAFE = (Threshold(None, "red"), Threshold(1, "orange"), Threshold(2, "green"))
+_GREEN_FROM_TWO = (Threshold(None, "red"), Threshold(1, "orange"), Threshold(2, "green"))
 
 POSTGRES = Dashboard(
     name="postgresql",
@@ -23,7 +23,7 @@ POSTGRES = Dashboard(
                 Panel(
                     title="Records in PostgreSQL",
                     description="1 once the records are in PostgreSQL, and 0 before.",
-                    queries=(_IN_USE,),
+                    queries=(_IS_POSTGRES_IN_USE,),
                     kind=PanelType.NUMBER,
                     height=5,
                 ),
@@ -34,7 +34,7 @@ POSTGRES = Dashboard(
                     queries=(STORE.max("ostraka_postgres_standbys"),),
                     kind=PanelType.NUMBER,
                     height=5,
-                    thresholds=_TWO_ARE_SAFE,
+                    thresholds=_GREEN_FROM_TWO,
                 ),
                 Panel(
                     title="Working metadata writers",
@@ -43,13 +43,13 @@ POSTGRES = Dashboard(
                     queries=(STORE.max("ostraka_postgres_writers"),),
                     kind=PanelType.NUMBER,
                     height=5,
-                    thresholds=_TWO_ARE_SAFE,
+                    thresholds=_GREEN_FROM_TWO,
                 ),
                 Panel(
                     title="Database size",
                     description="Size of Ostraka's tables and indexes. Ostraka cannot see how much "
                     "space the database's disk has left.",
-                    queries=(Query(f"{_FILE_SIZE} * {_IN_USE}", "size"),),
+                    queries=(Query(f"{_FILE_SIZE} * {_IS_POSTGRES_IN_USE}", "size"),),
                     unit="bytes",
                 ),
                 Panel(

@@ -3,9 +3,9 @@
 from ops.dashboards.model import Dashboard, Panel, Row, Variable
 from ops.dashboards.queries import STORE
 
-_INSTANCES = STORE.where('instance=~"$instance"')
-_RESIDENT = _INSTANCES.where('kind="resident"')
-_PROPORTIONAL = _INSTANCES.where('kind="proportional"')
+_SELECTED_INSTANCES = STORE.where('instance=~"$instance"')
+_RSS_MEMORY = _SELECTED_INSTANCES.where('kind="resident"')
+_PSS_MEMORY = _SELECTED_INSTANCES.where('kind="proportional"')
 
 PROCESSES = Dashboard(
     name="processes",
@@ -20,7 +20,7 @@ PROCESSES = Dashboard(
                     title="CPU",
                     description="CPU cores used by each process.",
                     queries=(
-                        _INSTANCES.sum_rate(
+                        _SELECTED_INSTANCES.sum_rate(
                             "ostraka_process_cpu_seconds_total", by="instance, process"
                         ),
                     ),
@@ -32,7 +32,9 @@ PROCESSES = Dashboard(
                     description="Longest timer delay in the last one to two minutes. Clients "
                     "notice delays of more than a second.",
                     queries=(
-                        _INSTANCES.max("ostraka_event_loop_lag_seconds", by="instance, process"),
+                        _SELECTED_INSTANCES.max(
+                            "ostraka_event_loop_lag_seconds", by="instance, process"
+                        ),
                     ),
                     unit="s",
                     width=12,
@@ -42,7 +44,7 @@ PROCESSES = Dashboard(
                     description="Resident set size of each process. Shared pages count toward "
                     "every process that maps them.",
                     queries=(
-                        _RESIDENT.max("ostraka_process_memory_bytes", by="instance, process"),
+                        _RSS_MEMORY.max("ostraka_process_memory_bytes", by="instance, process"),
                     ),
                     unit="bytes",
                 ),
@@ -50,13 +52,17 @@ PROCESSES = Dashboard(
                     title="Memory per instance",
                     description="Sum of the proportional set sizes of all processes, which is the "
                     "memory that the instance actually uses.",
-                    queries=(_PROPORTIONAL.sum("ostraka_process_memory_bytes", by="instance"),),
+                    queries=(_PSS_MEMORY.sum("ostraka_process_memory_bytes", by="instance"),),
                     unit="bytes",
                 ),
                 Panel(
                     title="Open file descriptors",
                     description="Open connections and files of each process.",
-                    queries=(_INSTANCES.max("ostraka_process_open_files", by="instance, process"),),
+                    queries=(
+                        _SELECTED_INSTANCES.max(
+                            "ostraka_process_open_files", by="instance, process"
+                        ),
+                    ),
                 ),
             ),
         ),

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from ops.dashboards.model import Dashboard, Panel, Query, Row, Variable
 from ops.dashboards.queries import STORE
 
-_OPERATIONS = STORE.where('operation=~"$operation"')
+_SELECTED_OPERATIONS = STORE.where('operation=~"$operation"')
 
 
 def _event_rate(kind: str, suffix: str = "") -> Query:
@@ -13,7 +13,7 @@ def _event_rate(kind: str, suffix: str = "") -> Query:
     return STORE.max_rate(f"ostraka_events_{kind}_total", legend, by="destination")
 
 
-def _replication(query: Callable[..., Query], name: str, suffix: str = "") -> Query:
+def _replication_query(query: Callable[..., Query], name: str, suffix: str = "") -> Query:
     legend = "{{bucket}} → {{destination}}" + suffix
     return query(f"ostraka_replication_{name}", legend, by="bucket, destination")
 
@@ -30,7 +30,9 @@ TRAFFIC = Dashboard(
                 Panel(
                     title="Requests by operation",
                     description="Requests per second.",
-                    queries=(_OPERATIONS.sum_rate("ostraka_requests_total", by="operation"),),
+                    queries=(
+                        _SELECTED_OPERATIONS.sum_rate("ostraka_requests_total", by="operation"),
+                    ),
                     unit="reqps",
                     width=12,
                     stacked=True,
@@ -39,7 +41,7 @@ TRAFFIC = Dashboard(
                     title="Responses by code",
                     description="Responses per second, by HTTP status for successes and by S3 "
                     "error code for failures.",
-                    queries=(_OPERATIONS.sum_rate("ostraka_requests_total", by="code"),),
+                    queries=(_SELECTED_OPERATIONS.sum_rate("ostraka_requests_total", by="code"),),
                     unit="reqps",
                     width=12,
                     stacked=True,
@@ -52,14 +54,20 @@ TRAFFIC = Dashboard(
                 Panel(
                     title="Bytes received by operation",
                     description="Bytes per second in request bodies.",
-                    queries=(_OPERATIONS.sum_rate("ostraka_received_bytes_total", by="operation"),),
+                    queries=(
+                        _SELECTED_OPERATIONS.sum_rate(
+                            "ostraka_received_bytes_total", by="operation"
+                        ),
+                    ),
                     unit="Bps",
                     stacked=True,
                 ),
                 Panel(
                     title="Bytes sent by operation",
                     description="Bytes per second in response bodies.",
-                    queries=(_OPERATIONS.sum_rate("ostraka_sent_bytes_total", by="operation"),),
+                    queries=(
+                        _SELECTED_OPERATIONS.sum_rate("ostraka_sent_bytes_total", by="operation"),
+                    ),
                     unit="Bps",
                     stacked=True,
                 ),
@@ -72,9 +80,9 @@ TRAFFIC = Dashboard(
                     title="Time to first byte",
                     description="p50, p90 and p99 across all selected operations.",
                     queries=(
-                        _OPERATIONS.quantile(0.5, "ostraka_first_byte_seconds", "p50"),
-                        _OPERATIONS.quantile(0.9, "ostraka_first_byte_seconds", "p90"),
-                        _OPERATIONS.quantile(0.99, "ostraka_first_byte_seconds", "p99"),
+                        _SELECTED_OPERATIONS.quantile(0.5, "ostraka_first_byte_seconds", "p50"),
+                        _SELECTED_OPERATIONS.quantile(0.9, "ostraka_first_byte_seconds", "p90"),
+                        _SELECTED_OPERATIONS.quantile(0.99, "ostraka_first_byte_seconds", "p99"),
                     ),
                     unit="s",
                 ),
@@ -82,9 +90,9 @@ TRAFFIC = Dashboard(
                     title="Request duration",
                     description="Includes the transfer of the body, so large objects take longer.",
                     queries=(
-                        _OPERATIONS.quantile(0.5, "ostraka_request_seconds", "p50"),
-                        _OPERATIONS.quantile(0.9, "ostraka_request_seconds", "p90"),
-                        _OPERATIONS.quantile(0.99, "ostraka_request_seconds", "p99"),
+                        _SELECTED_OPERATIONS.quantile(0.5, "ostraka_request_seconds", "p50"),
+                        _SELECTED_OPERATIONS.quantile(0.9, "ostraka_request_seconds", "p90"),
+                        _SELECTED_OPERATIONS.quantile(0.99, "ostraka_request_seconds", "p99"),
                     ),
                     unit="s",
                 ),
@@ -92,7 +100,9 @@ TRAFFIC = Dashboard(
                     title="p99 time to first byte by operation",
                     description="1% of requests wait longer than this.",
                     queries=(
-                        _OPERATIONS.quantile(0.99, "ostraka_first_byte_seconds", by="operation"),
+                        _SELECTED_OPERATIONS.quantile(
+                            0.99, "ostraka_first_byte_seconds", by="operation"
+                        ),
                     ),
                     unit="s",
                 ),
@@ -128,15 +138,15 @@ TRAFFIC = Dashboard(
                     description="Per second: versions that the destination accepted, and failed "
                     "attempts.",
                     queries=(
-                        _replication(STORE.max_rate, "sent_total"),
-                        _replication(STORE.max_rate, "failed_total", " failed"),
+                        _replication_query(STORE.max_rate, "sent_total"),
+                        _replication_query(STORE.max_rate, "failed_total", " failed"),
                     ),
                     width=8,
                 ),
                 Panel(
                     title="Replication throughput by destination",
                     description="Object bytes per second that the destination accepted.",
-                    queries=(_replication(STORE.max_rate, "sent_bytes_total"),),
+                    queries=(_replication_query(STORE.max_rate, "sent_bytes_total"),),
                     unit="Bps",
                     width=8,
                 ),
@@ -145,8 +155,8 @@ TRAFFIC = Dashboard(
                     description="Versions waiting to be replicated, and versions that the "
                     "destination rejected.",
                     queries=(
-                        _replication(STORE.max, "waiting"),
-                        _replication(STORE.max, "refused", " rejected"),
+                        _replication_query(STORE.max, "waiting"),
+                        _replication_query(STORE.max, "refused", " rejected"),
                     ),
                     width=8,
                 ),

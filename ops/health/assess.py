@@ -35,7 +35,7 @@ from ops.health.tolerance import (
 )
 from placement.cluster_map import DriveState
 
-_RANKS: Final = {name.value: rank for rank, name in enumerate((*Severity, *Code))}
+_PROBLEM_SORT_RANKS: Final = {name.value: rank for rank, name in enumerate((*Severity, *Code))}
 
 
 def assess(inputs: HealthInputs) -> Health:
@@ -115,7 +115,12 @@ def _build_health(
     effect = Effect.NONE
     for problem in problems:
         effect |= KINDS[problem.code].effect
-    problems.sort(key=lambda problem: (_RANKS[problem.severity], _RANKS[problem.code]))
+    problems.sort(
+        key=lambda problem: (
+            _PROBLEM_SORT_RANKS[problem.severity],
+            _PROBLEM_SORT_RANKS[problem.code],
+        )
+    )
     return Health(
         state=_state_of(effect),
         reads_work=Effect.READS_FAIL not in effect,

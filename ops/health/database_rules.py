@@ -12,7 +12,7 @@ from placement.metastore.postgres.address import parse_database_url
 
 ETCD_SIZE_BYTES_MAX: Final = 8 << 30
 """The largest database that etcd's makers recommend."""
-MOVE_AT_SHARE: Final = 0.5
+RECOMMEND_MOVE_AT_QUOTA_SHARE: Final = 0.5
 """The share of etcd's quota at which a move is recommended, which leaves time to plan it."""
 MOVE_COMMAND: Final = ("ostraka", "admin", "metadata", "move")
 
@@ -84,7 +84,7 @@ def _recommend_move(etcd: ObservedEtcdState, database: ObservedDatabase) -> Iter
     used_bytes = max((member.in_use_bytes for member in etcd.members), default=0)
     quotas = (member.quota_bytes for member in etcd.members if member.quota_bytes)
     limit_bytes = min((ETCD_SIZE_BYTES_MAX, *quotas))
-    if used_bytes > MOVE_AT_SHARE * limit_bytes:
+    if used_bytes > RECOMMEND_MOVE_AT_QUOTA_SHARE * limit_bytes:
         yield problem(
             Code.METADATA_MOVE_ADVISED, size=size_text(used_bytes), limit=size_text(limit_bytes)
         )

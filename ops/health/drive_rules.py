@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 
 from ops.health.drives import Drive
-from ops.health.inputs import NOT_ON_NODE, HealthInputs, LocalMetadata
+from ops.health.inputs import NOT_ON_NODE_REASON, HealthInputs, LocalMetadata
 from ops.health.problems import Code, problem
 from ops.health.result import Problem
 from placement.cluster_map import ClusterMap, DriveState
@@ -50,7 +50,7 @@ def _lost_drive_problem(inputs: HealthInputs, drive: Drive, *, may_replace: bool
     No replacement is recommended while objects are unreadable, because that would lose them for
     good.
     """
-    if drive.report.reason == NOT_ON_NODE:
+    if drive.report.reason == NOT_ON_NODE_REASON:
         return problem(Code.DRIVE_NOT_FOUND, drives=[drive], node=drive.place.node)
     is_local = isinstance(inputs.metadata, LocalMetadata)
     path = drive.report.path.removeprefix("" if is_local else f"{drive.place.node}:")

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from ops.health.inputs import NODE_AWAY, REASONS_WITHOUT_PATH, HealthInputs
+from ops.health.inputs import NODE_OFFLINE_REASON, REASONS_WITHOUT_PATH, HealthInputs
 from ops.health.result import AffectedDrive
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.hashing import takes_writes
@@ -27,7 +27,7 @@ class Drive:
     @property
     def is_on_silent_node(self) -> bool:
         """Whether the drive is lost only because its node does not respond."""
-        return self.is_lost and self.report.reason == NODE_AWAY
+        return self.is_lost and self.report.reason == NODE_OFFLINE_REASON
 
     @property
     def is_readable(self) -> bool:

@@ -11,8 +11,8 @@ from ops.text.units import size_text
 from placement.cluster_map import ClusterMap, DriveState
 
 USED_SHARE_MAX: Final = 0.7
-"""Lower than the thresholds of the general warnings, because deleting objects does not help."""
-SHARE_OF_FREE_MIN: Final = 1 / 3
+"""The used fraction of space at which to warn about history. It is low, as deletes do not help."""
+HISTORY_TO_FREE_RATIO_MIN: Final = 1 / 3
 """History that is smaller than this share of the free space is not what fills the store."""
 RECORD_SIZE_BYTES: Final = 900
 """The metadata of one overwrite or delete in the history, for keys of about 40 bytes."""
@@ -55,7 +55,7 @@ def _percent_used_if_filled_by(history_bytes: int, used_bytes: int, capacity_byt
     """Return how full a store is if that calls for a warning about history, and otherwise 0."""
     if not capacity_bytes or used_bytes < USED_SHARE_MAX * capacity_bytes:
         return 0
-    if history_bytes <= SHARE_OF_FREE_MIN * max(capacity_bytes - used_bytes, 0):
+    if history_bytes <= HISTORY_TO_FREE_RATIO_MIN * max(capacity_bytes - used_bytes, 0):
         return 0
     return round(100 * used_bytes / capacity_bytes)
 

@@ -17,11 +17,11 @@ from placement.membership.records import DriveRecord
 from placement.metastore.postgres.statistics import DatabaseStatistics
 from storage_node.interface import DriveReport
 
-NODE_AWAY = "its node is offline"
+NODE_OFFLINE_REASON = "its node is offline"
 """The `reason` in the report of a drive whose node does not respond."""
-NOT_ON_NODE = "its node no longer has it"
+NOT_ON_NODE_REASON = "its node no longer has it"
 """The `reason` for a drive that no node has registered, although its last node responds."""
-REASONS_WITHOUT_PATH = (NODE_AWAY, NOT_ON_NODE)
+REASONS_WITHOUT_PATH = (NODE_OFFLINE_REASON, NOT_ON_NODE_REASON)
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,14 +129,20 @@ class ObservedDatabase:
     @property
     def url(self) -> str:
         """The database's URL without the password, or "" if no writer runs."""
-        return self._best_report.database if self._best_report else ""
+        return (
+            self._most_complete_writer_report.database if self._most_complete_writer_report else ""
+        )
 
     @property
     def statistics(self) -> DatabaseStatistics | None:
-        return self._best_report.statistics if self._best_report else None
+        return (
+            self._most_complete_writer_report.statistics
+            if self._most_complete_writer_report
+            else None
+        )
 
     @property
-    def _best_report(self) -> WriterReport | None:
+    def _most_complete_writer_report(self) -> WriterReport | None:
         return max(
             self.writers, key=lambda one: (one.statistics is not None, one.is_serving), default=None
         )
@@ -170,7 +176,7 @@ class HealthInputs:
     self_created_paths: frozenset[str] = frozenset()
     """The drive directories that `serve --drives N` created, which it refills if empty."""
     node_runs: NodeRuns = field(default_factory=NodeRuns)
-    """The processes of the nodes whose lease in etcd is alive."""
+    """The run id, which changes at each restart, of every node that is registered in etcd."""
     registered_drives: Sequence[DriveRecord] = ()
     name_conflicts: Sequence[NameConflict] = ()
     slow_hardware: SlowHardwareRecord = field(default_factory=SlowHardwareRecord)

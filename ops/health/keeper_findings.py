@@ -23,7 +23,7 @@ class KeeperFindings:
     It is empty before the first scan, under `serve`, and for keepers of the first two releases.
     """
     written_off_slots: frozenset[int] = frozenset()
-    """The slots of failed drives that the last scan and the tolerances below exclude."""
+    """The slots of failed drives, which the last shard scan and its loss tolerances exclude."""
     repairs_pending: int = 0
     scan_objects_left: int = 0
     scan_eta_seconds: float = 0.0

@@ -126,11 +126,11 @@ class ProblemKind(NamedTuple):
 _CRITICAL, _WARNING, _INFO = Severity.CRITICAL, Severity.WARNING, Severity.INFO
 _NONE, _DEGRADED, _ALL = Effect.NONE, Effect.DEGRADED, Effect.ALL_FAIL
 _READS, _WRITES = Effect.READS_FAIL, Effect.WRITES_FAIL
-_POSTGRES = "postgresql"
-_POSTGRES_OUTAGE = ProblemKind(_CRITICAL, _ALL, _POSTGRES, "OstrakaPostgresUnavailable")
+_POSTGRES_CHECK = "postgresql"
+_POSTGRES_OUTAGE = ProblemKind(_CRITICAL, _ALL, _POSTGRES_CHECK, "OstrakaPostgresUnavailable")
 _MEMBERSHIP_OUTAGE = ProblemKind(_CRITICAL, _DEGRADED, "etcd", "OstrakaMembershipUnavailable")
-_POSTGRES_RISK = ProblemKind(_WARNING, _NONE, _POSTGRES, "OstrakaPostgresAtRisk")
-_POSTGRES_NOTE = ProblemKind(_INFO, _NONE, _POSTGRES, "postgresql.md")
+_POSTGRES_RISK = ProblemKind(_WARNING, _NONE, _POSTGRES_CHECK, "OstrakaPostgresAtRisk")
+_POSTGRES_NOTE = ProblemKind(_INFO, _NONE, _POSTGRES_CHECK, "postgresql.md")
 _CLOCK_JUMP = ProblemKind(_WARNING, _NONE, "clocks", "OstrakaClockJumped")
 
 KINDS: Final[dict[str, ProblemKind]] = {
@@ -138,7 +138,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     Code.ETCD_NO_QUORUM: ProblemKind(_CRITICAL, _ALL, "etcd", "OstrakaMetadataUnavailable"),
     Code.ETCD_UNREACHABLE: ProblemKind(_CRITICAL, _ALL, "etcd", "OstrakaMetadataUnavailable"),
     Code.ETCD_CORRUPT: ProblemKind(_CRITICAL, _ALL, "etcd", "OstrakaMetadataUnavailable"),
-    Code.POSTGRES_FOREIGN_WRITER: ProblemKind(_CRITICAL, _DEGRADED, _POSTGRES, "rebuild.md"),
+    Code.POSTGRES_FOREIGN_WRITER: ProblemKind(_CRITICAL, _DEGRADED, _POSTGRES_CHECK, "rebuild.md"),
     Code.NO_METADATA_WRITER: _POSTGRES_OUTAGE,
     Code.POSTGRES_NO_STANDBY: _POSTGRES_OUTAGE,
     Code.POSTGRES_UNAVAILABLE: _POSTGRES_OUTAGE,
@@ -189,7 +189,7 @@ KINDS: Final[dict[str, ProblemKind]] = {
     ),
     Code.METADATA_SPACE_LOW: ProblemKind(_WARNING, _NONE, "space", "OstrakaEtcdHeadroom"),
     Code.METADATA_MOVE_ADVISED: ProblemKind(_WARNING, _NONE, "space", "OstrakaEtcdHeadroom"),
-    Code.METADATA_MOVE_BLOCKED: ProblemKind(_WARNING, _NONE, _POSTGRES, "postgresql.md"),
+    Code.METADATA_MOVE_BLOCKED: ProblemKind(_WARNING, _NONE, _POSTGRES_CHECK, "postgresql.md"),
     Code.METADATA_OPTION_MISSING: _POSTGRES_RISK,
     Code.HISTORY_FILLS_DRIVES: ProblemKind(_WARNING, _NONE, "space", "OstrakaHistorySpaceLow"),
     Code.HISTORY_FILLS_METADATA: ProblemKind(_WARNING, _NONE, "space", "OstrakaHistorySpaceLow"),

@@ -17,7 +17,7 @@ from placement.ids import DriveId
 from placement.membership.records import DriveRecord, NodeRecord
 from storage_node.interface import READABLE, DriveCondition
 
-_NOTICE_SECONDS: Final = 5.0
+_GATEWAY_DISCOVERY_SECONDS: Final = 5.0
 """How long after a node's start a gateway may still plan an upload without it."""
 _RECONNECT_SECONDS_MAX: Final = 30.0
 """A gateway that has not reached a node this long after its start is presumed to be dead."""
@@ -74,7 +74,10 @@ def why_node_is_unsettled(inputs: RestartInputs, node: str) -> str:
         return ""
     if reason := _why_cluster_is_unsettled(inputs):
         return reason
-    if _is_built_to_lose_a_machine(inputs) and margins_of(inputs.map, inputs.offline).machines < 1:
+    if (
+        _layout_tolerates_machine_loss(inputs)
+        and margins_of(inputs.map, inputs.offline).machines < 1
+    ):
         return "drives are offline, so stopping a node would make objects unreadable"
     return ""
 
@@ -86,7 +89,7 @@ def why_node_must_not_stop(inputs: RestartInputs, node: str) -> str:
         return ""
     if reason := _why_cluster_is_unsettled(inputs):
         return reason
-    if _is_built_to_lose_a_machine(inputs) and margins_of(inputs.map, offline | own).drives < 0:
+    if _layout_tolerates_machine_loss(inputs) and margins_of(inputs.map, offline | own).drives < 0:
         return "drives are offline, so stopping this node would make objects unreadable"
     return ""
 
@@ -108,7 +111,7 @@ def nodes_awaiting_gateways(traffic: Mapping[str, NodeTraffic]) -> list[str]:
     )
 
 
-def _is_built_to_lose_a_machine(inputs: RestartInputs) -> bool:
+def _layout_tolerates_machine_loss(inputs: RestartInputs) -> bool:
     """Return whether a complete cluster survives one failed machine. If not, waiting cannot help."""
     return margins_of(inputs.map, frozenset()).machines >= 1
 
@@ -147,7 +150,11 @@ def _why_shards_are_unverified(inputs: RestartInputs) -> str:
 
 
 def _why_gateways_are_behind(traffic: Mapping[str, NodeTraffic]) -> str:
-    """Gateways are not registered, but each connects to every node, so the counts must be equal."""
+    """Return why the gateways have not caught up with a restarted node, or "" if they have.
+
+    Gateways are not registered, but each connects to every node, so all nodes must report the same
+    number of connections.
+    """
     if not traffic:
         return ""
     connections = {name: report.gateway_connections for name, report in traffic.items()}
@@ -156,6 +163,6 @@ def _why_gateways_are_behind(traffic: Mapping[str, NodeTraffic]) -> str:
         return f"not all gateways are connected to node {fewest}"
     oldest_upload = max(report.oldest_upload_seconds for report in traffic.values())
     newest_node = min(report.uptime_seconds for report in traffic.values())
-    if oldest_upload and oldest_upload > newest_node - _NOTICE_SECONDS:
+    if oldest_upload and oldest_upload > newest_node - _GATEWAY_DISCOVERY_SECONDS:
         return "an upload that began while a node was offline is still running"
     return ""

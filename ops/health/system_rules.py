@@ -4,21 +4,21 @@ from collections.abc import Iterable, Iterator, Mapping
 from statistics import median_low
 from typing import Final
 
-from ops.build import EARLIER_RELEASE
+from ops.build import EARLIER_RELEASE_BUILD_ID
 from ops.health.inputs import HealthInputs, LocalMetadata, ObservedEtcdState
 from ops.health.problems import Code, problem
 from ops.health.readiness import SIGNATURE_SKEW_SECONDS_MAX
 from ops.health.restarts import nodes_awaiting_gateways
 from ops.health.result import Problem
 from ops.store.time.rules import SECOND_NS, StoreTime
-from placement.metastore.sqlite.reserve import SCARCE_SIZE_BYTES
+from placement.metastore.sqlite.reserve import LOW_FREE_SPACE_BYTES
 
 USED_SHARE_MAX: Final = 0.8
-UNCONFIRMED_SECONDS_MAX: Final = 3600
-"""Every reboot leaves some time unconfirmed, which is not worth a warning."""
-ENDED_JUMP_REPORTED_SECONDS: Final = 3600
+UNCONFIRMED_CLOCK_SECONDS_MAX: Final = 3600
+"""How far confirmed time may lag the clock without a warning. Every reboot adds some lag."""
+CLOCK_JUMP_REPORT_WINDOW_SECONDS: Final = 3600
 CLOCK_SKEW_SECONDS_MAX: Final = 30.0
-_NAMES_MAX: Final = 5
+_NAMES_SHOWN_MAX: Final = 5
 
 
 def metadata_problems(inputs: HealthInputs) -> Iterator[Problem]:
@@ -40,7 +40,7 @@ def _local_metadata_problems(metadata: LocalMetadata) -> Iterator[Problem]:
         yield problem(Code.STORAGE_PROCESS_DOWN)
     elif metadata.is_full:
         yield problem(Code.METADATA_DISK_FULL, directory=metadata.directory)
-    elif metadata.quota_bytes and metadata.quota_bytes - metadata.size_bytes < SCARCE_SIZE_BYTES:
+    elif metadata.quota_bytes and metadata.quota_bytes - metadata.size_bytes < LOW_FREE_SPACE_BYTES:
         yield problem(Code.METADATA_DISK_ALMOST_FULL, directory=metadata.directory)
     else:
         yield from _quota_problems([(metadata.size_bytes, metadata.quota_bytes)])
@@ -140,10 +140,10 @@ def time_problems(state: StoreTime | None) -> Iterator[Problem]:
             wait_seconds=state.jump_wait_ns // SECOND_NS,
         )
     elif state.ended_jump_ns and (
-        0 <= state.time_ns - state.jump_ended_at_ns < ENDED_JUMP_REPORTED_SECONDS * SECOND_NS
+        0 <= state.time_ns - state.jump_ended_at_ns < CLOCK_JUMP_REPORT_WINDOW_SECONDS * SECOND_NS
     ):
         yield problem(Code.CLOCK_RETURNED, jump_seconds=round(abs(state.ended_jump_ns) / SECOND_NS))
-    if state.unconfirmed_ns > UNCONFIRMED_SECONDS_MAX * SECOND_NS:
+    if state.unconfirmed_ns > UNCONFIRMED_CLOCK_SECONDS_MAX * SECOND_NS:
         yield problem(
             Code.CLOCK_UNCONFIRMED,
             skipped_seconds=round(state.unconfirmed_ns / SECOND_NS),
@@ -161,7 +161,7 @@ def version_problems(inputs: HealthInputs) -> Iterator[Problem]:
             for build in builds
         ]
         yield problem(Code.MIXED_VERSIONS, versions="; ".join(groups))
-    elif EARLIER_RELEASE in builds:
+    elif EARLIER_RELEASE_BUILD_ID in builds:
         return  # the upgrade has not begun
     elif inputs.database.holds_records:
         return  # PostgreSQL has checksums of its own
@@ -174,4 +174,6 @@ def version_problems(inputs: HealthInputs) -> Iterator[Problem]:
 
 def join_names(names: Iterable[str]) -> str:
     ordered = sorted(names)
-    return ", ".join(ordered[:_NAMES_MAX]) + (", …" if len(ordered) > _NAMES_MAX else "")
+    return ", ".join(ordered[:_NAMES_SHOWN_MAX]) + (
+        ", …" if len(ordered) > _NAMES_SHOWN_MAX else ""
+    )

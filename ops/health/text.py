@@ -63,7 +63,7 @@ def headline_of(health: Health) -> str:
 
 
 def tolerance_text(health: Health) -> str:
-    """Describe how many more failures the store survives, or return "" if a problem does."""
+    """Describe how many more failures the store survives, or return "" if a problem covers that."""
     drives, machines, zones = (
         health.tolerance.drives,
         health.tolerance.machines,

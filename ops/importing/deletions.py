@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from ops.importing.listings import BucketPair, merged_keys
 from ops.importing.source.listing import source_keys
 
-UNASKED_SHARE_MAX: Final = 0.05
+UNCONFIRMED_DELETE_FRACTION_MAX: Final = 0.05
 
 
 class DeletionQuestion(NamedTuple):
@@ -22,7 +22,7 @@ Confirm = Callable[[DeletionQuestion], Awaitable[bool]]
 
 
 class DeletionGuard:
-    """Guards one bucket. Without `confirm`, there is nobody to ask."""
+    """Limits an import's deletions in one bucket. `confirm`, if set, asks to allow more."""
 
     def __init__(self, *, is_forbidden: bool, confirm: Confirm | None) -> None:
         self.is_forbidden = is_forbidden
@@ -30,12 +30,12 @@ class DeletionGuard:
         self._granted = self._limit = 0
         self._lock = asyncio.Lock()
 
-    async def allows_one(self, bucket: BucketPair) -> bool:
+    async def allows_another_deletion(self, bucket: BucketPair) -> bool:
         """Return whether another version may be deleted. Raises ImportFailure."""
         async with self._lock:
             if self._confirm and not self.is_forbidden and self._granted >= self._limit:
                 count, total = await _count_deletions(bucket)
-                small_share = int(total * UNASKED_SHARE_MAX)
+                small_share = int(total * UNCONFIRMED_DELETE_FRACTION_MAX)
                 self._limit = max(self._granted + max(count, 1), small_share)
                 if self._limit > small_share:
                     question = DeletionQuestion(bucket.name, max(count, 1), total)

@@ -5,8 +5,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from gateway.domain.encryption import CUSTOMER_ALGORITHM
-from gateway.domain.storage.write_plan import COPIES_SIZE_BYTES_MAX
+from gateway.domain.encryption import CUSTOMER_ALGORITHM_HEADER
+from gateway.domain.storage.write_plan import FULL_COPY_SIZE_BYTES_MAX
 from gateway.domain.tags import OBJECT_TAGS_MAX, TagError, Tags, check_tags
 from gateway.minio_admin.import_items import (
     KMS_CHECK_PATH,
@@ -19,7 +19,7 @@ from gateway.s3.errors import ErrorCode, S3Error
 from ops.importing.entries import Entry, Outcome
 from ops.importing.report import Phase, Report, Space
 from ops.importing.stores import ImportFailure, Query, Store
-from ops.importing.versions import HOLD, MODE, SourceVersion
+from ops.importing.versions import LEGAL_HOLD_HEADER, LOCK_MODE_HEADER, SourceVersion
 from ops.store.drive_reports import RESERVED_BYTES
 from ops.text.units import size_text
 from placement.schemes import Scheme
@@ -49,13 +49,13 @@ def require_valid_attributes(
     headers: Mapping[str, str], tags: Tags, features: BucketFeatures
 ) -> None:
     """Raise ImportFailure if Ostraka would refuse a version with these headers and tags."""
-    if CUSTOMER_ALGORITHM in headers:
+    if CUSTOMER_ALGORITHM_HEADER in headers:
         raise ImportFailure(
             "It is encrypted with a client's key (SSE-C). Copy it with a client that has the key."
         )
     if headers.get("x-amz-missing-meta", "0") != "0":
         raise ImportFailure("The source cannot send all of its metadata. Replace that there.")
-    if not features.has_lock and (headers.get(MODE) or headers.get(HOLD)):
+    if not features.has_lock and (headers.get(LOCK_MODE_HEADER) or headers.get(LEGAL_HOLD_HEADER)):
         raise ImportFailure(
             "It has a lock, but the bucket has no Object Lock in Ostraka. Enable that, or give "
             "--skip lock."
@@ -74,13 +74,13 @@ def require_valid_attributes(
 
 def size_with_parity(size_bytes: int, scheme: Scheme) -> int:
     """Estimate the space that an object takes on the drives."""
-    if size_bytes <= COPIES_SIZE_BYTES_MAX:
+    if size_bytes <= FULL_COPY_SIZE_BYTES_MAX:
         scheme = scheme.copies
     return size_bytes and (size_bytes // scheme.k + _SHARD_OVERHEAD_BYTES) * scheme.width
 
 
 class DestinationChecks:
-    """The checks that need a request to Ostraka."""
+    """Asks Ostraka whether it has enough space, and accepts an import's KMS keys and policies."""
 
     def __init__(self, store: Store, report: Report) -> None:
         self._store = store
@@ -96,7 +96,7 @@ class DestinationChecks:
             free_bytes = sum(max(0, each - RESERVED_BYTES) for each in space.free_bytes_of_disks)
             self._report.space = Space(0, free_bytes)
 
-    def count_space(self, version: SourceVersion, replaced_bytes: int) -> None:
+    def add_needed_space(self, version: SourceVersion, replaced_bytes: int) -> None:
         if space := self._report.space:
             scheme = self._schemes.get(version.storage_class, self._schemes[""])
             space.needed_bytes += size_with_parity(
@@ -137,5 +137,5 @@ class DestinationChecks:
         if self._report.phase is Phase.PLAN and not self._is_limit_reported:
             self._is_limit_reported = True
             reason = "These checks need root's keys, and a current Ostraka with /minio/admin open."
-            self._report.add_limit("checks", "of space, KMS keys and policies", reason)
+            self._report.add_unverifiable_item("checks", "of space, KMS keys and policies", reason)
         return b""

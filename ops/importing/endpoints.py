@@ -8,8 +8,8 @@ from typing import Final
 from gateway.s3.signing import SigningCredentials
 from ops.config.errors import ConfigError
 
-REGION: Final = re.compile("[A-Za-z0-9_-]{1,64}")
-_AWS_URL: Final = re.compile(
+REGION_PATTERN: Final = re.compile("[A-Za-z0-9_-]{1,64}")
+_AWS_URL_PATTERN: Final = re.compile(
     r"(https?://s3(?:-fips)?(?:\.dualstack)?)(?:[.-][a-z0-9-]+)?(\.amazonaws\.com(?:\.cn)?(?::\d+)?)"
 )
 Keys = tuple[str, str, str]
@@ -34,7 +34,7 @@ class Endpoint:
 
     def in_region(self, region: str) -> "Endpoint":
         """Return the endpoint of another region. The host is never taken from a response."""
-        aws = _AWS_URL.fullmatch(self.url)
+        aws = _AWS_URL_PATTERN.fullmatch(self.url)
         url = f"{aws[1]}.{region}{aws[2]}" if aws else self.url
         return replace(self, url=url, credentials=self.credentials._replace(region=region))
 

@@ -3,7 +3,7 @@
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-OUTDATED_EXPORT: Final = (
+OUTDATED_EXPORT_MESSAGE: Final = (
     "It has changed since the export. Repeat the import with a new export file, or without one."
 )
 

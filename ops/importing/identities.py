@@ -25,7 +25,7 @@ from gateway.minio_admin.import_items import (
     ItemKind,
 )
 from ops.importing.endpoints import Endpoint
-from ops.importing.entries import OUTDATED_EXPORT, Entry, Outcome
+from ops.importing.entries import OUTDATED_EXPORT_MESSAGE, Entry, Outcome
 from ops.importing.identities_client import AdminResponse, AdminUnreachable, MinioAdminClient
 from ops.importing.identities_export import (
     EXPORT_SIZE_BYTES_MAX,
@@ -38,16 +38,16 @@ from ops.importing.stores import BLOCKED_STATUSES, TRANSIENT_STATUSES
 from placement.runtime.clock import SystemClock
 from placement.runtime.user_files import UserFileError, read_binary_file
 
-EARLIER_IMPORT: Final = "imported identity"
+EARLIER_IMPORT_ENTRY_KIND: Final = "imported identity"
 """The kind of an entry for an identity that may or may not have come from this source."""
-_UNCERTAIN: Final = (
+_UNCERTAIN_ORIGIN_MESSAGE: Final = (
     "The source does not have it. It is kept, because MinIO's deployment ID was unknown in this "
     "import or in the one that created it. If it came from this source, delete it in Ostraka."
 )
-_ALL: Final = ("identities", "all")
+_ALL_IDENTITIES: Final = ("identities", "all")
 """The kind and name of an entry that concerns the whole import of identities."""
-_UNKNOWN_REQUEST: Final = "ostraka-import-probe"
-_MINIO_REJECTION: Final = (426, "XMinioAdminVersionMismatch")
+_PROBE_REQUEST_NAME: Final = "ostraka-import-probe"
+_MINIO_PROBE_RESPONSE: Final = (426, "XMinioAdminVersionMismatch")
 _VERIFICATION_FAILURES: Final = {
     Outcome.COPIED: "It is missing in Ostraka.",
     Outcome.UPDATED: "It is different in Ostraka.",
@@ -84,7 +84,7 @@ def import_identities(
                 "The source does not respond as MinIO does, so its users and policies are not "
                 "copied. If it is MinIO behind a proxy, use its own address or --iam-export."
             )
-            yield Entry(*_ALL, Outcome.NOTE, reason)
+            yield Entry(*_ALL_IDENTITIES, Outcome.NOTE, reason)
             return
         caller_key = source.credentials.access_key
         parse = functools.partial(
@@ -100,14 +100,14 @@ def import_identities(
             is_checked = dry_run and is_minio and export_file is not None
             if is_checked and (current := _try_download_export(source)):
                 for kind, name in exported.differences(parse(current)):
-                    yield Entry(kind, name, Outcome.LEFT_BEHIND, OUTDATED_EXPORT)
+                    yield Entry(kind, name, Outcome.LEFT_BEHIND, OUTDATED_EXPORT_MESSAGE)
         except (InvalidExport, _Rejected) as error:
             reason = f"They could not be compared with the source. {error}"
-            yield Entry(*_ALL, Outcome.UNVERIFIED, reason)
+            yield Entry(*_ALL_IDENTITIES, Outcome.UNVERIFIED, reason)
         yield from _Copier(MinioAdminClient(destination), origin, dry_run=dry_run).run(exported)
         yield from _general_notes(exported, caller_key, destination)
     except (AdminUnreachable, InvalidExport, _Rejected) as error:
-        yield Entry(*_ALL, Outcome.LEFT_BEHIND, str(error))
+        yield Entry(*_ALL_IDENTITIES, Outcome.LEFT_BEHIND, str(error))
 
 
 def verify_identities(
@@ -151,9 +151,9 @@ def _has_admin_api(source: MinioAdminClient, *, is_expected: bool = False) -> bo
     belong to anybody. Its owner chooses the body of a successful response, but cannot make the
     store send the status and the error code with which MinIO rejects an unknown admin request.
     """
-    response = _get(source, _UNKNOWN_REQUEST)
+    response = _get(source, _PROBE_REQUEST_NAME)
     code, message = response.error
-    if (response.status, code) == _MINIO_REJECTION:
+    if (response.status, code) == _MINIO_PROBE_RESPONSE:
         return True
     if is_expected:
         raise _Rejected(
@@ -248,7 +248,12 @@ class _Copier:
         for kind, names in self._list_imported({"include-uncertain": "true"}).items():
             for name in sorted(set(names).difference(imported.get(kind, ()))):
                 if (kind, name) not in current:
-                    yield Entry(EARLIER_IMPORT, f"{kind} {name}", Outcome.UNVERIFIED, _UNCERTAIN)
+                    yield Entry(
+                        EARLIER_IMPORT_ENTRY_KIND,
+                        f"{kind} {name}",
+                        Outcome.UNVERIFIED,
+                        _UNCERTAIN_ORIGIN_MESSAGE,
+                    )
         obsolete = {
             kind: [name for name in imported.get(kind, ()) if (kind, name) not in current]
             for kind in ItemKind
@@ -274,7 +279,7 @@ class _Copier:
     def _copy(self, item: ImportItem) -> Entry:
         try:
             self._check_name_and_parent(item)
-            reduced, problem = self._without_failed_links(item)
+            reduced, problem = self._without_failed_attachments(item)
             query = {"origin": self._origin, "dry-run": "true" if self._dry_run else "false"}
             body = self._client.encrypt(msgspec.json.encode(reduced))
             result = msgspec.json.decode(
@@ -299,7 +304,7 @@ class _Copier:
         ) != item.name:
             raise _Rejected(f"Its name differs from {other} only in case, which Ostraka ignores.")
 
-    def _without_failed_links(self, item: ImportItem) -> tuple[ImportItem, str]:
+    def _without_failed_attachments(self, item: ImportItem) -> tuple[ImportItem, str]:
         """Remove the policies and groups that could not be copied, and describe the loss.
 
         The identity is disabled if one of them may have denied something.

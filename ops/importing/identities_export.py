@@ -15,17 +15,17 @@ from ops.importing.entries import Entry, Outcome
 from placement.runtime.user_text import TextError, decode_text, parse_json
 
 EXPORT_SIZE_BYTES_MAX: Final = 256 << 20
-_EXTERNAL: Final = (
+_EXTERNAL_IDENTITY_MESSAGE: Final = (
     "It belongs to an LDAP or OpenID identity, which has no user in MinIO. Create a user for it, "
     "or a role for its OpenID provider."
 )
-_UNKNOWN_EXPIRY: Final = (
+_UNKNOWN_EXPIRY_MESSAGE: Final = (
     "It may have an expiry time, which this MinIO release does not export, so it is not copied or "
     "updated. Import from MinIO's own address with a key that has admin:ListServiceAccounts, or "
     "upgrade MinIO to RELEASE.2024-04-18 or later and export again."
 )
 _EXTERNAL_CLAIMS: Final = frozenset({"ldapUser", "roleArn", "sub", "iss"})
-_NEVER: Final = "0001-01-01"
+_NO_EXPIRY_DATE: Final = "0001-01-01"
 """The date of Go's zero time, which means no expiry, as the Unix epoch does."""
 
 T = TypeVar("T")
@@ -45,7 +45,7 @@ class _Group(msgspec.Struct):
     members: list[str] | None = None
 
 
-class _Mapping(msgspec.Struct):
+class _PolicyMapping(msgspec.Struct):
     policy: str = ""
 
 
@@ -76,7 +76,7 @@ class ServiceAccountInfo(msgspec.Struct):
     name: str = ""
     comment: str = ""
     description: str = ""
-    expiration: str = _NEVER
+    expiration: str = _NO_EXPIRY_DATE
 
 
 @dataclass
@@ -98,17 +98,20 @@ class MinioIdentities:
     def differences(self, other: "MinioIdentities") -> list[tuple[str, str]]:
         """Return the kind and name of every identity that is not the same in both exports."""
         ours, theirs = (
-            {(item.kind.value, item.name, _unordered(msgspec.to_builtins(item))) for item in items}
+            {
+                (item.kind.value, item.name, _lists_to_sets(msgspec.to_builtins(item)))
+                for item in items
+            }
             for items in (self.items, other.items)
         )
         return sorted({each[:2] for each in ours ^ theirs} | (self.names() ^ other.names()))
 
 
-def _unordered(value: object) -> object:
+def _lists_to_sets(value: object) -> object:
     """Convert decoded JSON to sets, because MinIO exports the lists of a policy in random order."""
     if isinstance(value, dict):
-        return frozenset((name, _unordered(each)) for name, each in value.items())
-    return frozenset(map(_unordered, value)) if isinstance(value, list) else value
+        return frozenset((name, _lists_to_sets(each)) for name, each in value.items())
+    return frozenset(map(_lists_to_sets, value)) if isinstance(value, list) else value
 
 
 def parse_export(
@@ -130,13 +133,13 @@ def parse_export(
             users = _read(files, "users", dict[str, _User])
             groups = _read(files, "groups", dict[str, _Group])
             accounts = _read(files, "svcaccts", dict[str, _ServiceAccount])
-            of_users = _read(files, "user_mappings", dict[str, _Mapping])
-            of_groups = _read(files, "group_mappings", dict[str, _Mapping])
-            of_sessions = _read(files, "stsuser_mappings", dict[str, _Mapping])
+            of_users = _read(files, "user_mappings", dict[str, _PolicyMapping])
+            of_groups = _read(files, "group_mappings", dict[str, _PolicyMapping])
+            of_sessions = _read(files, "stsuser_mappings", dict[str, _PolicyMapping])
     except (zipfile.BadZipFile, zlib.error, EOFError, RuntimeError, ValueError) as error:
         raise InvalidExport(f"The IAM export is not a valid ZIP archive: {error}.") from None
 
-    def attached(mapping: _Mapping | None) -> tuple[str, ...]:
+    def attached(mapping: _PolicyMapping | None) -> tuple[str, ...]:
         names = {each.strip() for each in (mapping.policy if mapping else "").split(",")}
         return tuple(sorted(names & policies.keys()))  # MinIO ignores policies that do not exist
 
@@ -180,7 +183,8 @@ def parse_export(
         (of_users.keys() - users.keys()) | (of_groups.keys() - groups.keys()) | of_sessions.keys()
     )
     result.remarks += [
-        Entry("policy mapping", name, Outcome.LEFT_BEHIND, _EXTERNAL) for name in sorted(external)
+        Entry("policy mapping", name, Outcome.LEFT_BEHIND, _EXTERNAL_IDENTITY_MESSAGE)
+        for name in sorted(external)
     ]
     return result
 
@@ -203,14 +207,14 @@ def _convert_service_account(
     name: str, account: _ServiceAccount, has_user: bool, root: str | None, now_ms: int
 ) -> ImportItem | Entry:
     """Return the item for a service account, or an entry that says why there is none."""
-    kind, expiration = ItemKind.SERVICE_ACCOUNT, account.expiration or _NEVER
-    expires_ms = 0 if expiration.startswith(_NEVER) else parse_iso8601(expiration)
+    kind, expiration = ItemKind.SERVICE_ACCOUNT, account.expiration or _NO_EXPIRY_DATE
+    expires_ms = 0 if expiration.startswith(_NO_EXPIRY_DATE) else parse_iso8601(expiration)
     if expires_ms is None:
         return Entry(kind, name, Outcome.LEFT_BEHIND, "Its expiry time is invalid.")
     if 0 < expires_ms <= now_ms:
         return Entry(kind, name, Outcome.NOTE, "It has expired, so it is not copied.")
     if not _EXTERNAL_CLAIMS.isdisjoint(account.claims or ()):
-        return Entry(kind, name, Outcome.LEFT_BEHIND, _EXTERNAL)
+        return Entry(kind, name, Outcome.LEFT_BEHIND, _EXTERNAL_IDENTITY_MESSAGE)
     if not has_user and account.parent != root:
         reason = (
             f"Its parent {account.parent} is not a user. If that is MinIO's root, run the import "
@@ -218,7 +222,7 @@ def _convert_service_account(
         )
         return Entry(kind, name, Outcome.LEFT_BEHIND, reason)
     if account.may_hide_expiry:
-        return Entry(kind, name, Outcome.UNVERIFIED, _UNKNOWN_EXPIRY)
+        return Entry(kind, name, Outcome.UNVERIFIED, _UNKNOWN_EXPIRY_MESSAGE)
     return ImportItem(
         kind,
         name,

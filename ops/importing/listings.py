@@ -31,7 +31,7 @@ class BucketPair(NamedTuple):
     former_ids: frozenset[bytes] = frozenset()
 
     def import_headers(self, source_id: bytes = b"") -> dict[str, str]:
-        """Return the headers that confine a request in Ostraka to the versions with one mark."""
+        """Return the headers that limit a request to the versions imported from `source_id`."""
         return {IMPORT_HEADER: format_import_header(ImportRequest(source_id or self.source_id))}
 
     def writer(self, key: str) -> ObjectWriter:
@@ -45,7 +45,7 @@ class BucketPair(NamedTuple):
         *,
         is_versioned: bool = False,
     ) -> list[Step]:
-        """Plan a key with the rules for the source's listing. `is_versioned` describes Ostraka."""
+        """Return the import steps for one key. `is_versioned` describes the bucket in Ostraka."""
         if self.source.lists_versions:
             return plan_key(source, stored)
         is_hidden = bool(self.source.why_versions_are_hidden)

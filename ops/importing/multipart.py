@@ -11,7 +11,7 @@ from http import HTTPStatus
 from itertools import accumulate, pairwise
 from typing import Final
 
-from gateway.domain.encryption import ENCRYPTION, KMS
+from gateway.domain.encryption import ENCRYPTION_HEADER, KMS
 from gateway.domain.imports import IMPORT_HEADER, ImportRequest, format_import_header
 from gateway.domain.multipart import PART_NUMBER_MAX
 from gateway.http_client.documents import SentPart
@@ -50,7 +50,7 @@ class MissingStorageClass(Exception):
 
 
 @contextlib.contextmanager
-def reporting_missing_class(headers: Mapping[str, str]) -> Iterator[None]:
+def detect_missing_storage_class(headers: Mapping[str, str]) -> Iterator[None]:
     """Raise MissingStorageClass if Ostraka rejects the storage class of a write."""
     try:
         yield
@@ -83,7 +83,7 @@ def require_size(response: RemoteResponse, size_bytes: int) -> None:
         raise AlteredData(f"The source sent {announced} bytes instead of {size_bytes}.")
 
 
-async def counted(pieces: AsyncIterator[bytes], size_bytes: int) -> AsyncIterator[bytes]:
+async def size_checked(pieces: AsyncIterator[bytes], size_bytes: int) -> AsyncIterator[bytes]:
     """Pass on a body of unannounced size. Its last piece is withheld unless the size is right."""
     held, received = b"", 0
     async for piece in pieces:
@@ -143,7 +143,7 @@ class Uploads:
         else:
             request = ImportRequest(self._bucket.source_id, upload=digest)
             await upload.create({**headers, IMPORT_HEADER: format_import_header(request)})
-        is_verifiable = ENCRYPTION not in attributes and _MD5_ETAG.fullmatch(version.etag)
+        is_verifiable = ENCRYPTION_HEADER not in attributes and _MD5_ETAG.fullmatch(version.etag)
         if has_parts:
             etag = await upload.copy_parts()
         else:
@@ -203,7 +203,7 @@ class _Upload:
         self._md5 = md5(usedforsecurity=False)
 
     async def create(self, headers: Mapping[str, str]) -> None:
-        with reporting_missing_class(headers):
+        with detect_missing_storage_class(headers):
             response = await self._writer.create_upload(headers)
         self._id = parse_xml(response.body).findtext("UploadId", "")
 
@@ -311,5 +311,5 @@ class _Upload:
                 return await self._writer.put({}, body, int(size_bytes), query)
 
         stored = (await bucket.destination.retry(attempt)).headers
-        self._has_md5_etags = stored.get(ENCRYPTION) != KMS
+        self._has_md5_etags = stored.get(ENCRYPTION_HEADER) != KMS
         self._add_part(number, stored["etag"], stored[self._algorithm.header])

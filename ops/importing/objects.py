@@ -14,50 +14,56 @@ from ops.importing.plan import (
     is_same_version,
     plan_key,
 )
-from ops.importing.report import CONTENT, VERSION, Phase, Report
+from ops.importing.report import CONTENT_ENTRY_KIND, VERSION_ENTRY_KIND, Phase, Report
 from ops.importing.source.listing import (
     current_objects,
     source_keys,
     source_versions_of,
-    sum_current_keys,
+    sum_current_key_hashes,
 )
 from ops.importing.source.unlisted_keys import UnlistedKeys
 from ops.importing.stores import ImportFailure, ImportStopped, run_together
 from ops.importing.transfers import Transfers
-from ops.importing.versions import SourceVersion, StoredVersion, state_of
+from ops.importing.versions import SourceVersion, StoredVersion, source_state_digest
 
 UNLISTED_KEYS: Final = "unlisted keys"
 _QUEUED_KEYS_MAX: Final = 1000
 """Enough keys to keep the workers busy while the next pages are listed."""
-_NEEDS_REQUESTS: Final = frozenset(
+_ACTIONS_NEEDING_REQUESTS: Final = frozenset(
     {Action.COPY, Action.UPDATE, Action.COMPARE, Action.DELETE, Action.REPORT}
 )
-_REPEAT: Final = "If the source is in use, repeat the import."
-_DIFFERENCES: Final = {
-    Action.COPY: f"It is missing or outdated in Ostraka. {_REPEAT}",
-    Action.UPDATE: f"Its tags or lock differ in Ostraka. {_REPEAT}",
-    Action.DELETE: f"It was deleted in the source but not in Ostraka. {_REPEAT}",
+_REPEAT_ADVICE: Final = "If the source is in use, repeat the import."
+_DIFFERENCE_MESSAGES: Final = {
+    Action.COPY: f"It is missing or outdated in Ostraka. {_REPEAT_ADVICE}",
+    Action.UPDATE: f"Its tags or lock differ in Ostraka. {_REPEAT_ADVICE}",
+    Action.DELETE: f"It was deleted in the source but not in Ostraka. {_REPEAT_ADVICE}",
 }
-_OUTCOMES: Final = {
+_OUTCOME_BY_ACTION: Final = {
     Action.COPY: Outcome.COPIED,
     Action.UPDATE: Outcome.UPDATED,
     Action.DELETE: Outcome.DELETED,
 }
-_NEW_ETAG: Final = "It has a new ETag, because the source's cannot be computed from its data."
-_NEW_IDS: Final = "Its versions get new ids. Only UUIDs and Ostraka's own ids can be kept."
-_LISTINGS_DISAGREE: Final = (
-    f"Two listings of the source disagree. {_REPEAT} Otherwise, it may have keys that neither shows. "
+_NEW_ETAG_MESSAGE: Final = (
+    "It has a new ETag, because the source's cannot be computed from its data."
+)
+_NEW_VERSION_IDS_MESSAGE: Final = (
+    "Its versions get new ids. Only UUIDs and Ostraka's own ids can be kept."
+)
+_LISTINGS_DISAGREE_MESSAGE: Final = (
+    f"Two listings of the source disagree. {_REPEAT_ADVICE} Otherwise, it may have keys that neither shows. "
     "To rely on its listings of current objects, give --skip versions."
 )
-_SKIPS_KEYS: Final = (
+_SKIPPED_KEYS_MESSAGE: Final = (
     "SeaweedFS can omit the versions of deleted keys if it lists more than 1,000 versions. Import "
     "smaller parts with --prefix, or give --skip versions."
 )
-_SHARED: Final = "It grants access to others. Grant that with a bucket policy, and give --skip acl."
-_STALE_DRIVES: Final = (
+_SHARED_ACL_MESSAGE: Final = (
+    "It grants access to others. Grant that with a bucket policy, and give --skip acl."
+)
+_STALE_DRIVES_MESSAGE: Final = (
     "--source-drive or --keys-from lacks keys that the source has. Bring it up to date."
 )
-_ONLY_CURRENT: Final = (
+_ONLY_CURRENT_VERSION_MESSAGE: Final = (
     "A name alone does not reveal older versions. Give MinIO's current drives with --source-drive, "
     "or give --skip versions."
 )
@@ -108,14 +114,18 @@ class ObjectPass:
         if is_copying:
             await uploads.find_interrupted()
         try:
-            await run_together(self._carry_out(self._plan, workers), self._list_again())
+            await run_together(
+                self._plan_and_run_steps(self._plan_all_keys, workers), self._check_second_listing()
+            )
             omits_keys = self._has_second_listing and self._key_sum
             if omits_keys or self._bucket.source.is_listing_inconsistent:
-                self._report_unverified_listing(_LISTINGS_DISAGREE)
+                self._report_unverified_listing(_LISTINGS_DISAGREE_MESSAGE)
             elif self._may_omit_deleted_keys:
-                self._report.add_limit(CONTENT, f"{self._bucket.name}: listing", _SKIPS_KEYS)
+                self._report.add_unverifiable_item(
+                    CONTENT_ENTRY_KIND, f"{self._bucket.name}: listing", _SKIPPED_KEYS_MESSAGE
+                )
             if omits_keys and self._report.phase is not Phase.PLAN:
-                await self._carry_out(self._plan_omitted_keys, workers)
+                await self._plan_and_run_steps(self._plan_omitted_keys, workers)
         except ImportStopped as stop:
             if stop.is_full:
                 await uploads.abort_unfinished()
@@ -132,15 +142,15 @@ class ObjectPass:
         source = self._bucket.source
         return source.store.is_seaweedfs and self._has_versions and source.has_several_pages
 
-    async def _carry_out(self, plan: Callable[[], Awaitable[None]], workers: int) -> None:
+    async def _plan_and_run_steps(self, plan: Callable[[], Awaitable[None]], workers: int) -> None:
         async def fill_queue() -> None:
             await plan()
             for _ in range(workers):
                 await self._queue.put(None)
 
-        await run_together(fill_queue(), *(self._work() for _ in range(workers)))
+        await run_together(fill_queue(), *(self._run_queued_steps() for _ in range(workers)))
 
-    async def _plan(self) -> None:
+    async def _plan_all_keys(self) -> None:
         bucket, is_verifying = self._bucket, self._report.phase is Phase.VERIFY
         unlisted = await self._unlisted.find(bucket.source.name, bucket.source.prefix)
         listing = source_keys(bucket.source, with_metadata=True, is_shifted=is_verifying)
@@ -148,7 +158,9 @@ class ObjectPass:
             if source:
                 unlisted.discard(key := source[0].key)
                 if is_verifying and self._unlisted.is_missing_on_drives(bucket.source.name, key):
-                    self._report.tally(Outcome.UNVERIFIED, UNLISTED_KEYS, _STALE_DRIVES, key)
+                    self._report.tally(
+                        Outcome.UNVERIFIED, UNLISTED_KEYS, _STALE_DRIVES_MESSAGE, key
+                    )
                 self._key_sum += 0 if source[0].is_marker else hash(key)
             elif stored[0].key in unlisted:
                 continue
@@ -158,15 +170,19 @@ class ObjectPass:
                 await self._plan_unlisted_key(key)
             except ImportFailure as failure:
                 version = SourceVersion(key, "", b"", 0)
-                self._record(Step(Action.REJECT, version, reason=str(failure)))
+                self._report_step(Step(Action.REJECT, version, reason=str(failure)))
 
     async def _plan_unlisted_key(self, key: str) -> None:
         bucket = self._bucket.source
         source, is_complete = await self._unlisted.read_versions(bucket, key)
         stored = await stored_versions_of(self._bucket, key)
         if not is_complete and self._has_versions:
-            self._report.tally(Outcome.UNVERIFIED, "unlisted versions", _ONLY_CURRENT, key)
-        elif not (is_complete or source or stored) and self._unlisted.is_named(bucket.name, key):
+            self._report.tally(
+                Outcome.UNVERIFIED, "unlisted versions", _ONLY_CURRENT_VERSION_MESSAGE, key
+            )
+        elif not (is_complete or source or stored) and self._unlisted.is_in_keys_file(
+            bucket.name, key
+        ):
             raise ImportFailure("The source has no such object. Correct the file of --keys-from.")
         await self._plan_key(source, stored)
 
@@ -180,17 +196,17 @@ class ObjectPass:
                 step._replace(action=Action.KEEP) if step.action is Action.COMPARE else step
                 for step in steps
             ]
-        if any(step.action in _NEEDS_REQUESTS for step in steps):
+        if any(step.action in _ACTIONS_NEEDING_REQUESTS for step in steps):
             await self._queue.put(steps)
         else:
             for step in steps:
-                self._record(step)
+                self._report_step(step)
 
-    async def _list_again(self) -> None:
+    async def _check_second_listing(self) -> None:
         if self._bucket.source.store.is_minio_or_ostraka and self._report.phase is Phase.COPY:
             return
         try:
-            key_sum = await sum_current_keys(self._bucket.source)
+            key_sum = await sum_current_key_hashes(self._bucket.source)
         except ImportFailure as failure:
             advice = " The key needs s3:ListBucket." if failure.is_denied else ""
             self._report_unverified_listing(
@@ -214,18 +230,18 @@ class ObjectPass:
     def _report_unverified_listing(self, reason: str) -> None:
         name = f"{self._bucket.name}: listing"
         if self._report.phase is Phase.PLAN:  # the source is normally in use during a dry run
-            self._report.add_limit(CONTENT, name, reason)
+            self._report.add_unverifiable_item(CONTENT_ENTRY_KIND, name, reason)
         else:
-            self._report.add(Entry(CONTENT, name, Outcome.UNVERIFIED, reason))
+            self._report.add(Entry(CONTENT_ENTRY_KIND, name, Outcome.UNVERIFIED, reason))
 
-    async def _work(self) -> None:
+    async def _run_queued_steps(self) -> None:
         while (steps := await self._queue.get()) is not None:
             for step in steps:
                 try:
-                    self._record(await self._perform(step))
+                    self._report_step(await self._perform(step))
                 except ImportFailure as failure:
                     self.is_interrupted |= failure.is_transient
-                    self._record(step._replace(action=Action.REJECT, reason=str(failure)))
+                    self._report_step(step._replace(action=Action.REJECT, reason=str(failure)))
 
     async def _perform(self, step: Step) -> Step:
         """Resolve what the listings left open, apply the step if copying, and return it."""
@@ -234,7 +250,7 @@ class ObjectPass:
             case Step(Action.DELETE, None, StoredVersion() as stored):
                 if not await transfers.is_gone(stored):
                     return await self._compare_unlisted(stored)
-                if not await self._allows(step):
+                if not await self._is_step_allowed(step):
                     return step._replace(action=Action.REJECT if step.reason else Action.IGNORE)
                 if phase is Phase.COPY:
                     await transfers.delete(stored)
@@ -245,23 +261,23 @@ class ObjectPass:
                     return Step(Action.IGNORE, stored=stored)
                 return step._replace(action=Action.REJECT)
             case Step(Action.COPY, SourceVersion() as source):
-                if not await self._allows(step):
+                if not await self._is_step_allowed(step):
                     return Step(Action.IGNORE, stored=step.stored)
                 if phase is Phase.COPY:
                     await transfers.copy(source, step)
                 elif phase is Phase.PLAN:
-                    await transfers.rehearse(source, step.stored)
+                    await transfers.dry_run_copy(source, step.stored)
                     await self._check_acl(source)
             case Step(
                 Action.COMPARE | Action.UPDATE, SourceVersion() as source, StoredVersion() as stored
             ):
                 await self._check_acl(source)
-                return await self._follow_state(source, stored)
+                return await self._sync_tags_and_lock(source, stored)
         return step
 
-    async def _allows(self, step: Step) -> bool:
+    async def _is_step_allowed(self, step: Step) -> bool:
         if step.is_destructive and self._report.phase is Phase.COPY:
-            return await self._deletions.allows_one(self._bucket)
+            return await self._deletions.allows_another_deletion(self._bucket)
         return not (step.is_destructive and self._deletions.is_forbidden)
 
     async def _compare_unlisted(self, stored: StoredVersion) -> Step:
@@ -274,69 +290,76 @@ class ObjectPass:
                 return await self._perform(step)
         hides_keys = source.store.is_minio or source.store.is_seaweedfs
         if hides_keys and not (listed or self._unlisted.why_incomplete):
-            self._report.tally(Outcome.UNVERIFIED, UNLISTED_KEYS, _STALE_DRIVES, stored.key)
+            self._report.tally(Outcome.UNVERIFIED, UNLISTED_KEYS, _STALE_DRIVES_MESSAGE, stored.key)
         return Step(Action.KEEP, stored=stored)
 
-    async def _follow_state(self, source: SourceVersion, stored: StoredVersion) -> Step:
+    async def _sync_tags_and_lock(self, source: SourceVersion, stored: StoredVersion) -> Step:
         """Compare the tags and lock, and update them.
 
         The verification updates them too, because a copy sees only what the headers of a GET show.
         """
         state = await self._transfers.attributes.read_state(source, stored)
-        step, phase = compare_states(source, stored, state_of(*state)), self._report.phase
+        step, phase = (
+            compare_states(source, stored, source_state_digest(*state)),
+            self._report.phase,
+        )
         if step.action is not Action.UPDATE:
             return step
         await self._transfers.update(stored, state, is_rehearsal=phase is Phase.PLAN)
         if phase is Phase.VERIFY:
             self._counts.updated += 1
-            self._add(step, Outcome.UPDATED)
+            self._add_report_entry(step, Outcome.UPDATED)
             for now in await stored_versions_of(self._bucket, stored.key):
                 if now.full_id == stored.full_id:
-                    return compare_states(source, now, state_of(*state))
+                    return compare_states(source, now, source_state_digest(*state))
         return step
 
     async def _check_acl(self, version: SourceVersion) -> None:
         is_due = self._report.phase is not Phase.COPY and not version.is_marker
         if is_due and await self._transfers.attributes.has_grants(version):
             self._report.add(
-                Entry("object ACL", self._name_of(version), Outcome.LEFT_BEHIND, _SHARED)
+                Entry(
+                    "object ACL", self._name_of(version), Outcome.LEFT_BEHIND, _SHARED_ACL_MESSAGE
+                )
             )
 
-    def _record(self, step: Step) -> None:
+    def _report_step(self, step: Step) -> None:
         report, counts, action = self._report, self._counts, step.action
         report.progress.compared += 1
         if step.stored is not None and action not in (Action.COPY, Action.DELETE):
             self.stored_bytes += step.stored.size_bytes
-        if report.phase is Phase.VERIFY and action in _DIFFERENCES:
-            step = step._replace(reason=_DIFFERENCES[action])
+        if report.phase is Phase.VERIFY and action in _DIFFERENCE_MESSAGES:
+            step = step._replace(reason=_DIFFERENCE_MESSAGES[action])
             action = Action.REJECT
         if action is Action.REJECT:
             report.progress.failed += 1
             counts.left_behind += report.phase is not Phase.COPY
-            self._add(step, Outcome.LEFT_BEHIND, step.reason)
-        elif action in _OUTCOMES:
+            self._add_report_entry(step, Outcome.LEFT_BEHIND, step.reason)
+        elif action in _OUTCOME_BY_ACTION:
             counts.updated += action is Action.UPDATE
             counts.deleted += action is Action.DELETE or step.is_destructive
             if action is Action.COPY and step.source is not None:
                 self._record_copy(step.source)
-            self._add(step, _OUTCOMES[action])
+            self._add_report_entry(step, _OUTCOME_BY_ACTION[action])
         elif report.phase is not Phase.COPY:
             counts.identical += action is Action.KEEP
             counts.only_in_ostraka += action is Action.IGNORE
             if step.reason or (step.stored is not None and step.stored.has_new_etag):
-                self._add(step, Outcome.NOTE, step.reason or _NEW_ETAG)
+                self._add_report_entry(step, Outcome.NOTE, step.reason or _NEW_ETAG_MESSAGE)
 
     def _record_copy(self, version: SourceVersion) -> None:
         self._report.progress.copied += 1
         self._counts.copied += 1
         self._counts.copied_bytes += version.size_bytes
         if not version.keeps_id:
-            self._report.add(Entry("bucket", self._bucket.name, Outcome.NOTE, _NEW_IDS))
+            self._report.add(
+                Entry("bucket", self._bucket.name, Outcome.NOTE, _NEW_VERSION_IDS_MESSAGE)
+            )
 
-    def _add(self, step: Step, outcome: Outcome, reason: str = "") -> None:
+    def _add_report_entry(self, step: Step, outcome: Outcome, reason: str = "") -> None:
         version = step.source or step.stored
         assert version is not None
-        self._report.add(Entry(VERSION, self._name_of(version), outcome, reason))
+        self._report.add(Entry(VERSION_ENTRY_KIND, self._name_of(version), outcome, reason))
 
     def _name_of(self, version: SourceVersion | StoredVersion) -> str:
         name = f"{self._bucket.name}/{version.key}"

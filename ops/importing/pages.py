@@ -10,8 +10,8 @@ from ops.importing.stores import ImportFailure, Query, Store, parse_xml
 from ops.importing.versions import SourceVersion, StoredVersion
 
 PAGE_SIZE = 1000
-_ITEMS: Final = frozenset({"Version", "DeleteMarker", "Contents"})
-_NEXT_PAGE: Final = {
+_ITEM_ELEMENTS: Final = frozenset({"Version", "DeleteMarker", "Contents"})
+_PAGINATION_FIELDS: Final = {
     "ListVersionsResult": {
         "key-marker": "NextKeyMarker",
         "version-id-marker": "NextVersionIdMarker",
@@ -83,7 +83,7 @@ def _has_raw_marker(page: Element) -> bool:
 
 def _next_position(store: Store, page: Element, *, has_raw_markers: bool) -> Query | None:
     """Return the parameters that continue a listing, or None after its last page."""
-    if page.tag not in _NEXT_PAGE:
+    if page.tag not in _PAGINATION_FIELDS:
         raise ImportFailure(f"{store.name} sent {page.tag} instead of a listing.")
     truncation = page.findtext("IsTruncated")
     if page.tag == "ListAllMyBucketsResult" and truncation is None:
@@ -94,7 +94,7 @@ def _next_position(store: Store, page: Element, *, has_raw_markers: bool) -> Que
     decode = str if has_raw_markers else key_decoder(page)
     position = [
         (parameter, decode(text) if parameter == "key-marker" else text)
-        for parameter, name in _NEXT_PAGE[page.tag].items()
+        for parameter, name in _PAGINATION_FIELDS[page.tag].items()
         if (text := page.findtext(name))
     ]
     if not position and page.tag == "ListBucketResult":
@@ -107,7 +107,7 @@ def _next_position(store: Store, page: Element, *, has_raw_markers: bool) -> Que
 
 def items_of(page: Element) -> list[Element]:
     """Return the objects, versions and delete markers on a page."""
-    return [item for item in page if item.tag in _ITEMS]
+    return [item for item in page if item.tag in _ITEM_ELEMENTS]
 
 
 def last_key_of(page: Element) -> str:

@@ -6,31 +6,31 @@ from itertools import accumulate
 from typing import Final, NamedTuple
 
 from gateway.domain.imports import VersionOrigin
-from ops.importing.versions import SourceVersion, StoredVersion, state_of
+from ops.importing.versions import SourceVersion, StoredVersion, source_state_digest
 
-_ORDER_GAP: Final = 1000
-"""The distance between the orders of versions with the same time, which leaves room for more."""
+_VERSION_ORDER_GAP: Final = 1000
+"""The gap between the sort keys of versions with equal times, so that more can be inserted."""
 WRITTEN_IN_OSTRAKA: Final = (
     "This key was written in Ostraka, or imported from another source. To import it, delete that "
     "version in Ostraka."
 )
 CHANGED_IN_OSTRAKA: Final = "Its tags or lock were changed in Ostraka, so it is kept as it is."
-_CHANGED_IN_BOTH: Final = (
+_CHANGED_IN_BOTH_MESSAGE: Final = (
     "Its tags or lock differ, and were set in Ostraka. Make them equal in either store."
 )
-_OUT_OF_ORDER: Final = (
+_OUT_OF_ORDER_MESSAGE: Final = (
     "The versions of this key are in a different order in Ostraka. Delete them there and repeat "
     "the import."
 )
-_HIDES_SOURCE: Final = (
+_HIDES_SOURCE_MESSAGE: Final = (
     "It was deleted in the source but is kept here, where it hides the source's current version. "
     "Delete it in Ostraka."
 )
-_STILL_CURRENT: Final = (
+_STILL_CURRENT_MESSAGE: Final = (
     "It is the current version in Ostraka, but not in the source. Repeat the import without "
     "--skip versions, or delete it in Ostraka."
 )
-_REPLACES_HIDDEN: Final = (
+_REPLACES_HIDDEN_MESSAGE: Final = (
     "It would replace a version that the source may still have. Use a key that can list versions, "
     "or give --skip versions."
 )
@@ -101,11 +101,11 @@ def plan_key(source: Sequence[SourceVersion], stored: Sequence[StoredVersion]) -
     if current is not None and (current.token in matches or current.origin is VersionOrigin.IMPORT):
         current = None  # an import may supersede it
     mark = next((each.source_id for each in stored if each.origin is VersionOrigin.IMPORT), b"")
-    steps, orders = [], _assign_orders(versions, matches, others)
+    steps, orders = [], _assign_version_orders(versions, matches, others)
     for version, order in zip(versions, orders, strict=True):
         same_id = by_token.pop(version.token, None)
         if order is None:
-            steps.append(Step(Action.REJECT, version, reason=_OUT_OF_ORDER))
+            steps.append(Step(Action.REJECT, version, reason=_OUT_OF_ORDER_MESSAGE))
         elif version.token in matches:
             steps.append(_plan_existing(version, matches[version.token]))
         elif (same_id is not None and same_id.token not in removable) or (
@@ -120,7 +120,14 @@ def plan_key(source: Sequence[SourceVersion], stored: Sequence[StoredVersion]) -
             hides_source = bool(versions) and each.order > (orders[-1] or 0)
             erases = each.origin is VersionOrigin.IMPORT or not versions
             steps.append(
-                Step(Action.DELETE, None, each, 0, _HIDES_SOURCE if hides_source else "", erases)
+                Step(
+                    Action.DELETE,
+                    None,
+                    each,
+                    0,
+                    _HIDES_SOURCE_MESSAGE if hides_source else "",
+                    erases,
+                )
             )
         else:
             reason = CHANGED_IN_OSTRAKA if each.origin is VersionOrigin.IMPORT else ""
@@ -143,11 +150,11 @@ def plan_current_object(
         if step.action is Action.DELETE and step.stored and (step.stored.token or not may_delete):
             is_current = may_delete and step.stored is stored[0]
             if is_current and step.reason:
-                steps.append(Step(Action.REJECT, stored=step.stored, reason=_STILL_CURRENT))
+                steps.append(Step(Action.REJECT, stored=step.stored, reason=_STILL_CURRENT_MESSAGE))
             elif is_current and not (source or step.stored.is_marker):
-                steps.append(Step(Action.REPORT, stored=step.stored, reason=_STILL_CURRENT))
+                steps.append(Step(Action.REPORT, stored=step.stored, reason=_STILL_CURRENT_MESSAGE))
         elif step.action is Action.COPY and step.stored and not may_replace:
-            steps.append(Step(Action.REJECT, step.source, reason=_REPLACES_HIDDEN))
+            steps.append(Step(Action.REJECT, step.source, reason=_REPLACES_HIDDEN_MESSAGE))
         else:
             steps.append(step)
     return steps
@@ -161,7 +168,7 @@ def compare_states(version: SourceVersion, stored: StoredVersion, state: bytes) 
         return Step(Action.UPDATE, version, stored)
     if stored.origin is VersionOrigin.IMPORT and state == stored.imported_state:
         return Step(Action.KEEP, version, stored, reason=CHANGED_IN_OSTRAKA)
-    return Step(Action.REJECT, version, stored, reason=_CHANGED_IN_BOTH)
+    return Step(Action.REJECT, version, stored, reason=_CHANGED_IN_BOTH_MESSAGE)
 
 
 def is_same_version(version: SourceVersion, stored: StoredVersion) -> bool:
@@ -182,10 +189,10 @@ def _plan_existing(version: SourceVersion, stored: StoredVersion) -> Step:
         return Step(Action.KEEP, version, stored)
     if version.headers is None or version.tags is None:
         return Step(Action.COMPARE, version, stored)
-    return compare_states(version, stored, state_of(version.headers, version.tags))
+    return compare_states(version, stored, source_state_digest(version.headers, version.tags))
 
 
-def _assign_orders(
+def _assign_version_orders(
     versions: Sequence[SourceVersion],
     matches: dict[bytes, StoredVersion],
     others: Sequence[StoredVersion],
@@ -200,10 +207,10 @@ def _assign_orders(
     ]
     tokens = {each.token for each in versions}
     taken = {each.order for each in others if each.token not in tokens}
-    orders, previous = [], -_ORDER_GAP
+    orders, previous = [], -_VERSION_ORDER_GAP
     for version, order in zip(versions, fixed, strict=True):
         if order is None:
-            order = max(version.modified_ms * 10**6, previous + _ORDER_GAP)
+            order = max(version.modified_ms * 10**6, previous + _VERSION_ORDER_GAP)
             while order in taken:
                 order += 1
         orders.append(order)
@@ -217,7 +224,7 @@ def _assign_orders(
             floor_index = floors[index]
             floor = orders[floor_index] if floor_index >= 0 else -1
             gap = (following - floor) // (index - floor_index + 1)
-            orders[index] = following - max(1, min(gap, _ORDER_GAP))
+            orders[index] = following - max(1, min(gap, _VERSION_ORDER_GAP))
             while orders[index] in taken:
                 orders[index] -= 1
     result: list[int | None] = []

@@ -36,8 +36,8 @@ class ImportedQuota:
         self._lifted = b""
         self._lock = asyncio.Lock()
 
-    async def read_binding_limit(self) -> int:
-        """Return the quota in bytes if `lift` would leave it in place, or else 0."""
+    async def read_enforced_quota_bytes(self) -> int:
+        """Return the quota in bytes that stays in force during the import, or 0 if none does."""
         quota, is_imported = await self._read()
         return 0 if is_imported else int(quota or 0)
 

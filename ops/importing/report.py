@@ -12,9 +12,9 @@ from typing import Final
 
 from ops.importing.entries import Entry, Outcome
 
-VERSION: Final = "version"
-CONTENT: Final = "bucket content"
-_REMEMBERED_MAX: Final = 10_000
+VERSION_ENTRY_KIND: Final = "version"
+CONTENT_ENTRY_KIND: Final = "bucket content"
+_REMEMBERED_ENTRIES_MAX: Final = 10_000
 """The number of failures and notes that are remembered, which bounds memory."""
 _EARLY_WARNINGS_MAX: Final = 10
 _VERSION_COST_BYTES: Final = 256 << 10
@@ -138,39 +138,41 @@ class Report:
         if entry.outcome is Outcome.LEFT_BEHIND:
             self.missing += 1
             entry = entry._replace(reason=self._failures.get(entry[:2], entry.reason))
-            if len(self._keys_left_behind) < _REMEMBERED_MAX:
+            if len(self._keys_left_behind) < _REMEMBERED_ENTRIES_MAX:
                 self._keys_left_behind.add(entry.name.partition("?versionId=")[0])
-        if entry.kind != VERSION:
+        if entry.kind != VERSION_ENTRY_KIND:
             self.items[entry.kind][entry.outcome] += 1
         if entry.outcome is not Outcome.UNCHANGED:
             self._on_entry(entry)
 
-    def add_limit(self, kind: str, name: str, reason: str) -> None:
+    def add_unverifiable_item(self, kind: str, name: str, reason: str) -> None:
         """Record an unverified item that no ordinary run can check, so that scripts do not fail."""
         if self.phase is not Phase.COPY:
             self.add(Entry(kind, name, Outcome.UNVERIFIED, reason))
             self.limits += 1
 
     def tally(self, outcome: Outcome, subject: str, reason: str, key: str) -> None:
-        """Count a version of the current bucket for an entry that `add_tallies` records."""
+        """Count a version toward a summary entry for its bucket, which `add_tallies` reports."""
         count, reason, first_key = self._tallies.get((outcome, subject), (0, reason, key))
         self._tallies[outcome, subject] = count + 1, reason, min(first_key, key)
 
     def add_tallies(self, bucket: str) -> None:
         for (outcome, subject), (count, reason, key) in self._tallies.items():
             scope = f"This concerns {key!r}" + (f" and {count - 1:,} more" if count > 1 else "")
-            self.add(Entry(CONTENT, f"{bucket}: {subject}", outcome, f"{scope}. {reason}"))
+            self.add(
+                Entry(CONTENT_ENTRY_KIND, f"{bucket}: {subject}", outcome, f"{scope}. {reason}")
+            )
         self._tallies.clear()
 
     def _add_note(self, entry: Entry) -> None:
         if entry not in self._notes:
-            if len(self._notes) < _REMEMBERED_MAX:
+            if len(self._notes) < _REMEMBERED_ENTRIES_MAX:
                 self._notes.add(entry)
             self._on_entry(entry)
 
     def _remember_failure(self, entry: Entry) -> None:
         self._failure_count += 1
-        if self._failure_count <= _REMEMBERED_MAX:
+        if self._failure_count <= _REMEMBERED_ENTRIES_MAX:
             self._failures[entry[:2]] = entry.reason
-        if not _EARLY_WARNINGS_MAX < self._failure_count <= _REMEMBERED_MAX:
+        if not _EARLY_WARNINGS_MAX < self._failure_count <= _REMEMBERED_ENTRIES_MAX:
             self._on_failure(entry)

@@ -22,11 +22,15 @@ from ops.importing.listings import BucketPair
 from ops.importing.objects import UNLISTED_KEYS, ObjectPass, count_missing
 from ops.importing.pages import list_buckets
 from ops.importing.quotas import QUOTA_ADVICE, ImportedQuota
-from ops.importing.report import CONTENT, Phase, Report
-from ops.importing.setting_rules import LOCK, NEED_ALL_OBJECTS
+from ops.importing.report import CONTENT_ENTRY_KIND, Phase, Report
+from ops.importing.setting_rules import LOCK, SETTINGS_NEEDING_ALL_OBJECTS
 from ops.importing.settings import SettingsPass
 from ops.importing.source.bucket import OBJECT_TAGS, VERSIONS, SourceBucket
-from ops.importing.source.identity import recognize_earlier_imports, remember_marks, source_id_of
+from ops.importing.source.identity import (
+    recognize_earlier_imports,
+    remember_source_ids,
+    source_id_of,
+)
 from ops.importing.source.minio import (
     Statements,
     is_always_allowed,
@@ -45,18 +49,22 @@ SKIPPABLE: Final = (
     VERSIONS,
     OBJECT_TAGS,
     LOCK.name,
-    *(setting.name for setting in setting_rules.AFTER_OBJECTS),
+    *(setting.name for setting in setting_rules.SETTINGS_AFTER_OBJECTS),
 )
-_BUCKET: Final = "bucket"
-_COUNT_AFTER_SECONDS: Final = 5.0
+_BUCKET_ENTRY_KIND: Final = "bucket"
+_ESTIMATE_TOTALS_AFTER_SECONDS: Final = 5.0
 """A copy that takes longer than this is worth another listing, to estimate the time remaining."""
-_POSTPONED: Final = "It is set once the bucket's objects have been copied. Repeat the import."
-_OTHER_SOURCE: Final = (
+_POSTPONED_MESSAGE: Final = (
+    "It is set once the bucket's objects have been copied. Repeat the import."
+)
+_OTHER_SOURCE_MESSAGE: Final = (
     "{count:,} versions were imported from a bucket that may or may not be this one. If it is, give "
     "--same-source, so that changes and deletions follow. Otherwise, give --no-delete."
 )
-_UNUSED_PREFIX: Final = "No key starts with it. Give it without the bucket or a leading slash."
-_SOME_BUCKETS: Final = (
+_UNUSED_PREFIX_MESSAGE: Final = (
+    "No key starts with it. Give it without the bucket or a leading slash."
+)
+_PARTIAL_BUCKET_LIST_MESSAGE: Final = (
     "MinIO may list only some of its buckets for this key. Use root's key at an address that "
     "serves MinIO's admin API, or give --bucket."
 )
@@ -159,8 +167,8 @@ class _Import:
                 *stores, export_file=file, dry_run=is_dry_run, is_minio=is_minio
             )
         while (entry := await asyncio.to_thread(next, entries, None)) is not None:
-            if entry.kind == identities.EARLIER_IMPORT:
-                report.add_limit(entry.kind, entry.name, entry.reason)
+            if entry.kind == identities.EARLIER_IMPORT_ENTRY_KIND:
+                report.add_unverifiable_item(entry.kind, entry.name, entry.reason)
             else:
                 report.add(entry)
 
@@ -169,33 +177,37 @@ class _Import:
         listed, existing = await self._list_source(), await list_buckets(self._destination)
         for name in () if wanted else sorted(existing.keys() - listed.keys()):
             reason = "The source does not list it. An import never deletes a bucket."
-            report.add(Entry(_BUCKET, name, Outcome.NOTE, reason))
+            report.add(Entry(_BUCKET_ENTRY_KIND, name, Outcome.NOTE, reason))
         buckets = []
         for name in sorted(wanted or listed):
             source_name = wanted.get(name, name)
-            with self._working_on(name):
-                buckets.append(await self._open(name, source_name, listed.get(source_name, "")))
+            with self._reporting_on_bucket(name):
+                buckets.append(
+                    await self._open_bucket(name, source_name, listed.get(source_name, ""))
+                )
         counting = asyncio.create_task(self._count_work(buckets))
         try:
             for bucket in buckets:
-                with self._working_on(bucket.name):
+                with self._reporting_on_bucket(bucket.name):
                     await self._process_bucket(bucket, existing.get(bucket.name))
         finally:
             counting.cancel()
         if buckets and self._unlisted.why_incomplete:
             scope = buckets[0].name if len(buckets) == 1 else "all"
-            report.add_limit(CONTENT, f"{scope}: {UNLISTED_KEYS}", self._unlisted.why_incomplete)
+            report.add_unverifiable_item(
+                CONTENT_ENTRY_KIND, f"{scope}: {UNLISTED_KEYS}", self._unlisted.why_incomplete
+            )
         if self._options.prefix and not report.progress.compared:
-            report.add_limit("prefix", self._options.prefix, _UNUSED_PREFIX)
+            report.add_unverifiable_item("prefix", self._options.prefix, _UNUSED_PREFIX_MESSAGE)
         self._checks.report_missing_space()
 
     @contextlib.contextmanager
-    def _working_on(self, name: str) -> Iterator[None]:
+    def _reporting_on_bucket(self, name: str) -> Iterator[None]:
         self._report.progress.subject = name
         try:
             yield
         except ImportFailure as failure:
-            self._report.add(Entry(_BUCKET, name, Outcome.LEFT_BEHIND, str(failure)))
+            self._report.add(Entry(_BUCKET_ENTRY_KIND, name, Outcome.LEFT_BEHIND, str(failure)))
         self._report.add_tallies(name)
 
     async def _list_source(self) -> dict[str, str]:
@@ -213,11 +225,11 @@ class _Import:
         self._unlisted.require_buckets([*listed, *wanted.values()])
         lists_all = is_always_allowed("s3:ListAllMyBuckets", self._minio_policy)
         if self._source.is_minio and not (wanted or lists_all):
-            self._report.add_limit("buckets", "all", _SOME_BUCKETS)
+            self._report.add_unverifiable_item("buckets", "all", _PARTIAL_BUCKET_LIST_MESSAGE)
         return listed
 
-    async def _open(self, name: str, source_name: str, created: str) -> BucketPair:
-        """Examine a bucket of the source, and find its marks in Ostraka. Raises ImportFailure."""
+    async def _open_bucket(self, name: str, source_name: str, created: str) -> BucketPair:
+        """Examine a source bucket, and find earlier imports from it. Raises ImportFailure."""
         options, report = self._options, self._report
         if not is_bucket_name(name):
             raise ImportFailure(f"Its name is not valid in S3. Give --bucket {source_name}=NAME.")
@@ -234,10 +246,10 @@ class _Import:
         )
         await source.examine()
         if reason := source.why_versions_are_hidden:
-            report.add(Entry(CONTENT, f"{name}: {VERSIONS}", Outcome.UNVERIFIED, reason))
+            report.add(Entry(CONTENT_ENTRY_KIND, f"{name}: {VERSIONS}", Outcome.UNVERIFIED, reason))
         if name != source_name:
             reason = f"Policies of users and groups that name {source_name} do not apply to it."
-            report.add(Entry(_BUCKET, name, Outcome.NOTE, reason))
+            report.add(Entry(_BUCKET_ENTRY_KIND, name, Outcome.NOTE, reason))
         undated = frozenset({source_id_of(source, "")})
         bucket = BucketPair(name, source, self._destination, source_id_of(source, created), undated)
         if not (self._source.is_minio_or_ostraka and created) or options.is_same_source:
@@ -245,24 +257,28 @@ class _Import:
                 bucket, options.state_directory, is_same_source=options.is_same_source
             )
             if unknown and not options.no_delete:
-                reason = _OTHER_SOURCE.format(count=unknown)
-                report.add(Entry(CONTENT, f"{name}: earlier imports", Outcome.UNVERIFIED, reason))
+                reason = _OTHER_SOURCE_MESSAGE.format(count=unknown)
+                report.add(
+                    Entry(
+                        CONTENT_ENTRY_KIND, f"{name}: earlier imports", Outcome.UNVERIFIED, reason
+                    )
+                )
         if report.phase is Phase.COPY:
-            remember_marks(bucket, options.state_directory)
+            remember_source_ids(bucket, options.state_directory)
         return bucket
 
     async def _process_bucket(self, bucket: BucketPair, created: str | None) -> None:
         """Process a bucket. `created` is its creation time in Ostraka, if it exists there."""
         options, report = self._options, self._report
         if created is None:
-            created = await self._create(bucket.name)
-            report.add(Entry(_BUCKET, bucket.name, Outcome.COPIED))
+            created = await self._create_bucket(bucket.name)
+            report.add(Entry(_BUCKET_ENTRY_KIND, bucket.name, Outcome.COPIED))
         written = None if created is None else self._written_settings_of(bucket, created)
         settings = SettingsPass(bucket, self._checks, report, written)
         objects = await self._process_objects(bucket, await settings.prepare_for_objects(), written)
-        for setting in setting_rules.AFTER_OBJECTS:
-            is_early = objects.is_interrupted and setting in NEED_ALL_OBJECTS
-            await settings.run(setting, postponed=_POSTPONED if is_early else "")
+        for setting in setting_rules.SETTINGS_AFTER_OBJECTS:
+            is_early = objects.is_interrupted and setting in SETTINGS_NEEDING_ALL_OBJECTS
+            await settings.run(setting, postponed=_POSTPONED_MESSAGE if is_early else "")
         if written is not None and written.error:
             reason = (
                 f"It cannot be written ({written.error}), so later runs will report changed bucket "
@@ -270,7 +286,7 @@ class _Import:
             )
             report.add(Entry("directory", str(options.state_directory), Outcome.NOTE, reason))
         if written is not None:
-            report.add(Entry(_BUCKET, bucket.name, Outcome.UNCHANGED))
+            report.add(Entry(_BUCKET_ENTRY_KIND, bucket.name, Outcome.UNCHANGED))
 
     async def _process_objects(
         self, bucket: BucketPair, features: BucketFeatures, written: WrittenSettings | None
@@ -288,13 +304,13 @@ class _Import:
         added_bytes = report.buckets[bucket.name].copied_bytes if options.dry_run else 0
         if (
             added_bytes
-            and 0 < await quota.read_binding_limit() < objects.stored_bytes + added_bytes
+            and 0 < await quota.read_enforced_quota_bytes() < objects.stored_bytes + added_bytes
         ):
             reason = f"Its objects exceed its quota. {QUOTA_ADVICE}"
-            report.add(Entry(_BUCKET, bucket.name, Outcome.LEFT_BEHIND, reason))
+            report.add(Entry(_BUCKET_ENTRY_KIND, bucket.name, Outcome.LEFT_BEHIND, reason))
         return objects
 
-    async def _create(self, name: str) -> str | None:
+    async def _create_bucket(self, name: str) -> str | None:
         """Create a bucket and return its creation time, or None in a dry run."""
         if self._report.phase is Phase.PLAN:
             return None
@@ -319,11 +335,11 @@ class _Import:
         self._report.progress.transferred_bytes += size_bytes
 
     async def _count_work(self, buckets: list[BucketPair]) -> None:
-        """Give the copy its totals, by comparing the listings ahead of it."""
+        """Count the versions and bytes that remain to be copied, for the progress display."""
         progress = self._report.progress
         if progress.phase is not Phase.COPY:
             return
-        await asyncio.sleep(_COUNT_AFTER_SECONDS)
+        await asyncio.sleep(_ESTIMATE_TOTALS_AFTER_SECONDS)
         total = progress.copied + progress.failed
         total_bytes = sum(counts.copied_bytes for counts in self._report.buckets.values())
         for bucket in buckets:

@@ -56,8 +56,8 @@ ACL: Final = Setting(
     "s3:GetBucketAcl",
     obstacle="Its grants name accounts of the source. Grant the access with a bucket policy.",
 )
-BEFORE_OBJECTS: Final = (VERSIONING, LOCK)
-AFTER_OBJECTS: Final = (
+SETTINGS_BEFORE_OBJECTS: Final = (VERSIONING, LOCK)
+SETTINGS_AFTER_OBJECTS: Final = (
     Setting("tags", "tagging", "s3:GetBucketTagging", "tagging.xml"),
     Setting("cors", "cors", "s3:GetBucketCORS", "cors.xml"),
     Setting("website", "website", "s3:GetBucketWebsite"),
@@ -90,9 +90,9 @@ AFTER_OBJECTS: Final = (
         obstacle="It needs a permission on its target bucket. Enable it again in Ostraka.",
     ),
 )
-SETTINGS: Final = (*BEFORE_OBJECTS, *AFTER_OBJECTS)
-NEED_ALL_OBJECTS: Final = frozenset({LIFECYCLE, QUOTA, POLICY})
-"""These could expire versions of a half-copied bucket, or keep the next run from finishing it."""
+SETTINGS: Final = (*SETTINGS_BEFORE_OBJECTS, *SETTINGS_AFTER_OBJECTS)
+SETTINGS_NEEDING_ALL_OBJECTS: Final = frozenset({LIFECYCLE, QUOTA, POLICY})
+"""Settings applied only after a complete copy, as they could expire versions or block a rerun."""
 
 _PARSERS: Final[dict[str, Callable[[bytes], object]]] = {
     "lock": parse_lock_configuration,
@@ -104,8 +104,8 @@ _PARSERS: Final[dict[str, Callable[[bytes], object]]] = {
     "public-access-block": parse_public_access_block,
 }
 """The functions with which Ostraka validates each setting."""
-_ORDERED: Final = frozenset({"CORSRule", "RoutingRule"})
-_MEANINGLESS: Final = frozenset(
+_ORDERED_ELEMENTS: Final = frozenset({"CORSRule", "RoutingRule"})
+_DEFAULT_ELEMENT_VALUES: Final = frozenset(
     {
         ("BucketKeyEnabled", "false"),
         ("ExpiredObjectDeleteMarker", "false"),
@@ -124,7 +124,7 @@ class Decision(Enum):
 
 
 def decide(source: str, stored: str, written: str, pending: str | None) -> Decision:
-    """Decide from digests, in which "" means that the setting is absent.
+    """Decide whether to copy a setting, given its digests. "" means that it is absent.
 
     `written` is what an import last stored. `pending` is what it was storing when it was killed.
     """
@@ -235,7 +235,7 @@ def _canonical(element: Element) -> str:
         content = "".join(_canonical_children(element))
         if element.tag == "And":
             return content
-    elif (element.tag, element.text) in _MEANINGLESS or not element.text:
+    elif (element.tag, element.text) in _DEFAULT_ELEMENT_VALUES or not element.text:
         return ""
     else:
         content = repr(parse_iso8601(element.text) if element.tag == "Date" else element.text)
@@ -243,5 +243,7 @@ def _canonical(element: Element) -> str:
 
 
 def _canonical_children(element: Element) -> list[str]:
-    ordered = [_canonical(each) for each in element if each.tag in _ORDERED]
-    return ordered + sorted(_canonical(each) for each in element if each.tag not in _ORDERED)
+    ordered = [_canonical(each) for each in element if each.tag in _ORDERED_ELEMENTS]
+    return ordered + sorted(
+        _canonical(each) for each in element if each.tag not in _ORDERED_ELEMENTS
+    )

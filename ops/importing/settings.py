@@ -5,18 +5,18 @@ from typing import Final
 
 from gateway.http_client.documents import content_md5_header
 from ops.importing.destination import BucketFeatures, DestinationChecks
-from ops.importing.entries import OUTDATED_EXPORT, Entry, Outcome
+from ops.importing.entries import OUTDATED_EXPORT_MESSAGE, Entry, Outcome
 from ops.importing.identities import translate_bucket_policy
 from ops.importing.listings import BucketPair
 from ops.importing.quotas import read_quota, write_quota
 from ops.importing.report import Phase, Report
 from ops.importing.setting_rules import (
     ACL,
-    BEFORE_OBJECTS,
     LIFECYCLE,
     LOCK,
     POLICY,
     QUOTA,
+    SETTINGS_BEFORE_OBJECTS,
     VERSIONING,
     Decision,
     Setting,
@@ -30,9 +30,9 @@ from ops.importing.source.bucket import VERSIONS
 from ops.importing.stores import ImportFailure
 from ops.importing.written_settings import WrittenSetting, WrittenSettings
 
-SETTING: Final = "bucket setting"
-_NOTED_IF_EXTRA: Final = (VERSIONING, POLICY, ACL, LIFECYCLE)
-_CONFLICT: Final = (
+SETTING_ENTRY_KIND: Final = "bucket setting"
+_NOTED_IF_ONLY_IN_OSTRAKA: Final = (VERSIONING, POLICY, ACL, LIFECYCLE)
+_CONFLICT_MESSAGE: Final = (
     "It differs, and no import from this machine wrote it in Ostraka. Make them equal."
 )
 
@@ -58,7 +58,7 @@ class SettingsPass:
 
     async def prepare_for_objects(self) -> BucketFeatures:
         """Process the settings that the objects depend on. Raises ImportFailure."""
-        for setting in BEFORE_OBJECTS:
+        for setting in SETTINGS_BEFORE_OBJECTS:
             await self.run(setting)
         return BucketFeatures(await self._is_set(VERSIONING), await self._is_set(LOCK))
 
@@ -72,14 +72,14 @@ class SettingsPass:
         except ImportFailure as failure:
             need = f" The key needs {setting.permission}." if failure.is_denied else ""
             advice = f"To do without it, give --skip {option}."
-            self._add(setting, Outcome.UNVERIFIED, f"{failure}{need} {advice}")
+            self._add_report_entry(setting, Outcome.UNVERIFIED, f"{failure}{need} {advice}")
             return
         try:
             await self._run(setting, original, postponed)
             if self._bucket.source.exported is not None and self._report.phase is not Phase.COPY:
                 await self._check_export(setting, original)
         except ImportFailure as failure:
-            self._add(setting, Outcome.LEFT_BEHIND, str(failure))
+            self._add_report_entry(setting, Outcome.LEFT_BEHIND, str(failure))
 
     async def _check_export(self, setting: Setting, exported: bytes) -> None:
         """Raise ImportFailure if the source's setting has changed since the export."""
@@ -87,17 +87,17 @@ class SettingsPass:
             current = await self._bucket.source.read_current(setting)
         except ImportFailure as failure:
             reason = f"The export could not be compared with the source. {failure}"
-            self._add(setting, Outcome.UNVERIFIED, reason)
+            self._add_report_entry(setting, Outcome.UNVERIFIED, reason)
             return
         if current is None:
             return
         document, remark = translate(setting, current, self._translate_policy)
         if remark:
-            self._add(setting, Outcome.NOTE, remark)
+            self._add_report_entry(setting, Outcome.NOTE, remark)
         now = digest_of(setting, document)
         then = digest_of(setting, translate(setting, exported, self._translate_policy)[0])
         if then != now and not (setting.obstacle and then):
-            raise ImportFailure(OUTDATED_EXPORT)
+            raise ImportFailure(OUTDATED_EXPORT_MESSAGE)
 
     async def _is_set(self, setting: Setting) -> bool:
         return setting in self._planned or bool(
@@ -126,7 +126,7 @@ class SettingsPass:
     async def _run(self, setting: Setting, original: bytes, postponed: str) -> None:
         document, remark = translate(setting, original, self._translate_policy)
         if remark:
-            self._add(setting, Outcome.NOTE, remark)
+            self._add_report_entry(setting, Outcome.NOTE, remark)
         source, phase, written_settings = (
             digest_of(setting, document),
             self._report.phase,
@@ -134,8 +134,8 @@ class SettingsPass:
         )
         known = WrittenSetting() if written_settings is None else written_settings.get(setting.name)
         if not (source or known.written or known.pending):
-            if setting in _NOTED_IF_EXTRA and await self._is_set(setting):
-                self._add(
+            if setting in _NOTED_IF_ONLY_IN_OSTRAKA and await self._is_set(setting):
+                self._add_report_entry(
                     setting, Outcome.NOTE, "Only Ostraka has it. It applies to the copies too."
                 )
             return
@@ -143,7 +143,9 @@ class SettingsPass:
         if setting.obstacle:
             if not stored:
                 raise ImportFailure(f"{setting.obstacle} Or give --skip {setting.name}.")
-            self._add(setting, Outcome.NOTE, "It was set up in Ostraka, and is not compared.")
+            self._add_report_entry(
+                setting, Outcome.NOTE, "It was set up in Ostraka, and is not compared."
+            )
             return
         outcome = (
             Outcome.UPDATED if stored and source else Outcome.COPIED if source else Outcome.DELETED
@@ -156,13 +158,13 @@ class SettingsPass:
                     and stored in ("", known.pending)
                 ):
                     written_settings.set(setting.name, WrittenSetting(stored))
-                self._add(setting, Outcome.UNCHANGED)
+                self._add_report_entry(setting, Outcome.UNCHANGED)
             case Decision.CHANGED_IN_OSTRAKA:
-                self._add(
+                self._add_report_entry(
                     setting, Outcome.NOTE, "It was changed in Ostraka, so it is kept as it is."
                 )
             case Decision.CONFLICT:
-                raise ImportFailure(_CONFLICT)
+                raise ImportFailure(_CONFLICT_MESSAGE)
             case Decision.APPLY if phase is Phase.VERIFY or postponed:
                 raise ImportFailure(postponed or "It differs in Ostraka. Repeat the import.")
             case Decision.APPLY:
@@ -176,7 +178,7 @@ class SettingsPass:
                     written_settings.set(setting.name, WrittenSetting(stored, pending=source))
                     await self._write(setting, document if source else b"")
                     written_settings.set(setting.name, WrittenSetting(source))
-                self._add(setting, outcome)
+                self._add_report_entry(setting, outcome)
 
     async def _write(self, setting: Setting, document: bytes) -> None:
         """Store a setting in Ostraka, or delete it if `document` is empty."""
@@ -188,5 +190,7 @@ class SettingsPass:
         headers = content_md5_header(document)
         await bucket.destination.request(method, bucket.name, "", query, headers, document)
 
-    def _add(self, setting: Setting, outcome: Outcome, reason: str = "") -> None:
-        self._report.add(Entry(SETTING, f"{self._bucket.name}: {setting.name}", outcome, reason))
+    def _add_report_entry(self, setting: Setting, outcome: Outcome, reason: str = "") -> None:
+        self._report.add(
+            Entry(SETTING_ENTRY_KIND, f"{self._bucket.name}: {setting.name}", outcome, reason)
+        )

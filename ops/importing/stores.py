@@ -19,7 +19,7 @@ from gateway.domain.imports import IMPORT_HEADER
 from gateway.http_client.object_writer import Body
 from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse, S3Client
 from ops.config.errors import ConfigError
-from ops.importing.endpoints import REGION, Endpoint
+from ops.importing.endpoints import REGION_PATTERN, Endpoint
 from placement.runtime.clock import SystemClock
 from placement.runtime.tls import TlsFiles, client_context
 
@@ -27,7 +27,7 @@ Query = Sequence[tuple[str, str]]
 T = TypeVar("T")
 
 RETRY_DELAYS_SECONDS: Final = (0.0, 0.2, 1.0, 2.0, 4.0, 8.0)
-_OUTAGE_FAILURES: Final = 32
+_OUTAGE_FAILURE_THRESHOLD: Final = 32
 """After this many requests in a row have used up their retries, requests fail without retries."""
 _RESPONSE_SIZE_BYTES_MAX: Final = 64 << 20
 ADMIN_HEADERS: Final = {"user-agent": "MinIO (ostraka) madmin-compatible"}
@@ -42,7 +42,7 @@ _TRANSIENT_CODES: Final = frozenset(
 _DENIED_CODES: Final = frozenset({"AccessDenied", "Forbidden", ""})
 _EXPIRED_CODES: Final = frozenset({"ExpiredToken", "TokenRefreshRequired"})
 _BAD_KEY_CODES: Final = frozenset({"InvalidAccessKeyId", "InvalidToken", "InvalidTokenId"})
-_EXPIRED: Final = (
+_EXPIRED_KEYS_MESSAGE: Final = (
     "Its keys have expired or are wrong. Repeat the command with new ones to resume. Keys from "
     "--source-profile or from _FILE variables are read again automatically."
 )
@@ -177,7 +177,7 @@ class Store:
 
     @property
     def is_minio_or_ostraka(self) -> bool:
-        """These have MinIO's admin API, dependable paging and fixed creation times."""
+        """Whether the store has MinIO's admin API, reliable paging and fixed creation times."""
         return self.is_minio or self.is_ostraka
 
     async def connect(self) -> None:
@@ -200,12 +200,14 @@ class Store:
 
     async def _identify(self) -> StoreKind:
         """Recognize the store by responses that proxies pass on and no object can imitate."""
-        if "XMinioInvalidResourceName" in await self._error_for("", "", [("prefix", "..")]):
+        if "XMinioInvalidResourceName" in await self._probe_error_message(
+            "", "", [("prefix", "..")]
+        ):
             return StoreKind.MINIO
-        if "The import header" in await self._error_for("minio", "", [("versions", "")]):
+        if "The import header" in await self._probe_error_message("minio", "", [("versions", "")]):
             return StoreKind.OSTRAKA
         # Earlier releases of both are known by their admin API, unless a proxy blocks it.
-        error = await self._error_for("minio", "admin/v3/ostraka-import-probe", ())
+        error = await self._probe_error_message("minio", "admin/v3/ostraka-import-probe", ())
         if "XMinioAdminVersionMismatch" in error:
             return StoreKind.MINIO
         if "This is not MinIO" in error:
@@ -222,7 +224,7 @@ class Store:
             return False
         return not response.body and "x-amz-request-id" in response.headers
 
-    async def _error_for(self, bucket: str, key: str, query: Query) -> str:
+    async def _probe_error_message(self, bucket: str, key: str, query: Query) -> str:
         try:
             await self.read_headers(bucket, key, query, {**ADMIN_HEADERS, IMPORT_HEADER: "probe"})
         except ImportFailure as failure:
@@ -260,7 +262,7 @@ class Store:
                 method, bucket, key, query, headers, body, size_bytes
             )
         except RemoteRequestError as error:
-            raise _no_response(error) from None
+            raise _no_response_error(error) from None
         # CompleteMultipartUpload can fail after it has sent the status 200.
         if response.status >= 300 or (method == "POST" and b"<Error>" in response.body):
             raise await self._failure_of(response, endpoint, method)
@@ -290,9 +292,9 @@ class Store:
                     raise await self._failure_of(response, endpoint)
                 yield response, pieces
         except RemoteRequestError as error:
-            raise _no_response(error) from None
+            raise _no_response_error(error) from None
 
-    async def read_start(
+    async def read_first_bytes(
         self, bucket: str, key: str, query: Query, headers: Mapping[str, str], size_bytes: int
     ) -> RemoteResponse:
         """Send a GET with retries, and stop reading after `size_bytes`. Raises ImportFailure."""
@@ -311,7 +313,7 @@ class Store:
         self, bucket: str, key: str, query: Query, headers: Mapping[str, str]
     ) -> dict[str, str]:
         """Return the headers of a GET. Unlike those of a HEAD, its errors name their cause."""
-        return (await self.read_start(bucket, key, query, headers, 1)).headers
+        return (await self.read_first_bytes(bucket, key, query, headers, 1)).headers
 
     async def admin(self, method: str, path: str, query: Query = (), body: bytes = b"") -> bytes:
         """Call MinIO's admin API, which Ostraka serves too. Raises ImportFailure."""
@@ -329,7 +331,7 @@ class Store:
                 if not failure.is_transient:
                     raise
                 delay = next(delays, None)
-                if delay is None or self._failures_in_a_row >= _OUTAGE_FAILURES:
+                if delay is None or self._failures_in_a_row >= _OUTAGE_FAILURE_THRESHOLD:
                     self._failures_in_a_row += 1
                     raise
                 await asyncio.sleep(delay)
@@ -340,7 +342,7 @@ class Store:
     async def _failure_of(
         self, response: RemoteResponse, used: Endpoint, method: str = "GET"
     ) -> ImportFailure:
-        """Return the failure for an error response. Raises ImportStopped if all else would fail."""
+        """Convert an error response to a failure. Raises ImportStopped if no request can work."""
         status, code = response.status, error_field(response, "Code")
         message = error_field(response, "Message")
         # A full store accepts deletes, at the latest when the writes in progress have failed.
@@ -353,7 +355,7 @@ class Store:
         if has_expired or (is_temporary and not code and status in (400, 403)):
             is_transient = await self._renew_keys(used)
             if has_expired and not is_transient:
-                raise ImportStopped(f"{self.name} responded with {code}. {_EXPIRED}")
+                raise ImportStopped(f"{self.name} responded with {code}. {_EXPIRED_KEYS_MESSAGE}")
         detail = f": {message.rstrip('.')}" if message else ""
         return ImportFailure(
             f"{self.name} responded with {code or status}{detail}.",
@@ -382,8 +384,8 @@ class Store:
 
 def _region_of(response: RemoteResponse) -> str:
     region = response.headers.get("x-amz-bucket-region") or error_field(response, "Region")
-    return region if REGION.fullmatch(region) else ""
+    return region if REGION_PATTERN.fullmatch(region) else ""
 
 
-def _no_response(error: RemoteRequestError) -> ImportFailure:
+def _no_response_error(error: RemoteRequestError) -> ImportFailure:
     return ImportFailure(f"A request got no complete response: {error}.", is_transient=True)

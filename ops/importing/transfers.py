@@ -7,7 +7,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import Final
 
-from gateway.domain.encryption import AES256, ENCRYPTION, KEY_ID
+from gateway.domain.encryption import AES256, ENCRYPTION_HEADER, KEY_ID_HEADER
 from gateway.domain.imports import (
     IMPORT_HEADER,
     ImportedVersion,
@@ -18,7 +18,7 @@ from gateway.domain.replication import REPLICA_HEADER, ReplicaVersionStamp, form
 from gateway.domain.versions import is_minio_version_id, make_version_id
 from gateway.http_client.documents import legal_hold_body, retention_body, tagging_body
 from gateway.http_client.object_writer import BUFFERED_SIZE_BYTES_MAX
-from gateway.operations.objects.lock_headers import BYPASS
+from gateway.operations.objects.lock_headers import BYPASS_GOVERNANCE_HEADER
 from gateway.s3.checksums import encode_base64
 from gateway.s3.headers import METADATA_PREFIX
 from ops.importing import multipart
@@ -39,10 +39,10 @@ from ops.importing.source.listing import is_proved_absent
 from ops.importing.stores import RETRY_DELAYS_SECONDS, ImportFailure
 from ops.importing.throttle import Throttle
 from ops.importing.versions import (
-    HOLD,
-    MODE,
+    LEGAL_HOLD_HEADER,
+    LOCK_MODE_HEADER,
+    RETAIN_UNTIL_HEADER,
     STORAGE_CLASS,
-    UNTIL,
     SourceVersion,
     StoredVersion,
     checksum_of,
@@ -51,22 +51,24 @@ from ops.importing.versions import (
     part_count,
 )
 
-_MD5: Final = re.compile("[0-9a-fA-F]{32}")
+_MD5_PATTERN: Final = re.compile("[0-9a-fA-F]{32}")
 _DIGEST_ERRORS: Final = ("BadDigest", "InvalidDigest")
-_ADVICE: Final = {
+_ADVICE_BY_ERROR_CODE: Final = {
     "InvalidObjectState": "It is archived, as in GLACIER. Restore it, and repeat the import.",
     "QuotaExceeded": QUOTA_ADVICE,
 }
-_READ_DENIED: Final = (
+_READ_DENIED_ADVICE: Final = (
     "The key needs s3:GetObject, s3:GetObjectVersion and, for SSE-KMS, kms:Decrypt."
 )
-_MINIO_METADATA: Final = "x-minio-meta-"
-_DROPPED_METADATA: Final = "S3 has no x-minio-meta-* headers, so they are not copied."
-_ENCODED_METADATA: Final = (
+_MINIO_METADATA_PREFIX: Final = "x-minio-meta-"
+_DROPPED_METADATA_MESSAGE: Final = "S3 has no x-minio-meta-* headers, so they are not copied."
+_ENCODED_METADATA_MESSAGE: Final = (
     "Ostraka returns metadata values outside ASCII in RFC 2047 encoding, as AWS does. Applications "
     "must decode them."
 )
-_OVER_QUOTA: Final = "The source holds more than its quota, which is lifted during the copy."
+_OVER_QUOTA_MESSAGE: Final = (
+    "The source holds more than its quota, which is lifted during the copy."
+)
 
 
 class Transfers:
@@ -91,7 +93,7 @@ class Transfers:
         self._report = report
         self._missing_classes: set[str] = set()
 
-    async def rehearse(self, version: SourceVersion, replaced: StoredVersion | None) -> None:
+    async def dry_run_copy(self, version: SourceVersion, replaced: StoredVersion | None) -> None:
         """Raise the failure that `copy` would, as far as that is known without the data."""
         require_valid_version(version, self.features)
         if version.is_marker:
@@ -105,14 +107,14 @@ class Transfers:
                 version = version._replace(tags=tags) if tags else version
                 await self._headers_for_copy(version, {**headers, **lock})
         except ImportFailure as failure:
-            raise self._explained(failure) from None
-        self._checks.count_space(version, replaced.size_bytes if replaced else 0)
+            raise self._with_clearer_message(failure) from None
+        self._checks.add_needed_space(version, replaced.size_bytes if replaced else 0)
 
     async def copy(self, version: SourceVersion, step: Step) -> None:
         """Copy a version or delete marker, and work around the refusals that have a remedy."""
         require_valid_version(version, self.features)
         if step.stored is not None and self.features.is_versioned:
-            await self.rehearse(version, step.stored)
+            await self.dry_run_copy(version, step.stored)
             await self.delete(step.stored)
         identity, delays = self._identity_headers(version, step), list(RETRY_DELAYS_SECONDS[:4])
         while True:
@@ -132,10 +134,12 @@ class Transfers:
                     # GCS and R2 decompress otherwise. It is not the default, since proxies compress.
                     version = version._replace(accepts_gzip=True)
                 elif failure.code == "QuotaExceeded" and delays and await self._quota.lift():
-                    self._report.add(Entry("bucket", self._bucket.name, Outcome.NOTE, _OVER_QUOTA))
+                    self._report.add(
+                        Entry("bucket", self._bucket.name, Outcome.NOTE, _OVER_QUOTA_MESSAGE)
+                    )
                     await asyncio.sleep(delays.pop(0))  # until every worker knows
                 else:
-                    raise self._explained(failure) from None
+                    raise self._with_clearer_message(failure) from None
 
     async def update(
         self, stored: StoredVersion, state: VersionState, *, is_rehearsal: bool
@@ -149,12 +153,16 @@ class Transfers:
         if not self.features.has_lock:
             return
         lock = headers_for_copy(headers, ())
-        if HOLD not in lock and await self.attributes.is_held_in_ostraka(stored):
-            lock[HOLD] = "OFF"
-        if HOLD in lock:
-            await self._put(stored, "legal-hold", legal_hold_body(lock[HOLD]))
+        if LEGAL_HOLD_HEADER not in lock and await self.attributes.has_legal_hold_in_ostraka(
+            stored
+        ):
+            lock[LEGAL_HOLD_HEADER] = "OFF"
+        if LEGAL_HOLD_HEADER in lock:
+            await self._put(stored, "legal-hold", legal_hold_body(lock[LEGAL_HOLD_HEADER]))
         await self._put(
-            stored, "retention", retention_body(lock.get(MODE, ""), lock.get(UNTIL, ""))
+            stored,
+            "retention",
+            retention_body(lock.get(LOCK_MODE_HEADER, ""), lock.get(RETAIN_UNTIL_HEADER, "")),
         )
 
     async def is_gone(self, stored: StoredVersion) -> bool:
@@ -186,13 +194,16 @@ class Transfers:
 
     async def delete(self, stored: StoredVersion) -> None:
         """Delete an imported version. Only a retention in compliance mode prevents this."""
-        headers = {**self._bucket.import_headers(stored.source_id), BYPASS: "true"}
+        headers = {
+            **self._bucket.import_headers(stored.source_id),
+            BYPASS_GOVERNANCE_HEADER: "true",
+        }
         writer, version = self._bucket.writer(stored.key), (("versionId", stored.full_id),)
         try:
             await writer.delete(version, headers)
         except ImportFailure as failure:
             if "object lock" not in str(failure):
-                raise self._explained(failure) from None
+                raise self._with_clearer_message(failure) from None
             # The source could delete the version, so its legal hold was lifted there.
             await self._put(stored, "legal-hold", legal_hold_body("OFF"))
             await writer.delete(version, headers)
@@ -220,14 +231,17 @@ class Transfers:
                 if checksum is not None and not part_count(checksum[1]):
                     headers[checksum[0].header] = checksum[1]
                 # Ostraka then verifies the data against what the source's client uploaded.
-                if _MD5.fullmatch(version.etag) and headers.get(ENCRYPTION, AES256) == AES256:
+                if (
+                    _MD5_PATTERN.fullmatch(version.etag)
+                    and headers.get(ENCRYPTION_HEADER, AES256) == AES256
+                ):
                     headers["content-md5"] = encode_base64(bytes.fromhex(version.etag))
                 body, size_bytes = self._throttle.paced(pieces), version.size_bytes
                 multipart.require_unchanged(response, version)
                 multipart.require_size(response, size_bytes)
                 if "content-length" not in response.headers:
-                    body = multipart.counted(body, size_bytes)
-                with multipart.reporting_missing_class(headers):
+                    body = multipart.size_checked(body, size_bytes)
+                with multipart.detect_missing_storage_class(headers):
                     await bucket.writer(version.key).put(headers, body, size_bytes)
 
         await bucket.destination.retry(attempt)
@@ -251,19 +265,25 @@ class Transfers:
         listed = (version.headers or {}).items()
         headers = {name: value for name, value in listed if name.startswith(METADATA_PREFIX)}
         headers.update(response)
-        for name in (MODE, UNTIL, HOLD) if LOCK.name in self._bucket.source.skipped else ():
+        for name in (
+            (LOCK_MODE_HEADER, RETAIN_UNTIL_HEADER, LEGAL_HOLD_HEADER)
+            if LOCK.name in self._bucket.source.skipped
+            else ()
+        ):
             headers.pop(name, None)
-        tags = await self.attributes.read_counted_tags(version, headers)
+        tags = await self.attributes.read_tags_if_present(version, headers)
         require_valid_attributes(headers, tags, self.features)
         copied = headers_for_copy(headers, tags)
-        if KEY_ID in copied:
-            await self._checks.require_kms_key(copied[KEY_ID])
+        if KEY_ID_HEADER in copied:
+            await self._checks.require_kms_key(copied[KEY_ID_HEADER])
         if copied.get(STORAGE_CLASS) in self._missing_classes:
             del copied[STORAGE_CLASS]
-        if _MINIO_METADATA in " ".join(headers):
-            self._report.tally(Outcome.NOTE, "MinIO's metadata", _DROPPED_METADATA, version.key)
+        if _MINIO_METADATA_PREFIX in " ".join(headers):
+            self._report.tally(
+                Outcome.NOTE, "MinIO's metadata", _DROPPED_METADATA_MESSAGE, version.key
+            )
         if any(not copied[name].isascii() and name.startswith(METADATA_PREFIX) for name in copied):
-            self._report.tally(Outcome.NOTE, "metadata", _ENCODED_METADATA, version.key)
+            self._report.tally(Outcome.NOTE, "metadata", _ENCODED_METADATA_MESSAGE, version.key)
         return copied
 
     async def _read_first_byte(self, version: SourceVersion) -> dict[str, str]:
@@ -284,7 +304,10 @@ class Transfers:
         return response.headers
 
     async def _put(self, stored: StoredVersion, attribute: str, body: bytes) -> None:
-        headers = {**self._bucket.import_headers(stored.source_id), BYPASS: "true"}
+        headers = {
+            **self._bucket.import_headers(stored.source_id),
+            BYPASS_GOVERNANCE_HEADER: "true",
+        }
         version = (("versionId", stored.full_id),)
         await self._bucket.writer(stored.key).put_attribute(attribute, version, body, headers)
 
@@ -299,17 +322,17 @@ class Transfers:
             IMPORT_HEADER: format_import_header(ImportRequest(source_id, imported)),
         }
 
-    def _explained(self, failure: ImportFailure) -> ImportFailure:
+    def _with_clearer_message(self, failure: ImportFailure) -> ImportFailure:
         """Replace the errors whose S3 messages would mislead the user."""
         is_from_source = str(failure).startswith(self._bucket.source.store.name)
         if failure.status == HTTPStatus.PRECONDITION_FAILED:
             if is_from_source:
                 return ImportFailure(multipart.CHANGED_IN_SOURCE, is_transient=True)
             return ImportFailure(WRITTEN_IN_OSTRAKA)
-        if failure.code in _ADVICE:
-            return failure.with_advice(_ADVICE[failure.code])
+        if failure.code in _ADVICE_BY_ERROR_CODE:
+            return failure.with_advice(_ADVICE_BY_ERROR_CODE[failure.code])
         if is_from_source and failure.is_denied:
-            return failure.with_advice(_READ_DENIED)
+            return failure.with_advice(_READ_DENIED_ADVICE)
         if is_from_source and failure.code in ("InvalidRequest", "InvalidArgument"):
             return failure.with_advice("If it uses SSE-C, copy it with a client that has the key.")
         if failure.code in _DIGEST_ERRORS:

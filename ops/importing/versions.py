@@ -5,8 +5,8 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 from urllib.parse import quote, urlencode
 
-from gateway.domain.encryption import ENCRYPTION, KEY_ID
-from gateway.domain.imports import VersionOrigin, state_digest
+from gateway.domain.encryption import ENCRYPTION_HEADER, KEY_ID_HEADER
+from gateway.domain.imports import VersionOrigin, tags_and_lock_digest
 from gateway.domain.tags import Tags
 from gateway.domain.versions import (
     NULL_VERSION,
@@ -21,14 +21,21 @@ from gateway.s3.checksums import ALGORITHM_BY_HEADER, ChecksumAlgorithm, Checksu
 from gateway.s3.headers import METADATA_PREFIX, parse_iso8601
 
 STORAGE_CLASS: Final = "x-amz-storage-class"
-MODE: Final = "x-amz-object-lock-mode"
-UNTIL: Final = "x-amz-object-lock-retain-until-date"
-HOLD: Final = "x-amz-object-lock-legal-hold"
+LOCK_MODE_HEADER: Final = "x-amz-object-lock-mode"
+RETAIN_UNTIL_HEADER: Final = "x-amz-object-lock-retain-until-date"
+LEGAL_HOLD_HEADER: Final = "x-amz-object-lock-legal-hold"
 _COPIED_HEADERS: Final = frozenset(
     {
         *("cache-control", "content-disposition", "content-encoding", "content-language"),
         *("content-type", "expires", "x-amz-website-redirect-location"),
-        *(STORAGE_CLASS, ENCRYPTION, KEY_ID, MODE, UNTIL, HOLD),
+        *(
+            STORAGE_CLASS,
+            ENCRYPTION_HEADER,
+            KEY_ID_HEADER,
+            LOCK_MODE_HEADER,
+            RETAIN_UNTIL_HEADER,
+            LEGAL_HOLD_HEADER,
+        ),
     }
 )
 _MINIO_KEY_PREFIX: Final = "arn:aws:kms:"
@@ -113,11 +120,14 @@ def token_and_order(version_id: str, *, is_ostraka: bool) -> tuple[bytes, int | 
     return sha256(version_id.encode()).digest()[:RANDOM_SIZE_BYTES], None
 
 
-def state_of(headers: Mapping[str, str], tags: Tags) -> bytes:
+def source_state_digest(headers: Mapping[str, str], tags: Tags) -> bytes:
     """Return the digest of a source version's tags and lock, to compare with a stored `state`."""
-    mode, until_ms = headers.get(MODE), parse_iso8601(headers.get(UNTIL, ""))
+    mode, until_ms = (
+        headers.get(LOCK_MODE_HEADER),
+        parse_iso8601(headers.get(RETAIN_UNTIL_HEADER, "")),
+    )
     retention = (mode.upper(), until_ms) if mode and until_ms is not None else None
-    return state_digest(tags, retention, headers.get(HOLD, "").upper() == "ON")
+    return tags_and_lock_digest(tags, retention, headers.get(LEGAL_HOLD_HEADER, "").upper() == "ON")
 
 
 def headers_for_copy(headers: Mapping[str, str], tags: Tags) -> dict[str, str]:
@@ -127,10 +137,10 @@ def headers_for_copy(headers: Mapping[str, str], tags: Tags) -> dict[str, str]:
         for name, value in headers.items()
         if name.startswith(METADATA_PREFIX) or (name in _COPIED_HEADERS and value)
     }
-    for name in copied.keys() & {MODE, HOLD}:
+    for name in copied.keys() & {LOCK_MODE_HEADER, LEGAL_HOLD_HEADER}:
         copied[name] = copied[name].upper()
-    if KEY_ID in copied:
-        copied[KEY_ID] = kms_key_name(copied[KEY_ID])
+    if KEY_ID_HEADER in copied:
+        copied[KEY_ID_HEADER] = kms_key_name(copied[KEY_ID_HEADER])
     if tags:
         copied["x-amz-tagging"] = urlencode(tags, quote_via=quote)
     return copied

@@ -354,12 +354,12 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
 
     def add_failures(self, job: str, failures: JobStatus) -> None:
         """Copy a job's failure count and last error into the status of the job named `job`."""
-        field = "last_seen" if job == "sightings" else _FIELDS[job]
+        field = "last_seen" if job == "sightings" else _FIELD_BY_JSON_NAME[job]
         status = getattr(self, field) or JobStatus()
         setattr(self, field, msgspec.structs.replace(status, **msgspec.structs.asdict(failures)))
 
 
-_FIELDS = dict(
+_FIELD_BY_JSON_NAME = dict(
     zip(JobStatuses.__struct_encode_fields__, JobStatuses.__struct_fields__, strict=True)
 )
 
@@ -370,12 +370,12 @@ async def read_job_statuses(metastore: Metastore) -> JobStatuses:
     jobs = JobStatuses()
     for kv in page.kvs:
         name = kv.key[len(PROGRESS) :].decode()
-        if kv.key == LAST_SEEN_KEY or name not in _FIELDS:
+        if kv.key == LAST_SEEN_KEY or name not in _FIELD_BY_JSON_NAME:
             continue
         try:
             one = msgspec.convert({name: msgspec.json.decode(kv.value)}, JobStatuses, strict=False)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             log.warning("ignoring the published status of job %s: %s", name, error)
         else:
-            setattr(jobs, _FIELDS[name], getattr(one, _FIELDS[name]))
+            setattr(jobs, _FIELD_BY_JSON_NAME[name], getattr(one, _FIELD_BY_JSON_NAME[name]))
     return jobs

@@ -8,7 +8,7 @@ from ops.config.process_settings import NO_ENCRYPTION, EncryptionSettings
 from ops.keeper.bucket_history.job import BucketHistoryJob
 from ops.keeper.bucket_history.rewind import POLL_SECONDS as REWIND_POLL_SECONDS
 from ops.keeper.bucket_history.rewind import Rewinder
-from ops.keeper.buckets.accounting import PUBLISH_SECONDS, BucketAccounting
+from ops.keeper.buckets.accounting import QUOTA_PUBLISH_INTERVAL_SECONDS, BucketAccounting
 from ops.keeper.buckets.inventory_schedule import InventoryReports
 from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.buckets.size_samples import SizeSamples
@@ -36,7 +36,7 @@ from ops.keeper.repair.epoch_closing import (
     local_drive_conditions_reader,
 )
 from ops.keeper.repair.placement_view import PlacementView
-from ops.keeper.repair.ranges.records import REQUESTS
+from ops.keeper.repair.ranges.records import REQUEST_PREFIX
 from ops.keeper.repair.ranges.roster import REPAIR
 from ops.keeper.repair.repair import Repair, RepairCoordination
 from ops.keeper.repair.scheme_change import ObjectReencoder
@@ -46,7 +46,7 @@ from ops.keeper.runner import Job, Step
 from ops.keeper.scrub.scrub import Scrub
 from ops.keeper.speeds import monitor as speeds
 from ops.store.clients import Clients, build_context
-from ops.store.drive_rest import is_rest_time
+from ops.store.drive_rest import should_let_drives_idle
 from ops.store.map_store import MapStore
 from ops.store.metadata_age import DeletionGuard
 from ops.store.time.clock import StoreClock
@@ -55,8 +55,8 @@ from placement.ids import DriveId
 from placement.metastore.key_watch import KeyWatch
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 
-STEADY_SECONDS = 600.0
-"""How long all drives must have been in order before routine jobs let them rest."""
+STEADY_BEFORE_REST_SECONDS = 600.0
+"""How long all drives must have been healthy before routine jobs pause to leave them idle."""
 
 
 class BackgroundJobs:
@@ -255,7 +255,7 @@ class BackgroundJobs:
             partitions_left=totals.partitions_left,
             keepers=self.repair.keeper_count,
         )
-        return self._estimates.with_rate(status, "objects", scan.walked, scan.unwalked)
+        return self._estimates.with_rate(status, "objects", scan.walked, scan.blobs_left_to_scan)
 
     def _slots_of(self, drives: frozenset[DriveId]) -> list[int]:
         return sorted(d.slot for d in self._clients.topology.map.drives if d.drive_id in drives)
@@ -279,24 +279,26 @@ class BackgroundJobs:
 
         return confirmed
 
-    def _is_resting(self) -> bool:
+    def _are_drives_resting(self) -> bool:
         clock, topology = self._clients.clock, self._clients.topology
-        return is_rest_time(clock) and topology.is_steady_since(clock.monotonic() - STEADY_SECONDS)
+        return should_let_drives_idle(clock) and topology.is_steady_since(
+            clock.monotonic() - STEADY_BEFORE_REST_SECONDS
+        )
 
-    def _unless_resting(self, work: Step) -> Step:
-        """Wrap a routine job, so that it starts nothing new while the drives rest."""
+    def _skip_while_drives_rest(self, work: Step) -> Step:
+        """Wrap a routine job, so that it starts no work in the drives' scheduled idle periods."""
         has_more: bool | None = True
 
         async def step() -> bool | None:
             nonlocal has_more
-            if has_more or not self._is_resting():
+            if has_more or not self._are_drives_resting():
                 has_more = await work()
             return has_more
 
         return step
 
     async def _record_last_seen(self) -> None:
-        await (self.last_seen.poll() if self._is_resting() else self.last_seen.work())
+        await (self.last_seen.poll() if self._are_drives_resting() else self.last_seen.work())
 
     async def _sweep(self) -> bool | None:
         if not await self.sweep.is_due():
@@ -315,10 +317,10 @@ class BackgroundJobs:
         """Take a snapshot, unless the metadata is outdated and would supersede a newer copy."""
         await self.guard.refresh()
         # Under `serve`, every commit writes to the drives.
-        is_resting = self._clients.machine is not None and self._is_resting()
+        is_resting = self._clients.machine is not None and self._are_drives_resting()
         return not self.guard.is_behind and await self.snapshot.work(checkpoints=not is_resting)
 
-    def _idle_without(
+    def _build_idle_check(
         self,
         *queues: bytes,
         changes: Sequence[bytes] = (),
@@ -340,11 +342,13 @@ class BackgroundJobs:
 
     def _is_quarantine_idle(self, begun: float) -> bool:
         topology = self._clients.topology
-        return not self.repair.quarantine.waiting and topology.are_nodes_quiet_since(begun)
+        return not self.repair.quarantine.waiting and topology.is_steady_without_repairs_since(
+            begun
+        )
 
     def jobs(self) -> list[Job]:
         """Return the jobs. Moves and the census need the shard scan of the same keeper."""
-        idle_without, scan, ranges = self._idle_without, self.repair.scan, self.repair.ranges
+        idle_without, scan, ranges = self._build_idle_check, self.repair.scan, self.repair.ranges
         collect_garbage = self._guard_with_trusted_metadata(self.garbage.work)
         is_steady_since = self._clients.topology.is_steady_since
         jobs = [
@@ -352,7 +356,9 @@ class BackgroundJobs:
                 "repair",
                 self._repair,
                 every_seconds=0.5,
-                is_idle=idle_without(keys.DAMAGE, changes=[keys.REBUILT], has_work=scan.has_work),
+                is_idle=idle_without(
+                    keys.DAMAGE_MARKS, changes=[keys.METADATA_REBUILT], has_work=scan.has_work
+                ),
             ),
             Job(
                 "ranges",
@@ -360,7 +366,7 @@ class BackgroundJobs:
                 every_seconds=0.0,
                 rest_factor=0.0,
                 # A damage mark leads to a request, which a job that is awake takes up at once.
-                is_idle=idle_without(REQUESTS, keys.DAMAGE, has_work=ranges.has_work),
+                is_idle=idle_without(REQUEST_PREFIX, keys.DAMAGE_MARKS, has_work=ranges.has_work),
                 election=REPAIR,
                 on_every_keeper=True,
             ),
@@ -374,7 +380,7 @@ class BackgroundJobs:
             ),
             Job(
                 "census",
-                self._unless_resting(scan.redundancy.work),
+                self._skip_while_drives_rest(scan.redundancy.work),
                 every_seconds=5.0,
                 election=REPAIR,
             ),
@@ -382,13 +388,13 @@ class BackgroundJobs:
             Job("re-encoding", self.reencode.work, 1.0, is_idle=idle_without(keys.REDUCED_WIDTH)),
             Job(
                 "sweep",
-                self._unless_resting(self._sweep),
+                self._skip_while_drives_rest(self._sweep),
                 min(SWEEP_POLL_SECONDS, self.sweep.every_seconds),
                 self.sweep.first_after_seconds,
             ),
             Job(
                 "scrub",
-                self._unless_resting(self.scrub.work),
+                self._skip_while_drives_rest(self.scrub.work),
                 self.scrub.every_seconds,
                 first_after_seconds=2.0,
                 drop=self.scrub.close,
@@ -412,7 +418,7 @@ class BackgroundJobs:
                     speeds.STEP_ASIDE_SECONDS if self.speeds.should_step_aside else 0
                 ),
             ),
-            Job("accounting", self.accounting.work, every_seconds=PUBLISH_SECONDS),
+            Job("accounting", self.accounting.work, every_seconds=QUOTA_PUBLISH_INTERVAL_SECONDS),
             Job("lifecycle", self.lifecycle.work, every_seconds=self.lifecycle.every_seconds),
             Job(
                 "bucket-history",

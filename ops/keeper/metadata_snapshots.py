@@ -22,9 +22,9 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.snapshots import (
-    CHANGES,
     COMPLETE_SNAPSHOTS_KEPT,
-    PAGES,
+    PART_KIND_CHANGES,
+    PART_KIND_PAGES,
     PART_SIZE_BYTES,
     KeyChange,
     MetadataRebuiltRecord,
@@ -68,27 +68,27 @@ from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 from storage_node.interface import SNAPSHOT_ID_SUFFIX
 
 EVERY_SECONDS = 86_400.0
-LOG_SECONDS_MAX = 30.0
+FLUSH_DELAY_SECONDS_MAX = 30.0
 """The maximum delay before a metadata change reaches the drives."""
 POLL_SECONDS_MAX = 5.0
 FIRST_RUN_INTERVAL_DIVISOR = 17_280
-FIRST_SECONDS_MAX = 600.0
+FIRST_RUN_DELAY_SECONDS_MAX = 600.0
 """The longest delay before the job's first run. Changes from before a crash are copied only
 then.
 """
-FINISH_SECONDS = 5.0
+SHUTDOWN_TIMEOUT_SECONDS = 5.0
 """How long a stopping keeper tries to write the last changes."""
-GAP_SECONDS_MAX = 300.0
+FORCED_SNAPSHOT_WAIT_SECONDS_MAX = 300.0
 """The cap on the wait between snapshots that are forced by compaction of uncopied changes.
 
 The wait is proportional to the size of the last snapshot.
 """
-GAP_BYTES_PER_SECOND = 1 << 20
-CHECKPOINT_SECONDS = 30.0
+FORCED_SNAPSHOT_BYTES_PER_SECOND = 1 << 20
+CHECKPOINT_INTERVAL_SECONDS = 30.0
 VERIFY_WAIT_SECONDS = 1.0
-"""How long a step waits for the key verification before it continues to copy changes."""
+"""How long a step waits for the check that a snapshot has all keys, before it copies changes."""
 PAGE_KEYS = 256
-PRUNED_AT_ONCE = 50
+PARTS_PRUNED_PER_STEP = 50
 _FIRST_KEY = b"\x00"
 
 log = logging.getLogger("ostraka.keeper.snapshot")
@@ -140,12 +140,12 @@ class SnapshotWriter:
         self._clock = clock
         self._randomness = randomness
         self._every_seconds = snapshot_interval_seconds()
-        self._log_seconds = min(LOG_SECONDS_MAX, self._every_seconds / 10)
+        self._log_seconds = min(FLUSH_DELAY_SECONDS_MAX, self._every_seconds / 10)
         self._poll_seconds = min(POLL_SECONDS_MAX, self._every_seconds / 50)
-        self._gap_seconds = min(GAP_SECONDS_MAX, self._every_seconds / 10)
+        self._gap_seconds = min(FORCED_SNAPSHOT_WAIT_SECONDS_MAX, self._every_seconds / 10)
         self.pause_seconds = self._poll_seconds
         self.first_after_seconds = min(
-            FIRST_SECONDS_MAX, self._every_seconds / FIRST_RUN_INTERVAL_DIVISOR
+            FIRST_RUN_DELAY_SECONDS_MAX, self._every_seconds / FIRST_RUN_INTERVAL_DIVISOR
         )
         self._pending: _PendingChanges | None = None
         self._polled_at = self._checkpoint_at = -1e9
@@ -181,9 +181,9 @@ class SnapshotWriter:
             return False
 
     async def finish(self) -> None:
-        """Write all pending changes and finish the current snapshot, within `FINISH_SECONDS`."""
+        """Write all pending changes and finish the current snapshot, within `SHUTDOWN_TIMEOUT_SECONDS`."""
         writing = asyncio.ensure_future(self._finish())
-        await asyncio.wait({writing}, timeout=FINISH_SECONDS)
+        await asyncio.wait({writing}, timeout=SHUTDOWN_TIMEOUT_SECONDS)
         if self._verification is not None:
             self._verification.cancel()
         if not writing.done():
@@ -210,7 +210,9 @@ class SnapshotWriter:
             await self._buffer_new_changes(state, revision)
         except RevisionCompacted:
             self._pending = None
-            gap_seconds = min(self._gap_seconds, state.size_bytes / GAP_BYTES_PER_SECOND)
+            gap_seconds = min(
+                self._gap_seconds, state.size_bytes / FORCED_SNAPSHOT_BYTES_PER_SECOND
+            )
             if snapshot_age_seconds(state, self._clock.now_ms()) < gap_seconds:
                 return False
             log.info(
@@ -245,7 +247,7 @@ class SnapshotWriter:
 
     async def _load_state(self) -> tuple[SnapshotState | None, int]:
         found, cluster, held = await self._metastore.get_many(
-            [keys.SNAPSHOT, CLUSTER, keys.REBUILT]
+            [keys.SNAPSHOT, CLUSTER, keys.METADATA_REBUILT]
         )
         with contextlib.suppress(RecordError):  # the deletion guard reports a damaged record
             if held is not None and decode(MetadataRebuiltRecord, held.value).behind:
@@ -279,7 +281,7 @@ class SnapshotWriter:
         now_ms = self._clock.now_ms()
         if before is None:
             state = SnapshotState(
-                chain=self._new_chain(),
+                chain=self._new_chain_id(),
                 number=await self._highest_snapshot_number() + 1,
                 started_ms=now_ms,
                 logged=present,
@@ -287,7 +289,7 @@ class SnapshotWriter:
             )
         else:
             state = SnapshotState(
-                chain=self._new_chain(),
+                chain=self._new_chain_id(),
                 number=before.number + 1,
                 started_ms=now_ms,
                 logged=present if gap else before.logged,
@@ -301,7 +303,7 @@ class SnapshotWriter:
             )
         return state, await self._put_state(state, revision)
 
-    def _new_chain(self) -> bytes:
+    def _new_chain_id(self) -> bytes:
         return self._randomness.token(16 - len(SNAPSHOT_ID_SUFFIX)) + SNAPSHOT_ID_SUFFIX
 
     async def _put_state(self, state: SnapshotState, revision: int) -> int:
@@ -332,7 +334,7 @@ class SnapshotWriter:
     ) -> None:
         """Save that recent revisions had nothing to copy, so compacting them causes no gap."""
         now = self._clock.monotonic()
-        if pending.changes or now < self._checkpoint_at + CHECKPOINT_SECONDS:
+        if pending.changes or now < self._checkpoint_at + CHECKPOINT_INTERVAL_SECONDS:
             return
         if pending.last == state.logged or pending.last == revision == state.logged + 1:
             return  # no new revision, other than that of the last checkpoint
@@ -449,7 +451,7 @@ class SnapshotWriter:
             told=pending.last,
         )
         await self._store_and_commit_part(
-            state, revision, CHANGES, pending.changes, pending.last, after
+            state, revision, PART_KIND_CHANGES, pending.changes, pending.last, after
         )
         self._pending = None
         if after.is_restorable:
@@ -486,7 +488,7 @@ class SnapshotWriter:
             paged_revision=read_at,
             keys=state.keys + len(found),
         )
-        await self._store_and_commit_part(state, revision, PAGES, found, read_at, after)
+        await self._store_and_commit_part(state, revision, PART_KIND_PAGES, found, read_at, after)
 
     # -- writing and deleting -------------------------------------------------------------------
 
@@ -511,7 +513,8 @@ class SnapshotWriter:
             after,
             parts=state.parts + 1,
             size_bytes=state.size_bytes + len(data),
-            log_size_bytes=state.log_size_bytes + (len(data) if kind == CHANGES and changes else 0),
+            log_size_bytes=state.log_size_bytes
+            + (len(data) if kind == PART_KIND_CHANGES and changes else 0),
         )
 
         def build(ref: BlobRef) -> SnapshotPart:
@@ -535,7 +538,7 @@ class SnapshotWriter:
 
         async def publish(made: SnapshotPart, value: bytes, stored: StoredBlob) -> SnapshotState:
             blob = made.data.blob
-            changes_before = blob if kind == CHANGES else state.changes_before
+            changes_before = blob if kind == PART_KIND_CHANGES else state.changes_before
             new_state = msgspec.structs.replace(after, before=blob, changes_before=changes_before)
             compares = (key_unchanged_condition(keys.SNAPSHOT, revision), *stored.compares)
             writes = (Put(key, value), Put(keys.SNAPSHOT, encode(new_state)), *stored.puts)
@@ -561,10 +564,12 @@ class SnapshotWriter:
     async def _prune_expired_snapshots(self, state: SnapshotState) -> bool:
         """Queue a batch of parts of expired snapshots as garbage. Return whether there were any."""
         end = keys.snapshot_parts_prefix(oldest_number_to_keep(state))
-        page = await self._metastore.range(Range(keys.SNAPSHOT_PARTS, end, limit=PRUNED_AT_ONCE))
+        page = await self._metastore.range(
+            Range(keys.SNAPSHOT_PARTS, end, limit=PARTS_PRUNED_PER_STEP)
+        )
         if not page.kvs:
             return False
-        (rebuilt,) = await self._metastore.get_many([keys.REBUILT])
+        (rebuilt,) = await self._metastore.get_many([keys.METADATA_REBUILT])
         if rebuilt is not None:
             return False  # keep old snapshots until an operator confirms the rebuild
         writes: list[Operation] = []

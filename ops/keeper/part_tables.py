@@ -12,7 +12,7 @@ from gateway.objects.manifest import decode_parts
 
 CACHED_PARTS_MAX = 8_000_000
 """The most parts whose ids are cached, which take 64 MB."""
-_START_SIZE_BYTES = 8
+_ID_PREFIX_SIZE_BYTES = 8
 _TABLE_OVERHEAD_PARTS = 32
 
 
@@ -62,4 +62,4 @@ class PartTableCache:
 
 
 def _blob_id_prefix(blob: bytes) -> int:
-    return int.from_bytes(blob[:_START_SIZE_BYTES], "big")
+    return int.from_bytes(blob[:_ID_PREFIX_SIZE_BYTES], "big")

@@ -22,16 +22,16 @@ class _JobRateState(msgspec.Struct):
     at: float
     done: float
     per_second: float = 0.0
-    most_left: float = 0.0
+    peak_backlog: float = 0.0
     """The largest backlog since the job last had nothing left."""
 
     def part(self, left: float | None) -> float | None:
         """Return the completed fraction of the largest backlog, or None if there is no backlog."""
         if not left:
-            self.most_left = 0.0
+            self.peak_backlog = 0.0
             return None
-        self.most_left = max(self.most_left, left)
-        return round(1 - left / self.most_left, 3)
+        self.peak_backlog = max(self.peak_backlog, left)
+        return round(1 - left / self.peak_backlog, 3)
 
     def sample(self, now: float, done: float) -> float:
         """Record the work done so far, and return the smoothed rate per second."""

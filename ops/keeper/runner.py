@@ -19,7 +19,7 @@ from placement.runtime.supervised_tasks import is_being_cancelled
 REST_FACTOR = 0.5
 """The pause after each step of a job, as a fraction of its duration. It leaves time for clients."""
 FAILURE_PAUSE_SECONDS = 2.0
-WAKE_SECONDS = 0.5
+IDLE_CHECK_INTERVAL_SECONDS = 0.5
 """How often `is_idle` of the sleeping jobs is evaluated. No job has a shorter interval."""
 
 ERROR_LENGTH_MAX = 300
@@ -113,10 +113,12 @@ class Keeper:
                 await woken.wait()
 
     async def _wake_jobs(self) -> None:
-        """Wake the jobs that are no longer idle, and at intervals all, whose reads then batch."""
+        """Wake sleeping jobs that have work. Periodically wake all, to batch their reads."""
         period = self._clock.monotonic() // SAFETY_POLL_SECONDS
         while True:
-            await self._clock.sleep(pause_until_tick(self._clock.monotonic(), WAKE_SECONDS))
+            await self._clock.sleep(
+                pause_until_tick(self._clock.monotonic(), IDLE_CHECK_INTERVAL_SECONDS)
+            )
             previous, period = period, self._clock.monotonic() // SAFETY_POLL_SECONDS
             for woken, is_idle in list(self._sleepers.items()):
                 if period != previous or not is_idle():

@@ -9,11 +9,11 @@ import msgspec
 from placement.errors import PlacementError
 from placement.runtime.clock import Clock
 
-PAUSE_SECONDS: Final = (1.0, 60.0)
+BACKOFF_RANGE_SECONDS: Final = (1.0, 60.0)
 """The initial and the maximum back-off after a failed round."""
-WAIT_SECONDS: Final = 1.0
+ROUND_WAIT_SECONDS: Final = 1.0
 """How long `wait` blocks on running rounds before the job can start others."""
-DETACHED_MAX: Final = 64
+DETACHED_ROUNDS_MAX: Final = 64
 """The most slow rounds that may continue alongside later rounds of their targets."""
 
 
@@ -46,7 +46,7 @@ class TargetWorkers:
 
         Return False if it has no round, or too many rounds are already detached.
         """
-        if name not in self._tasks or len(self._detached) >= DETACHED_MAX:
+        if name not in self._tasks or len(self._detached) >= DETACHED_ROUNDS_MAX:
             return False
         self._detached.append((name, self._tasks.pop(name)))
         return True
@@ -60,7 +60,7 @@ class TargetWorkers:
             if self._tasks:
                 await asyncio.wait(
                     self._tasks.values(),
-                    timeout=WAIT_SECONDS,
+                    timeout=ROUND_WAIT_SECONDS,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
         except asyncio.CancelledError:
@@ -80,12 +80,12 @@ class TargetWorkers:
     def reset_backoff(self, name: str) -> None:
         self._pauses.pop(name, None)
 
-    def pause(self, name: str, *, progressed: bool) -> bool:
+    def back_off(self, name: str, *, progressed: bool) -> bool:
         """Back off after a failed round, and return whether this is the first consecutive failure.
 
         If the round `progressed`, the delay restarts at its minimum.
         """
-        first, longest = PAUSE_SECONDS
+        first, longest = BACKOFF_RANGE_SECONDS
         before = self._pauses.get(name)
         seconds = first if before is None or progressed else min(2 * before.seconds, longest)
         self._pauses[name] = _BackoffState(seconds, self._clock.monotonic() + seconds)
@@ -109,7 +109,7 @@ class TargetWorkers:
             failures.append(failure)
             # a placement error is not specific to this target
             if not isinstance(failure, PlacementError):
-                self.pause(name, progressed=False)
+                self.back_off(name, progressed=False)
         if failures:
             raise failures[0]
         return any(each.result() for _, each in ended)

@@ -25,7 +25,7 @@ from ops.admin.drives.plans import max_shards_per_domain, redundancy_warnings
 from ops.config.cluster_ports import machine_addresses
 from ops.config.credentials import validate_credentials
 from ops.config.errors import ConfigError
-from ops.config.keep_times import DEFAULT_KEEP_OFFER
+from ops.config.keep_times import DEFAULT_HISTORY_SUGGESTION
 from ops.errors import OperationFailed
 from ops.machine import certificates
 from ops.machine.directory import (
@@ -87,12 +87,12 @@ from placement.schemes import Scheme
 BUSY_POLL_SECONDS = 0.3
 IDLE_POLL_SECONDS = 3.0
 """How long the agent waits before it checks the machine again, if there was nothing to do."""
-CONNECT_SECONDS = 60.0
+CONNECT_ATTEMPT_SECONDS = 60.0
 """The interval between checks of the certificate while etcd is unreachable."""
-INIT_SECONDS = 30.0
-REGISTRATION_SECONDS = 10.0
+CLUSTER_INIT_TIMEOUT_SECONDS = 30.0
+DRIVE_REGISTRATION_WAIT_SECONDS = 10.0
 """How long new drives wait for the machine's other drives, so that shards move only once."""
-ERROR_DELAY_SECONDS = 10.0
+ERROR_LOG_DELAY_SECONDS = 10.0
 """An error is logged only after it has lasted this long, because many are transient."""
 _log = logging.getLogger("ostraka.machine")
 
@@ -157,7 +157,7 @@ async def _connect_to_cluster(
     while True:
         renew_certificate(directory, settings, clock.now_ns())
         try:
-            async with asyncio.timeout(CONNECT_SECONDS):
+            async with asyncio.timeout(CONNECT_ATTEMPT_SECONDS):
                 return await open_cluster(
                     directory.cluster_settings(), clock, SystemRandomness(), cluster_id=cluster_id
                 )
@@ -226,11 +226,11 @@ class Agent:
             await asyncio.sleep(BUSY_POLL_SECONDS if busy else pause)
 
     def _log_lasting_error(self, message: str) -> None:
-        """Log an error once, after it has lasted for `ERROR_DELAY_SECONDS`."""
+        """Log an error once, after it has lasted for `ERROR_LOG_DELAY_SECONDS`."""
         now = self._clock.monotonic()
         if message != self._last_error:
             self._last_error, self._error_since = message, now
-        elif now - self._error_since > ERROR_DELAY_SECONDS:
+        elif now - self._error_since > ERROR_LOG_DELAY_SECONDS:
             self._error_since = math.inf
             _log.warning("still retrying after an error: %s", message)
 
@@ -458,7 +458,7 @@ class Agent:
         self._new_drives_since = min(self._new_drives_since, now) if new else math.inf
         if new:
             is_partial = len(own) < len(self._settings.drives)
-            if is_partial and now - self._new_drives_since < REGISTRATION_SECONDS:
+            if is_partial and now - self._new_drives_since < DRIVE_REGISTRATION_WAIT_SECONDS:
                 return True
             online = online_drives(self._view.drives)
             await self._maps.change(partial(add_drives, records=new, online=online))
@@ -501,11 +501,11 @@ class Agent:
             if settings.scheme
             else scheme_for_machines(records),
             drives=len(records),
-            wait_seconds=INIT_SECONDS,
+            wait_seconds=CLUSTER_INIT_TIMEOUT_SECONDS,
         )
         print_status(f"new cluster: {len(first_map.drives)} drives, scheme {first_map.scheme}")
         if settings.s3.default_keep is None:
-            print_status(DEFAULT_KEEP_OFFER)
+            print_status(DEFAULT_HISTORY_SUGGESTION)
         if len(online) > 1 and max_shards_per_domain(first_map) <= first_map.scheme.m:
             print_status("reads and writes continue if any one machine fails")
             return

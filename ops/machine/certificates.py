@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-_CA_VALIDITY: Final = (
+_CA_VALIDITY_PERIOD: Final = (
     datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC),
     datetime.datetime(9999, 12, 31, 23, 59, 59, tzinfo=datetime.UTC),
 )
@@ -50,7 +50,7 @@ def new_ca(key: bytes) -> bytes:
         decipher_only=False,
     )
     certificate = (
-        _certificate_builder(name, name, private, _CA_VALIDITY)
+        _certificate_builder(name, name, private, _CA_VALIDITY_PERIOD)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
         .sign(private, hashes.SHA256())
@@ -71,7 +71,7 @@ def new_certificate(
     """Issue a machine's certificate in PEM format, for use as TLS server and client."""
     signer, private = x509.load_pem_x509_certificate(ca_certificate), _load_private_key(key)
     hosts = ("127.0.0.1", address, name) if for_loopback else (address, name)
-    names = [_general_name(text) for text in dict.fromkeys(hosts)]
+    names = [_subject_alternative_name(text) for text in dict.fromkeys(hosts)]
     usage = x509.ExtendedKeyUsage(
         [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     )
@@ -166,10 +166,10 @@ def needs_renewal(certificate: bytes, now_ns: int) -> bool:
 def is_for_address(certificate: bytes, address: str) -> bool:
     extensions = x509.load_pem_x509_certificate(certificate).extensions
     names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    return _general_name(address) in list(names)
+    return _subject_alternative_name(address) in list(names)
 
 
-def _general_name(host: str) -> x509.GeneralName:
+def _subject_alternative_name(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:

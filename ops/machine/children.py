@@ -49,8 +49,8 @@ from placement.rpc.handshake import format_address
 STARTING_POLL_SECONDS: Final = 0.1
 POLL_SECONDS: Final = 1.0
 _STOP_GROUPS: Final = {"gateway": 0, "keeper": 1, "agent": 1, "node": 2, "etcd": 3}
-_STOP_SECONDS: Final = {"gateway": 75.0, "keeper": 35.0, "node": 60.0}
-_STOP_SECONDS_DEFAULT: Final = 20.0
+_STOP_TIMEOUT_SECONDS_BY_CHILD: Final = {"gateway": 75.0, "keeper": 35.0, "node": 60.0}
+_STOP_TIMEOUT_SECONDS_DEFAULT: Final = 20.0
 _PRIVATE_VARIABLES: Final = (
     ROOT_ACCESS_KEY,
     ROOT_SECRET_KEY,
@@ -118,7 +118,7 @@ class Machine:
         wanted: dict[str, _Program] = {}
         if self._should_run_etcd_member(state):
             wanted["etcd"] = lambda _: run_member(directory, settings, state)
-        if not self._supervisor.has_child("node") and not self._etcd_listens():
+        if not self._supervisor.has_child("node") and not self._is_etcd_listening():
             if time.monotonic() > self._warn_at:
                 self._warn_at = math.inf
                 print_error(ETCD_UNREACHABLE_MESSAGE)
@@ -147,8 +147,8 @@ class Machine:
             run,
             stop_group=_STOP_GROUPS[name],
             stop_signal=signal.SIGTERM,
-            stop_seconds=_STOP_SECONDS.get(name, _STOP_SECONDS_DEFAULT),
-            kill_wait_seconds=_STOP_SECONDS_DEFAULT,
+            stop_seconds=_STOP_TIMEOUT_SECONDS_BY_CHILD.get(name, _STOP_TIMEOUT_SECONDS_DEFAULT),
+            kill_wait_seconds=_STOP_TIMEOUT_SECONDS_DEFAULT,
             owns_drives=name == "node",
             reopens_logs=name in ("gateway", "keeper"),
         )
@@ -182,7 +182,7 @@ class Machine:
     def _client_settings(self) -> ClusterSettings:
         """Return how the gateway and the keeper reach the cluster. Raises ConfigError."""
         settings = self._settings
-        cluster = self._directory.cluster_settings_with(settings.database)
+        cluster = self._directory.cluster_settings_with_database(settings.database)
         address = format_address(settings.address, settings.internal_port("node"))
         return msgspec.structs.replace(cluster, own_node_address=address)
 
@@ -263,7 +263,7 @@ class Machine:
             f"the {directory.cluster_key.name} that was in {directory.path}"
         )
 
-    def _etcd_listens(self) -> bool:
+    def _is_etcd_listening(self) -> bool:
         urls = self._directory.endpoints.read_text().split()
         return any(accepts_connections(url, 0.2) for url in urls)
 

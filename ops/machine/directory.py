@@ -330,13 +330,15 @@ class MachineDirectory:
             settings, node_ca=str(self.ca_certificate), machine_directory=str(self.path)
         )
 
-    def cluster_settings_with(self, database: StoredDatabase | None) -> ClusterSettings:
-        """Return the `cluster_settings` of the gateway and the keeper. Raises ConfigError."""
+    def cluster_settings_with_database(self, database: StoredDatabase | None) -> ClusterSettings:
+        """Return the settings for connecting to etcd and to `database`. Raises ConfigError."""
         if database is None:
             return self.cluster_settings()
-        return msgspec.structs.replace(self.cluster_settings(), database=self.address_of(database))
+        return msgspec.structs.replace(
+            self.cluster_settings(), database=self.resolve_database_address(database)
+        )
 
-    def address_of(self, database: StoredDatabase) -> DatabaseAddress:
+    def resolve_database_address(self, database: StoredDatabase) -> DatabaseAddress:
         ca_file = str(self.database_ca) if database.ca else ""
         return database_address(database.url, database.password, ca_file)
 

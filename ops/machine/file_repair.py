@@ -33,9 +33,9 @@ from placement.rpc.handshake import KEY_SIZE_BYTES, parse_address
 from placement.runtime.clock import SystemClock
 from storage_node.formats.checked_fields import has_checksum
 
-CHECK_SECONDS: Final = 1.0
-_URL: Final = re.compile(rb"https://[\w.:\[\]%-]+:\d{1,5}")
-_COPY_FROM_PEER: Final = (
+CHECK_INTERVAL_SECONDS: Final = 1.0
+_ENDPOINT_URL_PATTERN: Final = re.compile(rb"https://[\w.:\[\]%-]+:\d{1,5}")
+_COPY_FROM_PEER_ADVICE: Final = (
     "Copy it from another machine of the cluster, where it is the same, or restore it from a backup"
 )
 
@@ -85,7 +85,7 @@ class FileRepairMonitor:
         """
         if not now and self._clock.monotonic() < self._check_at:
             return
-        self._check_at = self._clock.monotonic() + CHECK_SECONDS
+        self._check_at = self._clock.monotonic() + CHECK_INTERVAL_SECONDS
         try:
             contents = [_read(path) for path in _watched_files(self._directory)]
             if contents != self._verified:
@@ -124,17 +124,17 @@ class _FileRepairPass:
         self._require_intact_file(
             directory.cluster_key,
             lambda key: _verify_cluster_key(key, state),
-            f"{_COPY_FROM_PEER} with `ostraka admin backup restore FILE {directory.path}`",
+            f"{_COPY_FROM_PEER_ADVICE} with `ostraka admin backup restore FILE {directory.path}`",
         )
         ca_certificate = self._require_intact_file(
             directory.ca_certificate,
             lambda pem: certificates.verify_issuer(pem, pem),
-            _COPY_FROM_PEER,
+            _COPY_FROM_PEER_ADVICE,
         )
         self._require_intact_file(
             directory.ca_key,
             lambda key: certificates.verify_key(key, ca_certificate),
-            _COPY_FROM_PEER,
+            _COPY_FROM_PEER_ADVICE,
         )
         self._repair_certificate(settings, ca_certificate)
         self._repair_endpoints(settings, state)
@@ -206,7 +206,7 @@ class _FileRepairPass:
     def _repair_endpoints(self, settings: MachineSettings, state: MachineState) -> None:
         directory = self._directory
         lines = (_read(directory.endpoints) or b"").split()
-        is_list = bool(lines) and all(map(_URL.fullmatch, lines))
+        is_list = bool(lines) and all(map(_ENDPOINT_URL_PATTERN.fullmatch, lines))
         listed = [line.decode() for line in lines] if is_list else []
         try:
             copy = decode_checksummed_json(

@@ -28,8 +28,8 @@ from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import Clock
 
 POLL_SECONDS = 1.0
-REPORT_SECONDS = 30.0
-_EXIT_SECONDS = 180.0
+REPORT_INTERVAL_SECONDS = 30.0
+_EXIT_TIMEOUT_SECONDS = 180.0
 
 
 class DrainProgress:
@@ -50,7 +50,7 @@ class DrainProgress:
         if not shards_left:
             is_new, self._reported_end = not self._reported_end, True
             return "all shards are moved; waiting for the keeper to verify them" if is_new else ""
-        if now - self._reported_at < REPORT_SECONDS:
+        if now - self._reported_at < REPORT_INTERVAL_SECONDS:
             return ""
         self._reported_at = now
         moved = self._peak - shards_left
@@ -188,7 +188,7 @@ async def _hand_over_member(
 async def _await_exit(directory: MachineDirectory) -> None:
     """Wait until the machine's processes have exited and released the directory."""
     try:
-        async with asyncio.timeout(_EXIT_SECONDS):
+        async with asyncio.timeout(_EXIT_TIMEOUT_SECONDS):
             while directory.is_running():  # noqa: ASYNC110 - a lock has no event
                 await asyncio.sleep(POLL_SECONDS / 4)
     except TimeoutError:

@@ -26,7 +26,7 @@ from ops.config.quantities import parse_size
 from ops.machine.directory import MachineSettings, StoredDatabase
 from placement.schemes import Scheme
 
-_ETCD_MEMBERS: Final = (1, 3, 5)
+_ALLOWED_ETCD_MEMBER_COUNTS: Final = (1, 3, 5)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -206,7 +206,7 @@ def _with_absolute_path(option: str, value: Any) -> Any:
     return value
 
 
-def new_machine(drives: Sequence[str]) -> MachineSettings:
+def new_machine_settings(drives: Sequence[str]) -> MachineSettings:
     return MachineSettings(name=socket.gethostname(), address="", drives=list(drives))
 
 
@@ -256,7 +256,7 @@ def apply_changes(settings: MachineSettings, changes: SettingChanges) -> Machine
         database=database,
     )
     _check_drives(changes.drives)
-    _check_numbers(settings, options)
+    _check_numeric_options(settings, options)
     if settings.scheme:
         Scheme.parse(settings.scheme)
     settings.s3.to_config(settings.bind, settings.port, settings.admin_port)  # validates them
@@ -300,10 +300,10 @@ def _check_drives(paths: Sequence[str]) -> None:
             raise ConfigError(f"drive {path} is not a directory: mount it first")
 
 
-def _check_numbers(settings: MachineSettings, options: MachineOptions) -> None:
+def _check_numeric_options(settings: MachineSettings, options: MachineOptions) -> None:
     if settings.grace < 0:
         raise ConfigError("--grace must not be negative")
-    if settings.etcd_members not in _ETCD_MEMBERS:
+    if settings.etcd_members not in _ALLOWED_ETCD_MEMBER_COUNTS:
         raise ConfigError("--etcd-members must be 1, 3 or 5")
     if settings.machines < 0 or options.machines == 0:
         raise ConfigError("--machines must be at least 1")

@@ -17,9 +17,9 @@ ETCD_UNREACHABLE_MESSAGE: Final = (
     "--peer for each. Also check this machine's clock: certificates are rejected when it is more "
     "than an hour off"
 )
-_CONNECT_SECONDS: Final = 3.0
-_NAMED_MAX: Final = 5
-_PAUSE_SECONDS_MAX: Final = 15.0
+_CONNECT_TIMEOUT_SECONDS: Final = 3.0
+_MACHINES_IN_MESSAGE_MAX: Final = 5
+_CHECK_GAP_SECONDS_MAX: Final = 15.0
 """The longest interval between two checks that counts as offline time. A longer one is treated as
 an etcd outage.
 """
@@ -40,14 +40,14 @@ class OfflineMachines:
         self._checked_at = clock.monotonic()
 
     def record_all_online(self) -> None:
-        """Record that the machines of the last check are all online."""
+        """Record that all machines passed to the last `find_lost` call are online."""
         self.find_lost(self._online_at, self._online_at)
 
     def find_lost(self, machines: Iterable[str], online: Collection[str]) -> set[str]:
         """Return the machines that have been offline for longer than the grace period."""
         now = self._clock.monotonic()
         pause, self._checked_at = now - self._checked_at, now
-        if pause > _PAUSE_SECONDS_MAX:
+        if pause > _CHECK_GAP_SECONDS_MAX:
             self._online_at = {
                 name: online_at + pause for name, online_at in self._online_at.items()
             }
@@ -68,9 +68,11 @@ def require_stopped(machines: Mapping[str, str], advice: str) -> None:
     `machines` maps names to addresses. A machine counts as running even if it serves no clients.
     """
     if running := asyncio.run(_find_running(machines)):
-        named = ", ".join(f"{name} ({machines[name]})" for name in running[:_NAMED_MAX])
-        if len(running) > _NAMED_MAX:
-            named += f" and {len(running) - _NAMED_MAX} more"
+        named = ", ".join(
+            f"{name} ({machines[name]})" for name in running[:_MACHINES_IN_MESSAGE_MAX]
+        )
+        if len(running) > _MACHINES_IN_MESSAGE_MAX:
+            named += f" and {len(running) - _MACHINES_IN_MESSAGE_MAX} more"
         verb = "runs" if len(running) == 1 else "run"
         raise OperationFailed(f"{named} still {verb}: {advice}")
 
@@ -87,7 +89,7 @@ async def _find_running(machines: Mapping[str, str]) -> list[str]:
 
 async def _accepts_connections(host: str, port: int) -> bool:
     with contextlib.suppress(OSError, TimeoutError):
-        async with asyncio.timeout(_CONNECT_SECONDS):
+        async with asyncio.timeout(_CONNECT_TIMEOUT_SECONDS):
             _, writer = await asyncio.open_connection(host, port)
         writer.close()
         return True

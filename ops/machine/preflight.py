@@ -25,7 +25,7 @@ from ops.store.directory import StoreDirectoryError, holds_drive
 from placement.metastore.etcd import write_limit_bytes
 
 _ETCD_PREALLOCATED_BYTES: Final = 16 << 20
-_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+_MACHINE_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
 def check_new_machine(start: StartPlan) -> None:
@@ -83,7 +83,7 @@ def _foreign_address_error(address: str) -> ConfigError:
 
 
 def _require_valid_name(name: str) -> None:
-    if not _NAME.fullmatch(name):
+    if not _MACHINE_NAME_PATTERN.fullmatch(name):
         raise ConfigError(
             f"--name must be at most 63 letters, digits, dots and hyphens, not {name!r}"
         )

@@ -31,7 +31,7 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.user_files import UserFileError
 
 _ETCD_TIMEOUT_SECONDS: Final = 60.0
-_ADVICE: Final = (
+_STOP_OTHER_MACHINES_ADVICE: Final = (
     "to rejoin the cluster, run `ostraka up` without --alone. To continue without the other "
     "machines, stop `ostraka up` on them first"
 )
@@ -92,7 +92,7 @@ async def _require_unused_database(
 
     if stored.ca:
         write_durably(directory.database_ca, stored.ca.encode())
-    database = open_database(directory.address_of(stored))
+    database = open_database(directory.resolve_database_address(stored))
     try:
         if await holds_records(database):
             report("checking that no running cluster uses the database")
@@ -145,7 +145,7 @@ def force_single_member_cluster(
         if directory.endpoints.read_text().split() == [settings.etcd_url()]:
             report("this machine already has the only copy of the metadata")
             return
-        require_stopped(state.others, _ADVICE)
+        require_stopped(state.others, _STOP_OTHER_MACHINES_ADVICE)
         state = msgspec.structs.replace(state, goes_on_alone=True)
         directory.write_state(state)
     # etcd keeps its IDs. An old member that could connect would exit, and its machine would rejoin.

@@ -20,10 +20,10 @@ from ops.machine.directory import MachineDirectory, MachineSettings
 
 NAME: Final = "ostraka-up"
 USER: Final = "ostraka"
-_UNITS: Final = Path("/etc/systemd/system")
+_UNIT_DIRECTORY: Final = Path("/etc/systemd/system")
 _SYSTEMD_RUNTIME: Final = Path("/run/systemd/system")
 
-_UNIT: Final = """\
+_UNIT_TEMPLATE: Final = """\
 # Written by `ostraka up`, which overwrites any changes.
 [Unit]
 Description=Ostraka, a machine of a cluster
@@ -100,7 +100,7 @@ def render_unit(
                 f"a systemd service cannot use the path {path!r}, which has special characters. "
                 "Rename it, or use --foreground"
             )
-    return _UNIT.format(
+    return _UNIT_TEMPLATE.format(
         user=_service_user(directory),
         program=program,
         arguments="".join(f" {argument}" for argument in arguments),
@@ -138,7 +138,7 @@ def start_service(directory: MachineDirectory, settings: MachineSettings, text: 
     for log in _log_files(settings):
         os.chown(log, user.pw_uid, user.pw_gid)
     _require_readable(settings.s3, user)
-    (_UNITS / f"{NAME}.service").write_text(text)
+    (_UNIT_DIRECTORY / f"{NAME}.service").write_text(text)
     _run_command("systemctl", "daemon-reload")
     _run_command("systemctl", "enable", "--quiet", NAME)
     _run_command("systemctl", "restart", NAME)

@@ -12,7 +12,7 @@ from ops.machine.options import (
     SettingChanges,
     StartOptions,
     apply_changes,
-    new_machine,
+    new_machine_settings,
     reject_identity_change,
     with_address,
 )
@@ -77,7 +77,7 @@ def plan_start(
                     "--address cannot be changed while the store's metadata is being copied. Finish that with"
                     f" `ostraka up --dir {directory.path}`, or cancel it with `ostraka admin migrate {directory.path} --cancel`"
                 )
-        settings = apply_changes(planned or new_machine(stored), changes)
+        settings = apply_changes(planned or new_machine_settings(stored), changes)
         return StartPlan(directory, options, None, settings, converts_store=True)
     if not changes.drives:
         raise ConfigError("a new machine needs drives: --drive /mnt/d1 --drive /mnt/d2 …")
@@ -88,7 +88,7 @@ def plan_start(
         )
     if options.restore is not None and not options.restore.is_file():
         raise ConfigError(f"--restore {options.restore} is not a file")
-    return StartPlan(directory, options, None, apply_changes(new_machine(()), changes))
+    return StartPlan(directory, options, None, apply_changes(new_machine_settings(()), changes))
 
 
 def _check_conversion_options(

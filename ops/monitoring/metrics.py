@@ -126,7 +126,7 @@ class _FixedCollector(Collector):
         return self._families
 
 
-class _Rows:
+class _MetricRows:
     """Rows of label values, each followed by a number or by an object whose `field` is one.
 
     A family has one series for each row, unless that number is None.
@@ -137,12 +137,12 @@ class _Rows:
         self._rows = list(rows)
 
     def gauge(self, name: str, meaning: str, field: str = "") -> Metric:
-        return self._fill(GaugeMetricFamily(name, meaning, labels=self._labels), field)
+        return self._add_series(GaugeMetricFamily(name, meaning, labels=self._labels), field)
 
     def counter(self, name: str, meaning: str, field: str = "") -> Metric:
-        return self._fill(CounterMetricFamily(name, meaning, labels=self._labels), field)
+        return self._add_series(CounterMetricFamily(name, meaning, labels=self._labels), field)
 
-    def _fill(self, family: GaugeMetricFamily | CounterMetricFamily, field: str) -> Metric:
+    def _add_series(self, family: GaugeMetricFamily | CounterMetricFamily, field: str) -> Metric:
         for *labels, item in self._rows:
             if (value := getattr(item, field) if field else item) is not None:
                 family.add_metric(labels, value)
@@ -156,7 +156,7 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
     yield from _request_families(counts.requests)
     yield from _drive_families(counts.drives)
     if counts.node:
-        yield _node_drives(counts.node, counts.drives)
+        yield _drives_by_state_gauge(counts.node, counts.drives)
     yield from _shard_families(counts.drive_counts)
     yield GaugeMetricFamily(
         "ostraka_repairs_pending", "Shards known to be missing.", counts.repairs_pending
@@ -192,7 +192,9 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
         "rejected.",
         ENTRIES_BEFORE_SLOWDOWN,
     )
-    outcomes = _Rows(["outcome"], ((name, getattr(expiry, name)) for name in LIFECYCLE_OUTCOMES))
+    outcomes = _MetricRows(
+        ["outcome"], ((name, getattr(expiry, name)) for name in LIFECYCLE_OUTCOMES)
+    )
     yield outcomes.counter(
         "ostraka_lifecycle_records",
         "Records that lifecycle rules expired, moved to another storage class, skipped or could "
@@ -206,7 +208,7 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
     yield from _scrub_families(jobs.scrub or ScrubStatus())
     yield from _event_families(jobs.notifications.destinations if jobs.notifications else {})
     yield from _replication_families(jobs.replication.replicated if jobs.replication else ())
-    yield from _rate_families(jobs)
+    yield from _job_rate_families(jobs)
     yield from recovery_metric_families(jobs.repair or RepairStatus(), counts.recovery_speed)
     yield from _redundancy_families(jobs.repair.stored if jobs.repair else None)
     yield from _map_families(counts)
@@ -217,7 +219,7 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
         yield from health_metric_families(counts.health)
         yield slow_drive_family(counts.health, counts.drives)
     yield from canary_metric_families(counts.canary)
-    scheme = _Rows(["kind"], [("data", counts.data_shards), ("parity", counts.parity_shards)])
+    scheme = _MetricRows(["kind"], [("data", counts.data_shards), ("parity", counts.parity_shards)])
     yield scheme.gauge("ostraka_scheme_shards", "k and m of the scheme of new objects.")
     yield from _commit_families(counts.commits)
     yield from _metadata_families(counts)
@@ -226,15 +228,15 @@ def _store_metric_families(counts: StoreCounts) -> Iterator[Metric]:
 
 
 def _node_families(counts: StoreCounts) -> Iterator[Metric]:
-    yield _node_drives(counts.node, counts.drives)
+    yield _drives_by_state_gauge(counts.node, counts.drives)
     yield from _shard_families(counts.drive_counts)
     yield from _commit_families(counts.commits)
     yield from _process_families(counts.processes)
 
 
-def _node_drives(node: str, drives: Iterable[DriveReport]) -> Metric:
+def _drives_by_state_gauge(node: str, drives: Iterable[DriveReport]) -> Metric:
     states = [drive.condition for drive in drives]
-    rows = _Rows(
+    rows = _MetricRows(
         ["node", "state"], ((node, one.value, states.count(one)) for one in DriveCondition)
     )
     return rows.gauge("ostraka_node_drives", "Drives of a node in each state.")
@@ -259,7 +261,7 @@ def _metadata_families(counts: StoreCounts) -> Iterator[Metric]:
     space = counts.metadata
     sizes = [("file", space.size_bytes), ("used", space.in_use_bytes)] if space else []
     quota = (space.quota_bytes or None) if space else None
-    yield _Rows(["kind"], sizes).gauge(
+    yield _MetricRows(["kind"], sizes).gauge(
         "ostraka_metadata_size_bytes",
         "Size of the metadata store: the whole file, and the part in use. With PostgreSQL, both are "
         "the size of Ostraka's tables.",
@@ -284,14 +286,14 @@ def _metadata_families(counts: StoreCounts) -> Iterator[Metric]:
 
 
 def _commit_families(commits: Iterable[CommitCounts]) -> Iterator[Metric]:
-    rows = _Rows(["kind"], ((each.kind, each) for each in commits))
+    rows = _MetricRows(["kind"], ((each.kind, each) for each in commits))
     yield rows.counter("ostraka_commits", "Group commits.", "commits")
     yield rows.counter("ostraka_commit_members", "Writes in group commits.", "members")
     yield rows.counter("ostraka_commit_seconds", "Time in group commits.", "seconds")
 
 
 def _bucket_families(buckets: tuple[BucketGauges, ...]) -> Iterator[Metric]:
-    rows = _Rows(["bucket"], ((each.bucket, each) for each in buckets))
+    rows = _MetricRows(["bucket"], ((each.bucket, each) for each in buckets))
     yield rows.gauge("ostraka_bucket_objects", "Objects and versions in the bucket.", "objects")
     yield rows.gauge(
         "ostraka_bucket_size_bytes",
@@ -332,7 +334,7 @@ def _scrub_families(scrub: ScrubStatus) -> Iterator[Metric]:
 
 
 def _event_families(destinations: Mapping[str, DeliveryCounts]) -> Iterator[Metric]:
-    rows = _Rows(["destination"], sorted(destinations.items()))
+    rows = _MetricRows(["destination"], sorted(destinations.items()))
     yield rows.gauge(
         "ostraka_events_waiting", "Event notifications that wait for delivery.", "waiting"
     )
@@ -346,7 +348,9 @@ def _event_families(destinations: Mapping[str, DeliveryCounts]) -> Iterator[Metr
 
 def _replication_families(replicated: Iterable[ReplicationCounts]) -> Iterator[Metric]:
     ordered = sorted(replicated, key=lambda each: (each.bucket, each.destination))
-    rows = _Rows(["bucket", "destination"], ((one.bucket, one.destination, one) for one in ordered))
+    rows = _MetricRows(
+        ["bucket", "destination"], ((one.bucket, one.destination, one) for one in ordered)
+    )
     gauges = {
         "waiting": "Versions that wait to be replicated.",
         "refused": "Versions that the remote store has rejected. They are retried.",
@@ -362,17 +366,17 @@ def _replication_families(replicated: Iterable[ReplicationCounts]) -> Iterator[M
         yield rows.counter(f"ostraka_replication_{name}", meaning, name)
 
 
-def _rate_families(jobs: JobStatuses) -> Iterator[Metric]:
+def _job_rate_families(jobs: JobStatuses) -> Iterator[Metric]:
     ordered = sorted(jobs.items(), key=lambda item: item[0])
     rated = [(name, job) for name, job in ordered if isinstance(job, JobRateStatus) and job.unit]
-    rows = _Rows(["duty", "unit"], ((name, job.unit, job) for name, job in rated))
+    rows = _MetricRows(["duty", "unit"], ((name, job.unit, job) for name, job in rated))
     yield rows.gauge(
         "ostraka_background_rate",
         "Units per second that a background job processes, smoothed over half a minute.",
         "per_second",
     )
     yield rows.gauge("ostraka_background_left", "Units left to do, if known.", "left")
-    yield _Rows(["duty"], rated).gauge(
+    yield _MetricRows(["duty"], rated).gauge(
         "ostraka_background_eta_seconds",
         "Time until the job finishes at its current rate; 0 when nothing is left, absent if "
         "unknown.",
@@ -385,7 +389,7 @@ def _redundancy_families(stored: RedundancyCount | None) -> Iterator[Metric]:
 
     There are no series before the first scan, because 0 would be wrong.
     """
-    rows = _Rows(["tolerance"], stored.by_tolerance.items() if stored else ())
+    rows = _MetricRows(["tolerance"], stored.by_tolerance.items() if stored else ())
     yield rows.gauge(
         "ostraka_stored_blobs",
         "Blobs by how many drives they may still lose. A blob is the body of an object or part, or a"
@@ -465,7 +469,7 @@ def _snapshot_families(snapshot: SnapshotStatus | None) -> Iterator[Metric]:
 def _request_families(requests: RequestCounts) -> Iterator[Metric]:
     operations = sorted(requests.operations.items())
     codes = ((name, *code) for name, each in operations for code in sorted(each.codes.items()))
-    yield _Rows(["operation", "code"], codes).counter(
+    yield _MetricRows(["operation", "code"], codes).counter(
         "ostraka_requests", "Requests by operation and result."
     )
     for name, byte, field_name in (
@@ -478,7 +482,7 @@ def _request_families(requests: RequestCounts) -> Iterator[Metric]:
             histogram = getattr(counts, field_name)
             family.add_metric([operation], _histogram_buckets(histogram), histogram.total)
         yield family
-    rows = _Rows(["operation"], operations)
+    rows = _MetricRows(["operation"], operations)
     yield rows.counter("ostraka_received_bytes", "Bytes of request bodies.", "received_bytes")
     yield rows.counter("ostraka_sent_bytes", "Bytes of responses.", "sent_bytes")
     yield GaugeMetricFamily(
@@ -524,10 +528,10 @@ def _request_families(requests: RequestCounts) -> Iterator[Metric]:
 
 def _drive_families(drives: Sequence[DriveReport]) -> Iterator[Metric]:
     states = ((d.path, one.value, d.condition is one) for d in drives for one in DriveCondition)
-    yield _Rows(["drive", "state"], states).gauge(
+    yield _MetricRows(["drive", "state"], states).gauge(
         "ostraka_drive_state", "1 for the state that the drive is in, 0 for the others."
     )
-    rows = _Rows(["drive"], ((each.path, each) for each in drives))
+    rows = _MetricRows(["drive"], ((each.path, each) for each in drives))
     yield rows.gauge("ostraka_drive_capacity_bytes", "Size of the drive.", "capacity_bytes")
     yield rows.gauge("ostraka_drive_free_bytes", "Free space on the drive.", "free_bytes")
     yield rows.gauge("ostraka_drive_shards", "Shards on the drive.", "shards")
@@ -555,7 +559,7 @@ def _shard_families(counts: Iterable[DriveCounts]) -> Iterator[Metric]:
 
 
 def _process_families(processes: tuple[ProcessResourceUsage, ...]) -> Iterator[Metric]:
-    rows = _Rows(["process"], ((each.name, each) for each in processes))
+    rows = _MetricRows(["process"], ((each.name, each) for each in processes))
     yield rows.gauge(
         "ostraka_event_loop_lag_seconds",
         "Longest delay of a timer in the last one to two minutes.",
@@ -565,7 +569,7 @@ def _process_families(processes: tuple[ProcessResourceUsage, ...]) -> Iterator[M
     for process in processes:
         sizes.append((process.name, "resident", process.resident_bytes))
         sizes.append((process.name, "proportional", process.proportional_bytes or None))
-    yield _Rows(["process", "kind"], sizes).gauge(
+    yield _MetricRows(["process", "kind"], sizes).gauge(
         "ostraka_process_memory_bytes", "Resident and proportional set size."
     )
     yield rows.counter("ostraka_process_cpu_seconds", "CPU time, user and system.", "cpu_seconds")

@@ -56,7 +56,7 @@ class AdminApiPort(AdminPortServer):
         if self._audit_log is not None:
             on_stop(self._audit_log.lines.close)
         reopen_on_sighup(self._audit_log)
-        if (settings.cluster and settings.cluster.database) or not clients.shares_store:
+        if (settings.cluster and settings.cluster.database) or not clients.uses_single_metastore:
             self.gate.root_keys = RememberedRootKeys(clients)
             on_stop(self.gate.root_keys.close)
         self.gate.backend = backend

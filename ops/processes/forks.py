@@ -16,7 +16,7 @@ from placement.runtime.system_calls import die_with_parent, set_process_name
 
 STOP = signal.SIGUSR2
 """The signal that stops a child. SIGTERM is unsuitable: others send it to the whole group."""
-_HANDLED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD, STOP)
+_HANDLED_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD, STOP)
 _POLL_SECONDS = 0.02
 _OOM_SCORE_INCREASE = 100
 """Added to a child's oom_score_adj. The unit is a thousandth of the available memory."""
@@ -62,7 +62,7 @@ def fork(program: Callable[[], int], name: str, closing: Iterable[int]) -> Forke
     _flush_output()
     parent = os.getpid()
     # Block signals, or those that reach the child before it resets its handlers would be lost.
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, _HANDLED)
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, _HANDLED_SIGNALS)
     try:
         pid = os.fork()
         if pid == 0:

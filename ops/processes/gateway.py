@@ -11,7 +11,7 @@ from ops.processes.admin_port import AdminApiPort
 from ops.store.clients import connect
 from placement.runtime.supervised_tasks import run_until_first_ends
 
-BUFFERS = 1
+UPLOAD_BUFFER_COUNT = 1
 
 
 async def run_gateway_admin(
@@ -25,7 +25,7 @@ async def run_gateway_admin(
     ready()
 
     async def connect_and_admit() -> None:
-        clients = await connect(settings, buffers=BUFFERS)
+        clients = await connect(settings, buffers=UPLOAD_BUFFER_COUNT)
         default_keep = DefaultKeepOption(clients, settings.default_keep_seconds)
         try:
             await default_keep.start()

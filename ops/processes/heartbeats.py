@@ -4,7 +4,7 @@ import mmap
 
 from placement.runtime.clock import call_at_tick
 
-BEAT_SECONDS = 1.0
+HEARTBEAT_INTERVAL_SECONDS = 1.0
 
 
 class Heartbeat:
@@ -22,7 +22,7 @@ class Heartbeat:
         responsive.
         """
         self._byte[0] = self._byte[0] % 255 + 1  # 0 means that the child has not started yet
-        call_at_tick(BEAT_SECONDS, self.start)
+        call_at_tick(HEARTBEAT_INTERVAL_SECONDS, self.start)
 
     def check(self, now: float) -> float:
         """In the supervisor, return the seconds since the last beat, or 0 before the first beat.

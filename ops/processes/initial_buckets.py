@@ -18,15 +18,15 @@ from ops.errors import OperationFailed
 from ops.store.clients import Clients
 from placement.errors import PlacementError
 
-_READ: Final = (["s3:ListBucket"], ["s3:GetObject"])
-_WRITE: Final = (
+_READ_ACTIONS: Final = (["s3:ListBucket"], ["s3:GetObject"])
+_WRITE_ACTIONS: Final = (
     ["s3:ListBucketMultipartUploads"],
     ["s3:AbortMultipartUpload", "s3:DeleteObject", "s3:ListMultipartUploadParts", "s3:PutObject"],
 )
-_GRANTS: Final = {
-    AnonymousAccess.DOWNLOAD: (_READ,),
-    AnonymousAccess.UPLOAD: (_WRITE,),
-    AnonymousAccess.PUBLIC: (_READ, _WRITE),
+_ACTIONS_BY_ACCESS_LEVEL: Final = {
+    AnonymousAccess.DOWNLOAD: (_READ_ACTIONS,),
+    AnonymousAccess.UPLOAD: (_WRITE_ACTIONS,),
+    AnonymousAccess.PUBLIC: (_READ_ACTIONS, _WRITE_ACTIONS),
 }
 """The actions on the bucket and on its objects that each level allows."""
 
@@ -34,7 +34,7 @@ _GRANTS: Final = {
 def build_anonymous_policy(bucket: InitialBucket) -> bytes:
     """Return the bucket policy that `mc anonymous set` writes, so that `mc` recognizes the level."""
     on_bucket, on_objects = ["s3:GetBucketLocation"], []
-    for bucket_actions, object_actions in _GRANTS[bucket.access]:
+    for bucket_actions, object_actions in _ACTIONS_BY_ACCESS_LEVEL[bucket.access]:
         on_bucket += bucket_actions
         on_objects += object_actions
     arn = f"arn:aws:s3:::{bucket.name}"

@@ -23,14 +23,14 @@ from placement.runtime.cpu_pressure import CpuPressureMeter
 from placement.runtime.supervised_tasks import run_until_first_ends
 from placement.schemes import Scheme
 
-BUFFERS = 2
+UPLOAD_BUFFER_COUNT = 2
 
 
 async def run_keeper(
     settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
     """Run the background jobs and the admin port until `stop` is set."""
-    clients = await connect(settings, buffers=BUFFERS)
+    clients = await connect(settings, buffers=UPLOAD_BUFFER_COUNT)
     if settings.scheme is not None:
         scheme = Scheme(*settings.scheme)
         await apply_scheme(

@@ -22,7 +22,7 @@ from ops.config.process_settings import (
 from ops.keeper.gc import revision_compaction
 from ops.keeper.job_status import JobStatus
 from ops.keeper.jobs import BackgroundJobs
-from ops.keeper.metadata_snapshots import FINISH_SECONDS
+from ops.keeper.metadata_snapshots import SHUTDOWN_TIMEOUT_SECONDS
 from ops.keeper.repair.absent_drives import OfflineDriveMonitor
 from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
 from ops.keeper.repair.node_runs import NodeRuns
@@ -31,7 +31,7 @@ from ops.keeper.repair.repair import RepairCoordination
 from ops.keeper.repair.term_fence import TermFence
 from ops.keeper.runner import Job, Keeper, Step
 from ops.processes.admin_port import AdminApiPort
-from ops.processes.keeper import BUFFERS
+from ops.processes.keeper import UPLOAD_BUFFER_COUNT
 from ops.processes.output import print_status, set_log_role
 from ops.processes.sockets import open_port
 from ops.store.clients import Clients, connect_cluster
@@ -42,11 +42,11 @@ from placement.metastore.interface import Compare
 from placement.runtime.cpu_pressure import CpuPressure, CpuPressureMeter, no_cpu_pressure
 from placement.runtime.supervised_tasks import cancel_and_wait, gather_all, run_until_first_ends
 
-CHECK_SECONDS = 1.0
-PUBLISH_SECONDS = 2.0
-ESTIMATE_SECONDS = 10.0
-"""The interval for a status in which only `_ESTIMATES` have changed, as they do without any work."""
-_ESTIMATES = ("age_seconds", "eta_seconds", "per_second")
+CHECK_INTERVAL_SECONDS = 1.0
+STATUS_PUBLISH_INTERVAL_SECONDS = 2.0
+ESTIMATE_PUBLISH_INTERVAL_SECONDS = 10.0
+"""How often a job's status is published if only its age, ETA and rate have changed."""
+_ESTIMATE_FIELDS = ("age_seconds", "eta_seconds", "per_second")
 log = logging.getLogger("ostraka.keeper")
 
 
@@ -153,7 +153,7 @@ class ClusterJobs:
                 is_idle=lambda _: not self.departures.has_work(),
                 on_every_keeper=True,
             ),
-            everywhere("progress", self._publish_job_statuses, PUBLISH_SECONDS),
+            everywhere("progress", self._publish_job_statuses, STATUS_PUBLISH_INTERVAL_SECONDS),
             # Every keeper records when drives were last seen, in case the leader fails together
             # with them.
             everywhere("drive watch", self.duties.last_seen.poll, SIGHTING_SECONDS),
@@ -175,7 +175,9 @@ class ClusterJobs:
         else:
             is_idle = job.name in self._has_worked and job.is_idle(begun)
         is_steady = self._clients.topology.is_steady_since(begun)
-        return is_idle and is_steady and self._leadership.is_settled_since(job.election, begun)
+        return (
+            is_idle and is_steady and self._leadership.has_stable_leader_since(job.election, begun)
+        )
 
     def _require_leadership(self, job: Job) -> Job:
         work, name = job.work, job.election
@@ -185,7 +187,7 @@ class ClusterJobs:
             if job.drop is not None and self._leadership.term(name) != self._terms.get(name):
                 await job.drop()  # another keeper may have taken the work over
             if not await self._leadership.leads(name) or not await self._prepare_job_for_term(name):
-                await asyncio.sleep(CHECK_SECONDS)
+                await asyncio.sleep(CHECK_INTERVAL_SECONDS)
                 return False
             if job.name == "moves" and not await self._fence.is_intact():
                 await self._leadership.resign(name)  # no epoch could be closed in this term
@@ -219,14 +221,14 @@ class ClusterJobs:
         return term != NO_TERM
 
     def _repair_leader_preconditions(self) -> tuple[Compare, ...]:
-        return self._fence.conditions(shares_store=self._clients.shares_store)
+        return self._fence.conditions(uses_single_metastore=self._clients.uses_single_metastore)
 
     async def _run_while_leader(self, name: str, work: Step) -> bool | None:
         """Run `work`, and cancel it as soon as this keeper may have lost the leadership."""
         task, term = asyncio.ensure_future(work()), self._terms[name]
         try:
             while not task.done():
-                await asyncio.wait({task}, timeout=CHECK_SECONDS)
+                await asyncio.wait({task}, timeout=CHECK_INTERVAL_SECONDS)
                 if self._leadership.term(name) != term and not task.done():
                     log.warning("stopping the job %s: this keeper is no longer its leader", name)
                     break
@@ -242,7 +244,7 @@ class ClusterJobs:
         job.
         """
         with contextlib.suppress(MetastoreUnavailable, TimeoutError):
-            async with asyncio.timeout(FINISH_SECONDS):
+            async with asyncio.timeout(SHUTDOWN_TIMEOUT_SECONDS):
                 leads = await self._leadership.leads("snapshot")
             if leads:
                 await self.duties.snapshot.finish()
@@ -262,9 +264,13 @@ class ClusterJobs:
     async def _publish_status(self, name: str, status: JobStatus) -> None:
         fields = msgspec.to_builtins(status)
         version = (
-            {field: value for field, value in fields.items() if not field.endswith(_ESTIMATES)},
+            {
+                field: value
+                for field, value in fields.items()
+                if not field.endswith(_ESTIMATE_FIELDS)
+            },
             self._leadership.term(self._elections.get(name, name)),
-            round(self._clients.clock.monotonic()) // ESTIMATE_SECONDS,
+            round(self._clients.clock.monotonic()) // ESTIMATE_PUBLISH_INTERVAL_SECONDS,
         )
         if version != self._published.get(name):
             self._published.pop(name, None)  # a write that fails may still be applied
@@ -283,7 +289,7 @@ async def run_cluster_keeper(
     await port.start()
     async with contextlib.AsyncExitStack() as stack:
         stack.push_async_callback(port.stop)
-        clients = await connect_cluster(settings.cluster, "keeper", buffers=BUFFERS)
+        clients = await connect_cluster(settings.cluster, "keeper", buffers=UPLOAD_BUFFER_COUNT)
         port.admit(clients)
         leadership = Leadership(clients.membership, options.name, clients.clock)
         leadership.start()

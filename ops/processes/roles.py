@@ -15,7 +15,7 @@ from ops.config.process_settings import ProcessSettings
 from ops.errors import OperationFailed
 from ops.processes.forks import STOP
 from ops.processes.startup import Main, run_process
-from ops.processes.supervisor import FAILED, ChildProcessSpec, SupervisorLink
+from ops.processes.supervisor import FAILURE_PREFIX, ChildProcessSpec, SupervisorLink
 from placement.codec import codec_for
 
 RoleMain = Callable[[ProcessSettings, asyncio.Event, Callable[[], None]], Awaitable[None]]
@@ -107,6 +107,6 @@ def run_supervised(main: Main, link: SupervisorLink) -> int:
     try:
         run_process(main, (), link.heartbeat, report_ready)
     except OperationFailed as error:
-        os.write(link.status_fd, f"{FAILED}{error}\n".encode())
+        os.write(link.status_fd, f"{FAILURE_PREFIX}{error}\n".encode())
         return 1
     return 0

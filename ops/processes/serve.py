@@ -11,7 +11,7 @@ import msgspec
 from ops.config.credentials import Credentials
 from ops.config.errors import ConfigError
 from ops.config.gateway import GatewayConfig
-from ops.config.keep_times import DEFAULT_KEEP_OFFER
+from ops.config.keep_times import DEFAULT_HISTORY_SUGGESTION
 from ops.config.process_settings import ProcessSettings, drive_entries, process_settings
 from ops.config.serve import ServeConfig, choose_scheme
 from ops.processes.output import print_error, print_status
@@ -97,7 +97,7 @@ def run_store(
         return 1
     _print_drive_changes(directory, scheme)
     if directory.is_new and config.gateway.default_keep_seconds is None:
-        print_status(DEFAULT_KEEP_OFFER)
+        print_status(DEFAULT_HISTORY_SUGGESTION)
     print_website_url(config.gateway, ports)
     if ports.console:
         print_status(

@@ -22,26 +22,26 @@ import msgspec
 from ops.build import pin_source
 from ops.config.environment import HUNG_SECONDS
 from ops.config.intervals import seconds_from_environment
-from ops.config.process_settings import BUSY
+from ops.config.process_settings import STARTUP_PROGRESS_PREFIX
 from ops.processes.forks import STOP, ForkedProcess, fork
 from ops.processes.heartbeats import Heartbeat
 from ops.processes.output import set_log_role
 from ops.text.language import read_language_files
 
-FAILED = "failed: "
+FAILURE_PREFIX = "failed: "
 START_TIMEOUT_SECONDS = 120.0
-CHECK_SECONDS = 2.0
+CHECK_INTERVAL_SECONDS = 2.0
 STALL_SECONDS = 3.0
 """The time without a heartbeat after which a child's `on_unavailable` is called."""
 HUNG_DEFAULT_SECONDS = 30.0
 HUNG_SECONDS_MIN = 5.0
 HUNG_SECONDS_MAX = 3600.0
-DEATH_SECONDS = 10.0
+KILL_WAIT_SECONDS = 10.0
 """How long to wait for a killed child before replacing it anyway. A process that is blocked on a
 disk in the kernel dies only when the disk responds."""
 _BACKOFF_SECONDS_MIN = 0.2
 _BACKOFF_SECONDS_MAX = 10.0
-_STABLE_SECONDS = 30.0
+_STABLE_UPTIME_SECONDS = 30.0
 """The time that a child must run for its restart back-off to be reset."""
 
 
@@ -178,7 +178,7 @@ class Supervisor:
         """Restart the children that exit or hang, until a signal requests a stop."""
         while not self.is_stopping:
             self.check_children()
-            self.wait(CHECK_SECONDS)
+            self.wait(CHECK_INTERVAL_SECONDS)
 
     def set_children(self, children: Sequence[ChildProcessSpec]) -> None:
         """Change the list of children: stop the omitted ones now; the next check starts new ones."""
@@ -291,7 +291,7 @@ class Supervisor:
                 )
                 process.send_signal(signal.SIGKILL)  # only SIGKILL ends a suspended process
                 state.killed_at = now
-        elif now - state.killed_at >= DEATH_SECONDS and not child.owns_drives:
+        elif now - state.killed_at >= KILL_WAIT_SECONDS and not child.owns_drives:
             self._dying.append(process)
             self._handle_exit(state, "was killed but has not exited yet", now)
 
@@ -300,7 +300,7 @@ class Supervisor:
         state.child.on_unavailable()
         detail = state.status_text.decode(errors="replace").removeprefix("ready\n").strip()
         self._report(f"{state.child.name} {outcome}{detail and f' ({detail})'}; starting it again")
-        if now - state.started_at > _STABLE_SECONDS:
+        if now - state.started_at > _STABLE_UPTIME_SECONDS:
             state.backoff_seconds = _BACKOFF_SECONDS_MIN
         state.schedule_restart(now)
 
@@ -310,10 +310,10 @@ class Supervisor:
         name, deadline = state.child.name, time.monotonic() + timeout_seconds
         while True:
             line, newline, rest = state.status_text.partition(b"\n")
-            if newline and not line.startswith(BUSY):
+            if newline and not line.startswith(STARTUP_PROGRESS_PREFIX):
                 break
             if newline:
-                self._report(line.removeprefix(BUSY).decode(errors="replace"))
+                self._report(line.removeprefix(STARTUP_PROGRESS_PREFIX).decode(errors="replace"))
                 state.status_text, deadline = rest, time.monotonic() + timeout_seconds
                 continue
             if self.is_stopping:
@@ -327,8 +327,8 @@ class Supervisor:
                 raise StartFailed(f"the {name} process ended while starting")
             if time.monotonic() > deadline:
                 raise StartFailed(f"the {name} process did not become ready in time")
-        if (message := line.decode(errors="replace")).startswith(FAILED):
-            raise StartFailed(message.removeprefix(FAILED))
+        if (message := line.decode(errors="replace")).startswith(FAILURE_PREFIX):
+            raise StartFailed(message.removeprefix(FAILURE_PREFIX))
         state.status_text.clear()
 
     def _launch_or_fail(self, state: _ChildState) -> None:
@@ -344,7 +344,7 @@ class Supervisor:
         state.close_status()
         state.status_text.clear()
         is_restart = state.heartbeat is not None
-        state.heartbeat = heartbeat = Heartbeat(CHECK_SECONDS)
+        state.heartbeat = heartbeat = Heartbeat(CHECK_INTERVAL_SECONDS)
         state.status_fd, write_end = os.pipe()
 
         def run() -> int:

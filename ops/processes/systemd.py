@@ -14,7 +14,7 @@ from ops.config.errors import ConfigError
 READY: Final = "READY=1"
 STOPPING: Final = "STOPPING=1"
 _FIRST_DESCRIPTOR: Final = 3
-_UNNAMED: Final = ("", "unknown")
+_DEFAULT_SOCKET_NAMES: Final = ("", "unknown")
 """The names that systemd reports for a socket without a FileDescriptorName."""
 
 
@@ -31,7 +31,7 @@ def take_systemd_sockets(
         return {}
     count = int(values[1])
     given = values[2].split(":") if values[2] else [""] * count
-    if count == 1 and given[0] in _UNNAMED:
+    if count == 1 and given[0] in _DEFAULT_SOCKET_NAMES:
         given = [names[0]]
     if len(set(given)) < count or not set(given) <= set(names):
         raise ConfigError(

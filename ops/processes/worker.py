@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from gateway.app import HEALTH, Gateway
+from gateway.app import HEALTH_OPERATION, Gateway
 from gateway.bucket_logs.delivery import BucketLogs
 from gateway.context import Context
 from gateway.http.access_log import AccessLog
@@ -35,8 +35,8 @@ from placement.runtime.descriptors import raise_descriptor_limit
 
 log = logging.getLogger("ostraka.worker")
 
-DRAIN_SECONDS = 25.0
-BUFFERS = 8
+DRAIN_TIMEOUT_SECONDS = 25.0
+UPLOAD_BUFFER_COUNT = 8
 """The number of 2 MiB upload buffers per worker. It is more than one core can encode at once."""
 
 
@@ -51,7 +51,7 @@ async def run_worker(
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, leaving.set)
     if settings.number == 0:
         log.info("uploads are hashed with %s", describe_md5_implementation())
-    clients = await connect(settings, buffers=BUFFERS)
+    clients = await connect(settings, buffers=UPLOAD_BUFFER_COUNT)
     counts = RequestCounts(instance=clients.randomness.token(8))
     watch = ProcessWatch(f"worker-{settings.number}").start()
     context = build_context(
@@ -83,10 +83,10 @@ async def run_worker(
         bucket_logs.write(request)
         if access_log is not None:
             access_log.write(request)
-        if audit_log is not None and request.operation != HEALTH:
+        if audit_log is not None and request.operation != HEALTH_OPERATION:
             audit_log.write(request)
         if watched.is_on:
-            watched.note(request)
+            watched.record_request(request)
 
     proxies = TrustedProxies(settings.trusted_proxies) if settings.trusted_proxies else None
 
@@ -103,7 +103,7 @@ async def run_worker(
             tls_key=settings.tls_key or None,
             shutdown=stop,
             leaving=leaving,
-            drain_seconds=DRAIN_SECONDS,
+            drain_seconds=DRAIN_TIMEOUT_SECONDS,
             settings=HttpSettings(descriptors_max=raise_descriptor_limit()),
             clock=clients.clock,
             randomness=clients.randomness,

@@ -23,7 +23,7 @@ from placement.membership.records import (
     CLUSTER,
     LEADERS,
     PROGRESS,
-    WRITER,
+    WRITER_ADDRESS_KEY,
     ClusterRecord,
     cluster_record,
     decode,
@@ -31,33 +31,35 @@ from placement.membership.records import (
 from placement.membership.records import encode as encode_membership
 from placement.metastore.interface import KeyValue, Metastore, Put, Range, Txn, prefix_end
 
-WAIT_SECONDS: Final = 60
+WRITER_WAIT_SECONDS: Final = 60
 """How long a command waits for a metadata writer to serve the database."""
 _POLL_SECONDS: Final = 0.25
-_LEASE_END_SECONDS: Final = 1.5 * LEASE_SECONDS
-"""etcd extends all leases by a few seconds when it elects a leader."""
-_REQUEST: Final = PROGRESS + b"empty-database"
+_LEASE_EXPIRY_WAIT_SECONDS: Final = 1.5 * LEASE_SECONDS
+"""How long to wait for a dead keeper's lease to expire. An etcd election extends all leases."""
+_EMPTY_DATABASE_REQUEST_KEY: Final = PROGRESS + b"empty-database"
 
 
 async def prepare_records(
     membership: Metastore, records: MovableRecords, identity: RebuildIdentity
 ) -> None:
-    """Return once the store that is to get the records can be written. Raises OperationFailed."""
+    """Wait until the metadata store to restore into accepts writes. Raises OperationFailed."""
     if await records.refresh():
-        await wait_for_first_move(membership, records)
+        await wait_for_switch_to_database(membership, records)
         return
     await _require_idle_keepers(membership)
     record = cluster_record(identity.cluster_id, identity.incarnation, identity.cluster_key)
-    lease = await membership.lease_grant(WAIT_SECONDS)
+    lease = await membership.lease_grant(WRITER_WAIT_SECONDS)
     try:
-        await membership.txn(Txn((), (Put(_REQUEST, encode_membership(record), lease),)))
+        await membership.txn(
+            Txn((), (Put(_EMPTY_DATABASE_REQUEST_KEY, encode_membership(record), lease),))
+        )
         await _wait_for_database(membership, records)
     finally:
         with contextlib.suppress(PlacementError):  # the lease then expires, or has expired
             await membership.lease_revoke(lease)
 
 
-async def wait_for_first_move(membership: Metastore, records: MovableRecords) -> None:
+async def wait_for_switch_to_database(membership: Metastore, records: MovableRecords) -> None:
     """Wait while the keepers of a new etcd switch to their database. Raises OperationFailed."""
     if await read_writer_reports(membership) and not await has_buckets(membership):
         await _wait_for_database(membership, records)
@@ -68,7 +70,7 @@ async def read_requested_records(membership: Metastore) -> list[KeyValue]:
 
     They identify the cluster, and hold all deletion.
     """
-    request, known = await membership.get_many([_REQUEST, CLUSTER])
+    request, known = await membership.get_many([_EMPTY_DATABASE_REQUEST_KEY, CLUSTER])
     if request is None or known is None:
         return []
     record = decode(ClusterRecord, request.value)
@@ -79,7 +81,7 @@ async def read_requested_records(membership: Metastore) -> list[KeyValue]:
     running = encode(MetadataRebuiltRecord(running=True, incarnation=record.incarnation))
     return [
         KeyValue(CLUSTER, request.value, 1, 1, 1, 0),
-        KeyValue(keys.REBUILT, running, 1, 1, 1, 0),
+        KeyValue(keys.METADATA_REBUILT, running, 1, 1, 1, 0),
     ]
 
 
@@ -89,9 +91,9 @@ async def _require_idle_keepers(membership: Metastore) -> None:
     A keeper that has started without finding a cluster map runs only its writer. A keeper that was
     killed seems to run its jobs until its lease expires.
     """
-    for _ in range(int(_LEASE_END_SECONDS / _POLL_SECONDS)):
+    for _ in range(int(_LEASE_EXPIRY_WAIT_SECONDS / _POLL_SECONDS)):
         leaders = await membership.range(Range(LEADERS, prefix_end(LEADERS), keys_only=True))
-        if all(WRITER.startswith(kv.key) for kv in leaders.kvs):
+        if all(WRITER_ADDRESS_KEY.startswith(kv.key) for kv in leaders.kvs):
             return
         await asyncio.sleep(_POLL_SECONDS)
     raise OperationFailed(
@@ -103,7 +105,7 @@ async def _require_idle_keepers(membership: Metastore) -> None:
 
 async def _wait_for_database(membership: Metastore, records: MovableRecords) -> None:
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(WAIT_SECONDS):
+        async with asyncio.timeout(WRITER_WAIT_SECONDS):
             while True:
                 with contextlib.suppress(MetastoreUnavailable):
                     if not await records.refresh():

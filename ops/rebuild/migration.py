@@ -29,7 +29,7 @@ from ops.errors import OperationFailed, convert_errors
 from ops.rebuild.copied_pages import FIRST_KEY, CopySource
 from ops.rebuild.embedded.lineage_choice import describe_outvoted_drive
 from ops.rebuild.embedded.survey import survey_directory
-from ops.rebuild.empty_database import wait_for_first_move
+from ops.rebuild.empty_database import wait_for_switch_to_database
 from ops.rebuild.restore import (
     BATCH_KEYS,
     BATCH_SIZE_BYTES,
@@ -74,7 +74,7 @@ from storage_node.metadata_log.recovery import is_log_ahead, read_log
 T = TypeVar("T")
 
 MIGRATION = keys.MIGRATION
-CONNECT_SECONDS = 10.0
+CONNECT_TIMEOUT_SECONDS = 10.0
 """How long to wait for etcd at the start."""
 METASTORE_WAIT_SECONDS = 60.0
 """How long etcd may be unavailable during the copy."""
@@ -159,16 +159,16 @@ async def _connect(
     try:
         async with AsyncExitStack() as stack:
             try:
-                async with asyncio.timeout(CONNECT_SECONDS):
+                async with asyncio.timeout(CONNECT_TIMEOUT_SECONDS):
                     stores = cluster_stores(settings, clock, SystemRandomness())
                     etcd, records = await stack.enter_async_context(stores)
             except TimeoutError:
                 urls = ", ".join(settings.etcd)
                 raise OperationFailed(
-                    f"etcd cannot be reached at {urls}: no response within {CONNECT_SECONDS:.0f} s"
+                    f"etcd cannot be reached at {urls}: no response within {CONNECT_TIMEOUT_SECONDS:.0f} s"
                 ) from None
             if await records.refresh():
-                await wait_for_first_move(etcd, records)
+                await wait_for_switch_to_database(etcd, records)
             yield etcd, records
     except MetastoreUnavailable as error:
         raise _interruption_error(error) from error

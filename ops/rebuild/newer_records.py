@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from gateway.metadata import keys
 from gateway.metadata.records import ObjectRecord, RecordError, decode
 from gateway.metadata.snapshots import (
-    CHANGES,
+    PART_KIND_CHANGES,
     KeyChange,
     MetadataRebuiltRecord,
     SnapshotPart,
@@ -19,7 +19,7 @@ from gateway.metadata.snapshots import (
 )
 from ops.keeper.batches import chunks
 from ops.rebuild.drive_contents import FoundParts, UnreadableBlob, read_snapshot_part
-from ops.rebuild.newer_shards import MARGIN_MS, read_bucket_names
+from ops.rebuild.newer_shards import CLOCK_SKEW_MARGIN_MS, read_bucket_names
 from ops.rebuild.plan import candidate_plans, parts_of_other_branches
 from ops.store.clients import Clients
 from ops.store.metadata_age import MetadataState
@@ -67,18 +67,18 @@ async def find_missing_records(
             "the drives have no earlier copy of the metadata, so copied objects cannot be listed"
         )
         return []
-    parts = [part for part in plan.parts if _may_be_newer(part, state.rebuilt)]
-    missing = await _compare_parts(clients, parts, found, report)
+    parts = [part for part in plan.parts if _may_be_newer_than_metadata(part, state.rebuilt)]
+    missing = await _find_missing_in_snapshot_parts(clients, parts, found, report)
     if (diverged_ms := state.rebuilt.diverged_ms) is not None:
         # After a fork, the newest copy may be that of the metadata's own branch.
         parts = [
             one for one in parts_of_other_branches(earlier, plan) if one.as_of_ms >= diverged_ms
         ]
-        missing |= await _compare_parts(clients, parts, found, report)
+        missing |= await _find_missing_in_snapshot_parts(clients, parts, found, report)
     return list(missing.values())
 
 
-async def _compare_parts(
+async def _find_missing_in_snapshot_parts(
     clients: Clients,
     parts: Sequence[SnapshotPart],
     found: FoundParts,
@@ -138,10 +138,10 @@ def _is_same_version(present: ObjectRecord, copied: ObjectRecord) -> bool:
     return (present.group, present.version_id) == (copied.group, copied.version_id)
 
 
-def _may_be_newer(part: SnapshotPart, held: MetadataRebuiltRecord) -> bool:
+def _may_be_newer_than_metadata(part: SnapshotPart, held: MetadataRebuiltRecord) -> bool:
     if part.number > held.number or (
         held.diverged_ms is not None and part.as_of_ms >= held.diverged_ms
     ):
         return True
-    margin_ms = MARGIN_MS if held.behind else 0
-    return part.kind == CHANGES and part.as_of_ms > held.as_of_ms - margin_ms
+    margin_ms = CLOCK_SKEW_MARGIN_MS if held.behind else 0
+    return part.kind == PART_KIND_CHANGES and part.as_of_ms > held.as_of_ms - margin_ms

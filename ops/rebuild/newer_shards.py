@@ -48,14 +48,14 @@ from placement.schemes import Scheme
 from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_envelope
 from storage_node.interface import NodeInterface, ShardInfo
 
-MARGIN_MS = 300_000
+CLOCK_SKEW_MARGIN_MS = 300_000
 """The allowed clock skew between gateways and the keeper.
 
 A write that precedes the snapshot by more than this is assumed to be in the snapshot.
 """
 LOOKUPS_AT_ONCE = 128
 """The number of metadata lookups that are sent together."""
-VERIFIED_AT_ONCE = 8
+CONCURRENT_VERIFICATIONS_MAX = 8
 """The number of blobs whose shards are verified concurrently."""
 PUT_AT_ONCE = 32
 _BUCKETS_PER_PAGE = 1000
@@ -107,17 +107,19 @@ async def find_unrecorded_writes(
     from shards that were read and verified.
     """
     if since_ms is None:
-        (found,) = await clients.metastore.get_many([keys.REBUILT])
+        (found,) = await clients.metastore.get_many([keys.METADATA_REBUILT])
         if found is None:
             raise OperationFailed("no rebuild is waiting for confirmation")
-        since_ms = decode(MetadataRebuiltRecord, found.value).complete_until_ms - MARGIN_MS
+        since_ms = (
+            decode(MetadataRebuiltRecord, found.value).complete_until_ms - CLOCK_SKEW_MARGIN_MS
+        )
     names = await read_bucket_names(clients)
     handled: set[bytes] = set()
     async for page in _distinct_envelopes(clients, on_page, since_ms, parts):
         unused = await asyncio.gather(*(_is_orphan_blob(clients, listed) for listed in page))
         new = {one.blob: one for one in itertools.compress(page, unused) if one.blob not in handled}
         handled |= new.keys()
-        for batch in chunks(list(new.values()), VERIFIED_AT_ONCE):
+        for batch in chunks(list(new.values()), CONCURRENT_VERIFICATIONS_MAX):
             checks = [_verify_and_describe_write(clients, one, since_ms, names) for one in batch]
             for item in await asyncio.gather(*checks):
                 if item is not None:
@@ -275,7 +277,7 @@ async def _find_lost_master_key(clients: Clients, item: UnrecordedWrite) -> str:
         return ""
     encryption = decode(EncryptionEnvelope, record.encryption)
     wrapped = encryption.wrapped_key
-    if encryption.kind == EncryptionKind.SSE_C.value or wrapped.startswith(vault.PREFIX):
+    if encryption.kind == EncryptionKind.SSE_C.value or wrapped.startswith(vault.CIPHERTEXT_PREFIX):
         return ""
     try:
         await clients.keys.unwrap_data_key(encryption.key_id, wrapped, encryption.context.encode())
@@ -353,7 +355,7 @@ def _build_damage_marks(clients: Clients, data: BlobRef) -> tuple[Put, ...]:
     slots = {drive.slot for drive in topology.expected_drives(blob, data.k + data.m)}
     partition = topology.partition(blob)
     return tuple(
-        Put(keys.damage(partition, slot), keys.DAMAGE_MARK_VALUE) for slot in sorted(slots)
+        Put(keys.damage_mark_key(partition, slot), keys.DAMAGE_MARK_VALUE) for slot in sorted(slots)
     )
 
 

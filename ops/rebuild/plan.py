@@ -7,7 +7,7 @@ reveals lost parts. See `gateway.metadata.snapshots`.
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from gateway.metadata.snapshots import CHANGES, MetadataRebuiltRecord, SnapshotPart
+from gateway.metadata.snapshots import PART_KIND_CHANGES, MetadataRebuiltRecord, SnapshotPart
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,5 +100,5 @@ def _plan_from_snapshot(number: int, path: Sequence[SnapshotPart]) -> RestorePla
     whole = next((count for count, part in enumerate(own, 1) if part.whole), 0)
     if not whole:
         return None
-    later = [part for part in path if part.number > number and part.kind == CHANGES]
+    later = [part for part in path if part.number > number and part.kind == PART_KIND_CHANGES]
     return RestorePlan((*own, *later), whole)

@@ -55,7 +55,7 @@ from storage_node.node import Node
 BATCH_KEYS = 100
 BATCH_SIZE_BYTES = 512 << 10
 """Batch limits, well below etcd's 128 operations and 1.5 MiB per request."""
-RESERVED_KEYS = (CLUSTER, keys.REBUILT, keys.MAP_CURRENT)
+RESERVED_KEYS = (CLUSTER, keys.METADATA_REBUILT, keys.MAP_CURRENT)
 """Keys that a restore writes itself. The current map comes last, because gateways wait for it."""
 
 DELETION_HELD_MESSAGE: Final = (
@@ -104,7 +104,7 @@ class RebuildResult:
 async def supersede_outdated_metadata(
     metastore: Metastore, identity: RebuildIdentity
 ) -> RebuildIdentity:
-    """Raise the incarnation above that of outdated metadata, which the drives may have seen."""
+    """Raise the metadata generation above the outdated one that the drives may have seen."""
     state = await read_metadata_state(metastore)
     if state is None or state.rebuilt is None or not state.rebuilt.behind:
         return identity
@@ -126,19 +126,19 @@ async def mark_rebuild_started(metastore: Metastore, identity: RebuildIdentity) 
     await metastore.txn(
         Txn(
             (),
-            (Put(CLUSTER, encode_membership(record)), Put(keys.REBUILT, encode(running))),
+            (Put(CLUSTER, encode_membership(record)), Put(keys.METADATA_REBUILT, encode(running))),
         )
     )
 
 
 async def read_divergence_ms(metastore: Metastore) -> int | None:
-    """Return when the lineage forked. A rebuild keeps this time, as it restores only one branch."""
+    """Return when the metadata and the drives diverged. A rebuild preserves this time."""
     state = await read_metadata_state(metastore)
     return state.rebuilt.diverged_ms if state and state.rebuilt else None
 
 
 async def copy_cluster_record(metastore: Metastore, membership: Metastore) -> None:
-    """Give the membership store the records' cluster record, so that the nodes can register."""
+    """Copy the cluster record from the metadata store to etcd, so that nodes can register."""
     (stored,) = await metastore.get_many([CLUSTER])
     (known,) = await membership.get_many([CLUSTER])
     if stored is not None and (known is None or known.value != stored.value):
@@ -151,7 +151,7 @@ async def require_empty(metastore: Metastore) -> None:
     An unfinished rebuild may be replaced, and so may metadata that is known to be older than the
     drives.
     """
-    current, rebuilt = await metastore.get_many([keys.MAP_CURRENT, keys.REBUILT])
+    current, rebuilt = await metastore.get_many([keys.MAP_CURRENT, keys.METADATA_REBUILT])
     if current is None:
         return
     if rebuilt is not None:
@@ -241,7 +241,7 @@ async def finish_rebuild(
 ) -> None:
     """Let the gateways use the restored metadata. Deletion waits for an operator's confirmation."""
     held = msgspec.structs.replace(held, diverged_ms=await read_divergence_ms(metastore))
-    writes = Put(keys.MAP_CURRENT, map_pointer), Put(keys.REBUILT, encode(held))
+    writes = Put(keys.MAP_CURRENT, map_pointer), Put(keys.METADATA_REBUILT, encode(held))
     await metastore.txn(Txn((), writes))
 
 
@@ -250,13 +250,13 @@ async def confirm_rebuild(metastore: Metastore) -> MetadataRebuiltRecord:
 
     Raises OperationFailed if no rebuild awaits confirmation or the rebuild is unfinished.
     """
-    (found,) = await metastore.get_many([keys.REBUILT])
+    (found,) = await metastore.get_many([keys.METADATA_REBUILT])
     if found is None:
         raise OperationFailed("no rebuild is waiting for confirmation")
     record = decode(MetadataRebuiltRecord, found.value)
     if record.running:
         raise OperationFailed("the rebuild is not finished: run it again")
-    await metastore.txn(Txn((), (DeleteRange(keys.REBUILT), accept_orphans())))
+    await metastore.txn(Txn((), (DeleteRange(keys.METADATA_REBUILT), accept_orphans())))
     return record
 
 
@@ -302,7 +302,7 @@ async def clear_metadata(metastore: Metastore, kept: Sequence[bytes] = ()) -> No
     """Delete all metadata except membership, the cluster and rebuild records, and `kept`."""
     start = b"\x00"
     bounds = sorted(
-        [(key, key + b"\x00") for key in (CLUSTER, keys.REBUILT, *kept)]
+        [(key, key + b"\x00") for key in (CLUSTER, keys.METADATA_REBUILT, *kept)]
         + [(prefix, prefix_end(prefix)) for prefix in MEMBERSHIP_PREFIXES]
     )
     for end, after in [*bounds, (EVERYTHING_AFTER, b"")]:

@@ -17,7 +17,7 @@ from storage_node.rpc.client import RemoteNodeClient
 from storage_node.rpc.server import build_node_rpc_handlers
 
 POLL_SECONDS = 0.2
-CONNECT_SECONDS = 10.0
+CONNECT_TIMEOUT_SECONDS = 10.0
 
 
 @asynccontextmanager
@@ -29,7 +29,7 @@ async def serve_node_on_private_socket(node: Node, run: Path) -> AsyncIterator[N
     server = RpcServer({**build_node_rpc_handlers(node)}, name="rebuild")
     try:
         await server.listen_unix(path)
-        rpc = await RpcClient.connect(path, name="rebuild", timeout_seconds=CONNECT_SECONDS)
+        rpc = await RpcClient.connect(path, name="rebuild", timeout_seconds=CONNECT_TIMEOUT_SECONDS)
         client = RemoteNodeClient(rpc)
         try:
             yield client

@@ -124,7 +124,7 @@ def page() -> str:
     return "\n".join(lines) + "\n"
 
 
-_PROCESS = ProcessResourceUsage(
+_SAMPLE_PROCESS_USAGE = ProcessResourceUsage(
     name="storage",
     cpu_seconds=1.0,
     resident_bytes=1,
@@ -145,7 +145,7 @@ def _sample_counts() -> StoreCounts:
         drives=(DriveReport(DriveId(bytes(16)), "/d", DriveCondition.UP, 2, 1, 1, 0, 0),),
         drive_counts=(DriveCounts("/d", {"put": 1}, {"put": 1}, {"put": 1}),),
         commits=(CommitCounts("metadata", 1, 1, 0.1),),
-        processes=(_PROCESS,),
+        processes=(_SAMPLE_PROCESS_USAGE,),
         buckets=(BucketGauges("b", 1, 1, 1, 1),),
         metadata=MetadataStats(2, 1, 3, full=False),
         node="local",

@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Final
 
-_PACKAGE: Final = Path(__file__).resolve().parents[1]
+_PACKAGE_DIRECTORY: Final = Path(__file__).resolve().parents[1]
 
 
 def page_path(page: str) -> Path:
@@ -13,5 +13,8 @@ def page_path(page: str) -> Path:
     the package: a virtual environment, ~/.local or /usr/local.
     """
     relative = f"ops/docs/{page}" if page.endswith(".md") else f"ops/runbooks/{page}.md"
-    roots = (_PACKAGE.parent, *(parent / "share" / "ostraka" for parent in _PACKAGE.parents))
+    roots = (
+        _PACKAGE_DIRECTORY.parent,
+        *(parent / "share" / "ostraka" for parent in _PACKAGE_DIRECTORY.parents),
+    )
     return next((root for root in roots if (root / "ops" / "docs").is_dir()), roots[0]) / relative

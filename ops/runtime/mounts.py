@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 MOUNT_TABLE = Path("/proc/self/mountinfo")
-_ESCAPED = re.compile(r"\\([0-7]{3})")
+_OCTAL_ESCAPE_PATTERN = re.compile(r"\\([0-7]{3})")
 
 
 class Mount(NamedTuple):
@@ -22,7 +22,7 @@ class Mount(NamedTuple):
 
 def unescape_mount_path(field: str) -> str:
     """Decode a path in mountinfo or fstab, where white space is written in octal."""
-    return _ESCAPED.sub(lambda found: chr(int(found[1], 8)), field)
+    return _OCTAL_ESCAPE_PATTERN.sub(lambda found: chr(int(found[1], 8)), field)
 
 
 def read_mounts(table: Path = MOUNT_TABLE) -> list[Mount]:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 _PREFIX: Final = "ostraka-sandbox-"
-_MARKER: Final = "sandbox.lock"
+_MARKER_FILE_NAME: Final = "sandbox.lock"
 _PARENT_SIZE_BYTES_MAX: Final = 420
 """SQLite cannot open a file whose path is longer than about 500 bytes."""
 
@@ -19,8 +19,8 @@ def _parent_directory() -> Path:
     return Path(tempfile.gettempdir()).resolve()
 
 
-def _identity(path: Path) -> bytes:
-    """Return the marker's content, which no longer fits once the directory is copied or moved."""
+def _marker_content(path: Path) -> bytes:
+    """Return the marker file's expected content, which differs for a copied or moved directory."""
     return os.fsencode(f"{path.lstat().st_ino} {path}")
 
 
@@ -31,9 +31,9 @@ def create_directory() -> tuple[Path, int]:
         raise OSError(f"the path of TMPDIR is longer than {_PARENT_SIZE_BYTES_MAX} bytes")
     path = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
     try:
-        lock = os.open(path / _MARKER, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        lock = os.open(path / _MARKER_FILE_NAME, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         fcntl.flock(lock, fcntl.LOCK_EX)
-        os.write(lock, _identity(path))
+        os.write(lock, _marker_content(path))
     except OSError:
         shutil.rmtree(path)
         raise
@@ -50,8 +50,8 @@ def remove_directory(path: Path, *, wait: bool = True) -> None:
         if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.geteuid():
             return
         flags = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK
-        with open(os.open(path / _MARKER, flags), "rb") as marker:
-            identity = _identity(path)
+        with open(os.open(path / _MARKER_FILE_NAME, flags), "rb") as marker:
+            identity = _marker_content(path)
             if marker.read(len(identity) + 1) != identity:
                 return
             fcntl.flock(marker, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))

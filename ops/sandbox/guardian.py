@@ -33,7 +33,7 @@ from ops.sandbox.owners import Owner
 
 STOP_SIGNALS: Final = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGHUP})
 _POLL_SECONDS: Final = 0.1
-_LOG: Final = "log"
+_LOG_FILE_NAME: Final = "log"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,7 +55,9 @@ class Sandbox:
         """Start the guardian. The caller must have blocked `STOP_SIGNALS`. Raises OSError."""
         remove_abandoned_directories()
         self.directory, lock = create_directory()
-        self._log = os.open(self.directory / _LOG, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
+        self._log = os.open(
+            self.directory / _LOG_FILE_NAME, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600
+        )
         self._urls, urls_writer = os.pipe()
         if (pid := os.fork()) == 0:
             os.dup2(self._log if config.is_detached else 2, 2)

@@ -18,7 +18,7 @@ from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
-from ops.build import COMMAND_ROLE, WITH_DATABASE, process_name_for_nodes
+from ops.build import COMMAND_ROLE, DATABASE_ROLE_SUFFIX, process_name_for_nodes
 from ops.config.errors import ConfigError
 from ops.config.process_settings import NODE, ClusterSettings, EncryptionSettings, ProcessSettings
 from ops.errors import OperationFailed
@@ -48,13 +48,13 @@ if TYPE_CHECKING:
     from placement.metastore.coalesce import RequestCoalescer
     from placement.metastore.etcd import EtcdMetastore
 
-CONNECT_SECONDS = 30.0
+CONNECT_TIMEOUT_SECONDS = 30.0
 COMMAND_TIMEOUT_SECONDS = 20.0
 """How long an administrative command waits for etcd."""
 KEEPER = "keeper"
 """The process role whose requests have lower priority than client requests."""
 NODE_CONNECT_SECONDS = 3.0
-LOAD_SECONDS = 5.0
+SETTINGS_LOAD_WAIT_SECONDS = 5.0
 
 
 class StorageConnection(msgspec.Struct):
@@ -98,8 +98,8 @@ class Clients(msgspec.Struct, kw_only=True):
     """Callbacks that `close` runs last, in this order."""
 
     @property
-    def shares_store(self) -> bool:
-        """Whether the records are in the membership store, as far as this process knows."""
+    def uses_single_metastore(self) -> bool:
+        """Whether metadata and node registrations share a store, as far as this process knows."""
         records = self.metastore
         return records is self.membership or (
             isinstance(records, MovableRecords) and records.are_in_etcd
@@ -146,11 +146,11 @@ async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
     rpc = await RpcClient.connect(
         settings.storage_socket,
         name=f"{settings.role}-{settings.number}",
-        timeout_seconds=CONNECT_SECONDS,
+        timeout_seconds=CONNECT_TIMEOUT_SECONDS,
     )
     metastore = EmbeddedMetastore(str(Path(settings.directory, "metadata", "metadata.sqlite")), rpc)
     node = LocalNodeClient(rpc)
-    node.background = metastore.is_for_jobs = settings.role == KEEPER
+    node.background = metastore.is_background_client = settings.role == KEEPER
     nodes = {NODE: node}
     clock, randomness = StoreClock(metastore, MachineClocks()), SystemRandomness()
     topology = Topology(nodes, metastore, clock)
@@ -209,7 +209,7 @@ async def connect_cluster(
         except OperationFailed:
             await stores.close()
             raise
-        name += WITH_DATABASE
+        name += DATABASE_ROLE_SUFFIX
     view = MembershipView(membership, clock)
     await wait_for_metadata(view.start, patient=patient)
 
@@ -302,7 +302,7 @@ def _commit_stats(etcd: "EtcdMetastore") -> dict[str, CommitStats]:
 
 async def _wait_for_settings(clients: Clients) -> Clients:
     """Wait indefinitely until the store's settings and quotas are loaded, which writes need."""
-    while not await clients.metadata.quotas.mirror.wait_loaded(LOAD_SECONDS):
+    while not await clients.metadata.quotas.mirror.wait_loaded(SETTINGS_LOAD_WAIT_SECONDS):
         logging.getLogger("ostraka.cluster").warning(
             "waiting for the store's settings: they cannot be read from the metadata yet"
         )

@@ -146,7 +146,7 @@ def node_endpoint(
 
 
 class ClusterStores(NamedTuple):
-    """A cluster's two stores, and the cluster record from the membership store."""
+    """A cluster's membership store (etcd), its metadata store, and etcd's cluster record."""
 
     membership: EtcdMetastore
     metastore: MovableRecords
@@ -168,7 +168,7 @@ async def open_cluster(
 def open_records(
     etcd: EtcdMetastore, settings: ClusterSettings, clock: Clock, randomness: Randomness
 ) -> MovableRecords:
-    """Return the cluster's records, wherever they are. Close them before `etcd`."""
+    """Open the cluster's metadata store, in etcd or PostgreSQL. Close it before `etcd`."""
 
     def dial(writer: NodeRecord) -> RpcClient:
         endpoint = node_endpoint(writer, settings.cluster_key, node_tls_context(settings))
@@ -185,7 +185,7 @@ def open_records(
 async def cluster_stores(
     settings: ClusterSettings, clock: Clock, randomness: Randomness
 ) -> AsyncIterator[tuple[EtcdMetastore, MovableRecords]]:
-    """Wait for etcd, and yield it and the records without joining. Raises MetastoreDenied."""
+    """Wait for etcd. Yield it and the metadata store without joining. Raises MetastoreDenied."""
     etcd = await open_cluster_store(settings, clock, randomness)
     records = open_records(etcd, settings, clock, randomness)
     try:

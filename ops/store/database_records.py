@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from gateway.metadata import keys
 from placement.errors import MetastoreUnavailable, RevisionCompacted
 from placement.membership.movable_records import MovableRecords
-from placement.membership.records import WRITER, NodeRecord, decode
+from placement.membership.records import WRITER_ADDRESS_KEY, NodeRecord, decode
 from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
 from placement.metastore.postgres.address import DatabaseAddress
 from placement.metastore.postgres.store import PostgresMetastore
@@ -37,7 +37,9 @@ class DatabaseRecords(PostgresMetastore):
         self._dial = dial
         self._address: NodeRecord | None = None
         self._rpc: RpcClient | None = None
-        self._following = start_restarting_task(self._follow, clock, "following the writer")
+        self._following = start_restarting_task(
+            self._follow_active_writer, clock, "following the writer"
+        )
 
     async def close(self) -> None:
         await cancel_and_wait(self._following)
@@ -47,12 +49,14 @@ class DatabaseRecords(PostgresMetastore):
         if self._database is not None:
             self._database.close()
 
-    async def _follow(self) -> None:
+    async def _follow_active_writer(self) -> None:
         try:
-            found = await self._membership.range(Range(WRITER))
+            found = await self._membership.range(Range(WRITER_ADDRESS_KEY))
             for kv in found.kvs:
                 await self._connect(kv)
-            async for batch in self._membership.watch(WRITER, start_revision=found.revision + 1):
+            async for batch in self._membership.watch(
+                WRITER_ADDRESS_KEY, start_revision=found.revision + 1
+            ):
                 # A writer whose lease has expired keeps working until another one is elected.
                 if published := [event.kv for event in batch.events if not event.deleted]:
                     await self._connect(published[-1])

@@ -58,7 +58,7 @@ MACHINE_NAME = "machine.json"
 MACHINE_MOVING_NAME = "machine.moving.json"
 """The marker file in a store that `ostraka up` is converting to a cluster machine."""
 
-LastCheck = Callable[[int], None]
+DriveCountCheck = Callable[[int], None]
 """A callback that may reject a start. It gets the number of drives before anything is written."""
 
 
@@ -168,7 +168,7 @@ def open_directory(
     path: Path,
     drives: tuple[DriveSetting, ...],
     randomness: Randomness,
-    last_check: LastCheck = lambda _: None,
+    last_check: DriveCountCheck = lambda _: None,
     given_key: bytes | None = None,
 ) -> StoreDirectory:
     """Lock DIR and find its drives, or create a new store.
@@ -217,7 +217,7 @@ def _open_locked_directory(
     path: Path,
     drives: tuple[DriveSetting, ...],
     randomness: Randomness,
-    last_check: LastCheck,
+    last_check: DriveCountCheck,
     lock: int,
     given_key: bytes | None,
 ) -> StoreDirectory:
@@ -283,7 +283,7 @@ def _restore_marker(
     given: tuple[DriveSetting, ...],
     probes: Mapping[str, DriveDirectoryProbe],
     lock: int,
-    last_check: LastCheck,
+    last_check: DriveCountCheck,
     given_key: bytes | None,
 ) -> StoreDirectory | None:
     """Reconstruct a lost marker from the drives' identities. Return None if there are no drives.
@@ -604,7 +604,7 @@ def _open_existing(
     store: RecordedDrives,
     given: tuple[DriveSetting, ...],
     lock: int,
-    last_check: LastCheck = lambda _: None,
+    last_check: DriveCountCheck = lambda _: None,
     given_key: bytes | None = None,
     stage: MigrationStage = MigrationStage.SERVED,
 ) -> StoreDirectory:

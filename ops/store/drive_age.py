@@ -25,9 +25,9 @@ from placement.metastore.interface import (
 )
 from storage_node.formats.metadata_mark import MetadataMark
 
-RESTORED_SECONDS = 86_400
+RESTORE_REPORT_TTL_SECONDS = 86_400
 """How long a drive counts as restored. After that, repair is assumed to have caught up."""
-PARTITIONS_MAX = 4096
+SAMPLED_PARTITIONS_MAX = 4096
 """The number of partitions that are checked. A sample suffices, since they are placed
 independently.
 """
@@ -57,7 +57,7 @@ def restored_drives_exceed_parity(cluster: ClusterMap, restored: Set[DriveId]) -
     )
     return any(
         sum(drive.drive_id in restored for drive in drives) > scheme.m
-        for drives in islice(homes, PARTITIONS_MAX)
+        for drives in islice(homes, SAMPLED_PARTITIONS_MAX)
     )
 
 
@@ -120,6 +120,9 @@ async def clear_restored_drive_reports(metastore: Metastore) -> None:
 
 def _is_recent(value: bytes, now_ms: int) -> bool:
     try:
-        return now_ms - decode(RolledBackDriveRecord, value).noticed_ms < RESTORED_SECONDS * 1000
+        return (
+            now_ms - decode(RolledBackDriveRecord, value).noticed_ms
+            < RESTORE_REPORT_TTL_SECONDS * 1000
+        )
     except RecordError:  # the key alone shows that the drive was restored
         return True

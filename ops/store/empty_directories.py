@@ -11,7 +11,7 @@ import msgspec
 from storage_node.formats.identity import ALLOWED_IN_EMPTY_DRIVE
 from storage_node.interface import LOST, DriveReport
 
-_WAIT_SECONDS: Final = 0.5
+_PROBE_TIMEOUT_SECONDS: Final = 0.5
 
 
 class EmptyPath(msgspec.Struct, frozen=True):
@@ -40,7 +40,7 @@ class EmptyDirectoryFinder:
         self._running |= started
         checks = {drive: self._running[path] for drive, path in lost.items()}
         if checks:
-            await asyncio.wait(checks.values(), timeout=_WAIT_SECONDS)
+            await asyncio.wait(checks.values(), timeout=_PROBE_TIMEOUT_SECONDS)
         return {
             drive: found
             for drive, check in checks.items()

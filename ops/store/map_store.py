@@ -10,7 +10,7 @@ from gateway.metadata.records import CurrentMapEpochRecord, decode, encode
 from ops.errors import OperationFailed
 from placement.cluster_map import ClusterMap
 from placement.errors import MetadataFormatTooNew, OutcomeUnknown
-from placement.hashing import BULK_DRIVES
+from placement.hashing import NUMPY_DRIVES_MIN
 from placement.ids import Epoch
 from placement.metastore.interface import Compare, Metastore, Put, Txn, key_unchanged_condition
 from placement.runtime.attempts import Attempts
@@ -93,7 +93,7 @@ class MapStore:
                     "there is no cluster map yet: run `ostraka admin init`", "no_map"
                 )
             # Balancing a large map takes seconds, during which leases must still be renewed.
-            is_large = len(cluster_map.drives) >= BULK_DRIVES
+            is_large = len(cluster_map.drives) >= NUMPY_DRIVES_MIN
             new = await asyncio.to_thread(edit, cluster_map) if is_large else edit(cluster_map)
             if await self.replace(new, revision, compares):
                 return new

@@ -1,7 +1,7 @@
 """Detects metadata that is older than the drives remember, and puts deletion on hold.
 
 One transaction gives the outdated metadata a new incarnation, which the drives remember from then
-on, and writes the record (`keys.REBUILT`) that stops garbage collection and the sweep until an
+on, and writes `keys.METADATA_REBUILT`, which stops garbage collection and the sweep until an
 operator confirms.
 """
 
@@ -32,7 +32,7 @@ from storage_node.formats.metadata_mark import (
     MetadataMark,
 )
 
-STATE_KEYS = (CLUSTER, keys.SNAPSHOT, keys.REBUILT)
+STATE_KEYS = (CLUSTER, keys.SNAPSHOT, keys.METADATA_REBUILT)
 
 log = logging.getLogger("ostraka.metadata")
 
@@ -52,7 +52,7 @@ class MetadataState(NamedTuple):
         """The conditions that the incarnation and the deletion hold are still the same."""
         return (
             key_unchanged_condition(CLUSTER, self.cluster_revision),
-            key_unchanged_condition(keys.REBUILT, self.rebuilt_revision),
+            key_unchanged_condition(keys.METADATA_REBUILT, self.rebuilt_revision),
         )
 
 
@@ -200,7 +200,7 @@ async def _begin_incarnation(
     incarnation: int,
     held: MetadataRebuiltRecord | None = None,
 ) -> bool:
-    """Begin an incarnation with deletion on hold. Return False after a concurrent change."""
+    """Start a new metadata generation with deletion paused. Return False on a conflict."""
     return (await metastore.txn(_build_incarnation_txn(current, incarnation, held))).succeeded
 
 
@@ -213,7 +213,7 @@ def _build_incarnation_txn(
     raised = msgspec.structs.replace(current.record, incarnation=incarnation)
     return Txn(
         current.unchanged,
-        (Put(CLUSTER, encode_membership(raised)), Put(keys.REBUILT, encode(held))),
+        (Put(CLUSTER, encode_membership(raised)), Put(keys.METADATA_REBUILT, encode(held))),
     )
 
 

@@ -17,9 +17,9 @@ async def apply_scheme(maps: MapStore, requested: Scheme, *, less_redundancy: bo
     def edit(current: ClusterMap) -> ClusterMap:
         if requested.m < current.scheme.m and not less_redundancy:
             raise OperationFailed(
-                f"new objects of this store survive the loss of {_count_drives(current.scheme.m)} "
+                f"new objects of this store survive the loss of {_format_drive_count(current.scheme.m)} "
                 f"({current.scheme}), but with --scheme {requested} only of "
-                f"{_count_drives(requested.m)}: leave --scheme out, or add --less-redundancy"
+                f"{_format_drive_count(requested.m)}: leave --scheme out, or add --less-redundancy"
             )
         return with_scheme(current, requested)
 
@@ -32,5 +32,5 @@ async def apply_scheme(maps: MapStore, requested: Scheme, *, less_redundancy: bo
         raise OperationFailed(str(error)) from error
 
 
-def _count_drives(count: int) -> str:
+def _format_drive_count(count: int) -> str:
     return "1 drive" if count == 1 else f"{count} drives"

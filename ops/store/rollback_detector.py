@@ -22,7 +22,7 @@ from ops.store.drive_age import (
     restored_drives_exceed_parity,
 )
 from ops.store.drive_probe import run_on_drives
-from ops.store.drive_rest import is_rest_time
+from ops.store.drive_rest import should_let_drives_idle
 from ops.store.map_store import MapStore
 from ops.store.metadata_age import (
     STATE_KEYS,
@@ -58,12 +58,12 @@ from storage_node.interface import DriveReport
 from storage_node.io.files import OsFileLayer
 
 STAMP_SECONDS = 1.0
-"""How often a node stamps one of the drives whose shard count has changed."""
-CHECK_SECONDS = 5.0
+"""How often a node writes a rollback marker (stamp) to one drive whose shard count changed."""
+CHECK_INTERVAL_SECONDS = 5.0
 """How often a node compares all its drives with the metadata."""
-PUBLISH_SECONDS = 30.0
-"""How often a node stamps all its drives, and records which revision they have flushed."""
-CLOSE_SECONDS = 2.0
+PUBLISH_INTERVAL_SECONDS = 30.0
+"""How often a node writes rollback markers to all drives and publishes their flushed revisions."""
+CLOSE_TIMEOUT_SECONDS = 2.0
 _RUN_ID_SIZE_BYTES = 8
 _DRIVES_PER_TXN = 32
 _IDLE_REVISIONS_MAX = 200
@@ -72,7 +72,7 @@ log = logging.getLogger("ostraka.metadata")
 
 
 class DriveLineageRecord(Record, frozen=True, kw_only=True):
-    """The metadata's copy of a drive's lineage."""
+    """The metadata's copy of the rollback markers (stamps) that were written to a drive."""
 
     stamps: DriveLineage
 
@@ -103,7 +103,7 @@ class DriveLineages:
                 raise MetastoreUnavailable("other processes keep changing the drives' lineages")
 
     async def _try_compare(self, drives: Sequence[DriveId], stamps: bool) -> bool:
-        """Return False if the metadata has changed, and must be read again."""
+        """Try once to check the drives for a metadata rollback. Return False on a conflict."""
         wanted = (*STATE_KEYS, keys.MAP_CURRENT, *map(keys.drive_lineage, drives))
         results = await self._metastore.read([Range(key) for key in wanted])
         found = [result.kvs[0] if result.kvs else None for result in results]
@@ -114,7 +114,9 @@ class DriveLineages:
         if current_map is None or (state.rebuilt and state.rebuilt.running):
             return True  # a rebuild or a migration may still delete the records
         recorded = dict(zip(drives, map(_decode_lineage, stored), strict=True))
-        lost = [drive for drive in drives if self._needs_hold(drive, recorded[drive], state)]
+        lost = [
+            drive for drive in drives if self._needs_deletion_hold(drive, recorded[drive], state)
+        ]
         if lost:
             diverged_ms = min(find_divergence_ms(recorded[d], self.on_drives[d]) for d in lost)
             if hold := build_divergence_hold(state, diverged_ms):
@@ -146,7 +148,9 @@ class DriveLineages:
             self.on_drives |= stamped
         return result.succeeded
 
-    def _needs_hold(self, drive: DriveId, recorded: DriveLineage, state: MetadataState) -> bool:
+    def _needs_deletion_hold(
+        self, drive: DriveId, recorded: DriveLineage, state: MetadataState
+    ) -> bool:
         on_drive, incarnation = self.on_drives[drive], state.record.incarnation
         if not has_lost_stamp(recorded, on_drive, incarnation):
             return False
@@ -197,7 +201,9 @@ class RollbackDetector:
         """Compare the metadata with the drives in use. Raises MetastoreUnavailable."""
         in_use = usable_drives_by_path(self._reports())
         self._checked = {p: drive for p, drive in self._checked.items() if in_use.get(p) == drive}
-        read = partial(run_on_drives, self._read_mark, in_use.keys() - self._checked.keys())
+        read = partial(
+            run_on_drives, self._read_metadata_mark, in_use.keys() - self._checked.keys()
+        )
         results = await asyncio.to_thread(read) if in_use != self._checked else {}
         found = {path: result for path, result in results.items() if result is not None}
         marks = {path: mark for path, (mark, _) in found.items() if mark is not None}
@@ -214,8 +220,8 @@ class RollbackDetector:
             )
         self._checked |= {path: in_use[path] for path in found}
 
-    def _read_mark(self, path: str) -> tuple[MetadataMark | None, DriveLineage] | None:
-        """Return None if the file is unreadable. It is then read again, and never overwritten."""
+    def _read_metadata_mark(self, path: str) -> tuple[MetadataMark | None, DriveLineage] | None:
+        """Read a drive's metadata revision. If None (unreadable), retry and never overwrite it."""
         try:
             return read_mark_and_lineage(OsFileLayer(), path, self._cluster_id)
         except OSError as error:
@@ -254,7 +260,10 @@ class RollbackDetector:
             await hold_deletion_if_rolled_back(self._metastore, self._newest)
             current = await read_metadata_state(self._metastore)
         if current is not None and current.mark.cluster_id == self._cluster_id:
-            if not (is_rest_time(self._clock) and await self._is_only_status_newer(current.mark)):
+            if not (
+                should_let_drives_idle(self._clock)
+                and await self._is_only_status_newer(current.mark)
+            ):
                 self._changed_at = self._clock.monotonic()
             self._newest = current.mark
 
@@ -275,10 +284,10 @@ class RollbackDetector:
                         return True
         return False
 
-    def _is_resting(self) -> bool:
-        """Return whether the drives may rest, because the last change is stamped and published."""
+    def _may_leave_drives_idle(self) -> bool:
+        """Return whether the last change is recorded and published, so drives need no writes."""
         quiet_seconds = self._clock.monotonic() - self._changed_at
-        return is_rest_time(self._clock) and quiet_seconds > 2 * PUBLISH_SECONDS
+        return should_let_drives_idle(self._clock) and quiet_seconds > 2 * PUBLISH_INTERVAL_SECONDS
 
     def start(self) -> None:
         """Start a task that runs `check` and updates the drives' marks periodically."""
@@ -286,25 +295,25 @@ class RollbackDetector:
 
     async def _run(self) -> None:
         check_at = self._clock.monotonic()
-        publish_at = check_at + PUBLISH_SECONDS
+        publish_at = check_at + PUBLISH_INTERVAL_SECONDS
         while True:
             # Count the shards first, because the canary writes one at the same tick as the check.
             now, reports = self._clock.monotonic(), self._reports()
             with contextlib.suppress(MetastoreUnavailable):  # retried in the next round
                 if now >= check_at:
                     await self.check()
-                    check_at = now + pause_until_tick(now, CHECK_SECONDS)
-                is_all_due = now >= publish_at and not self._is_resting()
+                    check_at = now + pause_until_tick(now, CHECK_INTERVAL_SECONDS)
+                is_all_due = now >= publish_at and not self._may_leave_drives_idle()
                 await self._stamp_drives(reports, is_all_due=is_all_due)
                 if is_all_due:
                     await self._publish_flushed_marks()
-                    publish_at = now + PUBLISH_SECONDS
-            if self._newest is not None and not self._is_resting():
+                    publish_at = now + PUBLISH_INTERVAL_SECONDS
+            if self._newest is not None and not self._may_leave_drives_idle():
                 self._memory.write(self._newest, self._checked, self._lineages.on_drives)
             await self._clock.sleep(pause_until_tick(self._clock.monotonic(), STAMP_SECONDS))
 
     async def _stamp_drives(self, reports: Sequence[DriveReport], *, is_all_due: bool) -> None:
-        """Stamp the new drives and one changed drive, so that a busy node writes only one key."""
+        """Write rollback markers for new drives and, to limit writes, only one changed drive."""
         contents = {
             report.drive: report.shards
             for report in reports
@@ -330,7 +339,7 @@ class RollbackDetector:
             return
         await cancel_and_wait(self._task)
         with contextlib.suppress(MetastoreUnavailable, TimeoutError):
-            async with asyncio.timeout(CLOSE_SECONDS):
+            async with asyncio.timeout(CLOSE_TIMEOUT_SECONDS):
                 await self.check()
                 try:
                     await self._stamp_drives(self._reports(), is_all_due=True)

@@ -12,7 +12,7 @@ from ops.store.directory import MigrationStage
 from storage_node.formats.checked_fields import has_checksum, has_valid_checksum, with_checksum
 
 PORTS_NAME = "ports.json"
-_SOCKETS = Path("/proc/net/unix")
+_UNIX_SOCKET_TABLE = Path("/proc/net/unix")
 _STORAGE_SOCKET = "/run/storage.sock"
 
 
@@ -73,7 +73,7 @@ def find_running_stores() -> list[Path]:
 
 def _directories_with_sockets() -> Iterator[Path]:
     with contextlib.suppress(OSError):
-        for line in _SOCKETS.read_text(errors="surrogateescape").splitlines():
+        for line in _UNIX_SOCKET_TABLE.read_text(errors="surrogateescape").splitlines():
             path = line[line.find("/") :]
             if "/" in line and path.endswith(_STORAGE_SOCKET):
                 yield Path(path.removesuffix(_STORAGE_SOCKET))

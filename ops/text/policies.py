@@ -21,7 +21,7 @@ from placement.runtime.user_text import TextError, clean_text, parse_json
 PolicyValidator = Callable[[bytes], Policy]
 """One of the functions in `gateway.domain.policy.validation`."""
 _QUOTED_LENGTH_MAX: Final = 80
-_LISTED_MAX: Final = 9
+_LISTED_PRINCIPALS_MAX: Final = 9
 _BEYOND_LATIN_1: Final = re.compile(r"[^\x00-\xff]+")
 
 
@@ -60,7 +60,9 @@ def describe_missing_principal(text: str, *, is_trust_policy: bool) -> str:
         for name in sorted(statement.principals.arns | statement.principals.ids)
         if not name.endswith(":root")
     ]
-    names = "; ".join(named[:_LISTED_MAX]) + ("; …" if len(named) > _LISTED_MAX else "")
+    names = "; ".join(named[:_LISTED_PRINCIPALS_MAX]) + (
+        "; …" if len(named) > _LISTED_PRINCIPALS_MAX else ""
+    )
     return translate("policy_errors.missing_principal", count=len(named), names=names)
 
 
@@ -96,7 +98,7 @@ def _describe_error(error: MalformedPolicy) -> str:
     cause = translate(
         f"policy_errors.{fault.problem}",
         value=size_text(value) if is_size and isinstance(value, int) else quote_value(value),
-        expected=", ".join(map(quote_value, list(fault.expected)[:_LISTED_MAX])),
+        expected=", ".join(map(quote_value, list(fault.expected)[:_LISTED_PRINCIPALS_MAX])),
         suggestion=suggest_value(value, fault.expected),
     ).strip()
     location = _location(error.statement, error.sid, fault.field)

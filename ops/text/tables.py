@@ -8,8 +8,8 @@ from rich.cells import cell_len
 
 from ops.text.terminal import wrap_words
 
-_GAP: Final = "  "
-_QUANTITY: Final = re.compile(r"-|[0-9][0-9,.]{0,10}( (B|[KMGTP]iB|ms)(/s)?)?")
+_COLUMN_GAP: Final = "  "
+_NUMERIC_CELL_PATTERN: Final = re.compile(r"-|[0-9][0-9,.]{0,10}( (B|[KMGTP]iB|ms)(/s)?)?")
 
 
 def format_table(
@@ -29,7 +29,10 @@ def format_table(
     hidden: list[int] = []
 
     def fits(chosen: Iterable[int]) -> bool:
-        return width is None or sum(widths[c] + len(_GAP) for c in chosen) - len(_GAP) <= width
+        return (
+            width is None
+            or sum(widths[c] + len(_COLUMN_GAP) for c in chosen) - len(_COLUMN_GAP) <= width
+        )
 
     columns = [
         column
@@ -50,7 +53,8 @@ def format_table(
     visible.sort()
 
     is_quantity = [
-        all(_QUANTITY.fullmatch(row[c]) for row in table[1:]) for c in range(len(widths))
+        all(_NUMERIC_CELL_PATTERN.fullmatch(row[c]) for row in table[1:])
+        for c in range(len(widths))
     ]
     lines = []
     for row in table:
@@ -58,10 +62,10 @@ def format_table(
         if cell_len(cells[0]) > widths[visible[0]]:
             lines.append(cells[0])
             cells[0] = " " * widths[visible[0]]
-        lines.append(_GAP.join(cells).rstrip())
+        lines.append(_COLUMN_GAP.join(cells).rstrip())
         if row is not table[0]:
             lines += [
-                wrap_words(f"{headings[c]}: {row[c]}", width, prefix=_GAP, indent=4)
+                wrap_words(f"{headings[c]}: {row[c]}", width, prefix=_COLUMN_GAP, indent=4)
                 for c in sorted(stacked)
                 if row[c] != "-"
             ]

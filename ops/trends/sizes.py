@@ -12,9 +12,9 @@ DAY_SECONDS: Final = 86_400
 MONTH_SECONDS: Final = 30 * DAY_SECONDS
 STEP_SECONDS: Final = 3 * 3600
 """The interval between samples of the last two days. Older samples are thinned to one a day."""
-FORECAST_FACTOR: Final = 6
+FORECAST_HORIZON_FACTOR: Final = 6
 """The forecast horizon, as a multiple of the length of the trend."""
-UNSTEADY_FACTOR: Final = 3
+GROWTH_RATE_SPREAD_MAX: Final = 3
 """No forecast is made if a quartile of the growth rates is this factor away from the median."""
 FORECAST_SECONDS_MAX: Final = 2 * 365 * DAY_SECONDS
 
@@ -92,11 +92,11 @@ def full_in_seconds(samples: Sequence[SizeSample]) -> float | None:
     if len(paces) < 2:
         return None
     slow, pace, fast = quantiles(paces, n=4)
-    if pace <= 0 or slow < pace / UNSTEADY_FACTOR or fast > pace * UNSTEADY_FACTOR:
+    if pace <= 0 or slow < pace / GROWTH_RATE_SPREAD_MAX or fast > pace * GROWTH_RATE_SPREAD_MAX:
         return None
     seconds = max(last.capacity_bytes - last.size_bytes, 0) / pace
     return (
         seconds
-        if seconds <= min(FORECAST_FACTOR * observed_seconds, FORECAST_SECONDS_MAX)
+        if seconds <= min(FORECAST_HORIZON_FACTOR * observed_seconds, FORECAST_SECONDS_MAX)
         else None
     )

@@ -12,9 +12,9 @@ from gateway.metadata.records import Record
 from gateway.metrics import LATENCY_BOUNDS_SECONDS, RequestCounts
 from gateway.s3.errors import ErrorCode
 
-WRITTEN_WITHIN_SECONDS: Final = 3
+SLOT_WRITE_DELAY_SECONDS: Final = 3
 """The time after the end of a time slot by which its counts are assumed to be written."""
-_FAILURES: Final = frozenset(code.code for code in ErrorCode if code.status >= 500)
+_SERVER_ERROR_CODES: Final = frozenset(code.code for code in ErrorCode if code.status >= 500)
 
 
 class TrafficSpan(NamedTuple):
@@ -30,7 +30,7 @@ SPANS: Final = {
     "day": TrafficSpan(b"d", 300, 288),
     "month": TrafficSpan(b"m", 10_800, 240),
 }
-FINEST: Final = SPANS["hour"]
+FINEST_SPAN: Final = SPANS["hour"]
 
 
 class Traffic(Record, frozen=True, kw_only=True):
@@ -60,7 +60,7 @@ def sum_request_counts(counts: RequestCounts) -> Traffic:
     codes = [item for operation in operations for item in operation.codes.items()]
     return Traffic(
         requests=sum(count for _, count in codes),
-        failures=sum(count for code, count in codes if code in _FAILURES),
+        failures=sum(count for code, count in codes if code in _SERVER_ERROR_CODES),
         received_bytes=sum(operation.received_bytes for operation in operations),
         sent_bytes=sum(operation.sent_bytes for operation in operations),
         latencies=_sum_columns(operation.latency.counts for operation in operations),
@@ -94,7 +94,11 @@ def _sum_columns(rows: Iterable[Sequence[int]]) -> tuple[int, ...]:
 
 def rates_of(span: TrafficSpan, found: Mapping[int, Traffic], now_seconds: float) -> TrafficRates:
     """Compute a span's rates from its slots, keyed by number. The last slot may be partial."""
-    end = int(now_seconds - WRITTEN_WITHIN_SECONDS) // FINEST.slot_seconds * FINEST.slot_seconds
+    end = (
+        int(now_seconds - SLOT_WRITE_DELAY_SECONDS)
+        // FINEST_SPAN.slot_seconds
+        * FINEST_SPAN.slot_seconds
+    )
     last = (end - 1) // span.slot_seconds
     rates = TrafficRates([], [], [], [], [], [])
     for number in range(last - span.slots + 1, last + 1):

@@ -14,7 +14,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metrics import RequestCounts
 from ops.trends.traffic import (
-    FINEST,
+    FINEST_SPAN,
     SPANS,
     Traffic,
     TrafficSpan,
@@ -39,9 +39,9 @@ from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting
 
 POLL_SECONDS: Final = 5.0
 """How often the workers' counts are polled. Counts since the last poll are lost at shutdown."""
-ATTEMPTS: Final = 8
+WRITE_ATTEMPTS_MAX: Final = 8
 RETRY_SECONDS: Final = 0.2
-FINISH_SECONDS: Final = 2.0
+FINAL_WRITE_TIMEOUT_SECONDS: Final = 2.0
 
 log = logging.getLogger("ostraka.history")
 
@@ -69,19 +69,19 @@ class TrafficLog:
         self._running = start_restarting_task(self._run, self._clock, "traffic trend")
 
     async def close(self) -> None:
-        """Stop recording, and write the remaining counts within `FINISH_SECONDS`."""
+        """Stop recording, and write the remaining counts within `FINAL_WRITE_TIMEOUT_SECONDS`."""
         if self._running is None:
             return
         await cancel_and_wait(self._running)
         with contextlib.suppress(MetastoreUnavailable, TimeoutError):
-            async with asyncio.timeout(FINISH_SECONDS):
+            async with asyncio.timeout(FINAL_WRITE_TIMEOUT_SECONDS):
                 await self.take()
                 await self.write()
 
     async def _run(self) -> None:
         while True:
             await self.take()
-            slot_seconds = FINEST.slot_seconds
+            slot_seconds = FINEST_SPAN.slot_seconds
             left = slot_seconds - self._clock.now_ns() / 1e9 % slot_seconds
             await self._clock.sleep(min(left, POLL_SECONDS))
             if left <= POLL_SECONDS:
@@ -100,22 +100,24 @@ class TrafficLog:
         before, self._before = self._before, now
         if before is None or now.requests == before.requests:
             return
-        number = int(self._clock.now_ns() / 1e9 - POLL_SECONDS / 2) // FINEST.slot_seconds
+        number = int(self._clock.now_ns() / 1e9 - POLL_SECONDS / 2) // FINEST_SPAN.slot_seconds
         known = self._unwritten.get(number, Traffic())
         self._unwritten[number] = add_traffic(known, traffic_between(before, now))
-        while len(self._unwritten) > FINEST.slots:
+        while len(self._unwritten) > FINEST_SPAN.slots:
             del self._unwritten[min(self._unwritten)]
 
     async def write(self) -> None:
         """Add the buffered counts to the stored slots. Raises MetastoreUnavailable."""
         for number in sorted(self._unwritten):
-            await self._add_to_stored_traffic(number * FINEST.slot_seconds, self._unwritten[number])
+            await self._add_to_stored_traffic(
+                number * FINEST_SPAN.slot_seconds, self._unwritten[number]
+            )
             del self._unwritten[number]
 
     async def _add_to_stored_traffic(self, at_seconds: int, counted: Traffic) -> None:
         slots = [(span, at_seconds // span.slot_seconds) for span in SPANS.values()]
-        names = [keys.traffic(span.letter, number) for span, number in slots]
-        for attempt in range(ATTEMPTS):
+        names = [keys.traffic_slot_key(span.letter, number) for span, number in slots]
+        for attempt in range(WRITE_ATTEMPTS_MAX):
             found = await self._metastore.get_many(names)
             changes: list[Operation] = []
             for (span, number), name, kv in zip(slots, names, found, strict=True):
@@ -154,6 +156,6 @@ def _expired_slot_deletions(span: TrafficSpan, number: int) -> tuple[DeleteRange
     prefix = keys.traffic_trend_prefix(span.letter)
     oldest, newest = max(number - span.slots, 0), number + span.slots
     return (
-        DeleteRange(prefix, keys.traffic(span.letter, oldest)),
-        DeleteRange(keys.traffic(span.letter, newest), prefix_end(prefix)),
+        DeleteRange(prefix, keys.traffic_slot_key(span.letter, oldest)),
+        DeleteRange(keys.traffic_slot_key(span.letter, newest), prefix_end(prefix)),
     )

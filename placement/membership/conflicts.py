@@ -9,8 +9,8 @@ import msgspec
 from placement.membership.records import PROGRESS, MachineRecord, MembershipError, NodeRecord
 from placement.metastore.interface import Metastore, Range, prefix_end
 
-_PREFIX: Final = PROGRESS + b"conflict/"
-_REPORTED_MAX: Final = 32
+_CONFLICT_KEY_PREFIX: Final = PROGRESS + b"conflict/"
+_REPORTED_CONFLICTS_MAX: Final = 32
 _log = logging.getLogger("ostraka.membership")
 
 
@@ -50,7 +50,7 @@ def find_registration_conflict(
     )
     if registered.run == own.run or (is_starting and is_same_place):
         return None
-    return NameConflict(own.name, _format_place(registered), _format_place(own))
+    return NameConflict(own.name, _format_node_address(registered), _format_node_address(own))
 
 
 def find_machine_conflict(
@@ -59,16 +59,18 @@ def find_machine_conflict(
     """Return a conflict if the cluster knows the node's machine at another machine's address."""
     if machine.address in own_addresses:
         return None
-    return NameConflict(own.name, machine.address, _format_place(own))
+    return NameConflict(own.name, machine.address, _format_node_address(own))
 
 
 def conflict_key(newcomer: NodeRecord) -> bytes:
-    return _PREFIX + f"{newcomer.name}/{_format_place(newcomer)}".encode()
+    return _CONFLICT_KEY_PREFIX + f"{newcomer.name}/{_format_node_address(newcomer)}".encode()
 
 
 async def read_name_conflicts(membership: Metastore) -> list[NameConflict]:
     """Return the conflicts that waiting nodes have published. Raises MetastoreUnavailable."""
-    page = await membership.range(Range(_PREFIX, prefix_end(_PREFIX), limit=_REPORTED_MAX))
+    page = await membership.range(
+        Range(_CONFLICT_KEY_PREFIX, prefix_end(_CONFLICT_KEY_PREFIX), limit=_REPORTED_CONFLICTS_MAX)
+    )
     conflicts = []
     for stored in page.kvs:
         try:
@@ -78,5 +80,5 @@ async def read_name_conflicts(membership: Metastore) -> list[NameConflict]:
     return conflicts
 
 
-def _format_place(node: NodeRecord) -> str:
+def _format_node_address(node: NodeRecord) -> str:
     return node.address if node.ip in node.address else f"{node.address} ({node.ip})"

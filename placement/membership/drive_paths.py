@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping, Sequence
 from placement.cluster_map import ClusterMap
 from placement.ids import DriveId
 from placement.membership.records import (
-    SERVED,
+    DRIVE_PATHS_PREFIX,
     DriveRecord,
     ServedDrive,
     decode,
@@ -31,7 +31,7 @@ from placement.metastore.interface import (
 
 def drive_path_key(node: str, path: str) -> bytes:
     """Return the metadata key for a node's directory. Node names never contain NUL."""
-    return SERVED + node.encode() + b"\x00" + path.encode(errors="surrogateescape")
+    return DRIVE_PATHS_PREFIX + node.encode() + b"\x00" + path.encode(errors="surrogateescape")
 
 
 async def record_drive_path(
@@ -86,7 +86,7 @@ async def release_drive_paths(metastore: Metastore, drives: Collection[DriveId])
     """Free the directories of permanently lost drives for new drives, and return how many were
     freed. Raise MetastoreUnavailable on failure."""
     count = 0
-    page = await metastore.range(Range(SERVED, prefix_end(SERVED)))
+    page = await metastore.range(Range(DRIVE_PATHS_PREFIX, prefix_end(DRIVE_PATHS_PREFIX)))
     for kv in page.kvs:
         if decode(ServedDrive, kv.value).drive in drives:
             done = await metastore.txn(

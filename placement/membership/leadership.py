@@ -70,7 +70,7 @@ class Leadership:
         """
         return self._held.get(job, NO_TERM) if self._is_lease_trusted else NO_TERM
 
-    def is_settled_since(self, job: str, moment: float) -> bool:
+    def has_stable_leader_since(self, job: str, moment: float) -> bool:
         """Return whether a job has a leader, and no leader has changed since a call of `leads`.
 
         `moment` is the monotonic time before that call.

@@ -4,7 +4,13 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from placement.errors import MetadataFormatTooNew
-from placement.membership.records import LOCATION, MembershipError, MembershipRecord, decode, encode
+from placement.membership.records import (
+    METADATA_LOCATION_KEY,
+    MembershipError,
+    MembershipRecord,
+    decode,
+    encode,
+)
 from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
@@ -16,8 +22,8 @@ from placement.metastore.interface import (
 )
 from placement.runtime.clock import Randomness
 
-TRUST_SECONDS = 5.0
-"""After a read of the key that found no announcement was sent, the records stay in etcd this long."""
+LOCATION_TTL_SECONDS = 5.0
+"""How long metadata is sure to stay in etcd, from sending a read that finds no move announced."""
 
 
 class MovePhase(StrEnum):
@@ -25,7 +31,7 @@ class MovePhase(StrEnum):
 
     REQUESTED = "requested"
     ANNOUNCED = "announced"
-    """The switch may come as soon as `TRUST_SECONDS` have passed."""
+    """The metadata may switch to PostgreSQL once `LOCATION_TTL_SECONDS` have passed."""
     SWITCHED = "switched"
     """etcd no longer has the records. The database is receiving its last changes."""
     MOVED = "moved"
@@ -38,9 +44,9 @@ class LocationRecord(MembershipRecord, frozen=True, kw_only=True):
     phase: MovePhase
     move_id: bytes
     switch_revision: int = 0
-    """In `MOVED`, the revision of the switch, or 0 if this etcd was lost or restored since."""
+    """In `MOVED`, etcd's revision at the switch to PostgreSQL, or 0 if lost or restored since."""
     map_pointer: KeyValue | None = None
-    """In `SWITCHED`, the key `m/current` as it was before the switch replaced it."""
+    """In `SWITCHED`, etcd's cluster map pointer (`m/current`) before the switch to PostgreSQL."""
 
 
 class Location(NamedTuple):
@@ -62,8 +68,8 @@ class Location(NamedTuple):
 
 
 async def read_location(membership: Metastore) -> Location:
-    """Read where the records are. Raises MetastoreUnavailable."""
-    (stored,) = await membership.get_many([LOCATION])
+    """Read whether the metadata is in etcd or PostgreSQL. Raises MetastoreUnavailable."""
+    (stored,) = await membership.get_many([METADATA_LOCATION_KEY])
     if stored is None:
         return Location(None, 0)
     try:
@@ -73,16 +79,18 @@ async def read_location(membership: Metastore) -> Location:
 
 
 async def request_move(membership: Metastore, randomness: Randomness) -> None:
-    """Ask for a move, unless one has been requested already. Raises MetastoreUnavailable."""
+    """Request the metadata's move to PostgreSQL, at most once. Raises MetastoreUnavailable."""
     record = LocationRecord(phase=MovePhase.REQUESTED, move_id=randomness.token(16))
-    await membership.txn(Txn((absent(LOCATION),), (Put(LOCATION, encode(record)),)))
+    await membership.txn(
+        Txn((absent(METADATA_LOCATION_KEY),), (Put(METADATA_LOCATION_KEY, encode(record)),))
+    )
 
 
 async def cancel_move(membership: Metastore) -> bool:
-    """Withdraw a request, or return False if it is too late. Raises MetastoreUnavailable."""
+    """Cancel the move to PostgreSQL, or return False if too late. Raises MetastoreUnavailable."""
     while (location := await read_location(membership)).record is not None:
         if location.switch_revision is not None:
             return False
-        unchanged = key_unchanged_condition(LOCATION, location.revision)
-        await membership.txn(Txn((unchanged,), (DeleteRange(LOCATION),)))
+        unchanged = key_unchanged_condition(METADATA_LOCATION_KEY, location.revision)
+        await membership.txn(Txn((unchanged,), (DeleteRange(METADATA_LOCATION_KEY),)))
     return True

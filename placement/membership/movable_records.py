@@ -1,7 +1,7 @@
 """The `Metastore` of a cluster's records, which follows them from etcd to a database.
 
 etcd keeps answering after the records have moved, so each of its results must be shown to predate
-the switch. The switch is announced `TRUST_SECONDS` ahead. A result is therefore valid if it arrives
+the switch. The switch is announced `LOCATION_TTL_SECONDS` ahead. A result is therefore valid if it arrives
 within that time after a read of the location was sent that found no announcement. Otherwise, the
 location is read again after the result. This holds however long the process was frozen.
 """
@@ -20,8 +20,8 @@ from placement.errors import (
     OutcomeUnknown,
     RevisionCompacted,
 )
-from placement.membership.location import TRUST_SECONDS, MovePhase, read_location
-from placement.membership.records import LOCATION
+from placement.membership.location import LOCATION_TTL_SECONDS, MovePhase, read_location
+from placement.membership.records import METADATA_LOCATION_KEY
 from placement.metastore.interface import (
     KeyValue,
     Metastore,
@@ -38,13 +38,13 @@ from placement.runtime.stages import require_task
 from placement.runtime.supervised_tasks import cancel_and_wait, gather_all, start_restarting_task
 
 POLL_SECONDS = 4.0
-"""How often reads renew the trust. It is less than `TRUST_SECONDS`, so that it does not lapse."""
+"""How often reads recheck that the metadata is in etcd. It is below `LOCATION_TTL_SECONDS`."""
 SWITCH_POLL_SECONDS = 0.1
-"""How often the location is read from the announcement until the database is started."""
+"""How often the metadata's location is read during an announced switch to PostgreSQL."""
 SWITCH_WAIT_SECONDS = 10.0
-"""How long a request waits for the database to be started after the switch."""
-_REJECTIONS = (LeaseNotFound, MetastoreFull, RevisionCompacted)
-"""The errors that depend on what a store holds. The database may decide otherwise."""
+"""How long a request waits for PostgreSQL to take over after the metadata has left etcd."""
+_STATE_DEPENDENT_ERRORS = (LeaseNotFound, MetastoreFull, RevisionCompacted)
+"""Errors that depend on the stored data, so PostgreSQL may accept a request that etcd rejected."""
 _log = logging.getLogger("ostraka.metadata")
 
 T = TypeVar("T")
@@ -69,7 +69,7 @@ class MovableRecords:
         self._monotonic = clock.monotonic
         self._trusted_until = -math.inf
         self._refreshed_at = -math.inf
-        self._watch = KeyWatch(etcd, clock, prefixes=[LOCATION])
+        self._watch = KeyWatch(etcd, clock, prefixes=[METADATA_LOCATION_KEY])
         self._phase: MovePhase | None = None
         self._has_read_location = False
         self._switch_revision: int | None = None
@@ -94,7 +94,7 @@ class MovableRecords:
             for timeout in self._waiting_watches:
                 timeout.reschedule(0)
         if self._switch_revision is None and location.phase is not MovePhase.ANNOUNCED:
-            self._trusted_until = max(self._trusted_until, sent_at + TRUST_SECONDS)
+            self._trusted_until = max(self._trusted_until, sent_at + LOCATION_TTL_SECONDS)
         if self._database is None and location.phase is MovePhase.MOVED:
             self._database = self._open_database()
             self._is_database_open.set()
@@ -144,11 +144,13 @@ class MovableRecords:
         if self._switch_revision is None:
             try:
                 result = await self._etcd.txn(txn)
-            except _REJECTIONS:
-                if await self._is_result_valid():
+            except _STATE_DEPENDENT_ERRORS:
+                if await self._result_predates_switch():
                     raise
             else:
-                if self._monotonic() < self._trusted_until or await self._is_valid(txn, result):
+                if self._monotonic() < self._trusted_until or await self._is_txn_result_final(
+                    txn, result
+                ):
                     return result
         return await (self._database or await self._wait_for_database()).txn(txn)
 
@@ -173,7 +175,7 @@ class MovableRecords:
                 yield batch
 
     async def _call(self, call: Callable[[RecordStore], Awaitable[T]]) -> T:
-        """Make a call that can be repeated on the database if etcd's result came too late."""
+        """Call the current store, and repeat on PostgreSQL if the metadata moved meanwhile."""
         if self._switch_revision is None:
             try:
                 if self._monotonic() < self._refreshed_at + POLL_SECONDS:
@@ -182,19 +184,19 @@ class MovableRecords:
                     await require_task()
                     both: list[Any] = await gather_all((self.refresh(), call(self._etcd)))
                     result = both[1]
-            except _REJECTIONS:
-                if await self._is_result_valid():
+            except _STATE_DEPENDENT_ERRORS:
+                if await self._result_predates_switch():
                     raise
             else:
                 if self._monotonic() < self._trusted_until or await self.refresh():
                     return result
         return await call(self._database or await self._wait_for_database())
 
-    async def _is_result_valid(self) -> bool:
-        """Return whether the result that etcd has just returned predates the switch."""
+    async def _result_predates_switch(self) -> bool:
+        """Return whether etcd's latest result predates the metadata's switch to PostgreSQL."""
         return self._monotonic() < self._trusted_until or await self.refresh()
 
-    async def _is_valid(self, txn: Txn, result: TxnResult) -> bool:
+    async def _is_txn_result_final(self, txn: Txn, result: TxnResult) -> bool:
         """Return whether a transaction's result stands, or False if it can be sent again."""
         had_effect = bool(txn.success if result.succeeded else txn.failure)
         try:
@@ -216,7 +218,7 @@ class MovableRecords:
                         batch = await anext(batches, None)
                     finally:
                         del self._waiting_watches[timeout]
-                if await self._is_result_valid():
+                if await self._result_predates_switch():
                     return batch
         raise MetastoreUnavailable("the records have moved to PostgreSQL")
 
@@ -233,7 +235,7 @@ class MovableRecords:
         return self._database
 
     async def _poll(self) -> None:
-        """Notice a move while there are no requests. The watch never extends the trust."""
+        """Detect a move to PostgreSQL while idle. The watch never extends the location's TTL."""
         polled_at = -math.inf
         while self._database is None:
             try:

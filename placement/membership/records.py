@@ -38,7 +38,7 @@ from placement.metastore.interface import (
     key_unchanged_condition,
     prefix_end,
 )
-from placement.metastore.postgres.witness import WITNESS
+from placement.metastore.postgres.witness import LOG_POSITION_KEY
 from placement.runtime.attempts import Attempts
 from placement.runtime.clock import Randomness
 
@@ -46,23 +46,23 @@ CLUSTER = b"m/cluster"
 MACHINES = b"m/machine/"
 NODES = b"m/node/"
 DRIVES = b"m/drive/"
-SERVED = b"m/served/"
-STOPPING = b"m/stopping"
+DRIVE_PATHS_PREFIX = b"m/served/"
+STOPPING_NODE_KEY = b"m/stopping"
 LEADERS = b"m/lead/"
 PROGRESS = b"m/progress/"
-WRITER = LEADERS + b"writer/address"
+WRITER_ADDRESS_KEY = LEADERS + b"writer/address"
 """The key of the active metadata writer's address, which is stored as a `NodeRecord`."""
-LOCATION = b"m/metadata"
+METADATA_LOCATION_KEY = b"m/metadata"
 MEMBERSHIP_PREFIXES = (
     MACHINES,
     NODES,
     DRIVES,
-    SERVED,
-    STOPPING,
+    DRIVE_PATHS_PREFIX,
+    STOPPING_NODE_KEY,
     LEADERS,
     PROGRESS,
-    LOCATION,
-    WITNESS,
+    METADATA_LOCATION_KEY,
+    LOG_POSITION_KEY,
 )
 """The keys that belong to the membership store alone."""
 VERSION = 1

@@ -20,7 +20,7 @@ from placement.membership.conflicts import (
 from placement.membership.records import (
     CLUSTER,
     DRIVES,
-    STOPPING,
+    STOPPING_NODE_KEY,
     DriveRecord,
     MachineRecord,
     MembershipError,
@@ -141,18 +141,18 @@ class NodeRegistrar:
 
         The turn ends with the node's lease. Raise MetastoreUnavailable.
         """
-        (stored,) = await self._metastore.get_many([STOPPING])
+        (stored,) = await self._metastore.get_many([STOPPING_NODE_KEY])
         if stored is not None:
             return stored.value == self._node.run
         try:
-            return bool(self._lease) and await self._put(STOPPING, self._node.run, None)
+            return bool(self._lease) and await self._put(STOPPING_NODE_KEY, self._node.run, None)
         except LeaseNotFound:
             return False
 
     async def give_up_turn_to_stop(self) -> None:
         """Let another node stop first. Raise MetastoreUnavailable."""
-        (stored,) = await self._metastore.get_many([STOPPING])
-        await self._delete_own_key(STOPPING, stored)
+        (stored,) = await self._metastore.get_many([STOPPING_NODE_KEY])
+        await self._delete_own_key(STOPPING_NODE_KEY, stored)
 
     def _on_task_done(self, task: "asyncio.Task[None]") -> None:
         """Pass an unexpected error to `failed`, so that the unregistered node restarts."""

@@ -8,7 +8,7 @@ of the *run* that made it, and its position in that run. A *lineage* lists where
 from collections.abc import Mapping
 from typing import NamedTuple, TypeVar
 
-DRIVE_RUNS_MAX = 16
+REMEMBERED_NODE_STARTS_MAX = 16
 """The number of node starts that a drive of a cluster remembers."""
 
 _Run = TypeVar("_Run")
@@ -79,4 +79,4 @@ def add_stamp(
     by_run = {stamp.run: stamp for stamp in recorded}
     for stamp in (*on_drive[-1:], Stamp(number, run, incarnation, as_of_ms)):
         by_run[stamp.run] = max(stamp, by_run.pop(stamp.run, stamp))
-    return tuple(by_run.values())[-DRIVE_RUNS_MAX:]
+    return tuple(by_run.values())[-REMEMBERED_NODE_STARTS_MAX:]

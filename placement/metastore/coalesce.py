@@ -22,7 +22,7 @@ from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 
 BATCH_SIZE_BYTES_MAX = 1 << 20
 """Limit on a batch's total size. It leaves room for framing within etcd's 1.5 MiB."""
-SCAN_MAX = 256
+BATCH_CANDIDATES_MAX = 256
 """Maximum number of queued transactions that are considered for one batch."""
 WAITING_MAX = 65_536
 """The most queued requests. Further requests fail with MetastoreUnavailable."""
@@ -30,7 +30,7 @@ WAITING_MAX = 65_536
 EAGER_BATCH_SIZE = 16
 """With this many queued requests, a batch is sent even while another is in flight. Smaller batches
 wait, because measurements show that they cost more CPU than they save in latency."""
-OVERDUE_SECONDS = 0.02
+BATCH_OVERDUE_SECONDS = 0.02
 """A batch that has been in flight for this long no longer delays the next batch."""
 
 Span = tuple[bytes, bytes]
@@ -130,7 +130,7 @@ def pop_write_batch(waiting: deque[QueuedWrite]) -> list[QueuedWrite]:
     claims.add(first)
     width, size = first.width, len(taken[0].message)
     left: list[QueuedWrite] = []
-    for _ in range(min(len(waiting), SCAN_MAX)):
+    for _ in range(min(len(waiting), BATCH_CANDIDATES_MAX)):
         candidate = waiting.popleft()
         footprint = candidate.footprint
         wider = max(width, footprint.width)
@@ -286,7 +286,7 @@ class RequestCoalescer(Generic[Item]):
     def _start_overdue_timer(self, loop: asyncio.AbstractEventLoop) -> None:
         """Set a timer that launches the queued requests if the batch in flight takes too long."""
         if self._overdue_timer is None:
-            self._overdue_timer = loop.call_later(OVERDUE_SECONDS, self._on_overdue)
+            self._overdue_timer = loop.call_later(BATCH_OVERDUE_SECONDS, self._on_overdue)
 
     def _on_overdue(self) -> None:
         self._overdue_timer = None
@@ -299,7 +299,7 @@ class RequestCoalescer(Generic[Item]):
             return False
         return (
             len(self._waiting) >= EAGER_BATCH_SIZE
-            or loop.time() - self._launched_at >= OVERDUE_SECONDS / 2
+            or loop.time() - self._launched_at >= BATCH_OVERDUE_SECONDS / 2
         )
 
     def _launch_batch(self) -> None:

@@ -43,7 +43,7 @@ mod_revision, the key's value and the key's mod_revision. If the guard is absent
 and the key is not read.
 """
 
-UNGUARDED: GuardedValue = (0, None, None)
+GUARD_ABSENT_RESULT: GuardedValue = (0, None, None)
 
 
 class PageWithGuardKey(NamedTuple):

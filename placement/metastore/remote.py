@@ -34,15 +34,15 @@ from placement.rpc.frames import (
 _log = logging.getLogger("ostraka.metadata")
 
 _TIMEOUT_SECONDS = 30.0
-_VERIFY_SECONDS = 3600.0
-_OUTCOME_UNKNOWN = (ErrorCode.INTERNAL, ErrorCode.CANCELLED, ErrorCode.REPLY_TOO_LARGE)
+_VERIFY_TIMEOUT_SECONDS = 3600.0
+_OUTCOME_UNKNOWN_CODES = (ErrorCode.INTERNAL, ErrorCode.CANCELLED, ErrorCode.REPLY_TOO_LARGE)
 """RPC errors that can occur after a transaction has been applied."""
 
 
 class RemoteMetastore(ABC):
     """The operations of a `Metastore` that another process, its owner, performs by RPC."""
 
-    is_for_jobs = False
+    is_background_client = False
     """Set in processes that run only background jobs, whose transactions get lower priority."""
 
     def __init__(self, *, timeout_seconds: float = _TIMEOUT_SECONDS) -> None:
@@ -68,7 +68,7 @@ class RemoteMetastore(ABC):
                 MetastoreVerb.TXN,
                 message,
                 timeout_seconds=self._timeout_seconds,
-                is_job=self.is_for_jobs,
+                is_job=self.is_background_client,
             )
         except (ResponseLost, RequestNotSent, RemoteError) as error:
             raise txn_failure(error) from error
@@ -113,7 +113,7 @@ class RemoteMetastore(ABC):
         keys.
         """
         await self._call(
-            MetastoreVerb.VERIFY, encode_values(afresh), timeout_seconds=_VERIFY_SECONDS
+            MetastoreVerb.VERIFY, encode_values(afresh), timeout_seconds=_VERIFY_TIMEOUT_SECONDS
         )
 
     async def _call(
@@ -180,5 +180,7 @@ def txn_failure(error: ResponseLost | RequestNotSent | RemoteError) -> Exception
     if isinstance(error, RequestNotSent):
         return MetastoreUnavailable(str(error))
     return (
-        OutcomeUnknown(str(error)) if error.code in _OUTCOME_UNKNOWN else from_remote_error(error)
+        OutcomeUnknown(str(error))
+        if error.code in _OUTCOME_UNKNOWN_CODES
+        else from_remote_error(error)
     )

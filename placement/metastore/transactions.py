@@ -35,7 +35,7 @@ EVERYTHING_AFTER = b"\x00"
 
 _OPERATION_OVERHEAD_BYTES = 16
 _PUT_RESULT = PutResult()
-_ABSENT = KeyValue(b"", b"", 0, 0, 0)
+_ABSENT_KEY_VALUE = KeyValue(b"", b"", 0, 0, 0)
 _VALUE = ComparedKeyProperty.VALUE  # Enum member lookups are slow.
 _MOD_REVISION = ComparedKeyProperty.MOD_REVISION
 _CREATE_REVISION = ComparedKeyProperty.CREATE_REVISION
@@ -194,8 +194,8 @@ def execute_txn(
     if not only_puts:
         _check_branch(space, recent, branch, list(path), revision)
     run = _TxnExecution(space, recent, revision, path)
-    results = run.operations(branch)
-    after = run.present
+    results = run.apply_operations(branch)
+    after = run.current_revision
     if not only_puts and TxnResult in map(type, results):
         results = _results_with_revision(results, after)
     return TxnResult(succeeded, after, results), run.changes
@@ -281,7 +281,7 @@ def matches(compare: Compare, kv: KeyValue | None) -> bool:
         if kv is None:
             return False
         return _compare_values(kv.value, compare.relation, operand)
-    present = _ABSENT if kv is None else kv
+    present = _ABSENT_KEY_VALUE if kv is None else kv
     if target is _MOD_REVISION:
         actual = present.mod_revision
     elif target is _VERSION:
@@ -336,7 +336,7 @@ class _TxnExecution:
         self.path = path
         self.changes: list[KeyChangeStates] = []
 
-    def operations(self, operations: Sequence[Operation]) -> tuple[Result, ...]:
+    def apply_operations(self, operations: Sequence[Operation]) -> tuple[Result, ...]:
         results: list[Result] = []
         for operation in operations:
             if isinstance(operation, Put):
@@ -348,14 +348,14 @@ class _TxnExecution:
                 results.append(self.range(operation))
             elif isinstance(operation, Txn):
                 succeeded = self.path.pop()
-                inner = self.operations(operation.success if succeeded else operation.failure)
-                results.append(TxnResult(succeeded, self.present, inner))
+                inner = self.apply_operations(operation.success if succeeded else operation.failure)
+                results.append(TxnResult(succeeded, self.current_revision, inner))
             else:
                 assert_never(operation)
         return tuple(results)
 
     @property
-    def present(self) -> int:
+    def current_revision(self) -> int:
         return self.revision + 1 if self.changes else self.revision
 
     def put(self, operation: Put) -> None:
@@ -389,9 +389,13 @@ class _TxnExecution:
 
     def range(self, request: Range) -> RangeResult:
         if not request.revision:
-            return read_range(self.space, self.recent, request, self.revision, self.present)
+            return read_range(
+                self.space, self.recent, request, self.revision, self.current_revision
+            )
         past = {change.key: change.before for change in reversed(self.changes)}
-        return read_range(self.space, self.recent, request, self.revision, self.present, newer=past)
+        return read_range(
+            self.space, self.recent, request, self.revision, self.current_revision, newer=past
+        )
 
 
 # --- reading ---

@@ -12,7 +12,7 @@ from placement.buffer import Buffer
 from placement.errors import PeerUnavailable, ProtocolError
 from placement.rpc.frame_streams import FramedProtocol
 from placement.rpc.frames import (
-    JOB,
+    JOB_CALL_FLAG,
     FrameKind,
     Hello,
     RequestNotSent,
@@ -28,16 +28,16 @@ from placement.runtime.tls_transport import connect_tls
 
 _log = logging.getLogger("ostraka.rpc")
 
-CALLS_MAX = 16384
+PENDING_CALLS_MAX = 16384
 """Maximum number of pending calls per connection."""
 STREAM_ELEMENTS_MAX = 4096
 STREAM_SIZE_BYTES_MAX = 64 << 20
-_SWEEP_SECONDS = 0.05
+_EXPIRY_CHECK_INTERVAL_SECONDS = 0.05
 _BACKOFF_SECONDS_MIN = 0.02
 _BACKOFF_SECONDS_MAX = 2.0
-DIAL_SECONDS = 5.0
+DIAL_TIMEOUT_SECONDS = 5.0
 """Time limit for connecting and completing the handshake."""
-PING_SECONDS = 1.0
+PING_INTERVAL_SECONDS = 1.0
 SILENT_CHECKS_BEFORE_PING = 2
 """A peer is pinged only after it has been silent for this many checks in a row."""
 SILENCE_SECONDS_MAX = 6.0
@@ -171,11 +171,11 @@ class RpcClient:
         """
         future: asyncio.Future[Reply] = self._loop.create_future()
         protocol = self._protocol
-        if protocol is None or len(self._calls) >= CALLS_MAX:
+        if protocol is None or len(self._calls) >= PENDING_CALLS_MAX:
             future.set_exception(self._not_sent_error())
             return future
         self._last_id = request_id = self._last_id + 1
-        flags = JOB if is_job else 0
+        flags = JOB_CALL_FLAG if is_job else 0
         if priority is not None:
             flags |= encode_background_flags(priority)
         deadline_ms = min(int(timeout_seconds * 1000), 0xFFFFFFFF)
@@ -185,7 +185,7 @@ class RpcClient:
         self._calls[request_id] = (future, self._loop.time() + timeout_seconds)
         if not self._sweeping:
             self._sweeping = True
-            self._loop.call_later(_SWEEP_SECONDS, self._expire_calls)
+            self._loop.call_later(_EXPIRY_CHECK_INTERVAL_SECONDS, self._expire_calls)
         return future
 
     async def stream(
@@ -282,7 +282,7 @@ class RpcClient:
         delay = _BACKOFF_SECONDS_MIN
         while True:
             try:
-                async with asyncio.timeout(DIAL_SECONDS):
+                async with asyncio.timeout(DIAL_TIMEOUT_SECONDS):
                     await self._dial()
                 self._last_failure = ""
                 return
@@ -313,7 +313,7 @@ class RpcClient:
         if isinstance(self._target, TcpEndpoint):
             self._silent_seconds = 0.0
             self._stop_pinging()
-            self._pinging = self._loop.call_later(PING_SECONDS, self._ping, protocol)
+            self._pinging = self._loop.call_later(PING_INTERVAL_SECONDS, self._ping, protocol)
         for callback in self.on_connect:
             callback()
 
@@ -341,13 +341,13 @@ class RpcClient:
         if protocol.received_data:
             protocol.received_data, self._silent_seconds = False, 0.0
         else:
-            self._silent_seconds += PING_SECONDS
+            self._silent_seconds += PING_INTERVAL_SECONDS
         if self._silent_seconds > SILENCE_SECONDS_MAX:
             protocol.abort(PeerUnavailable(f"the peer was silent for {self._silent_seconds:.0f} s"))
             return
-        if self._silent_seconds >= SILENT_CHECKS_BEFORE_PING * PING_SECONDS:
+        if self._silent_seconds >= SILENT_CHECKS_BEFORE_PING * PING_INTERVAL_SECONDS:
             protocol.send(FrameKind.PING, 0, 0, 0, 0, b"", ())
-        pause = pause_until_tick(self._loop.time(), PING_SECONDS)
+        pause = pause_until_tick(self._loop.time(), PING_INTERVAL_SECONDS)
         self._pinging = self._loop.call_later(pause, self._ping, protocol)
 
     def _stop_pinging(self) -> None:
@@ -423,4 +423,4 @@ class RpcClient:
             self._send_cancel(request_id)
         self._sweeping = bool(self._calls)
         if self._sweeping:
-            self._loop.call_later(_SWEEP_SECONDS, self._expire_calls)
+            self._loop.call_later(_EXPIRY_CHECK_INTERVAL_SECONDS, self._expire_calls)

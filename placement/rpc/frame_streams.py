@@ -11,7 +11,7 @@ from typing import cast
 from placement.buffer import Buffer, FileRange
 from placement.errors import ProtocolError
 from placement.rpc.frames import (
-    BACKGROUND,
+    BACKGROUND_FLAG,
     FRAME_HEADER,
     FRAME_HEADER_SIZE_BYTES,
     FRAME_SIZE_BYTES_MAX,
@@ -25,13 +25,13 @@ from placement.runtime.system_calls import send_file_range
 from placement.runtime.uninitialized_memory import allocate_buffer
 
 _RECEIVE_SIZE_BYTES = 64 << 10
-_DIRECT_SIZE_BYTES_MIN = 16 << 10
+_OWN_BUFFER_SIZE_BYTES_MIN = 16 << 10
 """An incomplete frame of at least this size is received into its own buffer, to avoid a copy."""
 _JOIN_SIZE_BYTES_MAX = 256 << 10
 _OUTGOING_SIZE_BYTES_MAX = 64 << 20
 """Maximum number of bytes queued for a peer that is not reading."""
 _TRANSPORT_HIGH_WATER_BYTES = 1 << 20
-HANDSHAKE_SECONDS = 10.0
+HANDSHAKE_TIMEOUT_SECONDS = 10.0
 
 _unpack = FRAME_HEADER.unpack_from
 _pack = FRAME_HEADER.pack
@@ -102,7 +102,9 @@ class FramedProtocol(asyncio.BufferedProtocol):
             return
         stream.set_write_buffer_limits(high=_TRANSPORT_HIGH_WATER_BYTES)
         header, payload = self._handshake.hello
-        self._handshake_timer = self._loop.call_later(HANDSHAKE_SECONDS, self._on_handshake_timeout)
+        self._handshake_timer = self._loop.call_later(
+            HANDSHAKE_TIMEOUT_SECONDS, self._on_handshake_timeout
+        )
         self.send(FrameKind.HELLO, 0, 0, 0, 0, header, (payload,))
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -177,13 +179,13 @@ class FramedProtocol(asyncio.BufferedProtocol):
             raise ValueError(f"a frame of {size} bytes exceeds the limit of {FRAME_SIZE_BYTES_MAX}")
         if self._transport is None or self._outgoing_size_bytes > _OUTGOING_SIZE_BYTES_MAX:
             return False
-        outgoing = self._outgoing_later if flags & BACKGROUND else self._outgoing
+        outgoing = self._outgoing_later if flags & BACKGROUND_FLAG else self._outgoing
         outgoing.append(_pack(size, request_id, verb, kind, flags, header_size, deadline_ms))
         outgoing.append(header)
         if payload:
             outgoing.extend(payload)
         self._outgoing_size_bytes += FRAME_HEADER_SIZE_BYTES + size
-        if size > _JOIN_SIZE_BYTES_MAX and not flags & BACKGROUND:
+        if size > _JOIN_SIZE_BYTES_MAX and not flags & BACKGROUND_FLAG:
             self.flush()  # while the payload is still in the CPU cache
         elif not self._flush_scheduled:
             self._flush_scheduled = True
@@ -285,7 +287,7 @@ class FramedProtocol(asyncio.BufferedProtocol):
             begin = start + FRAME_HEADER_SIZE_BYTES
             end = begin + size
             if end > filled:
-                if size >= _DIRECT_SIZE_BYTES_MIN:
+                if size >= _OWN_BUFFER_SIZE_BYTES_MIN:
                     self._large_header = (request_id, verb, kind, flags, header_size, deadline_ms)
                     self._large = memoryview(allocate_buffer(size))
                     self._large_filled = filled - begin
@@ -343,6 +345,6 @@ class FramedProtocol(asyncio.BufferedProtocol):
         if not self._is_established:
             self.abort(
                 ProtocolError(
-                    f"the peer did not complete the handshake within {HANDSHAKE_SECONDS} s"
+                    f"the peer did not complete the handshake within {HANDSHAKE_TIMEOUT_SECONDS} s"
                 )
             )

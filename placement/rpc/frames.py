@@ -25,9 +25,9 @@ FRAME_SIZE_BYTES_MAX = 16 << 20
 HANDSHAKE_FRAME_SIZE_BYTES_MAX = 1024
 """Limit on the size of a frame before the handshake is complete."""
 
-BACKGROUND = 1
+BACKGROUND_FLAG = 1
 """Frame flag: no client is waiting for this call, so it may be queued."""
-JOB = 2
+JOB_CALL_FLAG = 2
 """Frame flag: a short call from a background job, which need not queue behind client calls."""
 LAST_PRIORITY = 63
 """The least urgent priority of a background call. Lower numbers go first."""
@@ -36,7 +36,7 @@ _PRIORITY_SHIFT = 2
 _HELLO = struct.Struct("<8sHHQ")
 _MAGIC = b"OSTRAKA\x00"
 NONCE_SIZE_BYTES = 32
-AUTHENTICATES = 1
+AUTHENTICATION_FEATURE = 1
 """Feature bit: the hello contains a nonce and is followed by a proof."""
 VERSION_MIN = 1
 VERSION_MAX = 1
@@ -109,12 +109,12 @@ def encode_background_flags(priority: int) -> int:
     """
     if not 0 <= priority <= LAST_PRIORITY:
         raise ValueError(f"priority {priority} is not between 0 and {LAST_PRIORITY}")
-    return BACKGROUND | (LAST_PRIORITY - priority) << _PRIORITY_SHIFT
+    return BACKGROUND_FLAG | (LAST_PRIORITY - priority) << _PRIORITY_SHIFT
 
 
 def decode_priority(flags: int) -> int | None:
     """Return the priority of a background call, or None for any other call."""
-    return LAST_PRIORITY - (flags >> _PRIORITY_SHIFT) if flags & BACKGROUND else None
+    return LAST_PRIORITY - (flags >> _PRIORITY_SHIFT) if flags & BACKGROUND_FLAG else None
 
 
 def encode_hello(name: str, features: int = 0, nonce: bytes = b"") -> tuple[bytes, bytes]:

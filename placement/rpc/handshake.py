@@ -14,13 +14,19 @@ from enum import Enum
 
 from placement.buffer import Buffer
 from placement.errors import ProtocolError
-from placement.rpc.frames import AUTHENTICATES, NONCE_SIZE_BYTES, Hello, decode_hello, encode_hello
+from placement.rpc.frames import (
+    AUTHENTICATION_FEATURE,
+    NONCE_SIZE_BYTES,
+    Hello,
+    decode_hello,
+    encode_hello,
+)
 from placement.runtime.clock import Randomness, SystemRandomness
 
 KEY_SIZE_BYTES = 32
 _NODE_PREFIX = "node "
-_PURPOSE = b"ostraka wire 1"
-_PLAIN_PURPOSE = b"ostraka plain transfers 1"
+_KEY_DERIVATION_LABEL = b"ostraka wire 1"
+_PLAIN_KEY_DERIVATION_LABEL = b"ostraka plain transfers 1"
 
 
 class Role(Enum):
@@ -42,7 +48,7 @@ class ClusterKey:
                 f"a cluster key must be {KEY_SIZE_BYTES} bytes long, not {len(secret)}"
             )
         # Derive a separate key, because the same secret also encrypts data at rest.
-        self._wire = hmac.digest(secret, _PURPOSE, hashlib.sha256)
+        self._wire = hmac.digest(secret, _KEY_DERIVATION_LABEL, hashlib.sha256)
 
     def __repr__(self) -> str:
         return "ClusterKey(…)"
@@ -53,7 +59,7 @@ class ClusterKey:
         With the same key, someone on the network path could relay such a connection's handshake
         into a TLS connection of their own, on which every request is allowed.
         """
-        return ClusterKey(hmac.digest(self._wire, _PLAIN_PURPOSE, hashlib.sha256))
+        return ClusterKey(hmac.digest(self._wire, _PLAIN_KEY_DERIVATION_LABEL, hashlib.sha256))
 
     def proof(self, role: Role, dialer_hello: bytes, listener_hello: bytes) -> bytes:
         """Return the HMAC that the side with this role sends to authenticate itself."""
@@ -84,7 +90,7 @@ class Handshake:
         if key is not None:
             nonce = (randomness or SystemRandomness()).token(NONCE_SIZE_BYTES)
         self.hello: tuple[bytes, bytes] = encode_hello(
-            name, AUTHENTICATES if key is not None else 0, nonce
+            name, AUTHENTICATION_FEATURE if key is not None else 0, nonce
         )
         self._peer: Hello | None = None
         self._peer_bytes = b""
@@ -98,25 +104,27 @@ class Handshake:
             raise ProtocolError("the peer sent a second hello")
         peer = decode_hello(header, payload)
         if self._key is None:
-            if peer.features & AUTHENTICATES:
+            if peer.features & AUTHENTICATION_FEATURE:
                 raise ProtocolError("the peer requires a cluster key, but this process has none")
             return peer, None
-        if not peer.features & AUTHENTICATES or len(peer.nonce) != NONCE_SIZE_BYTES:
+        if not peer.features & AUTHENTICATION_FEATURE or len(peer.nonce) != NONCE_SIZE_BYTES:
             raise ProtocolError("the peer does not authenticate itself")
         self._peer = peer
         self._peer_bytes = bytes(header) + bytes(payload)
-        return peer, self._key.proof(self._role, *self._hellos())
+        return peer, self._key.proof(self._role, *self._dialer_and_listener_hellos())
 
     def verify_proof(self, proof: Buffer) -> Hello:
         """Verify the peer's proof and return its hello, or raise ProtocolError."""
         if self._key is None or self._peer is None:
             raise ProtocolError("the peer's first frame is not a hello")
         other = Role.LISTENS if self._role is Role.DIALS else Role.DIALS
-        if not hmac.compare_digest(self._key.proof(other, *self._hellos()), bytes(proof)):
+        if not hmac.compare_digest(
+            self._key.proof(other, *self._dialer_and_listener_hellos()), bytes(proof)
+        ):
             raise ProtocolError("the peer has a different cluster key")
         return self._peer
 
-    def _hellos(self) -> tuple[bytes, bytes]:
+    def _dialer_and_listener_hellos(self) -> tuple[bytes, bytes]:
         own = b"".join(self.hello)
         if self._role is Role.DIALS:
             return own, self._peer_bytes

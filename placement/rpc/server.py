@@ -15,8 +15,8 @@ from placement.buffer import Buffer, FileRange
 from placement.errors import ProtocolError
 from placement.rpc.frame_streams import FramedProtocol
 from placement.rpc.frames import (
-    BACKGROUND,
-    JOB,
+    BACKGROUND_FLAG,
+    JOB_CALL_FLAG,
     ErrorCode,
     FrameKind,
     Hello,
@@ -76,7 +76,7 @@ class Request:
         self.payload = payload
         self.priority = decode_priority(flags)
         """The priority of a background request, or None for any other request."""
-        self.is_job = bool(flags & JOB)
+        self.is_job = bool(flags & JOB_CALL_FLAG)
         self.deadline_ms = deadline_ms
         """The caller's timeout in milliseconds from when it sent the request, or 0 for no limit."""
         self.on_cancel: Callable[[], None] | None = None
@@ -160,7 +160,7 @@ class Request:
     def _finish(self, kind: FrameKind, header: Buffer, payload: Sequence[Buffer]) -> None:
         if self._open:
             self._open = False
-            flags = 0 if self.priority is None else BACKGROUND
+            flags = 0 if self.priority is None else BACKGROUND_FLAG
             self.connection.send(kind, self._id, self.verb, header, payload, flags)
             self.connection.forget_request(self._id)
 

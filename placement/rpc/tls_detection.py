@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import cast
 
-from placement.rpc.frame_streams import HANDSHAKE_SECONDS
+from placement.rpc.frame_streams import HANDSHAKE_TIMEOUT_SECONDS
 
 _TLS_PREFIX = b"\x16\x03"
 """The start of a TLS handshake. As the length of a hello frame, it would be far too large."""
@@ -22,7 +22,7 @@ class TlsDetector(asyncio.BufferedProtocol):
         # uvloop's transports do not derive from asyncio's classes.
         self._transport = cast("asyncio.Transport", transport)
         self._timer = asyncio.get_running_loop().call_later(
-            HANDSHAKE_SECONDS, self._transport.abort
+            HANDSHAKE_TIMEOUT_SECONDS, self._transport.abort
         )
 
     def connection_lost(self, exc: Exception | None) -> None:

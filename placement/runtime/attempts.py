@@ -38,5 +38,5 @@ class Attempts:
         return True
 
     def restart(self) -> None:
-        """Count from the beginning, because the running attempt has done a part of the work."""
+        """Reset the attempt count, because the current attempt has made progress."""
         self.number = -1

@@ -18,7 +18,7 @@ BATCH_DELAY_SECONDS = 0.003
 """The longest delay on a machine with idle processors."""
 CPU_PRESSURE_DELAY_SECONDS = 0.04
 """The longest delay under full CPU pressure. The delay scales linearly with the pressure."""
-CALLERS_MIN = 3
+WRITERS_TO_DELAY_MIN = 3
 """Batches do not wait for fewer writers than this. Two writers are faster when they alternate."""
 
 
@@ -57,7 +57,7 @@ class BatchSendTimer:
 
     def schedule(self, size: int) -> None:
         """Report that a batch of `size` requests is ready, and start it now or after a delay."""
-        if size >= self._expected or self._expected < CALLERS_MIN:
+        if size >= self._expected or self._expected < WRITERS_TO_DELAY_MIN:
             self._start()
         elif self._timer is None:
             if delay := self._delay_seconds(self._cpu_pressure()):

@@ -37,7 +37,7 @@ class Clock(Protocol):
         return self.confirmed_ns() // 1_000_000
 
     def lock_start_ms(self, date_ms: int) -> int:
-        """Return when a new retention starts. During a jump, the later time cannot unlock early."""
+        """Return when a new object lock starts. In a clock jump, use the later, safer time."""
         return max(date_ms, self.machine_ms())
 
     def latest_date_ms(self, date_ms: int) -> int:
@@ -87,7 +87,7 @@ class SystemRandomness:
 
 
 def call_at_tick(seconds: float, callback: Callable[[], object]) -> asyncio.TimerHandle:
-    """Run `callback` on the event loop after `pause_until_tick`."""
+    """Run `callback` when the event loop's clock reaches the next multiple of `seconds`."""
     loop = asyncio.get_running_loop()
     return loop.call_later(pause_until_tick(loop.time(), seconds), callback)
 

@@ -9,7 +9,7 @@ AVERAGED_SAMPLES = 4
 """Approximate number of samples in the moving average."""
 BUSY_CPU_PRESSURE = 0.2
 """The CPU pressure above which the machine counts as short of CPU."""
-BUSY_USAGE = 0.7
+BUSY_CPU_USAGE = 0.7
 """The fraction of time that a thread may run before it counts as short of CPU."""
 
 CpuPressure = Callable[[], float]
@@ -50,7 +50,7 @@ class CpuPressureMeter:
 
     def is_cpu_short(self) -> bool:
         """Return whether the thread often waits for a processor, or is rarely idle itself."""
-        return self() > BUSY_CPU_PRESSURE or self._usage > BUSY_USAGE
+        return self() > BUSY_CPU_PRESSURE or self._usage > BUSY_CPU_USAGE
 
     def _read(self) -> tuple[int, int]:
         """Return the nanoseconds that the thread has spent running and waiting to run."""

@@ -15,11 +15,11 @@ from collections.abc import Callable
 from placement.runtime.clock import call_at_tick
 
 SAMPLE_INTERVAL_SECONDS = 0.5
-SAMPLES = 4
+SAMPLES_BEFORE_RELEASE = 4
 """Memory is released after it has been free in this many consecutive samples (two seconds)."""
 IDLE_INTERVAL_SECONDS = 2.0
 IDLE_CPU_SECONDS = 0.05
-"""A process that needed less CPU time for its last `SAMPLES` samples is sampled less often."""
+"""The CPU time per `SAMPLES_BEFORE_RELEASE` samples below which sampling slows down."""
 RELEASE_SIZE_BYTES_MIN = 4 << 20
 SLACK_GROWTH_BYTES_MAX = 16 << 20
 """The heap is also trimmed once its slack stays this far above its low since the last trim."""
@@ -71,8 +71,8 @@ class HeapTrimmer:
         self._measure = measure
         self._least_slack_bytes = measure()[1]
         self._trim_to = keep
-        self._samples: deque[tuple[int, int]] = deque(maxlen=SAMPLES)
-        self._cpu_seconds: deque[float] = deque([-math.inf], maxlen=SAMPLES + 1)
+        self._samples: deque[tuple[int, int]] = deque(maxlen=SAMPLES_BEFORE_RELEASE)
+        self._cpu_seconds: deque[float] = deque([-math.inf], maxlen=SAMPLES_BEFORE_RELEASE + 1)
         """The process's CPU time at the last samples."""
 
     @classmethod
@@ -105,7 +105,7 @@ class HeapTrimmer:
         free_bytes, slack_bytes = self._measure()
         self._samples.append((free_bytes, slack_bytes))
         self._least_slack_bytes = min(self._least_slack_bytes, slack_bytes)
-        if len(self._samples) < SAMPLES:
+        if len(self._samples) < SAMPLES_BEFORE_RELEASE:
             return
         spare = min(free for free, _ in self._samples)
         growth = min(slack for _, slack in self._samples) - self._least_slack_bytes

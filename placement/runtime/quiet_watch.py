@@ -24,7 +24,7 @@ _log = logging.getLogger("ostraka.tasks")
 
 
 class QuietWatch(ABC):
-    """Knows since when something has not changed. It starts watching when it is first queried."""
+    """Tracks how long watched state has been unchanged. The first query starts the watch."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

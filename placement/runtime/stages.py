@@ -30,7 +30,7 @@ _Job = tuple[Coroutine[Any, Any, None], Callable[[asyncio.Task[None]], None]]
 
 class _ThreadState(threading.local):
     is_in_batch = False
-    has_company = False
+    has_other_coroutines = False
     """Whether the running batch has more than one coroutine."""
 
 
@@ -40,7 +40,7 @@ _state: Final = _ThreadState()
 @types.coroutine
 def next_stage() -> Generator[object, None, None]:
     """Let the other coroutines of the batch catch up, without running the event loop."""
-    if _state.has_company:
+    if _state.has_other_coroutines:
         yield _NEXT_STAGE
 
 
@@ -77,10 +77,10 @@ class StageRunner:
             for start in range(0, len(waiting), BATCH_SIZE_MAX):
                 batch = waiting[start : start + BATCH_SIZE_MAX]
                 while batch:
-                    _state.has_company = len(batch) > 1
+                    _state.has_other_coroutines = len(batch) > 1
                     batch = self._run_stage(batch)
         finally:
-            _state.is_in_batch = _state.has_company = False
+            _state.is_in_batch = _state.has_other_coroutines = False
 
     def _run_stage(self, batch: list[_Job]) -> list[_Job]:
         """Run each coroutine to the end of its current stage, and return those that have more."""

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from placement.runtime.clock import Clock
 
-PAUSE_SECONDS = 0.5
+RESTART_DELAY_SECONDS = 0.5
 log = logging.getLogger("ostraka.tasks")
 
 T = TypeVar("T")
@@ -26,7 +26,7 @@ def start_restarting_task(
                 if is_being_cancelled():
                     raise
                 log.exception("%s: internal error; restarting the task", name)
-            await clock.sleep(PAUSE_SECONDS)
+            await clock.sleep(RESTART_DELAY_SECONDS)
 
     return asyncio.create_task(run_forever(), name=name)
 

@@ -29,7 +29,7 @@ from placement.buffer import Buffer, FileRange
 O_DIRECT: Final[int] = getattr(os, "O_DIRECT", 0)
 """The open flag for direct I/O, or 0 without it. A file system may reject it with EINVAL."""
 
-_UNSUPPORTED: Final = frozenset(
+_UNSUPPORTED_ERRNOS: Final = frozenset(
     {errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM, errno.EINVAL, errno.ENOPROTOOPT, errno.ENOTTY}
 )
 """The errors with which kernels, file systems and seccomp filters reject a call or a flag."""
@@ -84,9 +84,9 @@ _preadv2 = _load_function("preadv2", _long, _int, _text, _int, _long, _int)
 _sync_file_range = _load_function("sync_file_range", _int, _int, _long, _long, _int)
 
 
-def _raise_if_supported(error: OSError | AttributeError) -> None:
+def _raise_unless_call_is_missing(error: OSError | AttributeError) -> None:
     """Raise `error` unless it only means that Python or the kernel lacks the call."""
-    if isinstance(error, OSError) and error.errno not in _UNSUPPORTED:
+    if isinstance(error, OSError) and error.errno not in _UNSUPPORTED_ERRNOS:
         raise error
 
 
@@ -146,7 +146,7 @@ def read_if_cached(descriptor: int, buffer: bytearray | memoryview, offset: int)
     except BlockingIOError:
         return None
     except (OSError, AttributeError) as error:
-        _raise_if_supported(error)
+        _raise_unless_call_is_missing(error)
     return read_into(descriptor, buffer, offset)
 
 
@@ -164,7 +164,7 @@ def read_into(descriptor: int, buffer: bytearray | memoryview, offset: int) -> i
     try:
         return os.preadv(descriptor, (buffer,), offset)
     except (OSError, AttributeError) as error:
-        _raise_if_supported(error)
+        _raise_unless_call_is_missing(error)
     data = os.pread(descriptor, len(buffer), offset)
     buffer[: len(data)] = data
     return len(data)
@@ -175,7 +175,7 @@ def write_buffers(descriptor: int, buffers: Sequence[Buffer], offset: int) -> in
     try:
         return os.pwritev(descriptor, buffers, offset)
     except (OSError, AttributeError) as error:
-        _raise_if_supported(error)
+        _raise_unless_call_is_missing(error)
     return os.pwrite(descriptor, b"".join(buffers), offset)
 
 
@@ -193,7 +193,7 @@ def allocate_space(descriptor: int, size_bytes: int) -> None:
     try:
         os.posix_fallocate(descriptor, 0, size_bytes)
     except (OSError, AttributeError) as error:
-        _raise_if_supported(error)
+        _raise_unless_call_is_missing(error)
         offset = 0
         while offset < size_bytes:
             zeros = bytes(min(_ZEROS_SIZE_BYTES, size_bytes - offset))
@@ -208,7 +208,7 @@ def _try_set_option(connection: socket.socket, level: int, option: int, value: i
     try:
         connection.setsockopt(level, option, value)
     except OSError as error:
-        _raise_if_supported(error)
+        _raise_unless_call_is_missing(error)
         return False
     return True
 
@@ -235,7 +235,7 @@ def send_file_range(connection: socket.socket, prefix: bytes, part: FileRange) -
     except BlockingIOError:
         pass
     except (OSError, AttributeError) as error:
-        _raise_if_supported(error)
+        _raise_unless_call_is_missing(error)
     finally:
         _try_set_option(connection, socket.IPPROTO_TCP, _TCP_CORK, 0)
     return sent
@@ -256,7 +256,7 @@ def unacknowledged_bytes(descriptor: int) -> int:
     try:
         return int.from_bytes(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
     except (OSError, AttributeError) as error:
-        _raise_if_supported(error)
+        _raise_unless_call_is_missing(error)
         return 0
 
 
@@ -265,7 +265,7 @@ def peer_user_id(connection: socket.socket) -> int | None:
     try:
         peer = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
     except (OSError, AttributeError) as error:
-        _raise_if_supported(error)
+        _raise_unless_call_is_missing(error)
         return None
     return int(_UCRED.unpack(peer)[1])
 
@@ -301,7 +301,7 @@ def open_uptime_clock() -> Callable[[], int]:
     try:
         time.clock_gettime_ns(time.CLOCK_BOOTTIME)
     except (OSError, AttributeError) as error:
-        _raise_if_supported(error)
+        _raise_unless_call_is_missing(error)
         return time.monotonic_ns
     return partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME)
 

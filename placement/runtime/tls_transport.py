@@ -15,7 +15,7 @@ from typing import Any, cast
 
 from placement.buffer import Buffer
 
-HANDSHAKE_SECONDS = 10.0
+HANDSHAKE_TIMEOUT_SECONDS = 10.0
 _SLICE_SIZE_BYTES = 64 << 10
 """The most bytes that are encrypted at once."""
 _RECEIVE_SIZE_BYTES = 128 << 10
@@ -59,7 +59,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
             self._incoming, self._outgoing, server_hostname is None, server_hostname
         )
         self._handshake = handshake
-        self._handshake_seconds = handshake_seconds or HANDSHAKE_SECONDS
+        self._handshake_seconds = handshake_seconds or HANDSHAKE_TIMEOUT_SECONDS
         self._received = _buffers.received
         self._is_established = False
         self._error: Exception | None = None

@@ -19,7 +19,7 @@ _ENCODINGS_BY_BOM: Final = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
-_TOKEN: Final = re.compile(
+_JSON_TOKEN_PATTERN: Final = re.compile(
     r'(?P<string>"(?:[^"\\]|\\.)*+"?)(?P<colon>\s*+:)?|[\[\]{}]|(?P<number>-?[0-9NI][-+.\w]*+)'
 )
 _CURLY_QUOTES: Final = "\u201c\u201d\u201e\u201f\u2018\u2019\u00ab\u00bb"
@@ -178,7 +178,7 @@ def _explain_syntax_error(error: json.JSONDecodeError) -> TextError:
 def _check_tokens(text: str, allow_duplicate_keys: bool) -> None:
     """Raise TextError for the mistakes that Python's JSON parser accepts or cannot locate."""
     keys_by_depth: list[set[str]] = []
-    for token in _TOKEN.finditer(text):
+    for token in _JSON_TOKEN_PATTERN.finditer(text):
         cause = None
         if string := token["string"]:
             value = json.loads(string) if "\\" in string else string[1:-1]

@@ -16,7 +16,7 @@ from storage_node.formats.log_keys import is_log_record_needed
 from storage_node.formats.segment_record import (
     HEADER_SIZE_BYTES,
     NO_PAYLOAD_CHECKSUM,
-    OUT_OF_ORDER_LOG,
+    OUT_OF_ORDER_LOG_TARGET,
     SEGMENT_HEADER_SIZE_BYTES,
     RecordKind,
     ScannedRecord,
@@ -31,7 +31,7 @@ log = logging.getLogger("ostraka.drive")
 
 SCAN_BATCH_SIZE = 128
 """The number of records that compaction scans per step. Each index lookup delays clients."""
-DEAD_SHARE = 0.5
+DEAD_FRACTION_THRESHOLD = 0.5
 """A segment is compacted when more than this fraction of it is dead."""
 LOW_SPACE_DEAD_FRACTION = 0.25
 """A nearly full drive compacts a segment once this fraction of it is dead, which copies up to three
@@ -39,7 +39,7 @@ bytes to free one.
 """
 _CHUNK_SIZE_BYTES = 2 << 20
 _MISSING = ShardOutcome.MISSING
-_COMPLETED = (ShardOutcome.STORED, ShardOutcome.DONE, _MISSING)
+_COMPLETED_OUTCOMES = (ShardOutcome.STORED, ShardOutcome.DONE, _MISSING)
 
 
 async def compact_one(
@@ -47,7 +47,7 @@ async def compact_one(
     committer: Committer,
     offload: BlockingExecutor,
     room_bytes: int,
-    dead_share: float = DEAD_SHARE,
+    dead_share: float = DEAD_FRACTION_THRESHOLD,
 ) -> bool:
     """Compact at most one segment of the drive, and return whether one was compacted.
 
@@ -94,9 +94,11 @@ def _choose_segment(drive: Drive, room_bytes: int, dead_share: float) -> int | N
         if segment == last or stats.dead_bytes < 0:
             continue
         if live_bytes > room_bytes:
-            if dead > DEAD_SHARE * size and (smallest is None or live_bytes < smallest_live_bytes):
+            if dead > DEAD_FRACTION_THRESHOLD * size and (
+                smallest is None or live_bytes < smallest_live_bytes
+            ):
                 smallest, smallest_live_bytes = segment, live_bytes
-        elif dead > DEAD_SHARE * size:
+        elif dead > DEAD_FRACTION_THRESHOLD * size:
             return segment
         elif dead > best_share * size:
             best, best_share = segment, dead / size
@@ -141,7 +143,7 @@ async def _compact(
             return False
     finally:
         drive.close_fd_in_thread(fd)
-    drive.usage.condemn(segment)
+    drive.usage.mark_for_removal(segment)
     # If the index is full, it still lists the segment. A crash in that state causes an index
     # rebuild.
     await drive.index_writer.write_back(durably=True)
@@ -218,7 +220,7 @@ async def _copy(
                 payload=payload,
                 # keep the old checksum, so that corruption stays detectable
                 checksum=record.checksum,
-                target=OUT_OF_ORDER_LOG if record.kind == RecordKind.LOG else record.target,
+                target=OUT_OF_ORDER_LOG_TARGET if record.kind == RecordKind.LOG else record.target,
                 expected=expected if expected is not None else b"",
             )
         )
@@ -227,7 +229,7 @@ async def _copy(
     stale = [copy for copy, outcome in zip(copies, outcomes, strict=True) if outcome is _MISSING]
     if stale:
         await _invalidate_copies(drive, committer, stale)
-    return all(outcome in _COMPLETED for outcome in outcomes)
+    return all(outcome in _COMPLETED_OUTCOMES for outcome in outcomes)
 
 
 async def _invalidate_copies(

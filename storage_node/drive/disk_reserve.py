@@ -14,7 +14,7 @@ from storage_node.io.files import FileLayer
 
 RESERVE_NAME = "reserve"
 RESERVE_SIZE_BYTES = 4 << 20
-_CHUNK = bytes(256 << 10)
+_ZERO_CHUNK = bytes(256 << 10)
 
 
 def has_reserve(files: FileLayer, root: str, size_bytes: int) -> bool:
@@ -35,7 +35,7 @@ def release_reserve(files: FileLayer, root: str) -> None:
         files.unlink(f"{root}/{RESERVE_NAME}")
 
 
-def has_room(files: FileLayer, root: str, size_bytes: int = len(_CHUNK)) -> bool:
+def has_room(files: FileLayer, root: str, size_bytes: int = len(_ZERO_CHUNK)) -> bool:
     """Return whether a file of `size_bytes` can be written to the drive.
 
     Free space does not reflect quotas or inodes, so this writes a test file. Raises OSError for
@@ -45,8 +45,8 @@ def has_room(files: FileLayer, root: str, size_bytes: int = len(_CHUNK)) -> bool
     try:
         fd = files.open(path, os.O_WRONLY | os.O_CREAT)
         try:
-            for at in range(0, size_bytes, len(_CHUNK)):
-                files.pwritev(fd, [_CHUNK[: size_bytes - at]], at)
+            for at in range(0, size_bytes, len(_ZERO_CHUNK)):
+                files.pwritev(fd, [_ZERO_CHUNK[: size_bytes - at]], at)
         finally:
             files.close(fd)
             files.unlink(path)
@@ -62,8 +62,8 @@ def make_reserve(files: FileLayer, root: str, size_bytes: int) -> None:
     path = f"{root}/{RESERVE_NAME}"
     fd = files.open(path, os.O_WRONLY | os.O_CREAT)
     try:
-        for at in range(0, size_bytes, len(_CHUNK)):
-            files.pwritev(fd, [_CHUNK[: size_bytes - at]], at)
+        for at in range(0, size_bytes, len(_ZERO_CHUNK)):
+            files.pwritev(fd, [_ZERO_CHUNK[: size_bytes - at]], at)
     except OSError:
         release_reserve(files, root)
         raise

@@ -68,7 +68,7 @@ from storage_node.io.blocking_calls import BlockingCallRunner
 from storage_node.io.files import FileLayer, FileStatus
 from storage_node.io.offload import BlockingExecutor
 
-SUSPECTS_MAX = 1024
+SUSPECT_SHARDS_MAX = 1024
 
 
 class NodeProcessRun(msgspec.Struct, frozen=True):
@@ -128,7 +128,7 @@ class Drive:
         segment_log.on_sealed = usage.update
         self.on_damage: Callable[[], None] = lambda: None
         """Is called after a shard has been marked for repair."""
-        self.suspects: deque[bytes] = deque(maxlen=SUSPECTS_MAX)
+        self.suspects: deque[bytes] = deque(maxlen=SUSPECT_SHARDS_MAX)
         """The keys of shards that failed their checksum in compaction, for the scrub's next step."""
 
     def find(self, key: bytes) -> IndexEntry | None:
@@ -217,12 +217,12 @@ class Drive:
                 self.usage.update(old.segment, dead=size)
             self.index.remove(key)
         if is_damage:
-            self.index.mark(key, was_held=record.kind == RecordKind.DAMAGED)
+            self.index.mark_damaged(key, was_held=record.kind == RecordKind.DAMAGED)
             self.on_damage()
         else:
             self.counters.deletes += 1
             self.counters.delete_seconds += seconds
-            self.index.unmark(key)
+            self.index.clear_damage_mark(key)
 
     def _was_stored_after_damage(self, mark: PendingRecord, entry: IndexEntry) -> bool:
         """Return whether a shard was stored again after it was found damaged or missing."""

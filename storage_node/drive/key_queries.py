@@ -10,7 +10,7 @@ from storage_node.index.blob_lookup import encode_shard_key_bounds
 from storage_node.index.index import IndexDamaged
 from storage_node.interface import DriveKeys
 
-LOOKUP_BLOBS_MIN = 4
+THREADED_LOOKUP_BLOBS_MIN = 4
 """Lookups of fewer blobs run on the event loop, which is faster than switching to a thread."""
 LISTED_KEYS_MIN = 256
 """The smallest page size for listing shards. No blob has as many, so every page makes progress."""
@@ -20,7 +20,7 @@ LISTED_KEYS_MAX = 4096
 async def keys_of_blobs(drive: Drive, blobs: Sequence[bytes]) -> bytes:
     """Return the concatenated keys of the drive's shards of up to `LOOKUP_BLOBS_MAX` blobs."""
     try:
-        if len(blobs) < LOOKUP_BLOBS_MIN:
+        if len(blobs) < THREADED_LOOKUP_BLOBS_MIN:
             return b"".join([key for blob in blobs for key, _ in drive.index.find_blob(blob)])
         return await drive.lookup.keys(frozenset(blobs), encode_shard_key_bounds(blobs))
     except IndexDamaged as error:

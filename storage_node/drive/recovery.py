@@ -41,14 +41,20 @@ from storage_node.formats.segment_record import (
     scan_segment,
     shard_key,
 )
-from storage_node.index.index import CONDEMNED, IndexDamaged, SegmentStats, ShardIndex, decode_entry
+from storage_node.index.index import (
+    PENDING_REMOVAL,
+    IndexDamaged,
+    SegmentStats,
+    ShardIndex,
+    decode_entry,
+)
 from storage_node.index.trust import IndexTrust, assess_trust, mark_index_valid_until_reboot
 from storage_node.interface import ShardId
 from storage_node.io.files import FileLayer, exists, fsync_directory
 
 log = logging.getLogger("ostraka.drive")
 
-_BATCH_COUNT = 5000
+_SHARDS_PER_TRANSACTION = 5000
 """The number of shards per transaction in a rebuild. Each may dirty its own page, and the
 write-ahead log must fit on a full disk.
 """
@@ -157,7 +163,9 @@ def _remove_compacted_segments(
     segments: list[int],
 ) -> None:
     """Remove segments that were fully compacted but not deleted before the last shutdown."""
-    condemned = [s for s, segment_stats in stats.items() if segment_stats.dead_bytes == CONDEMNED]
+    condemned = [
+        s for s, segment_stats in stats.items() if segment_stats.dead_bytes == PENDING_REMOVAL
+    ]
     for segment in condemned:
         if segment in segments:
             remove_segment(files, root, segment)
@@ -176,9 +184,9 @@ def apply_replay(drive: Drive, replay: ReplayResult) -> None:
             index.remove(key)
     for key, is_damaged in replay.marks.items():
         if is_damaged:
-            index.mark(key)
+            index.mark_damaged(key)
         else:
-            index.unmark(key)
+            index.clear_damage_mark(key)
     for shard, quarantine in replay.removals.items():
         drive.file_changes.remove(shard, quarantine=quarantine)
     for shard in replay.unquarantined:
@@ -260,7 +268,7 @@ def _index_segment_records(files: FileLayer, fd: int, segment: int, index: Shard
         if record.kind == RecordKind.FILE:
             continue  # shard files are scanned separately
         apply_record(record, segment, changes, marks, index)
-        if len(changes) >= _BATCH_COUNT:
+        if len(changes) >= _SHARDS_PER_TRANSACTION:
             index.write_back(changes, marks, {})
             changes, marks = {}, {}
     index.write_back(changes, marks, {})
@@ -333,7 +341,7 @@ def _read_shard_file_entry(drive: Drive, shard: ShardId, *, is_suspected: bool) 
 def _count_dead_bytes(index: ShardIndex, stats: dict[int, SegmentStats]) -> dict[int, SegmentStats]:
     live = dict.fromkeys(stats, 0)
     after = b""
-    while rows := index.list_after(after, _BATCH_COUNT):
+    while rows := index.list_after(after, _SHARDS_PER_TRANSACTION):
         for _, data in rows:
             entry = decode_entry(data)
             if entry.segment in live:

@@ -34,8 +34,8 @@ from storage_node.index.index import (
 from storage_node.interface import ShardId
 from storage_node.io.files import FileLayer, exists
 
-_FILE = (0, 0)
-EARLIER_RUN = 0
+_SHARD_FILE_LOCATION = (0, 0)
+UNKNOWN_PROCESS_RUN = 0
 """The `IndexEntry.run` value for shards whose age is unknown."""
 
 
@@ -142,10 +142,15 @@ def apply_record(
     marks[key] = record.kind == RecordKind.DAMAGED
     if record.kind == RecordKind.PUT:
         changes[key] = encode_entry(
-            segment, record.offset, record.envelope_length, record.payload_length, EARLIER_RUN, 0
+            segment,
+            record.offset,
+            record.envelope_length,
+            record.payload_length,
+            UNKNOWN_PROCESS_RUN,
+            0,
         )
     elif record.kind == RecordKind.FILE:  # the real entry is read from the file later
-        changes[key] = encode_entry(0, 0, 0, 0, EARLIER_RUN, 0)
+        changes[key] = encode_entry(0, 0, 0, 0, UNKNOWN_PROCESS_RUN, 0)
     else:
         changes[key] = DELETED
 
@@ -156,7 +161,10 @@ def _is_superseded(record: ScannedRecord, segment: int, location: tuple[int, int
         return True
     # The position of a FILE record is unknown, but only tombstones for shards in segments are ever
     # copied.
-    return location == _FILE != record.target and record.target != (segment, record.offset)
+    return location == _SHARD_FILE_LOCATION != record.target and record.target != (
+        segment,
+        record.offset,
+    )
 
 
 def _reconcile_file(files: FileLayer, root: str, key: bytes, replay: ReplayResult) -> None:
@@ -194,4 +202,4 @@ def read_file_entry(files: FileLayer, path: str, shard: ShardId) -> bytes | None
         files.close(fd)
     if footer is None or footer.shard != shard:
         return None
-    return encode_entry(0, 0, footer.envelope_length, footer.body_length, EARLIER_RUN, 0)
+    return encode_entry(0, 0, footer.envelope_length, footer.body_length, UNKNOWN_PROCESS_RUN, 0)

@@ -3,9 +3,9 @@
 import msgspec
 
 from storage_node.formats.segment_record import SEGMENT_HEADER_SIZE_BYTES
-from storage_node.index.index import CONDEMNED, SegmentStats
+from storage_node.index.index import PENDING_REMOVAL, SegmentStats
 
-_EMPTY = SegmentStats(0, 0)
+_EMPTY_STATS = SegmentStats(0, 0)
 
 
 class SnapshotCoveredRevision(msgspec.Struct):
@@ -33,7 +33,7 @@ class SegmentUsage:
         """The size and newest target segment of the tombstones that compaction copied."""
 
     def update(self, segment: int, scanned: int = 0, dead: int = 0) -> None:
-        old_scanned, old_dead = self.stats.get(segment, _EMPTY)
+        old_scanned, old_dead = self.stats.get(segment, _EMPTY_STATS)
         self.stats[segment] = SegmentStats(max(old_scanned, scanned), old_dead + dead)
         self.changed.add(segment)
 
@@ -62,13 +62,13 @@ class SegmentUsage:
         return dead if covered is None or revision < covered else dead - log_bytes
 
     def acknowledged_end(self, segment: int) -> int:
-        return max(self.stats.get(segment, _EMPTY).scanned, SEGMENT_HEADER_SIZE_BYTES)
+        return max(self.stats.get(segment, _EMPTY_STATS).scanned, SEGMENT_HEADER_SIZE_BYTES)
 
-    def condemn(self, segment: int) -> None:
+    def mark_for_removal(self, segment: int) -> None:
         """Record that compaction has copied a segment, so that a restart after a crash removes
         it.
         """
-        self.stats[segment] = SegmentStats(self.stats[segment].scanned, CONDEMNED)
+        self.stats[segment] = SegmentStats(self.stats[segment].scanned, PENDING_REMOVAL)
         self.changed.add(segment)
 
     def drop(self, segment: int) -> None:

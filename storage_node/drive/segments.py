@@ -125,7 +125,7 @@ class SegmentLog:
                 # Also wait before sealing, which truncates the file that is being prewritten.
                 await self._wait_for_prewrite()
             elif active is None or active.position + size_bytes > self._segment_size_bytes:
-                await self._begin_next()
+                await self._start_next_segment()
 
     def append(self, buffers: Sequence[Buffer], size_bytes: int) -> None:
         """Append buffers to the active segment. On OSError, the position is unchanged."""
@@ -189,7 +189,7 @@ class SegmentLog:
         self._waiters.append(waiter)
         await waiter
 
-    async def _begin_next(self) -> None:
+    async def _start_next_segment(self) -> None:
         sealed, segment = self.active, self._next_segment
         self._next_segment += 1
 

@@ -37,7 +37,7 @@ from storage_node.io.flush_deadlines import FlushWatchdog
 
 STAGED_COUNT_MAX = 4096
 _PROBE_BLOCK = b"\xa5" * 4096
-_RUN_SHIFT = 32
+_TOKEN_COUNTER_BITS = 32
 """The upper 32 bits of a staged shard's token identify the node run. The rest is a counter."""
 REMOVAL_TIMEOUT_SECONDS = 20.0
 """A drive fails if removing an older file of the same name takes longer than this."""
@@ -88,7 +88,7 @@ class ShardStager:
         self._committer = committer
         self._writer = DirectWriter(files)
         self._staged: dict[int, StagedFile] = {}
-        self._last_token = run.token << _RUN_SHIFT
+        self._last_token = run.token << _TOKEN_COUNTER_BITS
         self._opening = 0
         self._removals: set[asyncio.Task[None]] = set()
         self._probes: dict[str, asyncio.Task[float | None]] = {}
@@ -395,7 +395,7 @@ class ShardStager:
         if older is None:
             drive.index.remove(key)
             if item.was_damaged:
-                drive.index.mark(key)
+                drive.index.mark_damaged(key)
         elif drive.find(key) is not None:  # else it was deleted in the meantime
             drive.index.put(key, older)
 

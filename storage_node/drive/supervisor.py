@@ -74,22 +74,22 @@ from storage_node.io.offload import BlockingExecutor
 log = logging.getLogger("ostraka.drive")
 
 WRITE_BACK_TICK_SECONDS = 0.1
-MAINTENANCE_TICKS = 10
+TICKS_PER_MAINTENANCE_ROUND = 10
 """The number of timer ticks between two maintenance rounds, which gives one round per second."""
 REOPEN_SECONDS_MAX = 60.0
 LOW_FREE_SPACE_FRACTION = 0.1
 """Compaction becomes more aggressive when less than this fraction of a disk is free."""
-INDEX_SHARE = 0.1
+INDEX_SIZE_FRACTION = 0.1
 """An estimate of the largest size of an index, as a fraction of the size of its segments."""
 IDENTITY_CHECK_SECONDS = 3600.0
 """The interval between checks of a drive's identity file and last segment header. It is long enough
 that the check reads the disk and not the page cache.
 """
-STABLE_SECONDS = 120.0
+BACKOFF_RESET_SECONDS = 120.0
 """The reopen backoff is reset for a drive that worked this long before it failed."""
 OPEN_TIMEOUT_SECONDS = 10.0
 """How long startup waits for a drive that the node can run without."""
-ROUND_TIMEOUT_SECONDS = 10.0
+MAINTENANCE_TIMEOUT_SECONDS = 10.0
 """How long to wait for a maintenance round. A stalled drive's round continues in the background."""
 
 NOT_RESPONDING = "it has not responded since the start"
@@ -310,7 +310,7 @@ class DriveSupervisor:
                 await self._task
         tasks = [slot.maintenance for slot in self._drive_slots if slot.maintenance is not None]
         if tasks:
-            await asyncio.wait([*tasks, *self._write_backs], timeout=ROUND_TIMEOUT_SECONDS)
+            await asyncio.wait([*tasks, *self._write_backs], timeout=MAINTENANCE_TIMEOUT_SECONDS)
         for slot in self._drive_slots:
             if slot.rebuild is not None:
                 await asyncio.wait([slot.rebuild])
@@ -321,7 +321,7 @@ class DriveSupervisor:
 
     async def _run_maintenance_loop(self) -> None:
         """Start due write-backs at every tick, and skip the ticks while no index has changes."""
-        clock, round_seconds = self._clock, WRITE_BACK_TICK_SECONDS * MAINTENANCE_TICKS
+        clock, round_seconds = self._clock, WRITE_BACK_TICK_SECONDS * TICKS_PER_MAINTENANCE_ROUND
         round_at = clock.monotonic() + pause_until_tick(clock.monotonic(), round_seconds)
         while True:
             pause = max(round_at - clock.monotonic(), 0.0)
@@ -346,7 +346,7 @@ class DriveSupervisor:
         """
         self._start_slot_maintenance()
         tasks = [slot.maintenance for slot in self._drive_slots if slot.maintenance is not None]
-        done, _ = await asyncio.wait(tasks, timeout=ROUND_TIMEOUT_SECONDS)
+        done, _ = await asyncio.wait(tasks, timeout=MAINTENANCE_TIMEOUT_SECONDS)
         for task in done:
             task.result()
 
@@ -559,7 +559,7 @@ class DriveSupervisor:
         slot.index_size_bytes = max(
             slot.index_size_bytes,
             index_size_bytes(files, root),
-            int(INDEX_SHARE * len(segments) * config.segment_size_bytes),
+            int(INDEX_SIZE_FRACTION * len(segments) * config.segment_size_bytes),
         )
         # After lost writes, the page cache may show data that is not on disk, unless the device has
         # changed.
@@ -664,7 +664,7 @@ class DriveSupervisor:
             slot.count.stop()
             await asyncio.wait([slot.counting])
         slot.errors += drive.counters.errors
-        if self._clock.monotonic() - slot.opened_at > STABLE_SECONDS:
+        if self._clock.monotonic() - slot.opened_at > BACKOFF_RESET_SECONDS:
             slot.reopen_delay_seconds = REOPEN_SECONDS_MIN
         self._mark_offline(slot, DriveCondition.FAILED, drive.health.reason)
         try:

@@ -12,7 +12,7 @@ from storage_node.drive.drive import Drive
 from storage_node.io.files import DiskSpace, FileStatus
 from storage_node.io.offload import BlockingExecutor
 
-WAIT_SECONDS = 0.1
+READ_TIMEOUT_SECONDS = 0.1
 
 
 class DriveReading(NamedTuple):
@@ -23,8 +23,7 @@ class DriveReading(NamedTuple):
 
 
 class DriveSurvey:
-    """Reads the drives that respond at once. The others are left to calls of their own, which have
-    timeouts and report errors."""
+    """Reads the identity status and free space of responsive drives, and skips the others."""
 
     def __init__(self, offload: BlockingExecutor) -> None:
         self._offload = offload
@@ -34,7 +33,7 @@ class DriveSurvey:
         if self._running is not None and not self._running.done():
             return {}  # a drive hangs, and must not get another thread
         self._running = running = self._offload(lambda: _read_drives(drives))
-        await asyncio.wait([running], timeout=WAIT_SECONDS)
+        await asyncio.wait([running], timeout=READ_TIMEOUT_SECONDS)
         return running.result() if running.done() else {}
 
 

@@ -8,7 +8,7 @@ from storage_node.interface import DriveCondition
 
 
 class TroubleSignal:
-    """Is raised while one of the `slots` has a drive that is not up, or a shard to repair."""
+    """An event that is set while one of a node's drives is not up or has a shard to repair."""
 
     def __init__(self, slots: Sequence[DriveSlot]) -> None:
         self._slots = slots
@@ -21,7 +21,7 @@ class TroubleSignal:
 
     def update(self) -> None:
         """Check the drives. Call this whenever their conditions or damage marks may have changed."""
-        if self._is_closed or not all(map(_is_in_order, self._slots)):
+        if self._is_closed or not all(map(_is_slot_healthy, self._slots)):
             self._raised.set()
         else:
             self._raised.clear()
@@ -32,7 +32,7 @@ class TroubleSignal:
         self.update()
 
 
-def _is_in_order(slot: DriveSlot) -> bool:
+def _is_slot_healthy(slot: DriveSlot) -> bool:
     drive = slot.drive
     return (
         drive is not None

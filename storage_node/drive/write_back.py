@@ -27,7 +27,7 @@ from storage_node.io.offload import BlockingExecutor
 
 WRITE_BACK_COUNT = 4096
 WRITE_BACK_SECONDS = 0.5
-UNWRITTEN_COUNT_MAX = 200_000
+UNWRITTEN_CHANGES_MAX = 200_000
 """The most index changes held in memory during a rebuild. Beyond this, the drive counts as full."""
 
 
@@ -68,7 +68,7 @@ class IndexWriter:
 
     @property
     def is_over_limit(self) -> bool:
-        return self._index.unwritten_count > UNWRITTEN_COUNT_MAX
+        return self._index.unwritten_count > UNWRITTEN_CHANGES_MAX
 
     @property
     def has_changes(self) -> bool:

@@ -27,14 +27,14 @@ from storage_node.formats.identity import DriveRejected, read_identity
 from storage_node.interface import LOST, DriveReport
 from storage_node.io.files import FileLayer, fsync_directory, read_small_file
 
-MARK_NAME = "ostraka.metadata"
-FLUSH_SECONDS = 5.0
+MARK_FILE_NAME = "ostraka.metadata"
+FLUSH_INTERVAL_SECONDS = 5.0
 STOP_TIMEOUT_SECONDS = 2.0
 """How long shutdown waits for the last `ostraka.metadata` writes, in case a drive hangs."""
 _BLOCK_SIZE_BYTES = 4096
-_FIELDS = struct.Struct("<4sH2x16sQQQI4x")
-_MARK_SIZE_BYTES = _FIELDS.size + 8
-_STAMP = struct.Struct("<Q8sQq")
+_MARK_STRUCT = struct.Struct("<4sH2x16sQQQI4x")
+_MARK_SIZE_BYTES = _MARK_STRUCT.size + 8
+_STAMP_STRUCT = struct.Struct("<Q8sQq")
 _MAGIC, _VERSION = b"OmdM", 1
 
 log = logging.getLogger("ostraka.metadata")
@@ -63,7 +63,7 @@ class MetadataMark(NamedTuple):
 
 
 def encode_mark(mark: MetadataMark) -> bytes:
-    fields = _FIELDS.pack(_MAGIC, _VERSION, *mark)
+    fields = _MARK_STRUCT.pack(_MAGIC, _VERSION, *mark)
     return fields + xxhash.xxh3_64_digest(fields)
 
 
@@ -71,17 +71,17 @@ def decode_marks(data: bytes) -> list[MetadataMark]:
     """Return the intact entries of an `ostraka.metadata` file, skipping those of a newer format."""
     marks = []
     for start in (0, _BLOCK_SIZE_BYTES):
-        fields = data[start : start + _FIELDS.size]
-        digest = data[start + _FIELDS.size : start + _FIELDS.size + 8]
-        if len(fields) == _FIELDS.size and xxhash.xxh3_64_digest(fields) == digest:
-            magic, version, *rest = _FIELDS.unpack(fields)
+        fields = data[start : start + _MARK_STRUCT.size]
+        digest = data[start + _MARK_STRUCT.size : start + _MARK_STRUCT.size + 8]
+        if len(fields) == _MARK_STRUCT.size and xxhash.xxh3_64_digest(fields) == digest:
+            magic, version, *rest = _MARK_STRUCT.unpack(fields)
             if (magic, version) == (_MAGIC, _VERSION):
                 marks.append(MetadataMark(*rest))
     return marks
 
 
 def encode_drive_lineage(lineage: DriveLineage, cluster_id: bytes) -> bytes:
-    data = bytes([len(lineage)]) + b"".join(_STAMP.pack(*stamp) for stamp in lineage)
+    data = bytes([len(lineage)]) + b"".join(_STAMP_STRUCT.pack(*stamp) for stamp in lineage)
     return data + xxhash.xxh3_64_digest(cluster_id + data) if lineage else b""
 
 
@@ -89,9 +89,11 @@ def decode_drive_lineage(data: bytes, cluster_id: bytes) -> DriveLineage:
     """Return the newest intact list of node starts in an `ostraka.metadata` file, or ()."""
     lineages = []
     for start in range(_MARK_SIZE_BYTES, len(data), _BLOCK_SIZE_BYTES):
-        end = start + 1 + data[start] * _STAMP.size
+        end = start + 1 + data[start] * _STAMP_STRUCT.size
         if xxhash.xxh3_64_digest(cluster_id + data[start:end]) == data[end : end + 8]:
-            lineages.append(tuple(map(Stamp._make, _STAMP.iter_unpack(data[start + 1 : end]))))
+            lineages.append(
+                tuple(map(Stamp._make, _STAMP_STRUCT.iter_unpack(data[start + 1 : end])))
+            )
     return max(lineages, key=lambda lineage: lineage[-1:], default=())
 
 
@@ -100,7 +102,7 @@ def read_mark_and_lineage(
 ) -> tuple[MetadataMark | None, DriveLineage]:
     """Read the newest metadata revision and the node starts recorded on a drive. Raises OSError."""
     try:
-        data = read_small_file(files, f"{root}/{MARK_NAME}", 2 * _BLOCK_SIZE_BYTES)
+        data = read_small_file(files, f"{root}/{MARK_FILE_NAME}", 2 * _BLOCK_SIZE_BYTES)
     except FileNotFoundError:
         return None, ()
     marks = [mark for mark in decode_marks(data) if mark.cluster_id == cluster_id]
@@ -197,7 +199,7 @@ class MetadataMarkWriter:
                 block = self._last_block[root] = 1 - self._last_block.get(root, 1)
                 self._files.pwritev(fd, [data], block * _BLOCK_SIZE_BYTES)
                 now = time.monotonic()
-                if last or now - self._flushed_at.get(root, 0.0) >= FLUSH_SECONDS:
+                if last or now - self._flushed_at.get(root, 0.0) >= FLUSH_INTERVAL_SECONDS:
                     self._files.fdatasync(fd)
                     self._flushed_at[root] = now
                     self.flushed[drive] = mark
@@ -218,7 +220,7 @@ class MetadataMarkWriter:
         Returns None if the directory is not that drive, because an unmounted mount point must stay
         empty.
         """
-        path = f"{root}/{MARK_NAME}"
+        path = f"{root}/{MARK_FILE_NAME}"
         try:
             return self._files.open(path, os.O_WRONLY)
         except FileNotFoundError:

@@ -27,10 +27,10 @@ from storage_node.io.files import FileLayer
 
 MAGIC = b"\xa7OsR"
 RECORD_VERSION = 1
-_HEAD = struct.Struct("<4sBBHII16sIIIIQ")
-HEADER_SIZE_BYTES = _HEAD.size + 8
+_HEADER_WITHOUT_CHECKSUM = struct.Struct("<4sBBHII16sIIIIQ")
+HEADER_SIZE_BYTES = _HEADER_WITHOUT_CHECKSUM.size + 8
 _HEADER = struct.Struct("<4sBBHII16sIIIIQQ")
-_PREFIX = struct.Struct("<4sBBHII16sI")
+_HEADER_PREFIX = struct.Struct("<4sBBHII16sI")
 FILE_LENGTHS = struct.Struct("<QI")
 ALIGNMENT = 8
 RECORD_SIZE_BYTES_MAX = HEADER_SIZE_BYTES + ENVELOPE_SIZE_BYTES_MAX + SEGMENT_SHARD_SIZE_BYTES_MAX
@@ -49,7 +49,7 @@ ALL_EARLIER_RECORDS = (0xFFFF_FFFF, 0)
 """The target of a tombstone or damage mark that applies to all earlier copies of the shard."""
 
 _checksum = xxhash.xxh3_64_intdigest
-OUT_OF_ORDER_LOG = (0, 1)
+OUT_OF_ORDER_LOG_TARGET = (0, 1)
 """The `target` of a metadata log record that was copied or resent, and so may follow newer ones."""
 NO_PAYLOAD_CHECKSUM = _checksum(b"")
 
@@ -100,7 +100,7 @@ def parse_shard_key(key: bytes) -> ShardId:
 
 def encode_record_prefix(segment: int, offset: int, key: bytes, envelope_length: int) -> bytes:
     """Return the expected first bytes of a shard's PUT record at a segment and offset."""
-    return _PREFIX.pack(
+    return _HEADER_PREFIX.pack(
         MAGIC, RECORD_VERSION, RecordKind.PUT, key[16], segment, offset, key[:16], envelope_length
     )
 
@@ -121,8 +121,8 @@ def envelope_of_record(data: Buffer, segment: int, offset: int, key: bytes) -> b
         view, encode_record_prefix(segment, offset, key, length)
     ):
         return None
-    head, envelope = bytes(view[: _HEAD.size]), bytes(view[HEADER_SIZE_BYTES:])
-    stored = int.from_bytes(view[_HEAD.size : HEADER_SIZE_BYTES], "little")
+    head, envelope = bytes(view[: _HEADER_WITHOUT_CHECKSUM.size]), bytes(view[HEADER_SIZE_BYTES:])
+    stored = int.from_bytes(view[_HEADER_WITHOUT_CHECKSUM.size : HEADER_SIZE_BYTES], "little")
     return envelope if _checksum(head + envelope) == stored else None
 
 
@@ -143,7 +143,7 @@ def encode_header_and_envelope(
     target: tuple[int, int] = (0, 0),
 ) -> bytes:
     """Encode a record's header and envelope. The caller appends the payload and padding."""
-    head = _HEAD.pack(
+    head = _HEADER_WITHOUT_CHECKSUM.pack(
         MAGIC,
         RECORD_VERSION,
         kind,
@@ -209,7 +209,7 @@ def parse_record(view: Buffer, at: int, segment: int, offset: int) -> ScannedRec
     if at + size > len(view):
         return None
     payload_at = at + HEADER_SIZE_BYTES + envelope_length
-    head = bytes(view[at : at + _HEAD.size])
+    head = bytes(view[at : at + _HEADER_WITHOUT_CHECKSUM.size])
     if _checksum(head + view[at + HEADER_SIZE_BYTES : payload_at]) != checksum:
         return None
     intact = _checksum(view[payload_at : payload_at + payload_length]) == payload_checksum

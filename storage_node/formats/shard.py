@@ -51,7 +51,7 @@ _INDEX_OFFSET = 6
 """The bytes of encoding overhead that precede an envelope's shard index: the version, the array
 header and two bin headers.
 """
-_INDICES = tuple(bytes([index]) for index in range(128))
+_ENCODED_SHARD_INDEXES = tuple(bytes([index]) for index in range(128))
 
 
 def encode_envelope(envelope: ShardEnvelope) -> bytes:
@@ -69,7 +69,7 @@ def make_envelope_encoder(envelope: ShardEnvelope) -> Callable[[int], bytes]:
     at = _INDEX_OFFSET + len(envelope.group) + len(envelope.blob)
     assert encoded[at] == envelope.index, "group and blob must be shorter than 256 bytes"
     before, after = encoded[:at], encoded[at + 1 :]
-    return lambda index: b"".join((before, _INDICES[index], after))
+    return lambda index: b"".join((before, _ENCODED_SHARD_INDEXES[index], after))
 
 
 def decode_envelope(data: Buffer) -> ShardEnvelope:

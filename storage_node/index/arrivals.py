@@ -36,11 +36,15 @@ class ArrivalJournal:
         If the journal does not reach back to `mark`, return None and a cursor at its end.
         """
         start = int.from_bytes(mark[-_POSITION_SIZE_BYTES:], "big") - self._dropped_bytes
-        if not 0 <= start <= len(self._keys) or start % KEY_SIZE_BYTES or mark != self._mark(start):
-            return None, self._mark(len(self._keys))
+        if (
+            not 0 <= start <= len(self._keys)
+            or start % KEY_SIZE_BYTES
+            or mark != self._encode_cursor(start)
+        ):
+            return None, self._encode_cursor(len(self._keys))
         size_bytes = min(max(limit, 0), ARRIVALS_PER_READ_MAX) * KEY_SIZE_BYTES
         keys = bytes(self._keys[start : start + size_bytes])
-        return keys, self._mark(start + len(keys))
+        return keys, self._encode_cursor(start + len(keys))
 
-    def _mark(self, offset: int) -> bytes:
+    def _encode_cursor(self, offset: int) -> bytes:
         return self._id + (self._dropped_bytes + offset).to_bytes(_POSITION_SIZE_BYTES, "big")

@@ -24,22 +24,24 @@ LOOKUP_BLOBS_MAX = 128
 _BLOB_SIZE_BYTES = 16
 _ROW_SIZE_BYTES = KEY_SIZE_BYTES + ENTRY_SIZE_BYTES
 # Parameter 1 holds the lowest and highest possible key of each blob. Parameter 2 is its length.
-_FIND = """
+_SELECT_BLOB_ENTRIES = """
 WITH RECURSIVE n(at) AS (SELECT 1 UNION ALL SELECT at + 34 FROM n WHERE at + 34 <= ?2)
 SELECT count(*), group_concat(hex(key) || hex(entry), '') FROM n CROSS JOIN shards
 WHERE key BETWEEN substr(?1, at, 17) AND substr(?1, at + 17, 17)
 """
-# Like _FIND, but returns only keys. Entries are checked for their length.
-_KEYS = _FIND.replace("hex(key) || hex(entry)", "iif(length(entry) = 28, hex(key), '')")
-_AFTER = """
+# Like _SELECT_BLOB_ENTRIES, but returns only keys. Entries are checked for their length.
+_SELECT_BLOB_KEYS = _SELECT_BLOB_ENTRIES.replace(
+    "hex(key) || hex(entry)", "iif(length(entry) = 28, hex(key), '')"
+)
+_SELECT_AFTER_KEY = """
 SELECT count(*), group_concat(hex(key) || hex(entry), '')
 FROM (SELECT key, entry FROM shards WHERE key > ? ORDER BY key LIMIT ?)
 """
-_BETWEEN = """
+_SELECT_KEYS_BETWEEN = """
 SELECT count(*), group_concat(iif(length(entry) = 28, hex(key), ''), '')
 FROM (SELECT key, entry FROM shards WHERE key >= ? AND key < ? ORDER BY key LIMIT ?)
 """
-_BY_SUFFIX = """
+_SELECT_BY_SUFFIX = """
 SELECT count(*), group_concat(hex(key) || hex(entry), '')
 FROM (SELECT key, entry FROM shards WHERE substr(key, 17 - ?2, ?2) = ?1)
 """
@@ -79,7 +81,9 @@ class BlobLookup:
             # Read the in-memory changes first. Otherwise a concurrent write-back could hide a
             # change from both reads.
             recent = self._index.unwritten_changes(blobs)
-            rows = dict(await self._offload(lambda: self._read(_FIND, bounds, len(bounds))))
+            rows = dict(
+                await self._offload(lambda: self._read(_SELECT_BLOB_ENTRIES, bounds, len(bounds)))
+            )
         rows.update(recent)
         by_blob: dict[bytes, IndexRows] = {blob: [] for blob in blobs}
         for key in sorted(rows):
@@ -98,7 +102,9 @@ class BlobLookup:
         async with self._lock:
             recent = self._index.unwritten_changes(blobs)  # must come first, as in `find`
             keys = await self._offload(
-                lambda: self._query_concatenated_rows(_KEYS, KEY_SIZE_BYTES, bounds, len(bounds))
+                lambda: self._query_concatenated_rows(
+                    _SELECT_BLOB_KEYS, KEY_SIZE_BYTES, bounds, len(bounds)
+                )
             )
         return _apply_changes(keys, recent)
 
@@ -110,7 +116,9 @@ class BlobLookup:
         async with self._lock:
             recent = self._index.unwritten_changes_between(start, end)  # first, as in `find`
             keys = await self._offload(
-                lambda: self._query_concatenated_rows(_BETWEEN, KEY_SIZE_BYTES, start, end, limit)
+                lambda: self._query_concatenated_rows(
+                    _SELECT_KEYS_BETWEEN, KEY_SIZE_BYTES, start, end, limit
+                )
             )
         if len(keys) < limit * KEY_SIZE_BYTES:
             return _apply_changes(keys, recent), end
@@ -123,7 +131,7 @@ class BlobLookup:
     async def list_after(self, key: bytes, limit: int) -> IndexRows:
         """Return (key, entry) pairs after `key`, ignoring unsaved changes. Raises IndexDamaged."""
         async with self._lock:
-            return await self._offload(lambda: self._read(_AFTER, key, limit))
+            return await self._offload(lambda: self._read(_SELECT_AFTER_KEY, key, limit))
 
     async def find_by_suffix(self, suffix: bytes) -> IndexRows:
         """Scan the whole index for shards whose blob id ends with `suffix`.
@@ -131,7 +139,7 @@ class BlobLookup:
         Changes not yet written back are ignored. Raises IndexDamaged.
         """
         async with self._lock:
-            return await self._offload(lambda: self._read(_BY_SUFFIX, suffix, len(suffix)))
+            return await self._offload(lambda: self._read(_SELECT_BY_SUFFIX, suffix, len(suffix)))
 
     def _read(self, statement: str, *parameters: object) -> IndexRows:
         data = self._query_concatenated_rows(statement, _ROW_SIZE_BYTES, *parameters)

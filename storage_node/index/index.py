@@ -51,27 +51,27 @@ CREATE TABLE IF NOT EXISTS segments (
 """
 # Parameter 1 holds all rows concatenated, and parameter 2 is its length. `n` steps through the
 # rows.
-_ADD = """
+_INSERT_SHARDS = """
 WITH RECURSIVE n(at) AS (SELECT 1 UNION ALL SELECT at + 45 FROM n WHERE at + 45 <= ?2)
 INSERT OR IGNORE INTO shards (key, entry)
 SELECT substr(?1, at, 17), substr(?1, at + 17, 28) FROM n
 """
-_REPLACE = _ADD.replace("OR IGNORE", "OR REPLACE")
+_REPLACE_SHARDS = _INSERT_SHARDS.replace("OR IGNORE", "OR REPLACE")
 _DELETE_SHARDS = """
 WITH RECURSIVE n(at) AS (SELECT 1 UNION ALL SELECT at + 17 FROM n WHERE at + 17 <= ?2)
 DELETE FROM shards WHERE key IN (SELECT substr(?1, at, 17) FROM n)
 """
-_DELETE_MARKS = """
+_DELETE_DAMAGE_MARKS = """
 WITH RECURSIVE n(at) AS (SELECT 1 UNION ALL SELECT at + 17 FROM n WHERE at + 17 <= ?2)
 DELETE FROM damaged WHERE key IN (SELECT substr(?1, at, 17) FROM n)
 """
 _SET_META = "INSERT OR REPLACE INTO meta VALUES (?, ?)"
-_COUNT = "shards"
+_SHARD_COUNT_ROW_NAME = "shards"
 """The name of the `meta` row that holds the number of shards."""
 assert (KEY_SIZE_BYTES, ENTRY_SIZE_BYTES) == (17, 28), "the SQL above hard-codes these sizes"
 
 
-CONDEMNED = -1
+PENDING_REMOVAL = -1
 """The `dead_bytes` value of a fully compacted segment whose file is about to be removed."""
 
 
@@ -201,7 +201,7 @@ class ShardIndex:
         An index from an earlier version stores no count. Until `adjust_count` is called, the count
         then shows only whether the index is empty.
         """
-        stored_count = self.meta(_COUNT)
+        stored_count = self.meta(_SHARD_COUNT_ROW_NAME)
         self._recorded_count = None if stored_count is None else int.from_bytes(stored_count, "big")
         self.written_count = self._recorded_count or 0
         """The number of shards in the database file, as far as it is known."""
@@ -330,7 +330,7 @@ class ShardIndex:
         self._recent[key] = entry
         self._recent_change += 1
         if key in self.damaged:
-            self.unmark(key)
+            self.clear_damage_mark(key)
 
     def move(self, key: bytes, entry: bytes) -> None:
         self._recent[key] = entry
@@ -339,13 +339,13 @@ class ShardIndex:
         self._recent[key] = DELETED
         self._recent_change -= 1
 
-    def mark(self, key: bytes, *, was_held: bool = True) -> None:
+    def mark_damaged(self, key: bytes, *, was_held: bool = True) -> None:
         if len(self.damaged) < DAMAGED_COUNT_MAX and key not in self.damaged:
             self.damaged[key] = was_held
             if was_held:  # after a restart, the shard scan finds the others
                 self._marks[key] = True
 
-    def unmark(self, key: bytes) -> None:
+    def clear_damage_mark(self, key: bytes) -> None:
         if self.damaged.pop(key, None) is not None:
             self._marks[key] = False
 
@@ -382,17 +382,17 @@ class ShardIndex:
                     # Insert first: nearly all keys are new, and the shard count needs to know how
                     # many.
                     before = write.total_changes
-                    write.execute(_ADD, (stored, len(stored)))
+                    write.execute(_INSERT_SHARDS, (stored, len(stored)))
                     added = write.total_changes - before
                     if added * (KEY_SIZE_BYTES + ENTRY_SIZE_BYTES) < len(stored):
-                        write.execute(_REPLACE, (stored, len(stored)))
+                        write.execute(_REPLACE_SHARDS, (stored, len(stored)))
                     change += added
                 if removed:
                     before = write.total_changes
                     write.execute(_DELETE_SHARDS, (removed, len(removed)))
                     change -= write.total_changes - before
                 if unmarked:
-                    write.execute(_DELETE_MARKS, (unmarked, len(unmarked)))
+                    write.execute(_DELETE_DAMAGE_MARKS, (unmarked, len(unmarked)))
                 write.executemany(
                     "INSERT OR REPLACE INTO damaged VALUES (?)",
                     [(k,) for k, marked in marks.items() if marked],
@@ -408,7 +408,7 @@ class ShardIndex:
                     write.execute(_SET_META, (PENDING_RENAMES, pending_renames))
                 count = max(0, self.written_count + change)
                 if self.is_counted and count != self._recorded_count:
-                    write.execute(_SET_META, (_COUNT, count.to_bytes(8, "big")))
+                    write.execute(_SET_META, (_SHARD_COUNT_ROW_NAME, count.to_bytes(8, "big")))
                 write.execute("COMMIT")
             except BaseException:
                 if write.in_transaction:

@@ -21,9 +21,9 @@ from storage_node.formats.layout import INDEX_NAME
 from storage_node.index.index import IndexDamaged, IndexFull, ShardIndex
 from storage_node.io.files import FileLayer, FileStatus
 
-FLUSH_SECONDS = 4.0
+FLUSH_INTERVAL_SECONDS = 4.0
 """The interval between index flushes, which bounds the writes to replay after a power cut."""
-_ROW = "boot"
+_BOOT_ROW_NAME = "boot"
 SUSPECT_PREFIX = "!"
 
 log = logging.getLogger("ostraka.drive")
@@ -55,7 +55,7 @@ def assess_trust(index: ShardIndex, boot: str, drive: DriveId, *, clean: bool) -
     `clean` means that the index was closed cleanly. The result is NONE if the machine crashed
     before `enable_ordered_writes` was called.
     """
-    written = index.meta(_ROW)
+    written = index.meta(_BOOT_ROW_NAME)
     if written is None:
         raise IndexDamaged("the index was emptied or never completed")
     stored_boot, _, stored_drive = written.decode("ascii", "replace").partition("/")
@@ -82,7 +82,8 @@ def mark_index_valid_until_reboot(index: ShardIndex, boot: str, drive: DriveId) 
     IndexFull.
     """
     index.set_meta(
-        _ROW, f"{boot}/{drive.hex()}".encode() if index.has_ordered_writes else boot.encode()
+        _BOOT_ROW_NAME,
+        f"{boot}/{drive.hex()}".encode() if index.has_ordered_writes else boot.encode(),
     )
 
 
@@ -112,13 +113,13 @@ class IndexFlusher:
         if not index.has_ordered_writes:
             if index.is_counted:
                 self._enable_ordered_writes()
-        elif force or self._clock.monotonic() - self._flushed_at >= FLUSH_SECONDS:
+        elif force or self._clock.monotonic() - self._flushed_at >= FLUSH_INTERVAL_SECONDS:
             self._flush(f"{self._path}-wal")
             self._flushed_at = self._clock.monotonic()
 
     def _enable_ordered_writes(self) -> None:
         index = self._index
-        boot = index.meta(_ROW)
+        boot = index.meta(_BOOT_ROW_NAME)
         if boot is None:
             return
         index.enable_ordered_writes()

@@ -12,7 +12,7 @@ import msgspec
 
 from storage_node.io.flush import FlushGroup
 
-SWEEP_SECONDS = 0.25
+DEADLINE_CHECK_INTERVAL_SECONDS = 0.25
 
 
 class DiskTimeouts(msgspec.Struct, frozen=True):
@@ -23,9 +23,9 @@ class DiskTimeouts(msgspec.Struct, frozen=True):
     times the time that they took.
     """
     minority_factor: float = 4.0
-    some_seconds: float = 20.0
+    some_finished_seconds: float = 20.0
     """The timeout once at least one flush of the group has finished."""
-    all_seconds: float = 60.0
+    none_finished_seconds: float = 60.0
     """The timeout while no flush of the group has finished."""
     bytes_per_second: float = 4 << 20
     """The slowest acceptable write rate, used to extend the timeouts for large flushes."""
@@ -36,9 +36,9 @@ class DiskTimeouts(msgspec.Struct, frozen=True):
         self, count: int, ended: int, half_ended_seconds: float, size_bytes: int
     ) -> float:
         if ended == 0:
-            limit = self.all_seconds
+            limit = self.none_finished_seconds
         elif 2 * ended < count:
-            limit = self.some_seconds
+            limit = self.some_finished_seconds
         else:
             limit = max(self.minority_seconds, self.minority_factor * half_ended_seconds)
         return limit + size_bytes / self.bytes_per_second
@@ -69,7 +69,7 @@ class FlushWatchdog:
         self._watched[flush] = _WatchedFlush(self._loop.time(), size_bytes)
         if not self._sweeping:
             self._sweeping = True
-            self._loop.call_later(SWEEP_SECONDS, self._expire_overdue_flushes)
+            self._loop.call_later(DEADLINE_CHECK_INTERVAL_SECONDS, self._expire_overdue_flushes)
         try:
             await flush.done
         finally:
@@ -89,4 +89,4 @@ class FlushWatchdog:
                 flush.expire()
         self._sweeping = bool(self._watched)
         if self._sweeping:
-            self._loop.call_later(SWEEP_SECONDS, self._expire_overdue_flushes)
+            self._loop.call_later(DEADLINE_CHECK_INTERVAL_SECONDS, self._expire_overdue_flushes)

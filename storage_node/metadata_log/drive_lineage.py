@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from placement.metastore.sqlite.commit_log import LogRecord
 from placement.metastore.sqlite.lineage import (
-    BEGINNING,
+    INITIAL_POSITION,
     Lineage,
     LineagePosition,
     MetadataCopy,
@@ -27,7 +27,7 @@ from storage_node.io.files import FileLayer, fsync_directory, read_small_file, w
 from storage_node.metadata_log.log import TAIL_WINDOWS_MAX, read_last_log_records
 
 LINEAGE_NAME = "ostraka.lineage"
-LATEST = sys.maxsize
+REVISION_MAX = sys.maxsize
 """A revision that is later than any real one."""
 _SIZE_BYTES_MAX = 1 << 20
 
@@ -43,7 +43,7 @@ def read_lineage(files: FileLayer, root: str, cluster_id: bytes) -> Lineage:
 
 
 def read_last_records(
-    files: FileLayer, root: str, secret: bytes, revision: int = LATEST
+    files: FileLayer, root: str, secret: bytes, revision: int = REVISION_MAX
 ) -> list[LogRecord]:
     """Return a drive's newest log records, back to `revision` at most. Raises OSError."""
     try:
@@ -57,7 +57,7 @@ def summarize_drive_lineage(
 ) -> MetadataCopy | None:
     """Describe how recent a drive's metadata is, given its last log `records`. None if empty."""
     mark = read_newest_mark(files, [root], cluster_id)
-    marked = BEGINNING if mark is None else LineagePosition(mark.incarnation, mark.revision)
+    marked = INITIAL_POSITION if mark is None else LineagePosition(mark.incarnation, mark.revision)
     runs = read_lineage(files, root, cluster_id)
     if not records:
         return None if mark is None else MetadataCopy(slot, runs, marked, marked)
@@ -125,7 +125,7 @@ class DivergedDriveGuard:
         drive = summarize_drive_lineage(self._files, root, slot, self._cluster_id, records)
         if drive is None:
             return
-        now = LineagePosition(LATEST, LATEST)
+        now = LineagePosition(REVISION_MAX, REVISION_MAX)
         is_rejected = (drive.runs, drive.logged) in self._rejected
         if is_rejected or have_forked(drive, MetadataCopy(None, self._runs, now, now)):
             raise ForeignDriveContent(self._reason)

@@ -38,7 +38,7 @@ from storage_node.formats.segment_record import (
     HEADER_SIZE_BYTES,
     LOG_RECORD_PREFIX,
     MAGIC,
-    OUT_OF_ORDER_LOG,
+    OUT_OF_ORDER_LOG_TARGET,
     RECORD_SIZE_BYTES_MAX,
     RECORD_VERSION,
     SEGMENT_HEADER_SIZE_BYTES,
@@ -62,7 +62,7 @@ Every drive that receives log records has some within this range.
 _MAC_SIZE_BYTES = 16
 _PUT_RECORD_PREFIX = MAGIC + bytes([RECORD_VERSION, RecordKind.PUT])
 _STORED = ShardOutcome.STORED
-_NUMBERS = struct.Struct(">II")
+_PIECE_NUMBER_AND_COUNT = struct.Struct(">II")
 _SECRET_LABEL, _checksum = b"ostraka metadata log", xxhash.xxh3_64_intdigest
 
 
@@ -165,13 +165,13 @@ class MetadataLog:
     def append(
         self,
         record: LogRecord | None,
-        cargo: Sequence[AttachedShards],
+        attached_shards: Sequence[AttachedShards],
         done: Callable[[bool], None],
         *,
         everywhere: bool = False,
         is_late: bool = False,
     ) -> None:
-        target = OUT_OF_ORDER_LOG if is_late else (0, 0)
+        target = OUT_OF_ORDER_LOG_TARGET if is_late else (0, 0)
         if record is not None:
             node = self._node
             members = [slot for slot, drive in node.slots.items() if drive not in node.leaving]
@@ -185,7 +185,9 @@ class MetadataLog:
         self._turn += 1
         # A resent record may be older than records that the drive already holds.
         flushed = {} if is_late else self.flushed
-        append = _LogAppend(self._node, self._secret, record, cargo, done, target, flushed)
+        append = _LogAppend(
+            self._node, self._secret, record, attached_shards, done, target, flushed
+        )
         append.begin(None if everywhere else self._turn)
 
 
@@ -197,7 +199,7 @@ class _LogAppend:
         node: Node,
         secret: bytes,
         record: LogRecord | None,
-        cargo: Sequence[AttachedShards],
+        attached_shards: Sequence[AttachedShards],
         done: Callable[[bool], None],
         target: tuple[int, int],
         flushed: dict[int, int],
@@ -208,7 +210,7 @@ class _LogAppend:
         self._target = target
         self._record = record
         self._cargo = [
-            cargo_item for cargo_item in cargo if isinstance(cargo_item, LogAttachedShards)
+            attached for attached in attached_shards if isinstance(attached, LogAttachedShards)
         ]
         self._done = done
         self._pieces = [] if record is None else split_into_pieces(record, secret)
@@ -224,8 +226,8 @@ class _LogAppend:
         """
         segment_records: list[PendingRecord] = []
         self._left = len(self._cargo)
-        for cargo_item in self._cargo:
-            segment_records += cargo_item.take(self._count_completion)
+        for attached in self._cargo:
+            segment_records += attached.take(self._count_completion)
         if self._record is not None:
             drives = self._node.drives_for_metadata_log()
             flushed = {segment_record.drive for segment_record in segment_records}
@@ -238,8 +240,8 @@ class _LogAppend:
                 drives = drives[: self._record.copies]
             segment_records += self._make_log_records(drives)
         self._submit(segment_records)
-        for cargo_item in self._cargo:
-            cargo_item.fail_offline_shards()
+        for attached in self._cargo:
+            attached.fail_offline_shards()
         if not segment_records and not self._cargo:
             self._finish_or_retry()
 
@@ -314,7 +316,7 @@ def split_into_pieces(record: LogRecord, secret: bytes) -> list[tuple[bytes, byt
     pieces = []
     for number in range(count):
         chunk = data[number * PIECE_SIZE_BYTES : (number + 1) * PIECE_SIZE_BYTES]
-        body = _NUMBERS.pack(number, count) + chunk
+        body = _PIECE_NUMBER_AND_COUNT.pack(number, count) + chunk
         payload = _compute_mac(secret, key, body) + body
         pieces.append((key, payload, _checksum(payload)))
     return pieces
@@ -458,7 +460,9 @@ def _find_pieces(window: _SegmentWindow, secret: bytes) -> list[_LogPiece]:
         mac = window.data[body : body + _MAC_SIZE_BYTES]
         rest = window.data[body + _MAC_SIZE_BYTES : body + record.payload_length]
         if hmac.compare_digest(mac, _compute_mac(secret, record.key, rest)):
-            number, count = _NUMBERS.unpack_from(rest)
-            is_copy = record.target == OUT_OF_ORDER_LOG
-            pieces.append(_LogPiece(record.key, is_copy, number, count, rest[_NUMBERS.size :]))
+            number, count = _PIECE_NUMBER_AND_COUNT.unpack_from(rest)
+            is_copy = record.target == OUT_OF_ORDER_LOG_TARGET
+            pieces.append(
+                _LogPiece(record.key, is_copy, number, count, rest[_PIECE_NUMBER_AND_COUNT.size :])
+            )
     return pieces

@@ -81,9 +81,9 @@ class LogTail:
 
     def follow(self, revision: int, place: TermId) -> LogRecordsSinceRevision:
         """Return the log records that metadata at `revision` in the log term `place` lacks."""
-        return follow_log(self.records, revision, place, self._is_whole)
+        return follow_log(self.records, revision, place, self._are_blobs_readable)
 
-    def _is_whole(self, record: LogRecord) -> bool:
+    def _are_blobs_readable(self, record: LogRecord) -> bool:
         """Return whether every blob written with a log record has enough shards to be read."""
         needed = set(record.needs)
         indexes: dict[bytes, set[int]] = {}

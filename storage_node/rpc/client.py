@@ -35,29 +35,31 @@ from storage_node.rpc.send_window import SendWindow
 from storage_node.rpc.wire import MessageDecoder, NodeVerb
 from storage_node.scrub_step import ScrubRequest, ScrubResult
 
-_read_staged: MessageDecoder[list[tuple[int, str] | int]] = MessageDecoder(
+_decode_staged_shards: MessageDecoder[list[tuple[int, str] | int]] = MessageDecoder(
     list[tuple[int, str] | int]
 )
-_read_sizes: MessageDecoder[list[int]] = MessageDecoder(list[int])
-_read_infos: MessageDecoder[list[wire.InfoTuple]] = MessageDecoder(list[wire.InfoTuple])
-_read_located: MessageDecoder[list[list[wire.InfoTuple]]] = MessageDecoder(
+_decode_sizes: MessageDecoder[list[int]] = MessageDecoder(list[int])
+_decode_shard_infos: MessageDecoder[list[wire.InfoTuple]] = MessageDecoder(list[wire.InfoTuple])
+_decode_located_shards: MessageDecoder[list[list[wire.InfoTuple]]] = MessageDecoder(
     list[list[wire.InfoTuple]]
 )
-_read_holders: MessageDecoder[wire.HoldersResponse] = MessageDecoder(wire.HoldersResponse)
-_read_arrivals: MessageDecoder[list[DriveArrivals]] = MessageDecoder(list[DriveArrivals])
-_read_drive_keys: MessageDecoder[list[DriveKeys]] = MessageDecoder(list[DriveKeys])
-_read_stats: MessageDecoder[list[wire.InfoTuple | int]] = MessageDecoder(list[wire.InfoTuple | int])
-_read_shards: MessageDecoder[list[wire.ShardTuple]] = MessageDecoder(list[wire.ShardTuple])
-_read_reports: MessageDecoder[list[wire.DriveReportMessage]] = MessageDecoder(
+_decode_holders: MessageDecoder[wire.HoldersResponse] = MessageDecoder(wire.HoldersResponse)
+_decode_arrivals: MessageDecoder[list[DriveArrivals]] = MessageDecoder(list[DriveArrivals])
+_decode_drive_keys: MessageDecoder[list[DriveKeys]] = MessageDecoder(list[DriveKeys])
+_decode_shard_stats: MessageDecoder[list[wire.InfoTuple | int]] = MessageDecoder(
+    list[wire.InfoTuple | int]
+)
+_decode_shards: MessageDecoder[list[wire.ShardTuple]] = MessageDecoder(list[wire.ShardTuple])
+_decode_reports: MessageDecoder[list[wire.DriveReportMessage]] = MessageDecoder(
     list[wire.DriveReportMessage]
 )
-_read_scrubbed: MessageDecoder[ScrubResult] = MessageDecoder(ScrubResult)
-_read_seconds: MessageDecoder[float] = MessageDecoder(float)
-_read_reason: MessageDecoder[str] = MessageDecoder(str)
+_decode_scrub_result: MessageDecoder[ScrubResult] = MessageDecoder(ScrubResult)
+_decode_seconds: MessageDecoder[float] = MessageDecoder(float)
+_decode_reason: MessageDecoder[str] = MessageDecoder(str)
 _read_error_code = MessageDecoder[tuple[str, dict[str, int | str]]](
     tuple[str, dict[str, int | str]]
 )
-_read_counters: MessageDecoder[NodeStats] = MessageDecoder(dict)  # keeps unknown keys
+_decode_counters: MessageDecoder[NodeStats] = MessageDecoder(dict)  # keeps unknown keys
 
 TIMEOUT_SECONDS = 30.0
 SLOW_TIMEOUT_SECONDS = 120.0
@@ -68,7 +70,7 @@ or a stalled drive is detected much sooner, by pings and by the node's own timeo
 """
 
 
-_NEVER_BACKGROUND = frozenset(
+_NEVER_BACKGROUND_VERBS = frozenset(
     {
         NodeVerb.REPORTS,
         NodeVerb.STATS,
@@ -80,7 +82,7 @@ _NEVER_BACKGROUND = frozenset(
 """The requests that always have normal priority, because other work waits for them."""
 
 
-_ERRORS: dict[int, type[PeerUnavailable]] = {
+_ERROR_TYPE_BY_CODE: dict[int, type[PeerUnavailable]] = {
     ErrorCode.UNKNOWN_VERB: NodeTooOld,
     wire.NodeErrorCode.TERM_IS_OVER: Superseded,
 }
@@ -138,7 +140,7 @@ class NodeClient:
         over: BulkConnection | None = None,
     ) -> Reply:
         priority = None
-        if background or (self.background and verb not in _NEVER_BACKGROUND):
+        if background or (self.background and verb not in _NEVER_BACKGROUND_VERBS):
             priority, timeout_seconds = self.priority, BACKGROUND_TIMEOUT_SECONDS
         rpc = self._rpc if over is None else await over.choose(self._rpc)
         try:
@@ -151,7 +153,7 @@ class NodeClient:
                 is_job=self.is_probe,
             )
         except RemoteError as error:
-            kind = _ERRORS.get(error.code, PeerUnavailable)
+            kind = _ERROR_TYPE_BY_CODE.get(error.code, PeerUnavailable)
             raise kind(f"the node rejected {verb.name}: {error.message}") from error
 
     def _connection_for(self, shards: Iterable[ShardId]) -> BulkConnection | None:
@@ -197,7 +199,7 @@ class NodeClient:
         # Background writes must pass through the node, which schedules them.
         is_direct = self.shares_files and not self.background
         results: list[StagedShard | ShardOutcome] = []
-        for (drive, shard), value in zip(shards, _read_staged(reply.header), strict=True):
+        for (drive, shard), value in zip(shards, _decode_staged_shards(reply.header), strict=True):
             if isinstance(value, int):
                 results.append(wire.outcome_from_wire(value))
             else:
@@ -277,7 +279,7 @@ class NodeClient:
         is_bulk = self.background or sum([read.length for read in reads]) >= BULK_SIZE_BYTES_MIN
         over = self._connection_for([read.shard for read in reads]) if is_bulk else None
         reply = await self._call(NodeVerb.GET, wire.encode(message), over=over)
-        sizes = _read_sizes(reply.header)
+        sizes = _decode_sizes(reply.header)
         if len(sizes) != len(reads):
             raise ProtocolError("the node returned the wrong number of read results")
         results: list[Buffer | ShardOutcome] = []
@@ -296,7 +298,7 @@ class NodeClient:
         reply = await self._call(NodeVerb.LOCATE, wire.encode(list(blobs)))
         return tuple(
             tuple([wire.info_from_wire(info) for info in infos])
-            for infos in _read_located(reply.header)
+            for infos in _decode_located_shards(reply.header)
         )
 
     async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
@@ -306,7 +308,7 @@ class NodeClient:
         except NodeTooOld:
             located = await self.locate(blobs)
             return [[(info.drive, info.shard.index) for info in infos] for infos in located]
-        return wire.holders_from_wire(_read_holders(reply.header), blobs)
+        return wire.holders_from_wire(_decode_holders(reply.header), blobs)
 
     async def holders_on(
         self, blobs: Mapping[DriveId, Sequence[BlobId]]
@@ -316,16 +318,16 @@ class NodeClient:
             reply = await self._call(NodeVerb.HOLDERS_ON, wire.encode(blobs))
         except NodeTooOld:
             return dict(zip(wanted, await self.holders(wanted), strict=True))
-        holders = wire.holders_from_wire(_read_holders(reply.header), wanted)
+        holders = wire.holders_from_wire(_decode_holders(reply.header), wanted)
         return dict(zip(wanted, holders, strict=True))
 
     async def shard_keys(self, start: bytes, end: bytes, limit: int) -> Sequence[DriveKeys]:
         reply = await self._call(NodeVerb.SHARD_KEYS, wire.encode((start, end, limit)))
-        return _read_drive_keys(reply.payload)
+        return _decode_drive_keys(reply.payload)
 
     async def arrivals(self, marks: Mapping[DriveId, bytes], limit: int) -> Sequence[DriveArrivals]:
         reply = await self._call(NodeVerb.ARRIVALS, wire.encode((dict(marks), limit)))
-        return _read_arrivals(reply.payload)
+        return _decode_arrivals(reply.payload)
 
     async def stat(
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
@@ -335,7 +337,7 @@ class NodeClient:
             wire.encode((_shard_tuples(shards), verify)),
             timeout_seconds=SLOW_TIMEOUT_SECONDS,
         )
-        return tuple([wire.info_or_outcome_from_wire(v) for v in _read_stats(reply.header)])
+        return tuple([wire.info_or_outcome_from_wire(v) for v in _decode_shard_stats(reply.header)])
 
     async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[ShardOutcome, ...]:
         outcomes: list[ShardOutcome] = []
@@ -374,7 +376,7 @@ class NodeClient:
         """
         message = wire.encode((dead, no_mount))
         reply = await self._call(NodeVerb.ADOPT, message, timeout_seconds=SLOW_TIMEOUT_SECONDS)
-        if not (reason := _read_reason(reply.header)):
+        if not (reason := _decode_reason(reply.header)):
             return None
         # Nodes of earlier releases send no code.
         code, values = _read_error_code(reply.payload) if reply.payload else ("", {})
@@ -390,11 +392,11 @@ class NodeClient:
             background=True,
             timeout_seconds=SLOW_TIMEOUT_SECONDS,
         )
-        return tuple([wire.info_from_wire(info) for info in _read_infos(reply.header)])
+        return tuple([wire.info_from_wire(info) for info in _decode_shard_infos(reply.header)])
 
     async def scrub(self, drive: DriveId, request: ScrubRequest) -> ScrubResult:
         reply = await self._call(NodeVerb.SCRUB, wire.encode((drive, request)), background=True)
-        return _read_scrubbed(reply.header)
+        return _decode_scrub_result(reply.header)
 
     async def report_damage(self, drive: DriveId, shard: ShardId) -> None:
         await self._call(
@@ -409,13 +411,13 @@ class NodeClient:
         return tuple(
             [
                 (DriveId(d), ShardId(BlobId(blob), index))
-                for d, blob, index in _read_shards(reply.header)
+                for d, blob, index in _decode_shards(reply.header)
             ]
         )
 
     async def reports(self) -> tuple[DriveReport, ...]:
         reply = await self._call(NodeVerb.REPORTS, wire.encode(wire.REPORT_FIELDS_ADDED))
-        return tuple([wire.report_from_wire(report) for report in _read_reports(reply.header)])
+        return tuple([wire.report_from_wire(report) for report in _decode_reports(reply.header)])
 
     async def watch_health(self) -> AsyncIterator[None]:
         async for _ in self._rpc.stream(NodeVerb.WAIT_FOR_TROUBLE, wire.encode(None)):
@@ -425,7 +427,7 @@ class NodeClient:
         """Do nothing, because this client opens no files."""
 
     async def stats(self) -> NodeStats:
-        return _read_counters((await self._call(NodeVerb.STATS, wire.encode(None))).header)
+        return _decode_counters((await self._call(NodeVerb.STATS, wire.encode(None))).header)
 
     async def echo(self, size_bytes: int) -> None:
         """Send this many bytes to the node and receive them back. Raises NodeTooOld.
@@ -436,7 +438,7 @@ class NodeClient:
 
     async def time_flush(self, drive: DriveId) -> float:
         """Return the seconds that a drive takes to flush one block. Raises NodeTooOld."""
-        return _read_seconds((await self._call(NodeVerb.TIME_FLUSH, wire.encode(drive))).header)
+        return _decode_seconds((await self._call(NodeVerb.TIME_FLUSH, wire.encode(drive))).header)
 
     async def close(self) -> None:
         await self._rpc.close()

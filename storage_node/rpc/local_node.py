@@ -52,7 +52,7 @@ from storage_node.rpc import wire
 from storage_node.rpc.client import NodeClient
 from storage_node.rpc.direct_read_notices import DirectReadNotices
 
-DRIVE_FILES_MAX = 32
+OPEN_FILES_PER_DRIVE_MAX = 32
 """The most descriptors cached per drive."""
 DIRECT_READ_SIZE_BYTES_MAX = 2 << 20
 CACHED_LOCATIONS_MAX = 4096
@@ -61,7 +61,7 @@ READ_THREADS = 256
 """The most read threads per process. One drive occupies at most `CALLS_MAX` of them."""
 READ_TIMEOUT_SECONDS = 20.0
 """The timeout of a direct read, after which the client falls back to RPC."""
-_FIND = "SELECT entry FROM shards WHERE key = ?"
+_SELECT_SHARD_ENTRY = "SELECT entry FROM shards WHERE key = ?"
 _LOCAL_READ_ERRORS = (OSError, *CORRUPTION_ERRORS, IndexDamaged)
 
 
@@ -103,7 +103,7 @@ class _LocalDrive:
         self.counts = counts
         self._calls = calls
         self._files = files
-        self._fds = FdCache(files, DRIVE_FILES_MAX, self._close_descriptor)
+        self._fds = FdCache(files, OPEN_FILES_PER_DRIVE_MAX, self._close_descriptor)
         self._locations: OrderedDict[bytes, _RecordLocation] = OrderedDict()
         self._paths: dict[int, str] = {}
         self._index: sqlite3.Connection | None = open_reader(
@@ -136,7 +136,7 @@ class _LocalDrive:
         if self._index is None:
             return None
         # For bytes, sqlite3 would first search for an adapter.
-        row = self._index.execute(_FIND, (bytearray(key),)).fetchone()
+        row = self._index.execute(_SELECT_SHARD_ENTRY, (bytearray(key),)).fetchone()
         return None if row is None else decode_entry(row[0])
 
     def _locate(self, shard: ShardId, entry: IndexEntry, offset: int, length: int) -> ShardSpan:

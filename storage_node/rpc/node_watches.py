@@ -24,7 +24,7 @@ class _NodeWatch(QuietWatch):
 
 
 class NodeWatches:
-    """Keeps one request waiting on each node that it is asked about."""
+    """Watches the health of nodes, through one long-running request for each queried node."""
 
     def __init__(self, nodes: Mapping[str, NodeInterface], clock: Clock) -> None:
         self._nodes = nodes
@@ -32,7 +32,7 @@ class NodeWatches:
         self._watches: dict[str, _NodeWatch] = {}
 
     def are_quiet_since(self, names: Iterable[str], moment: float) -> bool:
-        """Return whether these nodes have been in order since a monotonic time."""
+        """Return whether these nodes had no drive or shard problem since a monotonic time."""
         are_quiet = True
         for name in names:
             if name not in self._watches:
@@ -40,7 +40,7 @@ class NodeWatches:
             are_quiet &= self._watches[name].is_quiet_since(moment)
         return are_quiet
 
-    def is_beating(self, name: str) -> bool | None:
+    def has_recent_heartbeat(self, name: str) -> bool | None:
         """Return whether a node's last heartbeat came on time, or None if it sends none."""
         watch = self._watches.get(name)
         if watch is None or watch.heard_at is None:

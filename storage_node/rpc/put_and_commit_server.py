@@ -31,7 +31,9 @@ class MetadataOwner(Protocol):
         """Return whether shards can be flushed in the same group as a transaction's log record."""
         ...
 
-    def submit_to(self, txn: Txn, promise: TxnPromise, cargo: AttachedShards | None = None) -> None:
+    def submit_to(
+        self, txn: Txn, promise: TxnPromise, attached_shards: AttachedShards | None = None
+    ) -> None:
         """Queue a transaction. The promise is resolved once the transaction is durable."""
         ...
 
@@ -119,9 +121,9 @@ def build_put_and_commit_handlers(node: Node, owner: MetadataOwner) -> Mapping[i
         shards = wire.require_batch_size(message.shards)
         txn = Txn(message.compares, message.success, message.failure)
         if shards and owner.accepts_attached_shards:
-            cargo = LogAttachedShards(node, shards, payload)
-            promise.outcomes = cargo.outcomes
-            owner.submit_to(txn, promise, cargo)
+            attached_shards = LogAttachedShards(node, shards, payload)
+            promise.outcomes = attached_shards.outcomes
+            owner.submit_to(txn, promise, attached_shards)
             return
 
         def done(outcomes: list[ShardOutcome]) -> None:

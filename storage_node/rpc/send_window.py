@@ -14,7 +14,7 @@ from placement.rpc.server import REQUESTS_SIZE_BYTES_MAX
 from storage_node.rpc.wire import READ_SIZE_BYTES_MAX
 
 DRIVE_BYTES_MAX = 4 << 20
-"""Further writes to a drive wait in the client once this many bytes are unanswered."""
+"""The most unacknowledged bytes of background writes per drive. More wait in the client."""
 CONNECTION_BYTES_MAX = REQUESTS_SIZE_BYTES_MAX - 2 * READ_SIZE_BYTES_MAX
 
 

@@ -24,32 +24,42 @@ from storage_node.rpc.wire import MessageDecoder, NodeErrorCode, NodeVerb
 from storage_node.scrub_step import ScrubRequest
 from storage_node.scrubber import DriveScrubber
 
-_read_put: MessageDecoder[wire.PutMessage] = MessageDecoder(wire.PutMessage)
-_read_open: MessageDecoder[wire.OpenMessage] = MessageDecoder(wire.OpenMessage)
-_read_append: MessageDecoder[wire.AppendMessage] = MessageDecoder(wire.AppendMessage)
-_read_commit: MessageDecoder[wire.CommitMessage] = MessageDecoder(wire.CommitMessage)
-_read_abort: MessageDecoder[wire.AbortMessage] = MessageDecoder(wire.AbortMessage)
-_read_get: MessageDecoder[wire.GetMessage] = MessageDecoder(wire.GetMessage)
-_read_locate: MessageDecoder[wire.LocateMessage] = MessageDecoder(wire.LocateMessage)
-_read_holders_on: MessageDecoder[wire.HoldersOnMessage] = MessageDecoder(wire.HoldersOnMessage)
-_read_arrivals: MessageDecoder[wire.ArrivalsMessage] = MessageDecoder(wire.ArrivalsMessage)
-_read_shard_keys: MessageDecoder[wire.ShardKeysMessage] = MessageDecoder(wire.ShardKeysMessage)
-_read_range_term: MessageDecoder[wire.RangeTermMessage] = MessageDecoder(wire.RangeTermMessage)
-_read_stat: MessageDecoder[wire.StatMessage] = MessageDecoder(wire.StatMessage)
-_read_delete: MessageDecoder[wire.DeleteMessage] = MessageDecoder(wire.DeleteMessage)
-_read_term: MessageDecoder[int] = MessageDecoder(int)
-_read_delete_surplus: MessageDecoder[wire.DeleteSurplusMessage] = MessageDecoder(
+_decode_put_request: MessageDecoder[wire.PutMessage] = MessageDecoder(wire.PutMessage)
+_decode_open_request: MessageDecoder[wire.OpenMessage] = MessageDecoder(wire.OpenMessage)
+_decode_append_request: MessageDecoder[wire.AppendMessage] = MessageDecoder(wire.AppendMessage)
+_decode_commit_request: MessageDecoder[wire.CommitMessage] = MessageDecoder(wire.CommitMessage)
+_decode_abort_request: MessageDecoder[wire.AbortMessage] = MessageDecoder(wire.AbortMessage)
+_decode_get_request: MessageDecoder[wire.GetMessage] = MessageDecoder(wire.GetMessage)
+_decode_locate_request: MessageDecoder[wire.LocateMessage] = MessageDecoder(wire.LocateMessage)
+_decode_holders_on_request: MessageDecoder[wire.HoldersOnMessage] = MessageDecoder(
+    wire.HoldersOnMessage
+)
+_decode_arrivals_request: MessageDecoder[wire.ArrivalsMessage] = MessageDecoder(
+    wire.ArrivalsMessage
+)
+_decode_shard_keys_request: MessageDecoder[wire.ShardKeysMessage] = MessageDecoder(
+    wire.ShardKeysMessage
+)
+_decode_range_term_request: MessageDecoder[wire.RangeTermMessage] = MessageDecoder(
+    wire.RangeTermMessage
+)
+_decode_stat_request: MessageDecoder[wire.StatMessage] = MessageDecoder(wire.StatMessage)
+_decode_delete_request: MessageDecoder[wire.DeleteMessage] = MessageDecoder(wire.DeleteMessage)
+_decode_term: MessageDecoder[int] = MessageDecoder(int)
+_decode_delete_surplus_request: MessageDecoder[wire.DeleteSurplusMessage] = MessageDecoder(
     wire.DeleteSurplusMessage
 )
-_read_list: MessageDecoder[wire.ListMessage] = MessageDecoder(wire.ListMessage)
-_read_shard: MessageDecoder[wire.ShardTuple] = MessageDecoder(wire.ShardTuple)
-_read_drives: MessageDecoder[list[DriveId]] = MessageDecoder(list[DriveId])
-_read_drive: MessageDecoder[DriveId] = MessageDecoder(DriveId)
-_read_scrub: MessageDecoder[tuple[bytes, ScrubRequest]] = MessageDecoder(tuple[bytes, ScrubRequest])
-_read_limit: MessageDecoder[int] = MessageDecoder(int)
-_read_reports: MessageDecoder[wire.ReportsMessage] = MessageDecoder(wire.ReportsMessage)
+_decode_list_request: MessageDecoder[wire.ListMessage] = MessageDecoder(wire.ListMessage)
+_decode_shard_id: MessageDecoder[wire.ShardTuple] = MessageDecoder(wire.ShardTuple)
+_decode_drive_ids: MessageDecoder[list[DriveId]] = MessageDecoder(list[DriveId])
+_decode_drive_id: MessageDecoder[DriveId] = MessageDecoder(DriveId)
+_decode_scrub_request: MessageDecoder[tuple[bytes, ScrubRequest]] = MessageDecoder(
+    tuple[bytes, ScrubRequest]
+)
+_decode_limit: MessageDecoder[int] = MessageDecoder(int)
+_decode_reports_request: MessageDecoder[wire.ReportsMessage] = MessageDecoder(wire.ReportsMessage)
 
-_STAGED = "storage_node.staged"
+_STAGED_TOKENS_KEY = "storage_node.staged"
 SENDFILE_SIZE_BYTES_MIN = 128 << 10
 """Copying less than this is cheaper than asking the kernel whether it is cached."""
 
@@ -110,7 +120,9 @@ class _NodeHandlers:
         self._node = node
         self._put_in_background = _with_error_frames(self._queue_put)
 
-    def _serve(self, request: Request, drives: Iterable[DriveId]) -> Node | BackgroundRequests:
+    def _choose_executor(
+        self, request: Request, drives: Iterable[DriveId]
+    ) -> Node | BackgroundRequests:
         """Return what executes a request: the node itself, or its queues for background work."""
         if request.priority is not None:
             return BackgroundRequests(self._node, request.priority)
@@ -127,7 +139,7 @@ class _NodeHandlers:
             request.reply(wire.encode_outcomes(outcomes))
 
         try:
-            shards = wire.require_batch_size(_read_put(request.header))
+            shards = wire.require_batch_size(_decode_put_request(request.header))
             if request.is_from_client:
                 self._node.record_client_access([shard.drive for shard in shards])
             self._node.put(shards, request.payload, done)
@@ -139,13 +151,13 @@ class _NodeHandlers:
 
     async def _queue_put(self, request: Request) -> None:
         assert request.priority is not None
-        shards = wire.require_batch_size(_read_put(request.header))
+        shards = wire.require_batch_size(_decode_put_request(request.header))
         queues = BackgroundRequests(self._node, request.priority)
         request.reply(wire.encode_outcomes(await queues.put(shards, request.payload)))
 
     async def open(self, request: Request) -> None:
         """Handle OPEN. It skips the background queues, because creating a file flushes nothing."""
-        shards = _parse_shards(_read_open(request.header))
+        shards = _parse_shards(_decode_open_request(request.header))
         if request.is_from_client:
             self._node.record_client_access([drive for drive, _ in shards])
         opened = await self._node.open_shards(shards)
@@ -154,8 +166,8 @@ class _NodeHandlers:
         request.reply(wire.encode([wire.staged_to_wire(staged) for staged in opened]))
 
     async def append(self, request: Request) -> None:
-        drive, token = _read_append(request.header)
-        server = self._serve(request, [DriveId(drive)])
+        drive, token = _decode_append_request(request.header)
+        server = self._choose_executor(request, [DriveId(drive)])
         if isinstance(server, BackgroundRequests):
             outcome = await server.append(DriveId(drive), token, request.payload)
         else:
@@ -163,17 +175,19 @@ class _NodeHandlers:
         request.reply(wire.encode_outcomes([outcome]))
 
     async def commit(self, request: Request) -> None:
-        message = wire.require_batch_size(_read_commit(request.header))
+        message = wire.require_batch_size(_decode_commit_request(request.header))
         commits = [
             CommitShardRequest(DriveId(drive), token, envelope, length)
             for drive, token, envelope, length in message
         ]
         self._staged_tokens(request.connection).difference_update(c.token for c in commits)
-        server = self._serve(request, [commit.drive for commit in commits])
+        server = self._choose_executor(request, [commit.drive for commit in commits])
         request.reply(wire.encode_outcomes(await server.commit(commits)))
 
     async def abort(self, request: Request) -> None:
-        tokens = [token for _, token in wire.require_batch_size(_read_abort(request.header))]
+        tokens = [
+            token for _, token in wire.require_batch_size(_decode_abort_request(request.header))
+        ]
         self._staged_tokens(request.connection).difference_update(tokens)
         self._node.abort(tokens)
         request.reply(wire.encode_outcomes([]))
@@ -185,7 +199,7 @@ class _NodeHandlers:
         except (ProtocolError, ValueError) as error:
             request.fail(NodeErrorCode.BAD_REQUEST, str(error))
             return None
-        server = self._serve(request, [read.drive for read in reads])
+        server = self._choose_executor(request, [read.drive for read in reads])
         results: list[Buffer | ShardOutcome] = []
         if server is self._node and request.connection.is_writable:
             if self._try_send_file(request, reads):
@@ -218,82 +232,86 @@ class _NodeHandlers:
         return part is not None
 
     async def client_reads(self, request: Request) -> None:
-        self._node.record_client_access(wire.require_batch_size(_read_drives(request.header)))
+        self._node.record_client_access(wire.require_batch_size(_decode_drive_ids(request.header)))
         request.reply(wire.encode_outcomes([]))
 
     async def locate(self, request: Request) -> None:
-        blobs = [BlobId(blob) for blob in wire.require_batch_size(_read_locate(request.header))]
+        blobs = [
+            BlobId(blob) for blob in wire.require_batch_size(_decode_locate_request(request.header))
+        ]
         results = await self._node.locate(blobs)
         request.reply(
             wire.encode([[wire.info_to_wire(info) for info in infos] for infos in results])
         )
 
     async def holders(self, request: Request) -> None:
-        blobs = [BlobId(blob) for blob in wire.require_batch_size(_read_locate(request.header))]
+        blobs = [
+            BlobId(blob) for blob in wire.require_batch_size(_decode_locate_request(request.header))
+        ]
         request.reply(wire.encode(await self._node.holders(blobs)))
 
     async def holders_on(self, request: Request) -> None:
-        blobs = _read_holders_on(request.header)
+        blobs = _decode_holders_on_request(request.header)
         wire.require_batch_size([blob for wanted in blobs.values() for blob in wanted])
         request.reply(wire.encode(await self._node.holders_on(blobs)))
 
     async def shard_keys(self, request: Request) -> None:
         # The keys are the payload, because those of many drives can exceed the size of a header.
-        listed = await self._node.shard_keys(*_read_shard_keys(request.header))
+        listed = await self._node.shard_keys(*_decode_shard_keys_request(request.header))
         request.reply(wire.encode(None), [wire.encode(listed)])
 
     async def arrivals(self, request: Request) -> None:
-        arrived = self._node.arrivals(*_read_arrivals(request.header))
+        arrived = self._node.arrivals(*_decode_arrivals_request(request.header))
         request.reply(wire.encode(None), [wire.encode(arrived)])
 
     async def stat(self, request: Request) -> None:
-        message, verify = _read_stat(request.header)
+        message, verify = _decode_stat_request(request.header)
         shards = _parse_shards(message)
-        server = self._serve(request, [drive for drive, _ in shards])
+        server = self._choose_executor(request, [drive for drive, _ in shards])
         results = await server.stat(shards, verify=verify)
         request.reply(wire.encode([wire.info_or_outcome_to_wire(value) for value in results]))
 
     async def delete(self, request: Request) -> None:
-        outcomes = await self._node.delete(_parse_shards(_read_delete(request.header)))
+        outcomes = await self._node.delete(_parse_shards(_decode_delete_request(request.header)))
         request.reply(wire.encode_outcomes(outcomes))
 
     async def begin_term(self, request: Request) -> None:
-        await self._node.begin_term(_read_term(request.header))
+        await self._node.begin_term(_decode_term(request.header))
         request.reply(wire.encode_outcomes([]))
 
     async def begin_range_term(self, request: Request) -> None:
-        term, start, end = _read_range_term(request.header)
+        term, start, end = _decode_range_term_request(request.header)
         if not 0 <= start <= end <= len(ALL_BLOB_ID_FIRST_BYTES):
             raise ValueError("invalid range of blob ids")
         await self._node.begin_term(term, range(start, end))
         request.reply(wire.encode_outcomes([]))
 
     async def delete_surplus(self, request: Request) -> None:
-        term, message = _read_delete_surplus(request.header)
+        term, message = _decode_delete_surplus_request(request.header)
         outcomes = await self._node.delete_surplus(term, _parse_shards(message))
         request.reply(wire.encode_outcomes(outcomes))
 
     async def list(self, request: Request) -> None:
-        drive, blob, index, limit = _read_list(request.header)
+        drive, blob, index, limit = _decode_list_request(request.header)
         after = ShardId(BlobId(blob), index) if blob else None
         infos = await self._node.list(DriveId(drive), after, limit)
         request.reply(wire.encode([wire.info_to_wire(info) for info in infos]))
 
     async def scrub(self, request: Request) -> None:
-        drive, step = _read_scrub(request.header)
+        drive, step = _decode_scrub_request(request.header)
         request.reply(wire.encode(await DriveScrubber(self._node, DriveId(drive), step).run()))
 
     async def report_damage(self, request: Request) -> None:
-        ((drive, shard),) = _parse_shards([_read_shard(request.header)])
+        ((drive, shard),) = _parse_shards([_decode_shard_id(request.header)])
         await self._node.report_damage(drive, shard)
         request.reply(wire.encode_outcomes([]))
 
     async def damaged(self, request: Request) -> None:
-        results = await self._node.damaged(min(_read_limit(request.header), wire.BATCH_COUNT_MAX))
+        results = await self._node.damaged(min(_decode_limit(request.header), wire.BATCH_COUNT_MAX))
         request.reply(wire.encode([(drive, s.blob, s.index) for drive, s in results]))
 
     async def reports(self, request: Request) -> None:
-        added = _read_reports(request.header) or 0
+        added = _decode_reports_request(request.header) or 0
         reports = [wire.report_to_wire(report, added=added) for report in self._node.reports()]
         request.reply(wire.encode(reports))
 
@@ -309,7 +327,7 @@ class _NodeHandlers:
         request.reply(wire.encode(None), [request.payload])
 
     async def time_flush(self, request: Request) -> None:
-        drive = self._node.drives[_read_drive(request.header)]
+        drive = self._node.drives[_decode_drive_id(request.header)]
         if (seconds := await self._node.stager.time_flush(drive)) is None:
             request.fail(NodeErrorCode.NO_SUCH_DRIVE, "the drive does not accept writes")
         else:
@@ -317,9 +335,9 @@ class _NodeHandlers:
 
     def _staged_tokens(self, connection: Connection) -> set[int]:
         """Return the tokens of a connection's staged shards, which are aborted when it closes."""
-        tokens = connection.state.get(_STAGED)
+        tokens = connection.state.get(_STAGED_TOKENS_KEY)
         if tokens is None:
-            tokens = connection.state[_STAGED] = set()
+            tokens = connection.state[_STAGED_TOKENS_KEY] = set()
             connection.on_close.append(
                 lambda: self._node.abort(list(self._staged_tokens(connection)))
             )
@@ -330,7 +348,9 @@ class _NodeHandlers:
 def _parse_reads(header: Buffer) -> list[GetShardRequest]:
     reads = [
         GetShardRequest(DriveId(drive), ShardId(BlobId(blob), index), offset, length)
-        for drive, blob, index, offset, length in wire.require_batch_size(_read_get(header))
+        for drive, blob, index, offset, length in wire.require_batch_size(
+            _decode_get_request(header)
+        )
     ]
     if any(not 0 <= read.shard.index < 256 or read.offset < 0 or read.length < 0 for read in reads):
         raise ValueError("invalid shard index or byte range")

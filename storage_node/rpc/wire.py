@@ -124,7 +124,7 @@ REPORT_FIELDS_ADDED = 3
 
 A REPORTS request states how many of them the client knows. The default is zero.
 """
-_REPORT_FIELDS_FIRST = 9
+_ORIGINAL_REPORT_FIELD_COUNT = 9
 
 
 class DriveReportMessage(msgspec.Struct, array_like=True, gc=False):
@@ -150,7 +150,7 @@ _encoder = msgspec.msgpack.Encoder()
 OUTCOMES = tuple(sorted(ShardOutcome, key=lambda outcome: outcome.value))
 _OUTCOME_BYTES = {outcome: outcome.value for outcome in ShardOutcome}
 _STORED = ShardOutcome.STORED
-_ALL_STORED = tuple(
+_ALL_STORED_RESPONSES = tuple(
     _VERSION_BYTE + bytes([ShardOutcome.STORED.value]) * count for count in range(49)
 )
 """The precomputed responses to fully successful puts, indexed by shard count."""
@@ -186,15 +186,15 @@ def require_batch_size(messages: list[T]) -> list[T]:
 
 def encode_outcomes(outcomes: Sequence[ShardOutcome]) -> bytes:
     count = len(outcomes)
-    if count < len(_ALL_STORED) and outcomes.count(_STORED) == count:
-        return _ALL_STORED[count]
+    if count < len(_ALL_STORED_RESPONSES) and outcomes.count(_STORED) == count:
+        return _ALL_STORED_RESPONSES[count]
     values = _OUTCOME_BYTES
     return bytes([MESSAGE_VERSION, *[values[outcome] for outcome in outcomes]])
 
 
 def decode_outcomes(data: Buffer, count: int) -> tuple[ShardOutcome, ...]:
     """Decode exactly `count` outcomes. Raises ProtocolError for anything else."""
-    if count < len(_ALL_STORED) and data == _ALL_STORED[count]:
+    if count < len(_ALL_STORED_RESPONSES) and data == _ALL_STORED_RESPONSES[count]:
         return (_STORED,) * count
     if len(data) != count + 1 or data[0] != MESSAGE_VERSION:
         raise ProtocolError("the response has the wrong version or number of outcomes")
@@ -270,7 +270,7 @@ def report_to_wire(report: DriveReport, *, added: int) -> tuple[object, ...]:
         report.repairs,
         report.device,
     )
-    return fields[: _REPORT_FIELDS_FIRST + max(added, 0)]
+    return fields[: _ORIGINAL_REPORT_FIELD_COUNT + max(added, 0)]
 
 
 def report_from_wire(message: DriveReportMessage) -> DriveReport:

@@ -36,7 +36,7 @@ def loaded_key(number: int, count: int) -> bytes:
 
 
 def _bucket_prefix(record_key: bytes) -> bytes | None:
-    suffix = TEMPLATE.encode() + keys.END
+    suffix = TEMPLATE.encode() + keys.KEY_TERMINATOR
     is_template = record_key.startswith(keys.OBJECTS) and record_key.endswith(suffix)
     return record_key.removesuffix(suffix) if is_template else None
 
@@ -48,7 +48,10 @@ async def load_into_etcd(endpoints: Sequence[str], count: int) -> None:
     assert prefix is not None
     for first in range(0, count, OPERATIONS_MAX):
         numbers = range(first, min(first + OPERATIONS_MAX, count))
-        puts = (Put(prefix + loaded_key(n, count) + keys.END, template.value) for n in numbers)
+        puts = (
+            Put(prefix + loaded_key(n, count) + keys.KEY_TERMINATOR, template.value)
+            for n in numbers
+        )
         await store.txn(Txn(success=tuple(puts)))
     await store.close()
 
@@ -57,9 +60,9 @@ async def _copy_data(
     prefix: bytes, value: bytes, revision: int, count: int
 ) -> AsyncIterator[bytes]:
     """Yield the rows in the binary format of COPY, in the order of the table's columns."""
-    key_size = len(prefix + s3_key(0) + keys.END)
+    key_size = len(prefix + s3_key(0) + keys.KEY_TERMINATOR)
     head = struct.pack("!hiqiqiqiqi", 7, 8, revision, 8, revision, 8, 1, 8, 0, key_size) + prefix
-    tail = keys.END + struct.pack("!i", len(value)) + value + struct.pack("!i", -1)
+    tail = keys.KEY_TERMINATOR + struct.pack("!i", len(value)) + value + struct.pack("!i", -1)
     yield b"PGCOPY\n\xff\r\n\x00" + bytes(8)
     for first in range(0, count, _ROWS_PER_CHUNK):
         numbers = range(first, min(first + _ROWS_PER_CHUNK, count))

@@ -43,7 +43,7 @@ CASES = {
 
 async def respond(request: HttpRequest) -> S3Response:
     """Consume the body and respond with the typical headers of an object."""
-    data = request.body.take_now()
+    data = request.body.take_if_received()
     if data is None:
         await require_task()
         data = await request.body.read_all(1 << 20)

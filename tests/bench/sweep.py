@@ -95,7 +95,7 @@ async def fill(node: NodeClient, store: MemoryMetastore, placement: Placement, c
             )  # fmt: skip
             writes.append(Put(user, encode(record)))
             if user != key:
-                writes.append(Put(keys.reference(blob, user), b""))
+                writes.append(Put(keys.group_reference_key(blob, user), b""))
             for index in range(6):
                 envelope = ShardEnvelope(blob, blob, index, 4, 2, 4096, 0, key, encode(record))
                 drive = placement.write_order(blob)[index].drive_id

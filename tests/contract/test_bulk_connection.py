@@ -76,7 +76,7 @@ async def test_small_requests_finish_while_bulk_data_is_held(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bulk_connection, "FIRST_DIAL_SECONDS", 60.0)
-    monkeypatch.setattr("placement.rpc.client.PING_SECONDS", 600.0)
+    monkeypatch.setattr("placement.rpc.client.PING_INTERVAL_SECONDS", 600.0)
     async with relayed_node(tmp_path) as (client, drive, relay):
         await store_large_shard(client, drive)
         for transfer in (read_large_shard, store_large_shard):

@@ -119,10 +119,10 @@ async def test_garbage_is_not_deleted_because_one_member_has_lost_a_reference(
     await write(
         three_members,
         Put(copy, source.value),
-        Put(keys.reference(record.group, copy), b""),
+        Put(keys.group_reference_key(record.group, copy), b""),
         garbage_write(source.key, record, 0),
     )
-    flip_bit(three_members, 0, keys.REFERENCES + record.group)
+    flip_bit(three_members, 0, keys.BLOB_GROUP_REFERENCES + record.group)
     async with client_of_first_member(three_members) as store:
         garbage = GarbageCollector(
             store, drives.repair.scan._objects, {"n": drives.node}, SystemClock()
@@ -135,7 +135,7 @@ async def test_garbage_is_not_deleted_because_one_member_has_lost_a_reference(
 
 async def test_an_upgraded_cluster_gets_checksums_only_by_command(etcd_cluster, monkeypatch):
     monkeypatch.setattr("ops.admin.record_checksums.PAGE_RECORDS", 2)
-    monkeypatch.setattr("ops.admin.record_checksums.PAGES_PER_CHECK", 2)
+    monkeypatch.setattr("ops.admin.record_checksums.PAGES_PER_SPACE_CHECK", 2)
     settings, everything = settings_of(etcd_cluster), Range(b"\x00", b"\x00")
     puts = tuple(Put(b"o/%d" % number, b"\x01old %d" % number) for number in range(9))
     old = await open_etcd(EtcdOptions(etcd_cluster.endpoints))

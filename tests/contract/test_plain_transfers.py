@@ -179,7 +179,7 @@ def test_the_handshakes_of_plain_and_encrypted_connections_are_not_interchangeab
 def test_a_silent_connection_is_closed(tmp_path, monkeypatch):
     async def run():
         async with recorded_node(tmp_path) as setup:
-            monkeypatch.setattr("placement.rpc.tls_detection.HANDSHAKE_SECONDS", 0.05)
+            monkeypatch.setattr("placement.rpc.tls_detection.HANDSHAKE_TIMEOUT_SECONDS", 0.05)
             reader, writer = await asyncio.open_connection(HOST, setup.endpoint.port)
             writer.write(b"\x16")
             with suppress(ConnectionResetError):

@@ -298,7 +298,9 @@ def test_an_older_database_is_unreadable_until_deletion_is_on_hold(
     monkeypatch: pytest.MonkeyPatch,
     is_writer_stopped: bool,
 ) -> None:
-    monkeypatch.setattr("placement.metastore.postgres.writer._WITNESS_SECONDS", 3600.0)
+    monkeypatch.setattr(
+        "placement.metastore.postgres.writer._POSITION_SAVE_INTERVAL_SECONDS", 3600.0
+    )
 
     async def scenario() -> None:
         membership = MemoryMetastore(SystemClock())

@@ -43,11 +43,16 @@ CLOCK, RANDOMNESS = SystemClock(), SystemRandomness()
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copying, "PAGE_KEYS", 16)
-    for name in ("TRUST_SECONDS", "REPORT_SECONDS", "BLOCKED_SECONDS", "_IDLE_SECONDS"):
+    for name in (
+        "LOCATION_TTL_SECONDS",
+        "REPORT_INTERVAL_SECONDS",
+        "BLOCKED_RETRY_SECONDS",
+        "_IDLE_WAIT_SECONDS",
+    ):
         monkeypatch.setattr(move, name, 0.005)
     monkeypatch.setattr(takeover, "POLL_SECONDS", 0.005)
     monkeypatch.setattr(etcd_marks, "DELETE_AFTER_SECONDS", 0.0)
-    monkeypatch.setattr(etcd_marks, "CHECK_SECONDS", 0.005)
+    monkeypatch.setattr(etcd_marks, "CHECK_INTERVAL_SECONDS", 0.005)
 
 
 class Killed(Exception):
@@ -151,8 +156,8 @@ async def test_interrupted_move_under_writes_copies_the_state_at_the_switch(rig:
         patch.delattr(DatabaseLoader, "clear")  # the copy is continued, and never begun again
         for kind, method, after in (
             (DatabaseLoader, "read", False),
-            (move.Move, "_switch", False),
-            (move.Move, "_switch", True),
+            (move.Move, "_switch_to_database", False),
+            (move.Move, "_switch_to_database", True),
             (DatabaseLoader, "finish", True),
             (PostgresDatabase, "start", True),
         ):
@@ -171,7 +176,7 @@ async def test_interrupted_move_under_writes_copies_the_state_at_the_switch(rig:
 @with_rig
 async def test_switched_move_finishes_after_etcd_has_compacted_its_history(rig: Rig) -> None:
     expected = await rig.in_etcd()
-    with killed_in(move.Move, "_switch", after=True):
+    with killed_in(move.Move, "_switch_to_database", after=True):
         await rig.move()
     assert not await cancel_move(rig.etcd)
     await rig.write(Put(node_key("other"), b""))
@@ -232,10 +237,10 @@ async def test_replaced_keeper_can_no_longer_write_to_the_copy(rig: Rig) -> None
 @with_rig
 async def test_etcd_keeps_only_membership_and_marks_that_stop_other_readers(rig: Rig) -> None:
     with pytest.raises(MetastoreUnavailable, match="no longer says"):
-        await etcd_marks.tend_etcd(rig.etcd, CLOCK)
+        await etcd_marks.maintain_etcd_after_move(rig.etcd, CLOCK)
     assert len(await rig.in_etcd()) > 100
     await rig.move()
-    tending = asyncio.create_task(etcd_marks.tend_etcd(rig.etcd, CLOCK))
+    tending = asyncio.create_task(etcd_marks.maintain_etcd_after_move(rig.etcd, CLOCK))
     while not all(kv.key.startswith(b"m/") for kv in await rig.in_etcd()):  # noqa: ASYNC110
         await asyncio.sleep(0.005)
     tending.cancel()
@@ -245,7 +250,7 @@ async def test_etcd_keeps_only_membership_and_marks_that_stop_other_readers(rig:
     guard = DeletionGuard(rig.etcd)
     await guard.refresh()
     assert not guard.may_delete
-    assert keys.REBUILT not in [kv.key for kv in await rig.in_database()]
+    assert keys.METADATA_REBUILT not in [kv.key for kv in await rig.in_database()]
 
 
 @with_rig
@@ -278,7 +283,7 @@ async def test_wrong_database_is_refused(rig: Rig) -> None:
         await rig.take_over()
     await rig.new_etcd()
     await hold_deletion(rig.etcd)
-    await rig.write(DeleteRange(keys.REBUILT))
+    await rig.write(DeleteRange(keys.METADATA_REBUILT))
     with pytest.raises(WrongDatabase, match="rebuilt or confirmed"):
         await rig.take_over()
     rig.etcd = own
@@ -311,7 +316,7 @@ async def test_an_empty_database_is_started_only_while_a_rebuild_waits(rig: Rig)
         await rig.take_over()
     await take_over_for_rebuild(b"A" * 16)
     assert await rig.database.is_started()
-    assert [kv.key for kv in await rig.in_database()] == [CLUSTER, keys.REBUILT]
+    assert [kv.key for kv in await rig.in_database()] == [CLUSTER, keys.METADATA_REBUILT]
 
 
 @with_rig

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from ops.operations_table.table import PAGE, replace_table
+from ops.operations_table.table import PAGE_PATH, replace_table
 
 
 def test_the_page_of_operations_is_the_registry() -> None:
-    text = (Path(__file__).parents[2] / PAGE).read_text("utf-8")
+    text = (Path(__file__).parents[2] / PAGE_PATH).read_text("utf-8")
     assert text == replace_table(text), "run: python -m ops.operations_table"

@@ -32,7 +32,7 @@ from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
 FAST_SWEEP = {
-    "ops.keeper.gc.sweep.FIRST_AFTER_SECONDS": 0.5,
+    "ops.keeper.gc.sweep.FIRST_PASS_DELAY_SECONDS": 0.5,
     "ops.keeper.gc.sweep.EVERY_SECONDS": 2.0,
     "ops.keeper.gc.sweep.GRACE_SECONDS": 0.5,
     "ops.keeper.gc.orphan_rules.RETENTION_HOURS": 0.0,

@@ -23,7 +23,12 @@ from gateway.http.chunked import ChunkedDecoder as HttpChunkedDecoder
 from gateway.http.error_responses import InvalidHttpError
 from gateway.http.proxy_protocol import read_proxy_header
 from gateway.http.request_head import HeadParser
-from gateway.http.trusted_proxies import UNKNOWN, ClientInfo, TrustedProxies, parse_ip_address
+from gateway.http.trusted_proxies import (
+    UNKNOWN_ADDRESS,
+    ClientInfo,
+    TrustedProxies,
+    parse_ip_address,
+)
 from gateway.iam.request_form import parse_form as read_iam_form
 from gateway.operations.buckets.lifecycle import build_lifecycle_rule, lifecycle_rule_to_fields
 from gateway.operations.buckets.website import build_website, website_to_fields
@@ -298,7 +303,7 @@ def _forwarded(data: bytes) -> None:
             client = proxies.origin({"host": "h", **headers}, connection)
         except InvalidHttpError:
             continue
-        assert client.remote == UNKNOWN or parse_ip_address(client.remote) is not None
+        assert client.remote == UNKNOWN_ADDRESS or parse_ip_address(client.remote) is not None
 
 
 TARGETS: Final = {

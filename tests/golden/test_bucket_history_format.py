@@ -55,7 +55,7 @@ async def test_stored_history_is_readable() -> None:
         found = await past_object(history, entry, point, "k")
         assert found is not None
         assert (found.record.size_bytes, found.record.etag) == (3, b"e" * 16)
-        assert keys.reference(found.record.group, found.record_key) in STORED
+        assert keys.group_reference_key(found.record.group, found.record_key) in STORED
     changes = [(await feed.after(entry, number, 1)).changes[0] for number in range(3)]
     assert [(each.kind, each.key, each.retained_bytes) for each in changes] == [
         (ChangeKind.PUT, b"k", None),
@@ -63,7 +63,7 @@ async def test_stored_history_is_readable() -> None:
         (ChangeKind.DELETE_VERSION, b"k", 3),
     ]
     assert {each.retained_key(entry.bucket_id) for each in changes} == {
-        key for key in STORED if key.startswith(keys.RETAINED)
+        key for key in STORED if key.startswith(keys.HISTORY_RECORD_PREFIXES)
     }
 
 

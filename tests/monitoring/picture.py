@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ops.dashboards.model import COLUMNS, Dashboard, Panel, PanelType
+from ops.dashboards.model import GRID_COLUMNS, Dashboard, Panel, PanelType
 from tests.monitoring.expressions import ready
 from tests.monitoring.prometheus import Prometheus
 
@@ -61,7 +61,7 @@ def draw(dashboard: Dashboard, prometheus: Prometheus, seconds: float) -> str:
     for row in _rows(dashboard):
         y = row["gridPos"]["y"] * LINE_PIXELS + 17
         parts.append(f'<text x="2" y="{y}" font-size="14">{html.escape(row["title"])}</text>')
-    width = COLUMNS * CELL_PIXELS
+    width = GRID_COLUMNS * CELL_PIXELS
     return "\n".join(
         [
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="-8 -40 {width + 8} {bottom + 48:.0f}"'

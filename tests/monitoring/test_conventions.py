@@ -58,7 +58,10 @@ def test_generated_files_are_up_to_date(path: Path, content: str, how: str) -> N
 
 def test_no_dashboard_is_left_over() -> None:
     wanted = set(dashboards.render_generated_files())
-    for folder in (dashboards.OPS / "dashboards" / "json", dashboards.CHART_FILES / "dashboards"):
+    for folder in (
+        dashboards.OPS_DIRECTORY / "dashboards" / "json",
+        dashboards.CHART_FILES / "dashboards",
+    ):
         assert set(folder.glob("*")) <= wanted
 
 

@@ -84,7 +84,7 @@ async def unsettled_reason(world: "World") -> str | None:
     etcd = world.etcd.store
     for prefix, what in (
         (keys.GARBAGE, "garbage"),
-        (keys.DAMAGE, "damage marks"),
+        (keys.DAMAGE_MARKS, "damage marks"),
         (keys.REDUCED_WIDTH, "reduced-width objects"),
     ):
         found = await etcd.range(Range(prefix, prefix_end(prefix), keys_only=True))
@@ -191,7 +191,7 @@ async def rebuild_mismatch(world: "World") -> str | None:
 
 
 async def _snapshot_contents(metastore: MemoryMetastore) -> dict[bytes, bytes]:
-    own = (CLUSTER, keys.REBUILT)
+    own = (CLUSTER, keys.METADATA_REBUILT)
     found = await metastore.range(Range(b"\x00", EVERYTHING_AFTER))
     return {
         kv.key: kv.value

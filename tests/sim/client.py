@@ -79,7 +79,7 @@ class SentBody:
         assert len(rest) <= limit_bytes
         return rest
 
-    def take_now(self) -> bytes | None:
+    def take_if_received(self) -> bytes | None:
         if self._gate is not None:
             return None
         rest, self._position = self._data[self._position :], len(self._data)

@@ -94,7 +94,7 @@ def label_of(txn: Txn) -> str:
             "rename"
             if names.OBJECTS in deleted
             else "finish"
-            if names.FINISHED in put
+            if names.FINISHED_UPLOADS in put
             else "object"
         )
     if names.PARTS in put:
@@ -111,7 +111,7 @@ def label_of(txn: Txn) -> str:
         return "delete"
     if put == {names.GARBAGE}:
         return "claim"
-    if names.DAMAGE in deleted:
+    if names.DAMAGE_MARKS in deleted:
         return "marks"
     return ""
 

@@ -166,7 +166,7 @@ async def _observe(clients: Clients, canary: Canary) -> HealthInputs:
 
 async def _observe_database(clients: Clients) -> ObservedDatabase:
     """Collect what the admin backend knows of a separate store of records while etcd is down."""
-    if clients.shares_store:
+    if clients.uses_single_metastore:
         return ObservedDatabase()
     try:
         await clients.metastore.get_many([keys.MAP_CURRENT])

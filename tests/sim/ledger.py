@@ -35,7 +35,7 @@ _MAP_EPOCHS = b"m/epoch/"
 _KINDS = (
     (keys.OBJECTS, ObjectRecord),
     (keys.VERSIONS, ObjectRecord),
-    (keys.RETAINED, ObjectRecord),
+    (keys.HISTORY_RECORD_PREFIXES, ObjectRecord),
     (keys.PARTS, PartRecord),
     (keys.UPLOADS, UploadRecord),
 )
@@ -111,7 +111,7 @@ class Ledger:
 
     def _marks(self, ref: BlobRef) -> int:
         partition = Partition(partition_of(BlobId(ref.blob), self._world.partitions))
-        marks = keys.DAMAGE + partition.to_bytes(2, "big")
+        marks = keys.DAMAGE_MARKS + partition.to_bytes(2, "big")
         return self._world.etcd.store._space.count(marks, prefix_end(marks))
 
     def record_deletes(self, shards: Sequence[tuple[DriveId, ShardId]]) -> None:
@@ -144,7 +144,7 @@ class Ledger:
         """Return the blobs in use, by ID. The parts of an ended upload only await deletion."""
         space = self._world.etcd.store._space
         found: dict[bytes, BlobRef] = {}
-        for prefix in (keys.OBJECTS, keys.VERSIONS, keys.UPLOADS, *keys.RETAINED):
+        for prefix in (keys.OBJECTS, keys.VERSIONS, keys.UPLOADS, *keys.HISTORY_RECORD_PREFIXES):
             for kv in space.scan(prefix, prefix_end(prefix), 0):
                 found.update({ref.blob: ref for ref in refs_in(kv.key, kv.value)})
         for upload in space.scan(keys.UPLOADS, prefix_end(keys.UPLOADS), 0):

@@ -295,8 +295,8 @@ class LogSimulation:
             Put(b"k/%d/a" % number, value),
             Put(b"k/%d/b" % number, value),
         )
-        cargo = self._cargo(number) if self.random.random() < 0.6 else None
-        self.key_exists[number] = await self._run(Txn((), writes), cargo)
+        attached_shards = self._cargo(number) if self.random.random() < 0.6 else None
+        self.key_exists[number] = await self._run(Txn((), writes), attached_shards)
 
     def _cargo(self, number: int) -> LogAttachedShards:
         blob = BlobId(self.random.randbytes(16))
@@ -312,12 +312,12 @@ class LogSimulation:
         self.blobs[number] = blob
         return LogAttachedShards(self.node, shards, memoryview(body))
 
-    async def _run(self, txn: Txn, cargo: LogAttachedShards | None) -> bool | None:
+    async def _run(self, txn: Txn, attached_shards: LogAttachedShards | None) -> bool | None:
         """Run a transaction. Return True if it was applied, False if it failed, and None if
         unknown.
         """
         future: asyncio.Future[TxnResult] = asyncio.get_running_loop().create_future()
-        self.owner.submit_to(txn, future, cargo)
+        self.owner.submit_to(txn, future, attached_shards)
         try:
             result = await future
         except AttachedShardsLost:

@@ -158,7 +158,7 @@ async def _wait_until_counted(world: "World") -> None:
 async def _existing_keys(world: "World") -> list[str]:
     objects = keys.current_objects_prefix(await _bucket_id(world))
     found = await world.etcd.store.range(Range(objects, prefix_end(objects), keys_only=True))
-    return [kv.key[len(objects) : -len(keys.END)].decode() for kv in found.kvs]
+    return [kv.key[len(objects) : -len(keys.KEY_TERMINATOR)].decode() for kv in found.kvs]
 
 
 async def _require_status(response: Response, status: int) -> None:

@@ -58,7 +58,7 @@ REQUIRED_FLUSHES = {
     "write_atomically fdatasync drive/ostraka.drive.new",
     "make_directories fsync drive",
     "make fsync drive/files",
-    "_begin_next fsync drive/segments",
+    "_start_next_segment fsync drive/segments",
     "_flush_all fdatasync drive/segments/*.seg",
     "_run_commit_steps fdatasync drive/tmp/*",
     "_flush_directories fsync drive/files/xx",

@@ -168,7 +168,7 @@ def terms_are_ignored(patch: Patch) -> None:
 
 def missing_shards_are_ignored(patch: Patch) -> None:
     """Accept the last batch even if its shards are missing."""
-    patch.setattr(log_recovery.LogTail, "_is_whole", lambda self, record: True)
+    patch.setattr(log_recovery.LogTail, "_are_blobs_readable", lambda self, record: True)
 
 
 def failed_batches_are_not_voided(patch: Patch) -> None:

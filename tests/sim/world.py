@@ -304,7 +304,7 @@ def prepare(world: World) -> None:
     ops.keeper.gc.orphan_rules.RETENTION_HOURS = 0.0  # the hardest case for slow commits
     ops.keeper.gc.sweep_plan.SMALL_STORE_SHARDS_PER_DRIVE = 0  # sweep as in a large store
     storage_node.drive.supervisor.WRITE_BACK_TICK_SECONDS = TICK_SECONDS
-    storage_node.drive.supervisor.MAINTENANCE_TICKS = 2
+    storage_node.drive.supervisor.TICKS_PER_MAINTENANCE_ROUND = 2
     root = logging.getLogger()
     root.handlers[:] = [_FailOnLoggedException(world)]
     root.setLevel(logging.ERROR)

@@ -20,15 +20,15 @@ SECONDS = 90
 SINGLE_SERVER = "--metadata-single-server"
 QUICK_TIMERS = {
     # A new cluster would wait out this period before it uses the database.
-    "ops.admin.records_move.move.TRUST_SECONDS": 0.3,
-    "placement.membership.movable_records.TRUST_SECONDS": 0.3,
+    "ops.admin.records_move.move.LOCATION_TTL_SECONDS": 0.3,
+    "placement.membership.movable_records.LOCATION_TTL_SECONDS": 0.3,
     "placement.membership.movable_records.POLL_SECONDS": 0.2,
-    "ops.admin.api.root_keys.REFRESH_SECONDS": 0.5,
-    "ops.keeper.metadata_snapshots.FIRST_SECONDS_MAX": 0.2,
-    "ops.keeper.metadata_snapshots.LOG_SECONDS_MAX": 1.0,
+    "ops.admin.api.root_keys.REFRESH_INTERVAL_SECONDS": 0.5,
+    "ops.keeper.metadata_snapshots.FIRST_RUN_DELAY_SECONDS_MAX": 0.2,
+    "ops.keeper.metadata_snapshots.FLUSH_DELAY_SECONDS_MAX": 1.0,
     "ops.keeper.metadata_snapshots.POLL_SECONDS_MAX": 0.5,
-    "ops.processes.writer.process.REPORT_SECONDS": 0.5,
-    "ops.processes.writer.process.STATISTICS_SECONDS": 1.0,
+    "ops.processes.writer.process.REPORT_INTERVAL_SECONDS": 0.5,
+    "ops.processes.writer.process.DATABASE_STATS_INTERVAL_SECONDS": 1.0,
 }
 """Shorter intervals for periodic work. None of them is a timeout."""
 

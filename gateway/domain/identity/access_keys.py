@@ -3,6 +3,6 @@
 import re
 from typing import Final
 
-ACCESS_KEY: Final = re.compile(r"[A-Za-z0-9_+.@-]{3,128}")
+ACCESS_KEY_PATTERN: Final = re.compile(r"[A-Za-z0-9_+.@-]{3,128}")
 ACCESS_KEY_RULE: Final = "3 to 128 characters from A-Z a-z 0-9 _ + . @ -"
-SECRET: Final = re.compile(r"[\x21-\x7e]{8,128}")
+SECRET_PATTERN: Final = re.compile(r"[\x21-\x7e]{8,128}")

@@ -16,8 +16,8 @@ from gateway.domain.policy.validation import validate_identity_policy, validate_
 ACCESS_KEYS_MAX: Final = 2
 """Maximum number of access keys per user or account root. Two allow rotation."""
 GROUPS_OF_USER_MAX: Final = 10
-ATTACHED_MAX: Final = 10
-MINIO_LINKS_MAX: Final = 100
+ATTACHED_POLICIES_MAX: Final = 10
+MINIO_POLICIES_OR_GROUPS_MAX: Final = 100
 """The limit of attached policies, and of a user's groups, in MinIO's admin API and in imports."""
 SERVICE_ACCOUNTS_MAX: Final = 5000
 MANAGED_POLICY_SIZE_MAX: Final = 6144
@@ -28,11 +28,11 @@ SESSION_SECONDS_MIN: Final = 900
 ROLE_SESSION_SECONDS_MIN: Final = 3600
 ROLE_SESSION_SECONDS_MAX: Final = 43_200
 
-NAME: Final = re.compile(r"[A-Za-z0-9_+=,.@-]+")
-MINIO_NAME: Final = re.compile(r"[\w+=,.@:-]+(?: [\w+=,.@:-]+)*")
+NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_+=,.@-]+")
+MINIO_NAME_PATTERN: Final = re.compile(r"[\w+=,.@:-]+(?: [\w+=,.@:-]+)*")
 """The names of groups and policies that are created through MinIO's admin API or imported."""
-PATH: Final = re.compile(r"/|/[\x21-\x7e]+/")
-PATH_PREFIX: Final = re.compile(r"/[\x21-\x7e]*")
+PATH_PATTERN: Final = re.compile(r"/|/[\x21-\x7e]+/")
+PATH_PREFIX_PATTERN: Final = re.compile(r"/[\x21-\x7e]*")
 PATH_LENGTH_MAX: Final = 512
 POLICY_NAME_LENGTH_MAX: Final = 128
 
@@ -101,7 +101,7 @@ ROLE: Final = EntityKind("r", "role", "Role", "AROA", 64, 10_240, 1000)
 POLICY: Final = EntityKind("p", "policy", "Policy", "ANPA", 128, 0, 1500)
 PROVIDER: Final = EntityKind("o", "oidc-provider", "OpenIDConnectProvider", "OIDC", 255, 0, 100)
 KINDS: Final = {kind.letter: kind for kind in (USER, GROUP, ROLE, POLICY, PROVIDER)}
-CLIENTS_MAX: Final = 100
+PROVIDER_CLIENT_IDS_MAX: Final = 100
 """Maximum number of client ids per provider."""
 THUMBPRINTS_MAX: Final = 5
 
@@ -114,7 +114,9 @@ def session_arn(account_id: str, role_name: str, session_name: str) -> str:
     return f"arn:aws:sts::{account_id}:assumed-role/{role_name}/{session_name}"
 
 
-PROVIDER_URL: Final = re.compile(r"https?://[A-Za-z0-9][A-Za-z0-9.:-]*(?:/[A-Za-z0-9._~/-]*)?")
+PROVIDER_URL_PATTERN: Final = re.compile(
+    r"https?://[A-Za-z0-9][A-Za-z0-9.:-]*(?:/[A-Za-z0-9._~/-]*)?"
+)
 
 
 def provider_name(url: str) -> str:

@@ -10,7 +10,7 @@ import msgspec
 
 from gateway.domain.policy.document import Policy, read_policy
 
-PREFIX: Final = "arn:aws:iam::aws:policy/"
+ARN_PREFIX: Final = "arn:aws:iam::aws:policy/"
 
 
 class ManagedPolicy(msgspec.Struct, frozen=True):
@@ -24,7 +24,7 @@ class ManagedPolicy(msgspec.Struct, frozen=True):
     @property
     def arn(self) -> str:
         """The policy's ARN, which is the same as at AWS."""
-        return PREFIX + self.name
+        return ARN_PREFIX + self.name
 
     @property
     def policy_id(self) -> str:
@@ -39,11 +39,11 @@ def _build_policy(name: str, description: str, *actions: str) -> ManagedPolicy:
     return ManagedPolicy(name, description, text, read)
 
 
-_READING_IAM: Final = (
+_IAM_READ_ACTIONS: Final = (
     *("iam:GenerateCredentialReport", "iam:GenerateServiceLastAccessedDetails"),
     *("iam:Get*", "iam:List*", "iam:SimulateCustomPolicy", "iam:SimulatePrincipalPolicy"),
 )
-ALL: Final[tuple[ManagedPolicy, ...]] = (
+BUILT_IN_POLICIES: Final[tuple[ManagedPolicy, ...]] = (
     _build_policy("AdministratorAccess", "Full access to everything in the account.", "*"),
     _build_policy(
         "AmazonS3FullAccess", "Full access to all buckets.", "s3:*", "s3-object-lambda:*"
@@ -54,12 +54,14 @@ ALL: Final[tuple[ManagedPolicy, ...]] = (
         *("s3:Get*", "s3:List*", "s3:Describe*", "s3-object-lambda:Get*", "s3-object-lambda:List*"),
     ),
     _build_policy("IAMFullAccess", "Full access to users, groups, roles and policies.", "iam:*"),
-    _build_policy("IAMReadOnlyAccess", "Reading users, groups, roles and policies.", *_READING_IAM),
+    _build_policy(
+        "IAMReadOnlyAccess", "Reading users, groups, roles and policies.", *_IAM_READ_ACTIONS
+    ),
     _build_policy(
         "ReadOnlyAccess", "Reading everything.", "s3:Get*", "s3:List*", "iam:Get*", "iam:List*"
     ),
 )
-_BY_ARN: Final = {each.arn: each for each in ALL}
+_BY_ARN: Final = {each.arn: each for each in BUILT_IN_POLICIES}
 
 
 def managed_policy(arn: str) -> ManagedPolicy | None:

@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 from gateway.domain.identity.iam import IamError, IamErrorCode
 
 VERSIONS_MAX: Final = 5
-VERSION_ID: Final = re.compile(r"v[1-9][0-9]*(\.[A-Za-z0-9-]*)?")
+VERSION_ID_PATTERN: Final = re.compile(r"v[1-9][0-9]*(\.[A-Za-z0-9-]*)?")
 """The version ids that requests may use. Ids that the store assigns never contain a dot."""
-_NUMBERED: Final = re.compile(r"v([1-9][0-9]{0,17})")
+_VERSION_NUMBER_PATTERN: Final = re.compile(r"v([1-9][0-9]{0,17})")
 
 
 class PolicyVersion(NamedTuple):
@@ -31,7 +31,7 @@ class PolicyVersion(NamedTuple):
 
 def parse_version_number(version_id: str) -> int:
     """Return the number in a policy version id, or 0 (which no version has) if it is malformed."""
-    found = _NUMBERED.fullmatch(version_id)
+    found = _VERSION_NUMBER_PATTERN.fullmatch(version_id)
     return 0 if found is None else int(found[1])
 
 

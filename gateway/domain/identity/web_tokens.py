@@ -16,8 +16,8 @@ import msgspec
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 TOKEN_LENGTH_MAX: Final = 20_000
-SKEW_SECONDS: Final = 60
-KEYS_MAX: Final = 100
+CLOCK_SKEW_SECONDS_MAX: Final = 60
+JWK_SET_KEYS_MAX: Final = 100
 _SESSION_CLAIMS: Final = ("https://aws.amazon.com/tags", "https://aws.amazon.com/source_identity")
 _ROLES_CLAIM: Final = "https://aws.amazon.com/roles"
 _GOOGLE_ISSUERS: Final = ("https://accounts.google.com", "accounts.google.com")
@@ -127,7 +127,7 @@ def parse_jwk_set(document: bytes) -> tuple[ProviderKey, ...]:
         entries = None
     if not isinstance(entries, list):
         raise TokenInvalid("The provider's key set is malformed.")
-    keys = (_parse_key(entry) for entry in entries[:KEYS_MAX] if isinstance(entry, dict))
+    keys = (_parse_key(entry) for entry in entries[:JWK_SET_KEYS_MAX] if isinstance(entry, dict))
     return tuple(key for key in keys if key is not None)
 
 
@@ -179,9 +179,9 @@ def check_claims(token: WebToken, clients: Sequence[str], now_seconds: float) ->
     Raise TokenExpired or TokenInvalid if a check fails.
     """
     expires, begins = _time_claim(token, "exp"), _time_claim(token, "nbf", default=0)
-    if now_seconds > expires + SKEW_SECONDS:
+    if now_seconds > expires + CLOCK_SKEW_SECONDS_MAX:
         raise TokenExpired("The token is expired.")
-    if now_seconds < begins - SKEW_SECONDS:
+    if now_seconds < begins - CLOCK_SKEW_SECONDS_MAX:
         raise TokenInvalid("The token is not valid yet.")
     for client in token.clients:
         if client in clients:

@@ -7,11 +7,16 @@ Service Authorization Reference, "Actions, resources, and condition keys for Ama
 from typing import Final
 
 from gateway.domain.policy.document import Policy
-from gateway.domain.policy.errors import Fault, MalformedPolicy, Problem, in_statement
+from gateway.domain.policy.errors import (
+    Fault,
+    MalformedPolicy,
+    Problem,
+    attribute_errors_to_statement,
+)
 from gateway.domain.policy.wildcards import resolve_no_variables
 
 # Grouped by verb: BucketAcl under Get is s3:GetBucketAcl.
-_NAMES: Final = {
+_S3_ACTION_NAMES_BY_VERB: Final = {
     "": """AbortMultipartUpload AssociateAccessGrantsIdentityCenter BypassGovernanceRetention
         DescribeJob DescribeMultiRegionAccessPointOperation
         DissociateAccessGrantsIdentityCenter InitiateReplication
@@ -68,21 +73,21 @@ _NAMES: Final = {
         JobPriority JobStatus ObjectEncryption StorageLensGroup""",
 }
 S3_ACTIONS: Final = frozenset(
-    f"s3:{verb}{rest}" for verb, names in _NAMES.items() for rest in names.split()
+    f"s3:{verb}{rest}" for verb, names in _S3_ACTION_NAMES_BY_VERB.items() for rest in names.split()
 )
 
 
-def _with_service(service: str, names: str) -> frozenset[str]:
+def _with_service_prefix(service: str, names: str) -> frozenset[str]:
     return frozenset(f"{service}:{name}" for name in names.split())
 
 
-MINIO_ONLY_ACTIONS: Final = _with_service(
+MINIO_ONLY_ACTIONS: Final = _with_service_prefix(
     "s3",
     """DeleteBucketCors ForceDeleteBucket GetBucketQOS GetObjectVersionAnnotationForReplication
     HeadBucket PutBucketQOS PutObjectFanOut ReplicateObjectAnnotation
     ResetBucketReplicationState""",
 )
-ADMIN_ACTIONS: Final = _with_service(
+ADMIN_ACTIONS: Final = _with_service_prefix(
     "admin",
     """AddUserToGroup AttachUserOrGroupPolicy BandwidthMonitor CancelBatchJob
     ChangeMyPassword ClusterInfo ConfigUpdate ConsoleLog CreatePolicy CreateServiceAccount
@@ -106,7 +111,7 @@ ADMIN_ACTIONS: Final = _with_service(
     TopLocksInfo UpdatePolicyAssociation UpdateServiceAccount""",
 )
 """The actions of MinIO's admin API."""
-IAM_ACTIONS: Final = _with_service(
+IAM_ACTIONS: Final = _with_service_prefix(
     "iam",
     """AcceptDelegationRequest AcquireRole AddClientIDToOpenIDConnectProvider
     AddRoleToInstanceProfile AddUserToGroup AssociateDelegationRequest AttachGroupPolicy
@@ -160,7 +165,7 @@ IAM_ACTIONS: Final = _with_service(
     UpdateServiceSpecificCredential UpdateSigningCertificate UpdateUser UploadSSHPublicKey
     UploadServerCertificate UploadSigningCertificate""",
 )
-STS_ACTIONS: Final = _with_service(
+STS_ACTIONS: Final = _with_service_prefix(
     "sts",
     """AssumeRole AssumeRoleLDAPIdentity AssumeRoleWithClientCertificate
     AssumeRoleWithClientGrants AssumeRoleWithCustomToken AssumeRoleWithSAML
@@ -184,5 +189,5 @@ def reject_unknown_actions(policy: Policy) -> None:
                 fault = Fault(
                     Problem.UNKNOWN_ACTION, statement.action_field, pattern.text, S3_ACTIONS
                 )
-                with in_statement(number, statement.sid):
+                with attribute_errors_to_statement(number, statement.sid):
                     raise MalformedPolicy("Policy has invalid action", fault=fault)

@@ -11,67 +11,77 @@ from typing import Final
 
 from gateway.domain.policy.actions import S3_ACTIONS
 from gateway.domain.policy.document import Policy, Statement
-from gateway.domain.policy.errors import Fault, MalformedPolicy, Problem, in_statement
+from gateway.domain.policy.errors import (
+    Fault,
+    MalformedPolicy,
+    Problem,
+    attribute_errors_to_statement,
+)
 from gateway.domain.policy.principals import reject_malformed_principals
 from gateway.domain.policy.wildcards import Pattern, resolve_no_variables
 
-ACTION_WITHOUT_RESOURCE: Final = "Action does not apply to any resource(s) in statement"
-CONDITION_WITHOUT_ACTION: Final = (
+ACTION_WITHOUT_RESOURCE_MESSAGE: Final = "Action does not apply to any resource(s) in statement"
+CONDITION_WITHOUT_ACTION_MESSAGE: Final = (
     "Conditions do not apply to combination of actions and resources in statement"
 )
 
-_OBJECT_ACTION: Final = re.compile(
+_OBJECT_ACTION_PATTERN: Final = re.compile(
     r"s3:(?:(?:Get|Put|Delete|List|Read|Replicate|Restore|Update)Object\w*|AbortMultipartUpload"
     r"|BypassGovernanceRetention|InitiateReplication|ListMultipartUploadParts"
     r"|ObjectOwnerOverrideToBucketOwner|ReplicateDelete|ReplicateTags)"
 )
-_NON_BUCKET_ACTION: Final = re.compile(
+_NON_BUCKET_ACTION_PATTERN: Final = re.compile(
     r"s3:\w*(?:AccessGrant|AccessPoint|AccountPublicAccessBlock|AllMyBuckets|DataAccess|Job"
     r"|StorageLens)\w*"
 )
 """Matches actions whose resource is neither a bucket nor an object."""
 
-_COLONS_OF_ARN: Final = 5
+_ARN_COLON_COUNT: Final = 5
 _REGIONAL_ARN: Final = re.compile(r"arn:[^:]+:s3:(?!\*?:\*?:)")
 """Matches S3 ARNs with a region or account, which bucket and object ARNs never have."""
 
-_WRITES: Final = frozenset({"BypassGovernanceRetention", "PutObject"})
-_LISTINGS: Final = frozenset({"ListBucket", "ListBucketVersions", "ReadBucketHistory"})
-_GRANTS: Final = _WRITES | {"CreateBucket", "PutBucketAcl", "PutObjectAcl", "PutObjectVersionAcl"}
-_TAGGING: Final = _WRITES | {"PutObjectTagging", "PutObjectVersionTagging"}
-_ENCRYPTION: Final = _WRITES | {"ReplicateObject", "UpdateObjectEncryption"}
-_RETENTION: Final = frozenset({"PutObject", "PutObjectRetention"})
-_ACTIONS_OF_KEYS: Final[dict[str, frozenset[str]]] = {
-    "delimiter": _LISTINGS,
-    **dict.fromkeys(("max-keys", "prefix"), _LISTINGS | {"ReadBucketChanges"}),
+_WRITE_ACTIONS: Final = frozenset({"BypassGovernanceRetention", "PutObject"})
+_LIST_ACTIONS: Final = frozenset({"ListBucket", "ListBucketVersions", "ReadBucketHistory"})
+_ACTIONS_SETTING_ACLS: Final = _WRITE_ACTIONS | {
+    "CreateBucket",
+    "PutBucketAcl",
+    "PutObjectAcl",
+    "PutObjectVersionAcl",
+}
+_ACTIONS_SETTING_TAGS: Final = _WRITE_ACTIONS | {"PutObjectTagging", "PutObjectVersionTagging"}
+_ACTIONS_SETTING_ENCRYPTION: Final = _WRITE_ACTIONS | {"ReplicateObject", "UpdateObjectEncryption"}
+_ACTIONS_SETTING_RETENTION: Final = frozenset({"PutObject", "PutObjectRetention"})
+_ACTIONS_BY_CONDITION_KEY: Final[dict[str, frozenset[str]]] = {
+    "delimiter": _LIST_ACTIONS,
+    **dict.fromkeys(("max-keys", "prefix"), _LIST_ACTIONS | {"ReadBucketChanges"}),
     **dict.fromkeys(
         (
             *("x-amz-copy-source", "x-amz-metadata-directive"),
             "x-amz-website-redirect-location",
         ),
-        _WRITES,
+        _WRITE_ACTIONS,
     ),
-    **dict.fromkeys(("requestobjecttag", "requestobjecttagkeys"), _TAGGING),
+    **dict.fromkeys(("requestobjecttag", "requestobjecttagkeys"), _ACTIONS_SETTING_TAGS),
     **dict.fromkeys(
         ("x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"),
-        _ENCRYPTION,
+        _ACTIONS_SETTING_ENCRYPTION,
     ),
-    "x-amz-server-side-encryption-customer-algorithm": _WRITES | {"ReplicateObject"},
+    "x-amz-server-side-encryption-customer-algorithm": _WRITE_ACTIONS | {"ReplicateObject"},
     **dict.fromkeys(
         (
             *("x-amz-grant-full-control", "x-amz-grant-read", "x-amz-grant-read-acp"),
             *("x-amz-grant-write", "x-amz-grant-write-acp"),
         ),
-        _GRANTS,
+        _ACTIONS_SETTING_ACLS,
     ),
-    "x-amz-acl": _GRANTS | {"CreateAccessPoint"},
-    "x-amz-storage-class": _WRITES | {"PutObjectAcl", "PutObjectVersionAcl"},
+    "x-amz-acl": _ACTIONS_SETTING_ACLS | {"CreateAccessPoint"},
+    "x-amz-storage-class": _WRITE_ACTIONS | {"PutObjectAcl", "PutObjectVersionAcl"},
     **dict.fromkeys(
         (
             *("object-lock-mode", "object-lock-remaining-retention-days"),
             "object-lock-retain-until-date",
         ),
-        _RETENTION,
+        _ACTIONS_SETTING_RETENTION,
     ),
     "object-lock-legal-hold": frozenset({"PutObject", "PutObjectLegalHold"}),
     "if-match": frozenset({"DeleteObject", "PutObject"}),
@@ -109,7 +119,7 @@ def reject_inapplicable_statements(policy: Policy) -> None:
     must keep their meaning.
     """
     for number, statement in enumerate(policy.statements, 1):
-        with in_statement(number, statement.sid):
+        with attribute_errors_to_statement(number, statement.sid):
             _check_statement(statement)
 
 
@@ -136,7 +146,9 @@ def _check_resources(statement: Statement) -> None:
             _action_applies_to_resources(action, bucket, objects)
             for action in _matching_actions(pattern)
         ):
-            raise MalformedPolicy(ACTION_WITHOUT_RESOURCE, fault=_missing_resource_fault(pattern))
+            raise MalformedPolicy(
+                ACTION_WITHOUT_RESOURCE_MESSAGE, fault=_missing_resource_fault(pattern)
+            )
 
 
 def _missing_resource_fault(pattern: Pattern) -> Fault:
@@ -154,7 +166,7 @@ def matchable_resource_types(resource: str) -> tuple[bool, bool]:
 
     A wildcard or variable in the bucket name can match either.
     """
-    name = resource.split(":", _COLONS_OF_ARN)[-1]
+    name = resource.split(":", _ARN_COLON_COUNT)[-1]
     if "/" in name:
         return False, True
     return True, any(mark in name for mark in "*$")
@@ -165,17 +177,17 @@ def _action_applies_to_resources(action: str, bucket: bool, objects: bool) -> bo
 
 
 def is_object_action(action: str) -> bool:
-    return _OBJECT_ACTION.fullmatch(action) is not None
+    return _OBJECT_ACTION_PATTERN.fullmatch(action) is not None
 
 
 def is_bucket_action(action: str) -> bool:
-    return not is_object_action(action) and _NON_BUCKET_ACTION.fullmatch(action) is None
+    return not is_object_action(action) and _NON_BUCKET_ACTION_PATTERN.fullmatch(action) is None
 
 
 def _check_conditions(statement: Statement) -> None:
     for condition in statement.conditions:
         service, _, key = condition.key.partition("/")[0].partition(":")
-        known = _ACTIONS_OF_KEYS.get(key) if service == "s3" else None
+        known = _ACTIONS_BY_CONDITION_KEY.get(key) if service == "s3" else None
         if known is None:
             continue
         for pattern in statement.actions:
@@ -185,7 +197,7 @@ def _check_conditions(statement: Statement) -> None:
                 field = f"Condition.{condition.operator}.{condition.key}"
                 actions = [f"s3:{name}" for name in sorted(known)]
                 fault = Fault(Problem.INAPPLICABLE_CONDITION, field, pattern.text, actions)
-                raise MalformedPolicy(CONDITION_WITHOUT_ACTION, fault=fault)
+                raise MalformedPolicy(CONDITION_WITHOUT_ACTION_MESSAGE, fault=fault)
 
 
 def _matching_actions(pattern: Pattern) -> Iterator[str]:

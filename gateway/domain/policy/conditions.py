@@ -11,8 +11,8 @@ import msgspec
 
 from gateway.domain.policy.access_request import AccessRequest
 from gateway.domain.policy.errors import (
-    LEGACY,
-    SYNTAX,
+    LEGACY_PARSING_MESSAGE,
+    SYNTAX_ERROR_MESSAGE,
     Fault,
     MalformedPolicy,
     Problem,
@@ -26,8 +26,10 @@ from gateway.domain.policy.operators import (
 )
 from gateway.domain.policy.wildcards import normalize_condition_key
 
-_INVALID_KEY: Final = "Policy has an invalid condition key"
-WITHOUT_VENDOR: Final = "Actions/Conditions must be prefaced by a vendor, e.g., iam, sdb, ec2, etc."
+_INVALID_KEY_MESSAGE: Final = "Policy has an invalid condition key"
+MISSING_SERVICE_PREFIX_MESSAGE: Final = (
+    "Actions/Conditions must be prefaced by a vendor, e.g., iam, sdb, ec2, etc."
+)
 """IAM's message for an action or condition key without a service prefix."""
 VALUES_MAX = 1000
 """Maximum number of values in one condition. More would not fit into a document anyway."""
@@ -60,7 +62,7 @@ S3_KEYS: Final = frozenset(
 class Condition(msgspec.Struct, frozen=True):
     """One condition operator applied to one key.
 
-    `presence` is the operand of Null. `every` is ForAllValues, and `some` is ForAnyValue.
+    `null_operand` is set only for the Null operator, where true requires the key to be absent.
     """
 
     operator: str
@@ -69,24 +71,24 @@ class Condition(msgspec.Struct, frozen=True):
     matchers: tuple[ValueMatcher, ...] = ()
     negated: bool = False
     if_exists: bool = False
-    every: bool = False
-    some: bool = False
-    presence: bool | None = None
+    for_all_values: bool = False
+    for_any_value: bool = False
+    null_operand: bool | None = None
 
     def holds(self, request: AccessRequest) -> bool:
         """Return whether the request satisfies this condition."""
         found = request.condition_keys.values(self.key)
-        if self.presence is not None:
-            return (not found) is self.presence
+        if self.null_operand is not None:
+            return (not found) is self.null_operand
         if not found:
-            if self.if_exists or self.every:
+            if self.if_exists or self.for_all_values:
                 return True
-            return self.negated and not self.some
+            return self.negated and not self.for_any_value
         lookup = request.variable
         agree = (any(each.matches(value, lookup) for each in self.matchers) for value in found)
-        if self.every:
+        if self.for_all_values:
             return all(matched is not self.negated for matched in agree)
-        if self.some:
+        if self.for_any_value:
             return any(matched is not self.negated for matched in agree)
         return any(agree) is not self.negated
 
@@ -135,15 +137,18 @@ def _parse_condition(
     operator: str, key: str, values: tuple[str, ...], *, variables: bool
 ) -> Condition:
     name = operator
-    every, some = name.startswith("ForAllValues:"), name.startswith("ForAnyValue:")
-    if every or some:
+    for_all_values, for_any_value = (
+        name.startswith("ForAllValues:"),
+        name.startswith("ForAnyValue:"),
+    )
+    if for_all_values or for_any_value:
         name = name.partition(":")[2]
     if name == "Null":
         try:
-            (presence,) = {parse_boolean(value) for value in values}
+            (null_operand,) = {parse_boolean(value) for value in values}
         except ValueError:
             raise _invalid_value_error(operator, name, ", ".join(values)) from None
-        return Condition(operator, key, values, presence=presence)
+        return Condition(operator, key, values, null_operand=null_operand)
     if_exists = name.endswith("IfExists")
     rule: ConditionOperator | None = _OPERATORS.get(name.removesuffix("IfExists").lower())
     if rule is None:
@@ -162,8 +167,8 @@ def _parse_condition(
         tuple(matchers),
         negated=rule.negated,
         if_exists=if_exists,
-        every=every,
-        some=some,
+        for_all_values=for_all_values,
+        for_any_value=for_any_value,
     )
 
 
@@ -176,7 +181,7 @@ def _invalid_value_error(operator: str, name: str, value: str) -> MalformedPolic
         return MalformedPolicy("Invalid IP address in Conditions", fault=fault)
     return MalformedPolicy(
         f"Invalid condition value for operator {name if family == 'null' else operator}",
-        LEGACY if family == "date" else SYNTAX,
+        LEGACY_PARSING_MESSAGE if family == "date" else SYNTAX_ERROR_MESSAGE,
         fault=fault,
     )
 
@@ -201,14 +206,14 @@ def parse_condition_key(key: str) -> str:
     name, slash, _ = key.partition("/")
     service, colon, plain = key.rpartition(":") if slash else name.partition(":")
     if not colon or not plain or not service:
-        raise _invalid_key_error(key, WITHOUT_VENDOR)
+        raise _invalid_key_error(key, MISSING_SERVICE_PREFIX_MESSAGE)
     return normalize_condition_key(key)
 
 
-def _invalid_key_error(key: str, identity_message: str = SYNTAX) -> MalformedPolicy:
+def _invalid_key_error(key: str, identity_message: str = SYNTAX_ERROR_MESSAGE) -> MalformedPolicy:
     known = [f"s3:{name}" for name in sorted(S3_KEYS)]
     fault = Fault(Problem.INVALID_CONDITION_KEY, "Condition", key, known)
-    return MalformedPolicy(_INVALID_KEY, identity_message, fault=fault)
+    return MalformedPolicy(_INVALID_KEY_MESSAGE, identity_message, fault=fault)
 
 
 def _validate_known_key(key: str) -> str:
@@ -218,7 +223,7 @@ def _validate_known_key(key: str) -> str:
     if not colon or not plain:
         raise _invalid_key_error(key)
     if service == "s3" and plain not in S3_KEYS:
-        raise _invalid_key_error(key, _INVALID_KEY)
+        raise _invalid_key_error(key, _INVALID_KEY_MESSAGE)
     if service not in ("s3", "aws", "sts", "iam", "kms"):
         raise _invalid_key_error(key)
     return f"{name}{slash}{rest}"

@@ -9,14 +9,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from gateway.domain.policy.conditions import WITHOUT_VENDOR, Condition, read_conditions
+from gateway.domain.policy.conditions import (
+    MISSING_SERVICE_PREFIX_MESSAGE,
+    Condition,
+    read_conditions,
+)
 from gateway.domain.policy.errors import (
-    LEGACY,
-    SYNTAX,
+    LEGACY_PARSING_MESSAGE,
+    SYNTAX_ERROR_MESSAGE,
     Fault,
     MalformedPolicy,
     Problem,
-    in_statement,
+    attribute_errors_to_statement,
     wrong_type_error,
 )
 from gateway.domain.policy.principals import Principals, read_principals
@@ -34,19 +38,19 @@ _STATEMENT_FIELDS: Final = (
     *("Resource", "NotResource", "Condition"),
 )
 _EFFECTS: Final = ("Allow", "Deny")
-_EXAMPLES: Final = {
+_EXAMPLES_BY_FIELD: Final = {
     "Effect": _EFFECTS,
     "Action": ("s3:GetObject", "sts:AssumeRole"),
     "Resource": ("arn:aws:s3:::BUCKET/*", "*"),
     "Principal": ("*",),
 }
 """Values to suggest for each required field of a statement."""
-_SAME_SID: Final = "Statement IDs (SID) in a single policy must be unique."
-_WITH_PRINCIPAL: Final = "Policy document should not specify a principal."
-_NO_ACTIONS: Final = "Policy statement must contain actions."
-_NO_RESOURCES: Final = "Policy statement must contain resources."
-_ACTION: Final = re.compile(r"\*|[A-Za-z0-9-]{1,64}:[A-Za-z0-9*?]{1,128}")
-_VENDOR: Final = re.compile(r"[A-Za-z0-9.-]+")
+_DUPLICATE_SID_MESSAGE: Final = "Statement IDs (SID) in a single policy must be unique."
+_PRINCIPAL_PROHIBITED_MESSAGE: Final = "Policy document should not specify a principal."
+_NO_ACTIONS_MESSAGE: Final = "Policy statement must contain actions."
+_NO_RESOURCES_MESSAGE: Final = "Policy statement must contain resources."
+_ACTION_PATTERN: Final = re.compile(r"\*|[A-Za-z0-9-]{1,64}:[A-Za-z0-9*?]{1,128}")
+_SERVICE_PREFIX_PATTERN: Final = re.compile(r"[A-Za-z0-9.-]+")
 _S3_ARN: Final = re.compile(r"arn:[a-z*?-]{1,16}:s3:[^:]{0,64}:[^:]{0,64}:(.{1,2048})", re.DOTALL)
 
 
@@ -92,7 +96,7 @@ def read_bucket_policy(text: bytes, bucket: str) -> Policy:
         )
     policy = read_policy(text, with_principals=True)
     for number, statement in enumerate(policy.statements, 1):
-        with in_statement(number, statement.sid):
+        with attribute_errors_to_statement(number, statement.sid):
             for resource in statement.resources:
                 if not _refers_to_bucket(resource.text, bucket):
                     own = (f"arn:aws:s3:::{bucket}", f"arn:aws:s3:::{bucket}/*")
@@ -142,7 +146,9 @@ def read_policy(text: bytes, *, with_principals: bool, with_resources: bool = Tr
         )
     statements: list[Statement] = []
     for number, each in enumerate(listed, 1):
-        with in_statement(number, each.get("Sid") if isinstance(each, dict) else ""):
+        with attribute_errors_to_statement(
+            number, each.get("Sid") if isinstance(each, dict) else ""
+        ):
             statements.append(
                 _parse_statement(
                     each,
@@ -165,9 +171,9 @@ def _reject_duplicate_sids(statements: list[Statement]) -> None:
     numbers: dict[str, int] = {}
     for number, statement in enumerate(statements, 1):
         if statement.sid and (first := numbers.setdefault(statement.sid, number)) != number:
-            with in_statement(number, statement.sid):
+            with attribute_errors_to_statement(number, statement.sid):
                 fault = Fault(Problem.DUPLICATE_SID, "Sid", first)
-                raise MalformedPolicy(_SAME_SID, _SAME_SID, fault=fault)
+                raise MalformedPolicy(_DUPLICATE_SID_MESSAGE, _DUPLICATE_SID_MESSAGE, fault=fault)
 
 
 def bind_principal_ids(policy: Policy, ids: Mapping[str, str]) -> Policy:
@@ -248,10 +254,10 @@ def _parse_statement(
         misspelt = isinstance(effect, str) and effect.lower() in ("allow", "deny")
         raise MalformedPolicy(
             f"Invalid effect : {effect}",
-            LEGACY if misspelt else SYNTAX,
+            LEGACY_PARSING_MESSAGE if misspelt else SYNTAX_ERROR_MESSAGE,
             fault=Fault(Problem.NOT_A_CHOICE, "Effect", effect, _EFFECTS),
         )
-    other_actions = _uses_negated_element(given, "Action", "NotAction", _NO_ACTIONS)
+    other_actions = _uses_negated_element(given, "Action", "NotAction", _NO_ACTIONS_MESSAGE)
     resources, other_resources = _parse_resource_element(given, with_resources, variables=variables)
     return Statement(
         sid=sid,
@@ -275,9 +281,9 @@ def _parse_statement(
 
 
 def _missing_field_error(
-    name: str, identity_message: str = SYNTAX, more: str = ""
+    name: str, identity_message: str = SYNTAX_ERROR_MESSAGE, more: str = ""
 ) -> MalformedPolicy:
-    fault = Fault(Problem.MISSING_FIELD, name, expected=_EXAMPLES[name])
+    fault = Fault(Problem.MISSING_FIELD, name, expected=_EXAMPLES_BY_FIELD[name])
     return MalformedPolicy(f"Missing required field {name}{more}", identity_message, fault=fault)
 
 
@@ -303,10 +309,14 @@ def _parse_principals(
         for field in ("Principal", "NotPrincipal"):
             if field in given:
                 fault = Fault(Problem.PRINCIPAL_PROHIBITED, field)
-                raise MalformedPolicy(_WITH_PRINCIPAL, _WITH_PRINCIPAL, fault=fault)
+                raise MalformedPolicy(
+                    _PRINCIPAL_PROHIBITED_MESSAGE, _PRINCIPAL_PROHIBITED_MESSAGE, fault=fault
+                )
         return None
     more = " cannot be empty!" if with_resources else ""
-    negated = _uses_negated_element(given, "Principal", "NotPrincipal", SYNTAX, more=more)
+    negated = _uses_negated_element(
+        given, "Principal", "NotPrincipal", SYNTAX_ERROR_MESSAGE, more=more
+    )
     if negated and allows:
         fault = Fault(Problem.ALLOW_WITH_NOT_PRINCIPAL, "NotPrincipal")
         raise MalformedPolicy("Allow with NotPrincipal is not allowed.", fault=fault)
@@ -321,14 +331,16 @@ def _parse_string_list(
     found = [each for each in listed if isinstance(each, str)]
     if not found or len(found) != len(listed):
         fault = Fault(Problem.NOT_STRINGS, field)
-        raise MalformedPolicy(message, SYNTAX if listed else missing, fault=fault)
+        raise MalformedPolicy(message, SYNTAX_ERROR_MESSAGE if listed else missing, fault=fault)
     return found
 
 
 def _parse_actions(given: dict[str, object], field: str) -> PatternSet:
     patterns: list[Pattern] = []
-    for action in _parse_string_list(given, field, "Policy has invalid action", _NO_ACTIONS):
-        if _ACTION.fullmatch(action) is None:
+    for action in _parse_string_list(
+        given, field, "Policy has invalid action", _NO_ACTIONS_MESSAGE
+    ):
+        if _ACTION_PATTERN.fullmatch(action) is None:
             raise MalformedPolicy(
                 "Policy has invalid action",
                 _action_error_message(action),
@@ -341,11 +353,15 @@ def _parse_actions(given: dict[str, object], field: str) -> PatternSet:
 def _action_error_message(action: str) -> str:
     """Return IAM's error message for a malformed action."""
     if ":" not in action:
-        return WITHOUT_VENDOR
+        return MISSING_SERVICE_PREFIX_MESSAGE
     if action.count(":") > 1:
         return "Actions/Condition can contain only one colon."
     vendor = action.partition(":")[0]
-    return SYNTAX if _VENDOR.fullmatch(vendor) else f"Vendor {vendor} is not valid"
+    return (
+        SYNTAX_ERROR_MESSAGE
+        if _SERVICE_PREFIX_PATTERN.fullmatch(vendor)
+        else f"Vendor {vendor} is not valid"
+    )
 
 
 def _parse_resource_element(
@@ -361,7 +377,7 @@ def _parse_resource_element(
                 fault = Fault(Problem.RESOURCE_PROHIBITED, field)
                 raise MalformedPolicy("Has prohibited field Resource", fault=fault)
         return (), True
-    negated = _uses_negated_element(given, "Resource", "NotResource", _NO_RESOURCES)
+    negated = _uses_negated_element(given, "Resource", "NotResource", _NO_RESOURCES_MESSAGE)
     field = "NotResource" if negated else "Resource"
     return _parse_resources(given, field, variables=variables), negated
 
@@ -370,7 +386,9 @@ def _parse_resources(
     given: dict[str, object], field: str, *, variables: bool
 ) -> tuple[Pattern, ...]:
     patterns: list[Pattern] = []
-    for resource in _parse_string_list(given, field, "Policy has invalid resource", _NO_RESOURCES):
+    for resource in _parse_string_list(
+        given, field, "Policy has invalid resource", _NO_RESOURCES_MESSAGE
+    ):
         if resource != "*" and not resource.startswith("arn:"):
             raise MalformedPolicy(
                 "Policy has invalid resource",

@@ -5,8 +5,8 @@ from contextlib import contextmanager
 from enum import StrEnum, auto
 from typing import Final, NamedTuple
 
-SYNTAX: Final = "Syntax errors in policy."
-LEGACY: Final = "The policy failed legacy parsing"
+SYNTAX_ERROR_MESSAGE: Final = "Syntax errors in policy."
+LEGACY_PARSING_MESSAGE: Final = "The policy failed legacy parsing"
 
 
 class Problem(StrEnum):
@@ -65,7 +65,11 @@ class MalformedPolicy(ValueError):
     """
 
     def __init__(
-        self, message: str, identity_message: str = SYNTAX, *, fault: Fault | None = None
+        self,
+        message: str,
+        identity_message: str = SYNTAX_ERROR_MESSAGE,
+        *,
+        fault: Fault | None = None,
     ) -> None:
         super().__init__(message)
         self.identity_message = identity_message
@@ -80,7 +84,7 @@ def wrong_type_error(problem: Problem, field: str) -> MalformedPolicy:
 
 
 @contextmanager
-def in_statement(number: int, sid: object) -> Iterator[None]:
+def attribute_errors_to_statement(number: int, sid: object) -> Iterator[None]:
     """Record a statement's number and Sid in any MalformedPolicy that the block raises."""
     try:
         yield

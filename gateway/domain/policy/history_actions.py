@@ -29,13 +29,13 @@ HISTORY_REQUIREMENTS: Final = {
 ORDINARY_READ_ACTIONS: Final = (
     frozenset(HISTORY_REQUIREMENTS).union(*HISTORY_REQUIREMENTS.values()) - HISTORY_ACTIONS
 )
-"""The actions that read in the bucket itself what the history actions read in its past."""
+"""The ordinary S3 actions for reading and listing, which correspond to the history actions."""
 
 
 def may_grant_history(statement: Statement, action: str) -> bool:
     """Return whether an Allow that covers a history action grants it.
 
-    The statement must single out the history, or allow all ordinary reads too.
+    It needs a pattern that matches only history actions, or must allow all ordinary reads too.
     """
     is_negated = statement.negates_actions
     if all(statement.actions.matches(each) is not is_negated for each in ORDINARY_READ_ACTIONS):

@@ -32,7 +32,7 @@ def named_folders(policies: Iterable[Policy], lookup: VariableLookup) -> list[Fo
         if statement.negates_resources:
             continue
         for resource in statement.resources:
-            arn, has_wildcard = resource.fixed_start(lookup)
+            arn, has_wildcard = resource.literal_prefix(lookup)
             bucket, slash, prefix = arn.removeprefix(_ARN_PREFIX).partition("/")
             if not arn.startswith(_ARN_PREFIX) or not bucket:
                 continue
@@ -47,7 +47,7 @@ def named_folders(policies: Iterable[Policy], lookup: VariableLookup) -> list[Fo
 def has_bucket_wildcard(policies: Iterable[Policy], lookup: VariableLookup) -> bool:
     """Return whether the policies allow access to objects in buckets that they do not name."""
     for statement in filter(_covers_objects, _allow_statements(policies)):
-        starts = (resource.fixed_start(lookup) for resource in statement.resources)
+        starts = (resource.literal_prefix(lookup) for resource in statement.resources)
         if statement.negates_resources or any(
             has_wildcard and "/" not in start for start, has_wildcard in starts
         ):

@@ -126,7 +126,7 @@ def _is_subnet(given: object, wanted: object) -> bool:
     return isinstance(wanted, ipaddress.IPv6Network) and given.subnet_of(wanted)
 
 
-_BETWEEN_PARTS: Final = re.compile(r":(?![^${}]{0,256}\})")
+_ARN_FIELD_SEPARATOR: Final = re.compile(r":(?![^${}]{0,256}\})")
 """Matches a colon outside a policy variable such as `${aws:PrincipalAccount}`."""
 
 
@@ -136,7 +136,7 @@ class _ArnPattern:
     __slots__ = ("_parts",)
 
     def __init__(self, text: str, *, variables: bool) -> None:
-        parts = _BETWEEN_PARTS.split(text, 5)
+        parts = _ARN_FIELD_SEPARATOR.split(text, 5)
         if text != "*" and (len(parts) < 6 or parts[0] != "arn"):
             raise ValueError(f"not an ARN: {text}")
         if text == "*":

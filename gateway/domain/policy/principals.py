@@ -12,8 +12,8 @@ from typing import Final
 from gateway.domain.policy.access_request import PolicyCaller, root_arn
 from gateway.domain.policy.errors import Fault, MalformedPolicy, Problem
 
-INVALID: Final = "Invalid principal in policy"
-_ACCOUNT: Final = re.compile(r"[0-9]{12}")
+INVALID_PRINCIPAL_MESSAGE: Final = "Invalid principal in policy"
+_ACCOUNT_ID_PATTERN: Final = re.compile(r"[0-9]{12}")
 _IAM_ARN: Final = re.compile(
     r"arn:aws[a-z-]*:(iam|sts)::([A-Za-z0-9_+=,.@-]*):"
     r"(root|(?:user|role|assumed-role|federated-user)/[^*?\s]{1,512})"
@@ -21,21 +21,21 @@ _IAM_ARN: Final = re.compile(
 _UNIQUE_ID: Final = re.compile(
     r"AIDA[A-Z0-9]{12,124}|AROA[A-Z0-9]{12,124}(?::[A-Za-z0-9_+=,.@-]{2,64})?"
 )
-_SERVICE: Final = re.compile(
+_SERVICE_PATTERN: Final = re.compile(
     r"(?:[a-z0-9-]+\.)+(?:amazonaws\.com(?:\.cn)?|aws\.internal|amazon\.com)"
 )
-_PROVIDER: Final = re.compile(
+_PROVIDER_PATTERN: Final = re.compile(
     r"arn:aws[a-z-]*:iam::[0-9]{12}:(?:oidc|saml)-provider/\S+|(?:[a-z0-9-]+\.)+[a-z]+"
 )
-_EXAMPLES: Final = {
+_EXAMPLES_BY_PRINCIPAL_TYPE: Final = {
     "AWS": ("arn:aws:iam::000000000000:user/NAME", "000000000000", "*"),
     "Federated": ("arn:aws:iam::000000000000:oidc-provider/HOST",),
     "Service": ("logging.s3.amazonaws.com",),
     "CanonicalUser": ("0123456789abcdef0123456789abcdef",),
 }
 """Valid names for each type of principal."""
-_OIDC: Final = ":oidc-provider/"
-_CANONICAL: Final = re.compile(r"[0-9a-fA-F]{32,64}")
+_OIDC_ARN_INFIX: Final = ":oidc-provider/"
+_CANONICAL_ID_PATTERN: Final = re.compile(r"[0-9a-fA-F]{32,64}")
 
 
 class PrincipalMatch(IntEnum):
@@ -92,7 +92,7 @@ class Principals:
         if caller.federated:
             # A trailing slash is ignored, and trust policies may give only the host.
             arn = caller.federated.rstrip("/")
-            if not self.federated.isdisjoint((arn, arn.partition(_OIDC)[2])):
+            if not self.federated.isdisjoint((arn, arn.partition(_OIDC_ARN_INFIX)[2])):
                 return PrincipalMatch.DIRECT
             # "*" in a Deny covers federated callers, but "*" in an Allow does not admit them.
             return PrincipalMatch.ACCOUNT if self.anybody else PrincipalMatch.NONE
@@ -123,7 +123,10 @@ def read_principals(value: object, *, negated: bool) -> Principals:
     if value == "*":
         return Principals(True, frozenset(), frozenset(), negated)
     if not isinstance(value, dict) or not value:
-        raise MalformedPolicy(INVALID, fault=Fault(Problem.INVALID_PRINCIPAL, _field(negated)))
+        raise MalformedPolicy(
+            INVALID_PRINCIPAL_MESSAGE,
+            fault=Fault(Problem.INVALID_PRINCIPAL, _principal_field_name(negated)),
+        )
     anybody = False
     arns: set[str] = set()
     canonical: set[str] = set()
@@ -131,23 +134,28 @@ def read_principals(value: object, *, negated: bool) -> Principals:
     services: set[str] = set()
     ids: set[str] = set()
     for kind, given in value.items():
-        if kind not in _EXAMPLES:
-            fault = Fault(Problem.UNKNOWN_FIELD, _field(negated), kind, _EXAMPLES)
-            raise MalformedPolicy(INVALID, fault=fault)
+        if kind not in _EXAMPLES_BY_PRINCIPAL_TYPE:
+            fault = Fault(
+                Problem.UNKNOWN_FIELD,
+                _principal_field_name(negated),
+                kind,
+                _EXAMPLES_BY_PRINCIPAL_TYPE,
+            )
+            raise MalformedPolicy(INVALID_PRINCIPAL_MESSAGE, fault=fault)
         listed = given if isinstance(given, list) else [given]
         if not listed or not all(isinstance(each, str) for each in listed):
-            fault = Fault(Problem.NOT_STRINGS, f"{_field(negated)}.{kind}")
-            raise MalformedPolicy(INVALID, fault=fault)
+            fault = Fault(Problem.NOT_STRINGS, f"{_principal_field_name(negated)}.{kind}")
+            raise MalformedPolicy(INVALID_PRINCIPAL_MESSAGE, fault=fault)
         for each in listed:
             if kind == "AWS" and each == "*":
                 anybody = True
             elif kind == "AWS" and _UNIQUE_ID.fullmatch(each):
                 ids.add(each)
-            elif kind == "AWS" and _ACCOUNT.fullmatch(each):
+            elif kind == "AWS" and _ACCOUNT_ID_PATTERN.fullmatch(each):
                 arns.add(root_arn(each))
             elif kind == "AWS" and _IAM_ARN.fullmatch(each):
                 arns.add(each)
-            elif kind == "CanonicalUser" and _CANONICAL.fullmatch(each):
+            elif kind == "CanonicalUser" and _CANONICAL_ID_PATTERN.fullmatch(each):
                 canonical.add(each.lower())
             elif kind == "Federated" and each:
                 federated.add(each.rstrip("/"))
@@ -172,19 +180,19 @@ def reject_malformed_principals(principals: Principals) -> None:
     Use this only on new policies. Stored policies must keep their meaning.
     """
     for kind, names, pattern in (
-        ("Service", principals.services, _SERVICE),
-        ("Federated", principals.federated, _PROVIDER),
+        ("Service", principals.services, _SERVICE_PATTERN),
+        ("Federated", principals.federated, _PROVIDER_PATTERN),
     ):
         for name in sorted(names):
             if pattern.fullmatch(name) is None:
                 raise _invalid_name_error(kind, name, principals.negated)
 
 
-def _field(negated: bool) -> str:
+def _principal_field_name(negated: bool) -> str:
     return "NotPrincipal" if negated else "Principal"
 
 
 def _invalid_name_error(kind: str, name: str, negated: bool) -> MalformedPolicy:
-    field = f"{_field(negated)}.{kind}"
-    fault = Fault(Problem.INVALID_PRINCIPAL_NAME, field, name, _EXAMPLES[kind])
-    return MalformedPolicy(INVALID, fault=fault)
+    field = f"{_principal_field_name(negated)}.{kind}"
+    fault = Fault(Problem.INVALID_PRINCIPAL_NAME, field, name, _EXAMPLES_BY_PRINCIPAL_TYPE[kind])
+    return MalformedPolicy(INVALID_PRINCIPAL_MESSAGE, fault=fault)

@@ -52,7 +52,7 @@ def _is_public(statement: Statement) -> bool:
 
 def _restricts_access(condition: Condition) -> bool:
     """Return whether a condition restricts access to a fixed set of callers."""
-    if condition.every or condition.if_exists or not condition.values:
+    if condition.for_all_values or condition.if_exists or not condition.values:
         return False
     operator = condition.operator.rpartition(":")[2].lower()
     if condition.key == "aws:sourceip":

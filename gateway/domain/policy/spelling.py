@@ -15,7 +15,12 @@ from gateway.domain.policy.actions import (
     STS_ACTIONS,
 )
 from gateway.domain.policy.document import parse_document
-from gateway.domain.policy.errors import Fault, MalformedPolicy, Problem, in_statement
+from gateway.domain.policy.errors import (
+    Fault,
+    MalformedPolicy,
+    Problem,
+    attribute_errors_to_statement,
+)
 from gateway.domain.policy.wildcards import Pattern, resolve_no_variables
 
 _ACTIONS: Final = {
@@ -51,7 +56,7 @@ def reject_misspelled_actions(document: str) -> None:
     for number, statement in enumerate(_as_list(_lower_keys(parsed).get("statement")), 1):
         fields = _lower_keys(statement)
         element = _RESTRICTING_ELEMENTS.get(str(fields.get("effect")), "")
-        with in_statement(number, fields.get("sid")):
+        with attribute_errors_to_statement(number, fields.get("sid")):
             for pattern in _as_list(fields.get(element.lower())):
                 if isinstance(pattern, str):
                     _check_spelling(element, pattern[:_ACTION_LENGTH_MAX])

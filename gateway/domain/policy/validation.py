@@ -10,29 +10,37 @@ from typing import Final
 from gateway.domain.policy.actions import reject_unknown_actions
 from gateway.domain.policy.applicability import reject_inapplicable_statements
 from gateway.domain.policy.document import Policy, read_bucket_policy, read_policy
-from gateway.domain.policy.errors import LEGACY, Fault, MalformedPolicy, Problem, in_statement
+from gateway.domain.policy.errors import (
+    LEGACY_PARSING_MESSAGE,
+    Fault,
+    MalformedPolicy,
+    Problem,
+    attribute_errors_to_statement,
+)
 from gateway.domain.policy.principals import reject_malformed_principals
 
 _SID: Final = re.compile(r"[0-9A-Za-z]*")
-_INVALID_SID: Final = (
+_INVALID_SID_MESSAGE: Final = (
     "Statement IDs (SID) must be alpha-numeric. Check that your input satisfies the"
     " regular expression [0-9A-Za-z]*"
 )
-_COLONS_OF_ARN: Final = 5
+_ARN_COLON_COUNT: Final = 5
 
 
 def validate_identity_policy(text: bytes) -> Policy:
     """Parse the policy of a user, group, role or session."""
     policy = read_policy(text, with_principals=False)
     for number, statement in enumerate(policy.statements, 1):
-        with in_statement(number, statement.sid):
+        with attribute_errors_to_statement(number, statement.sid):
             if _SID.fullmatch(statement.sid) is None:
                 fault = Fault(Problem.INVALID_SID, "Sid")
-                raise MalformedPolicy(_INVALID_SID, _INVALID_SID, fault=fault)
+                raise MalformedPolicy(_INVALID_SID_MESSAGE, _INVALID_SID_MESSAGE, fault=fault)
             for resource in statement.resources:
-                if resource.text != "*" and resource.text.count(":") < _COLONS_OF_ARN:
+                if resource.text != "*" and resource.text.count(":") < _ARN_COLON_COUNT:
                     fault = Fault(Problem.INVALID_ARN, statement.resource_field, resource.text)
-                    raise MalformedPolicy(LEGACY, LEGACY, fault=fault)
+                    raise MalformedPolicy(
+                        LEGACY_PARSING_MESSAGE, LEGACY_PARSING_MESSAGE, fault=fault
+                    )
     return policy
 
 
@@ -40,7 +48,7 @@ def validate_trust_policy(text: bytes) -> Policy:
     """Parse the policy that says who may assume a role."""
     policy = read_policy(text, with_principals=True, with_resources=False)
     for number, statement in enumerate(policy.statements, 1):
-        with in_statement(number, statement.sid):
+        with attribute_errors_to_statement(number, statement.sid):
             if statement.principals is not None:
                 reject_malformed_principals(statement.principals)
             for action in statement.actions:

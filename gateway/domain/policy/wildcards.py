@@ -13,7 +13,7 @@ VariableLookup = Callable[[str], str | None]
 """Returns the single value of a policy variable, given its normalized name, or None."""
 
 _VARIABLE: Final = re.compile(r"\$\{([^{}]{1,256})\}")
-_LITERALS: Final = frozenset({"*", "?", "$"})
+_ESCAPABLE_CHARACTERS: Final = frozenset({"*", "?", "$"})
 
 
 def normalize_condition_key(name: str) -> str:
@@ -38,7 +38,7 @@ class Glob:
     def __init__(self, tokens: tuple["Token", ...]) -> None:
         segments: list[list[Token]] = [[]]
         for token in tokens:
-            if token is ANY:
+            if token is ANY_TEXT:
                 segments.append([])
             else:
                 segments[-1].append(token)
@@ -74,8 +74,8 @@ class _Wildcard:
     """A `*` or `?` wildcard token, as distinct from the same character as a literal."""
 
 
-ANY: Final = _Wildcard()
-ONE: Final = _Wildcard()
+ANY_TEXT: Final = _Wildcard()
+ONE_CHARACTER: Final = _Wildcard()
 Token = str | Variable | _Wildcard
 
 
@@ -124,7 +124,7 @@ class Pattern:
             tokens.append(token)
         return Glob(tuple(tokens)).matches(text)
 
-    def fixed_start(self, lookup: VariableLookup) -> tuple[str, bool]:
+    def literal_prefix(self, lookup: VariableLookup) -> tuple[str, bool]:
         """Return the text before the first wildcard, and whether there is a wildcard.
 
         Variables are substituted. The text is "" if one of them has no value.
@@ -183,7 +183,7 @@ def _tokenize(text: str, *, variables: bool, wildcards: bool, fold: bool) -> tup
 
 
 def _parse_variable(inside: str) -> Token:
-    if inside in _LITERALS:
+    if inside in _ESCAPABLE_CHARACTERS:
         return inside
     name, comma, default = inside.partition(",")
     default = default.strip()
@@ -201,8 +201,8 @@ def _tokenize_text(text: str, tokens: list[Token], *, wildcards: bool, fold: boo
         return
     for piece in re.split(r"([*?])", text):
         if piece == "*":
-            tokens.append(ANY)
+            tokens.append(ANY_TEXT)
         elif piece == "?":
-            tokens.append(ONE)
+            tokens.append(ONE_CHARACTER)
         elif piece:
             tokens.append(piece)

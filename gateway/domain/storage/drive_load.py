@@ -13,16 +13,16 @@ import msgspec
 
 from placement.ids import DriveId
 
-LOADED_FACTOR = 6.0
-LOADED_SECONDS = 0.02
+OVERLOAD_LATENCY_FACTOR = 6.0
+OVERLOAD_MARGIN_SECONDS = 0.02
 """A drive is overloaded once its expected read time exceeds average × factor + this time."""
-CALM_FACTOR = 2.5
-CALM_SECONDS = 0.008
+RECOVERED_LATENCY_FACTOR = 2.5
+RECOVERED_MARGIN_SECONDS = 0.008
 """A drive recovers once its expected read time is below average × factor + this time."""
-COPY_FACTOR = 2.0
-COPY_SECONDS = 0.002
+SKIP_COPY_LATENCY_FACTOR = 2.0
+SKIP_COPY_MARGIN_SECONDS = 0.002
 """The first copy is skipped if its expected read time exceeds another's × factor + this time."""
-BYTES_PER_SECOND = 100e6
+ASSUMED_READ_BYTES_PER_SECOND = 100e6
 """The assumed transfer rate for bytes in flight, which is that of a slow disk."""
 IDLE_DECAY = 0.8
 """An idle drive's latency estimate is multiplied by this each second, so that it is tried again.
@@ -36,10 +36,10 @@ _OUTLIER_FACTOR = 4.0
 class _DriveLoad(msgspec.Struct):
     outstanding: int = 0
     outstanding_bytes: int = 0
-    seconds: float = 0.0
-    busy: float = 0.0
+    latency_seconds: float = 0.0
+    reported_in_flight: float = 0.0
     is_reported: bool = False
-    """Whether `busy` was reported since the last call of `decay`."""
+    """Whether `reported_in_flight` was reported since the last call of `decay`."""
     samples: int = 0
     """Number of latency samples since the last call of `decay`."""
 
@@ -49,7 +49,7 @@ class DriveLoads:
 
     def __init__(self) -> None:
         self._drives: dict[DriveId, _DriveLoad] = {}
-        self._usual_seconds = CALM_SECONDS / CALM_FACTOR
+        self._usual_seconds = RECOVERED_MARGIN_SECONDS / RECOVERED_LATENCY_FACTOR
         self._turn = 0
         self.loaded: frozenset[DriveId] = frozenset()
         """The drives that reads should avoid while others can serve them."""
@@ -68,10 +68,10 @@ class DriveLoads:
         state = self._drives.get(drive)
         if state is None or not state.outstanding:
             return  # the drive was removed during the read
-        is_sample = completed or seconds > state.seconds
+        is_sample = completed or seconds > state.latency_seconds
         if is_sample:
             state.samples += 1
-            state.seconds += (seconds - state.seconds) * _DRIVE_WEIGHT
+            state.latency_seconds += (seconds - state.latency_seconds) * _DRIVE_WEIGHT
             self._update_loaded_flag(drive, state)
         state.outstanding -= 1
         state.outstanding_bytes -= size_bytes
@@ -81,12 +81,12 @@ class DriveLoads:
             wait = min(_expected_read_seconds(state), _OUTLIER_FACTOR * self._usual_seconds)
             self._usual_seconds += (wait - self._usual_seconds) * _OVERALL_WEIGHT
 
-    def record_operations_in_flight(self, drive: DriveId, busy: float) -> None:
+    def record_operations_in_flight(self, drive: DriveId, reported_in_flight: float) -> None:
         """Record a drive's average number of operations in flight, as reported by its node."""
         state = self._drives.get(drive)
         if state is None:
             state = self._drives[drive] = _DriveLoad()
-        state.busy, state.is_reported = busy, True
+        state.reported_in_flight, state.is_reported = reported_in_flight, True
 
     @property
     def is_reading(self) -> bool:
@@ -100,9 +100,9 @@ class DriveLoads:
             self.loaded -= {drive}
         for drive, state in self._drives.items():
             if not state.samples:
-                state.seconds *= IDLE_DECAY
+                state.latency_seconds *= IDLE_DECAY
             if not state.is_reported:
-                state.busy *= IDLE_DECAY
+                state.reported_in_flight *= IDLE_DECAY
             state.samples, state.is_reported = 0, False
             self._update_loaded_flag(drive, state)
 
@@ -119,22 +119,29 @@ class DriveLoads:
         if len(drives) < 2:
             return 0
         first = self.expected_read_seconds(drives[0])
-        if first <= COPY_SECONDS:
+        if first <= SKIP_COPY_MARGIN_SECONDS:
             return 0
         self._turn += 1
         other = 1 + self._turn % (len(drives) - 1)
         second = self.expected_read_seconds(drives[other])
-        return other if first > COPY_FACTOR * second + COPY_SECONDS else 0
+        return other if first > SKIP_COPY_LATENCY_FACTOR * second + SKIP_COPY_MARGIN_SECONDS else 0
 
     def _update_loaded_flag(self, drive: DriveId, state: _DriveLoad) -> None:
         wait = _expected_read_seconds(state)
         if drive in self.loaded:
-            if wait < CALM_FACTOR * self._usual_seconds + CALM_SECONDS:
+            if wait < RECOVERED_LATENCY_FACTOR * self._usual_seconds + RECOVERED_MARGIN_SECONDS:
                 self.loaded -= {drive}
-        elif wait > LOADED_FACTOR * self._usual_seconds + LOADED_SECONDS:
+        elif wait > OVERLOAD_LATENCY_FACTOR * self._usual_seconds + OVERLOAD_MARGIN_SECONDS:
             self.loaded |= {drive}
 
 
 def _expected_read_seconds(state: _DriveLoad) -> float:
-    in_flight = state.outstanding if state.outstanding > state.busy else state.busy
-    return state.seconds * (1 + in_flight) + state.outstanding_bytes / BYTES_PER_SECOND
+    in_flight = (
+        state.outstanding
+        if state.outstanding > state.reported_in_flight
+        else state.reported_in_flight
+    )
+    return (
+        state.latency_seconds * (1 + in_flight)
+        + state.outstanding_bytes / ASSUMED_READ_BYTES_PER_SECOND
+    )

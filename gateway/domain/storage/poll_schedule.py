@@ -11,7 +11,7 @@ SMALL_CLUSTER_NODES = 8
 """With at most this many nodes, every round polls them all."""
 
 
-def rotation_size(nodes: int) -> int:
+def nodes_polled_per_round(nodes: int) -> int:
     """Return how many nodes a round polls in rotation. The number falls as a cluster grows."""
     return nodes if nodes <= SMALL_CLUSTER_NODES else max(SMALL_CLUSTER_NODES**2 // nodes, 1)
 
@@ -30,7 +30,7 @@ class PollSchedule:
     def next_round(self, nodes: Sequence[str]) -> list[str]:
         """Return the nodes to poll now, in the order of `nodes`."""
         chosen, self._requested = self._requested, set()
-        for _ in range(rotation_size(len(nodes))):
+        for _ in range(nodes_polled_per_round(len(nodes))):
             self._position = (self._position + 1) % len(nodes)
             chosen.add(nodes[self._position])
         return [node for node in nodes if node in chosen]

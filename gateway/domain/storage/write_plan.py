@@ -14,11 +14,11 @@ import msgspec
 
 from placement.cluster_map import MapDrive
 from placement.failure_margins import is_spread_as_well
-from placement.hashing import SPREAD_MAX
+from placement.hashing import SPREAD_DRIVES_MAX
 from placement.ids import DriveId, Slot
 from placement.schemes import Scheme
 
-COPIES_SIZE_BYTES_MAX = 16 << 10
+FULL_COPY_SIZE_BYTES_MAX = 16 << 10
 """Blobs up to this size are stored as m + 1 full copies, which halves the messages and needs only
 one read.
 """
@@ -56,7 +56,7 @@ class QuorumResult(msgspec.Struct, frozen=True):
 
 def scheme_for_blob_size(wanted: Scheme, size_bytes: int) -> Scheme:
     """Return the scheme for a blob of this size: full copies if it is small, otherwise `wanted`."""
-    return wanted.copies if size_bytes <= COPIES_SIZE_BYTES_MAX else wanted
+    return wanted.copies if size_bytes <= FULL_COPY_SIZE_BYTES_MAX else wanted
 
 
 def plan_write(
@@ -87,7 +87,7 @@ def avoid_slow_drives(
     if not 0 < len(avoided) <= scheme.m or plan.skipped_slots:
         return plan
     chosen = [drive for drive in plan.targets if drive.slot not in slow]
-    for drive in islice(order, scheme.width, SPREAD_MAX):
+    for drive in islice(order, scheme.width, SPREAD_DRIVES_MAX):
         is_usable = drive.slot in writable and drive.slot not in slow
         if is_usable and is_spread_as_well([*chosen, drive], plan.targets, scheme.m):
             chosen.append(drive)

@@ -30,14 +30,14 @@ from placement.metastore.interface import Metastore, prefix_end
 from placement.runtime.clock import Clock
 
 CHANGES_MAX: Final = 1000
-"""Maximum number of changes that one read examines, and that one wait skips."""
+"""Maximum number of changes that one read examines, or that one long poll filters out."""
 _WATCH_START_SECONDS: Final = 0.25
 _NUMBERING_PAUSES_SECONDS: Final = (0.25, 0.5, 1.0)
-_DISORDER_US: Final = 60_000_000
-"""How much earlier than its predecessors a change is expected to be dated, at most."""
-_CURSOR: Final = struct.Struct(">B8sQQQQ")
+_TIMESTAMP_SKEW_US_MAX: Final = 60_000_000
+"""The most by which a change's timestamp is expected to precede those of earlier commits."""
+_CURSOR_STRUCT: Final = struct.Struct(">B8sQQQQ")
 _CURSOR_VERSION: Final = 1
-_EVENTS: Final = {
+_EVENT_NAME_BY_CHANGE_KIND: Final = {
     ChangeKind.PUT: "Put",
     ChangeKind.UPDATE: "Update",
     ChangeKind.DELETE: "Delete",
@@ -62,14 +62,14 @@ class Cursor(NamedTuple):
 
 def format_cursor(cursor: Cursor) -> str:
     """Return a cursor as text that needs no escaping in a URL and never starts with a hyphen."""
-    packed = _CURSOR.pack(_CURSOR_VERSION, *cursor)
+    packed = _CURSOR_STRUCT.pack(_CURSOR_VERSION, *cursor)
     return base64.urlsafe_b64encode(packed).decode().rstrip("=")
 
 
 def parse_cursor(text: str) -> Cursor:
     """Parse the result of `format_cursor`. Raises CursorInvalid."""
     with suppress(ValueError, struct.error):
-        cursor = Cursor(*_CURSOR.unpack(base64.urlsafe_b64decode(text + "=="))[1:])
+        cursor = Cursor(*_CURSOR_STRUCT.unpack(base64.urlsafe_b64decode(text + "=="))[1:])
         if format_cursor(cursor) == text and cursor.number < 1 << 63:
             return cursor
     raise CursorInvalid("the cursor is malformed; use one that the change feed returned")
@@ -111,7 +111,7 @@ class FeedScan(NamedTuple):
     cursor: Cursor
     more: bool
     revision: int = 0
-    """Where a wait for later changes starts. A backward scan has none."""
+    """The metadata revision after which to watch for new changes. A backward scan has none."""
 
 
 class ChangeFilter(NamedTuple):
@@ -137,7 +137,7 @@ class ChangeFilter(NamedTuple):
         )
 
 
-def _describe(change: Change, *, is_versioned: bool, with_requester: bool) -> FeedChange:
+def _to_feed_change(change: Change, *, is_versioned: bool, with_requester: bool) -> FeedChange:
     time = format_iso8601(change.time_us // 1000)
     requester = change.requester if with_requester else ""
     if change.settings:
@@ -145,7 +145,7 @@ def _describe(change: Change, *, is_versioned: bool, with_requester: bool) -> Fe
     has_data = change.kind is not ChangeKind.DELETE and not change.is_delete_marker
     has_version = is_versioned and (has_data or change.is_delete_marker)
     return FeedChange(
-        _EVENTS[change.kind],
+        _EVENT_NAME_BY_CHANGE_KIND[change.kind],
         change.key.decode(),
         time,
         change.size_bytes if has_data else None,
@@ -177,7 +177,7 @@ class ChangeFeed:
 
     async def seek(self, instant: Instant) -> Cursor:
         """Return a cursor shortly before the first change after an instant, or the oldest one."""
-        number = await self._changes.first_after(self._entry, instant)
+        number = await self._changes.seek_change_number(self._entry, instant)
         number = max(number, await self._changes.start(self._entry))
         incarnation = await self._read_incarnation()
         return Cursor(self._entry.bucket_id, self._started_us, incarnation, number, 0)
@@ -191,12 +191,13 @@ class ChangeFeed:
         changes, cursor, more, revision = await self.scan(cursor, limit)
         is_versioned, is_admin = bool(self._entry.record.versioning), self._wanted.shows_requesters
         described = [
-            _describe(each, is_versioned=is_versioned, with_requester=is_admin) for each in changes
+            _to_feed_change(each, is_versioned=is_versioned, with_requester=is_admin)
+            for each in changes
         ]
         return FeedRead(FeedPage(described, format_cursor(cursor), more), revision)
 
     async def scan(self, cursor: Cursor | None, limit: int) -> FeedScan:
-        """Do what `read` does, but return the changes as they are stored."""
+        """Return up to `limit` changes after the cursor, as unformatted stored records."""
         for seconds in _NUMBERING_PAUSES_SECONDS:
             with suppress(ChangesNotNumbered):
                 return await self._read(cursor, limit)
@@ -209,7 +210,7 @@ class ChangeFeed:
         The result has the cursor before them. `more` is false once that reaches the number `oldest`.
         """
         cursor = cursor or (await self.scan(None, 1)).cursor
-        self._check_origin(cursor, await self._read_incarnation())
+        self._require_cursor_of_this_history(cursor, await self._read_incarnation())
         first = max(cursor.number - CHANGES_MAX, oldest)
         changes, start = await self._changes.between(self._entry, first, cursor.number)
         matching = list(filter(self._wanted.matches, changes))
@@ -226,7 +227,7 @@ class ChangeFeed:
                 self._entry.bucket_id, self._started_us, incarnation, number, previous_us
             )
             return FeedScan([], cursor, False, batch.revision)
-        self._check_origin(cursor, incarnation)
+        self._require_cursor_of_this_history(cursor, incarnation)
         previous, batch = await self._read_with_previous(
             cursor.number, CHANGES_MAX if self._wanted.prefix else limit
         )
@@ -248,7 +249,9 @@ class ChangeFeed:
             earliest_us = min((change.time_us for change in batch.changes), default=0)
             # A date in the future says nothing about the changes that follow it.
             now_us = self._clock.now_ns() // 1000
-            more = more and not self._wanted.until_us + _DISORDER_US < earliest_us <= now_us
+            more = (
+                more and not self._wanted.until_us + _TIMESTAMP_SKEW_US_MAX < earliest_us <= now_us
+            )
         return FeedScan(matching, cursor, more, batch.revision)
 
     async def _read_incarnation(self) -> int:
@@ -257,7 +260,7 @@ class ChangeFeed:
             return 0
         return membership.decode(membership.ClusterRecord, found.value).incarnation
 
-    def _check_origin(self, cursor: Cursor, incarnation: int) -> None:
+    def _require_cursor_of_this_history(self, cursor: Cursor, incarnation: int) -> None:
         if cursor.bucket_id != self._entry.bucket_id:
             raise CursorInvalid(
                 "the cursor belongs to another bucket, or to a deleted bucket of the same name"
@@ -310,7 +313,7 @@ class ChangeFeed:
                 watch.result()
 
     async def _watch_from_now_briefly(self) -> None:
-        """Cover the 100 ms that etcd can take to begin a watch from an earlier revision."""
+        """Watch new commits briefly, as etcd can take 100 ms to start a watch in the past."""
         try:
             async with asyncio.timeout(_WATCH_START_SECONDS):
                 await self._watch(0)

@@ -33,8 +33,8 @@ from placement.metastore.interface import (
 )
 from placement.runtime.attempts import Attempts
 
-PENDING_MAX: Final = 5000
-"""The most pending transactions that a reader numbers without the keeper."""
+PENDING_TRANSACTIONS_MAX: Final = 5000
+"""Maximum number of transactions not yet sequenced by the keeper that a reader sequences itself."""
 
 
 class ChangeBatch(NamedTuple):
@@ -61,7 +61,7 @@ class BucketChanges:
         self._buckets = buckets
 
     async def _read(self, entry: BucketEntry, request: Range) -> tuple[HistoryHead, RangeResult]:
-        """Read a range with the head, and check that the history is still that of `entry`."""
+        """Read a key range and the `HistoryHead`, checking that history was not restarted."""
         bucket, head, result = await self._metastore.read(
             (Range(entry.key), Range(history_keys.head_key(entry.bucket_id)), request)
         )
@@ -74,7 +74,7 @@ class BucketChanges:
 
     async def _read_pending_keys(self, entry: BucketEntry) -> tuple[HistoryHead, RangeResult]:
         prefix = history_keys.pending_prefix(entry.bucket_id)
-        request = Range(prefix, prefix_end(prefix), limit=PENDING_MAX, keys_only=True)
+        request = Range(prefix, prefix_end(prefix), limit=PENDING_TRANSACTIONS_MAX, keys_only=True)
         return await self._read(entry, request)
 
     async def start(self, entry: BucketEntry) -> int:
@@ -85,7 +85,7 @@ class BucketChanges:
     async def end(self, entry: BucketEntry) -> int:
         """Return the number that the next change will get. Raises ChangesNotNumbered."""
         head, pending = await self._read_pending_keys(entry)
-        return _end_number(entry, head, pending)
+        return _next_change_number(entry, head, pending)
 
     async def after(
         self, entry: BucketEntry, number: int, limit: int, *, with_expired: bool = False
@@ -97,7 +97,7 @@ class BucketChanges:
         """
         attempts = Attempts(_not_numbered_error(entry))
         while await attempts.next():
-            head, found = await self._read(entry, _page_range(entry, number))
+            head, found = await self._read(entry, _range_of_page_with_change(entry, number))
             if number < head.first_number:
                 if not with_expired:
                     raise BucketHistoryExpired(
@@ -138,7 +138,7 @@ class BucketChanges:
         head, pending = await self._read_pending_keys(entry)
         if number < head.next_number:
             return None
-        end = _end_number(entry, head, pending)
+        end = _next_change_number(entry, head, pending)
         if number > end:
             raise BucketHistoryExpired(
                 f"bucket {entry.name!r} has fewer changes than this cursor has seen,"
@@ -149,7 +149,7 @@ class BucketChanges:
         for kv in in_commit_order(pending.kvs):
             if position >= number + limit or len(wanted) == OPERATIONS_MAX:
                 break
-            count = history_keys.count_of_pending(kv.key)
+            count = history_keys.change_count_of_pending_key(kv.key)
             if position + count > number:
                 skipped += max(number - position, 0)
                 wanted.append(kv.key)
@@ -158,20 +158,20 @@ class BucketChanges:
         present = [kv for kv in found if kv is not None]
         if len(present) < len(wanted):
             return None
-        changes = _changes_of_pending(present)[skipped : skipped + limit]
+        changes = _decode_pending_changes(present)[skipped : skipped + limit]
         next_number = number + len(changes)
         return ChangeBatch(changes, next_number, next_number < end, pending.revision)
 
-    async def first_after(self, entry: BucketEntry, instant: Instant) -> int:
-        """Return a number before which there is no change after an instant, by binary search.
+    async def seek_change_number(self, entry: BucketEntry, instant: Instant) -> int:
+        """Binary-search for a change number from which to read all changes after `instant`.
 
         Some changes from that number on may still be before the instant.
         """
-        head, _ = await self._read(entry, _page_range(entry, 0))
+        head, _ = await self._read(entry, _range_of_page_with_change(entry, 0))
         low, high = 0, head.next_number
         while low < high:
             middle = (low + high) // 2
-            _, found = await self._read(entry, _page_range(entry, middle))
+            _, found = await self._read(entry, _range_of_page_with_change(entry, middle))
             kv = first_or_none(found)
             if kv is not None and decode(ChangePage, kv.value).latest <= instant:
                 low = history_keys.end_number_of_page(kv.key)
@@ -180,8 +180,8 @@ class BucketChanges:
         return low
 
 
-def _page_range(entry: BucketEntry, number: int) -> Range:
-    """Return the range that finds the page with a change, or else the next page."""
+def _range_of_page_with_change(entry: BucketEntry, number: int) -> Range:
+    """Return the key range that reads the page holding change `number`, or else the next page."""
     end = prefix_end(history_keys.pages_prefix(entry.bucket_id))
     return Range(history_keys.page_key(entry.bucket_id, number) + b"\x00", end, limit=1)
 
@@ -205,14 +205,16 @@ def _changes_of_page(found: KeyValue | None, number: int) -> list[Change]:
     raise RecordError(f"the page with change {number} of a bucket's history is missing")
 
 
-def _changes_of_pending(found: Sequence[KeyValue]) -> list[Change]:
+def _decode_pending_changes(found: Sequence[KeyValue]) -> list[Change]:
     return [change for kv in found for change in decode(PendingChanges, kv.value).changes]
 
 
-def _end_number(entry: BucketEntry, head: HistoryHead, pending: RangeResult) -> int:
+def _next_change_number(entry: BucketEntry, head: HistoryHead, pending: RangeResult) -> int:
     if pending.more:
         raise _not_numbered_error(entry)
-    return head.next_number + sum(history_keys.count_of_pending(kv.key) for kv in pending.kvs)
+    return head.next_number + sum(
+        history_keys.change_count_of_pending_key(kv.key) for kv in pending.kvs
+    )
 
 
 def _not_numbered_error(entry: BucketEntry) -> ChangesNotNumbered:

@@ -11,7 +11,7 @@ from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry, etag_text
 from gateway.metadata.history_format import history_keys
 from gateway.metadata.history_format.history_records import (
-    CHANGES_OF_CURRENT,
+    CURRENT_VERSION_CHANGE_KINDS,
     Change,
     ChangeKind,
     PendingChanges,
@@ -34,7 +34,7 @@ from placement.metastore.interface import (
 RecordWrites = dict[bytes, bytes | None]
 """The object records that a transaction writes, by key. None stands for a delete."""
 
-_RECORD_FAMILIES = frozenset((keys.OBJECTS, keys.MARKERS, keys.VERSIONS))
+_RECORD_FAMILIES = frozenset((keys.OBJECTS, keys.DELETE_MARKERS, keys.VERSIONS))
 # Looking up a member of an enum is slow, and every PUT and DELETE needs these.
 _PUT, _DELETE = ChangeKind.PUT, ChangeKind.DELETE
 _VERSION, _EQUAL = ComparedKeyProperty.VERSION, CompareOperator.EQUAL
@@ -48,7 +48,7 @@ _EMPTY_DAMAGED_RECORD = b"\xff"
 
 
 class DerivedChange(msgspec.Struct, frozen=True, gc=False):
-    """A change that has no instant yet.
+    """A change to an object, derived from a transaction's writes and not yet timestamped.
 
     `described` is the record that the change feed describes, and `retained` is the one to keep.
     """
@@ -97,7 +97,7 @@ def derive_changes(
         changes = []
         for key, value in writes.items():
             written = None if value is None else record_or_placeholder(key, value)
-            change = _change_of_current(key, before.get(key), written)
+            change = _derive_current_version_change(key, before.get(key), written)
             if change is not None:
                 changes.append(change)
         return changes
@@ -122,18 +122,18 @@ def _changes_of_versions(
     new = {
         key: record_or_placeholder(key, value) for key, value in writes.items() if value is not None
     }
-    old_identities = {_identity_of(version.record) for version in old}
-    new_identities = set(map(_identity_of, new.values()))
+    old_identities = {_version_identity(version.record) for version in old}
+    new_identities = set(map(_version_identity, new.values()))
     for version in old:
-        if _identity_of(version.record) not in new_identities:
+        if _version_identity(version.record) not in new_identities:
             yield DerivedChange(ChangeKind.DELETE_VERSION, object_key, version.record, version)
     for key, record in new.items():
-        is_moved = key not in before and _identity_of(record) in old_identities
+        is_moved = key not in before and _version_identity(record) in old_identities
         if key.startswith(keys.VERSIONS) and not is_moved:
             yield DerivedChange(ChangeKind.PUT_VERSION, object_key, record, None)
-    marker_key = keys.marker(object_key)
+    marker_key = keys.delete_marker_key(object_key)
     if object_key in writes or marker_key in writes:
-        change = _change_of_current(
+        change = _derive_current_version_change(
             object_key,
             before.get(object_key) or before.get(marker_key),
             new.get(object_key) or new.get(marker_key),
@@ -142,28 +142,28 @@ def _changes_of_versions(
             yield change
 
 
-def _identity_of(record: ObjectRecord) -> int | bytes:
+def _version_identity(record: ObjectRecord) -> int | bytes:
     """Identify a version by its order, or by its bytes if it is damaged and its order unknown."""
     return record.stored if isinstance(record, UnreadableRecord) else record.order
 
 
-def _change_of_current(
+def _derive_current_version_change(
     object_key: bytes, old: ObjectEntry | None, new: ObjectRecord | None
 ) -> DerivedChange | None:
     if new == (None if old is None else old.record):
         return None
-    if isinstance(new, UnreadableRecord) and old and _identity_of(old.record) == new.stored:
+    if isinstance(new, UnreadableRecord) and old and _version_identity(old.record) == new.stored:
         return None
     if new is None or new.delete_marker:
         kind = _DELETE
-    elif old is not None and _is_update(old.record, new):
+    elif old is not None and _is_attribute_update(old.record, new):
         kind = ChangeKind.UPDATE
     else:
         kind = _PUT
     return DerivedChange(kind, object_key, new, old)
 
 
-def _is_update(old: ObjectRecord, new: ObjectRecord) -> bool:
+def _is_attribute_update(old: ObjectRecord, new: ObjectRecord) -> bool:
     if old.group != new.group:
         return False
     return old == msgspec.structs.replace(
@@ -171,7 +171,7 @@ def _is_update(old: ObjectRecord, new: ObjectRecord) -> bool:
     )
 
 
-def recording_txn(
+def build_txn_with_history(
     compares: tuple[Compare, ...],
     operations: tuple[Operation, ...],
     changes: list[DerivedChange],
@@ -184,23 +184,25 @@ def recording_txn(
     described: list[Change] = []
     encoded = instant.encode()
     for change in changes:
-        described.append(_describe(change, instant, requester))
-        if change.kind in CHANGES_OF_CURRENT:
+        described.append(_to_stored_change(change, instant, requester))
+        if change.kind in CURRENT_VERSION_CHANGE_KINDS:
             prefix = history_keys.past_objects_prefix(change.object_key)
             conditions.append(no_later_change_condition(prefix, encoded))
-            writes += _retain(prefix + encoded, change.retained, requester)
+            writes += _retain_version_writes(prefix + encoded, change.retained, requester)
         elif change.retained is not None:
             order = change.retained.record.order
             key = history_keys.deleted_version_key(change.object_key, instant, order)
-            writes += _retain(key, change.retained, requester)
+            writes += _retain_version_writes(key, change.retained, requester)
     bucket_id = changes[0].object_key[2:10]
     pending = history_keys.pending_key(bucket_id, instant, unique, len(described))
     writes.append(Put(pending, encode(PendingChanges(changes=tuple(described)))))
     return build_wide_txn(tuple(conditions), writes)
 
 
-def _retain(key: bytes, version: ObjectEntry | None, requester: str) -> tuple[Put, ...]:
-    """Return the writes that keep a record at `key`, where it holds its blobs as a copy does."""
+def _retain_version_writes(
+    key: bytes, version: ObjectEntry | None, requester: str
+) -> tuple[Put, ...]:
+    """Return the writes that save a version under a history key and keep its blobs referenced."""
     if version is None:
         return (Put(key, encode_no_object(requester)),)
     record = version.record
@@ -211,10 +213,10 @@ def _retain(key: bytes, version: ObjectEntry | None, requester: str) -> tuple[Pu
         value = encode(msgspec.structs.replace(record, group_owner=owner, changed_by=requester))
     if record.delete_marker:
         return (Put(key, value),)
-    return Put(key, value), Put(keys.reference(record.group, key), b"")
+    return Put(key, value), Put(keys.group_reference_key(record.group, key), b"")
 
 
-def _describe(change: DerivedChange, instant: Instant, requester: str) -> Change:
+def _to_stored_change(change: DerivedChange, instant: Instant, requester: str) -> Change:
     kind, record, retained = change.kind, change.described, change.retained
     key = keys.s3_key_of_record_key(change.object_key)
     retained_bytes = (

@@ -135,13 +135,16 @@ class BucketHistory:
                 writes += (USE_RESERVE,)
             if not head.kvs:
                 writes += (Put(head_key, encode(HistoryHead(bucket=name))),)
-            compares = (entry.unchanged, _unchanged(head_key, first_or_none(head)))
+            compares = (
+                entry.unchanged,
+                _unchanged_since_read_condition(head_key, first_or_none(head)),
+            )
             # The next read shows whether an attempt with an unknown outcome was applied.
             if (await self._transactions.run(Txn(compares, writes))).succeeded:
                 return (await self._read(entry))[0]
 
     def _next_generation_start_us(self, settings: BucketHistorySettings | None) -> int:
-        """Return the time, or a later one if another clock started the last generation later."""
+        """Return the current time, raised if needed to follow the previous generation's start."""
         earliest_us = 0 if settings is None else settings.generation_started_us + 1
         return max(self._clock.now_ns() // 1000, earliest_us)
 
@@ -155,7 +158,7 @@ class BucketHistory:
         extra: Callable[[BucketSnapshotRecord], Txn] | None = None,
         restored: BucketRecord | None = None,
     ) -> BucketSnapshotRecord:
-        """Name the present state of a bucket.
+        """Create a named snapshot of a bucket's current state.
 
         `extra` builds conditions and writes to add to the transaction. A rewind gives the bucket the
         settings of `restored` directly after the snapshot, in the same transaction. Raises
@@ -229,7 +232,10 @@ class BucketHistory:
             head = msgspec.structs.replace(head, deleted_snapshots=head.deleted_snapshots + 1)
             applied = await self._transactions.run(
                 Txn(
-                    (_unchanged(key, found), _unchanged(head_key, found_head)),
+                    (
+                        _unchanged_since_read_condition(key, found),
+                        _unchanged_since_read_condition(head_key, found_head),
+                    ),
                     (DeleteRange(key), Put(head_key, encode(head))),
                 )
             )
@@ -241,7 +247,7 @@ class BucketHistory:
     # Points in time
 
     async def at_snapshot(self, entry: BucketEntry, snapshot: str) -> PointInTime:
-        """Return the point that a snapshot names. Raises NoSuchBucketSnapshot."""
+        """Return the point in time that a snapshot preserves. Raises NoSuchBucketSnapshot."""
         entry, (found,) = await self._read(entry, Range(_snapshot_key(entry, snapshot)))
         settings = require_history(entry)
         if not found.kvs:
@@ -250,10 +256,12 @@ class BucketHistory:
         return PointInTime(record.instant, settings.started_us, snapshot)
 
     async def at_time(self, entry: BucketEntry, time_us: int) -> PointInTime:
-        """Return the point of a time. Raises BucketHistoryExpired if history starts later."""
+        """Convert a timestamp to a `PointInTime`. Raises BucketHistoryExpired if too old."""
         time_us = min(max(time_us, 0), _TIME_US_MAX)
         entry, (ended, head) = await self._read(
-            entry, _next_end_range(entry, time_us), Range(history_keys.head_key(entry.bucket_id))
+            entry,
+            _next_generation_end_range(entry, time_us),
+            Range(history_keys.head_key(entry.bucket_id)),
         )
         settings = require_history(entry)
         if time_us < max(settings.started_us, decode_head(first_or_none(head)).expired_us):
@@ -263,8 +271,8 @@ class BucketHistory:
         return PointInTime(_instant_of_time(entry, ended, time_us), settings.started_us)
 
     async def instant_at(self, entry: BucketEntry, time_us: int) -> Instant:
-        """Return the instant of a time, without checking that the history reaches back to it."""
-        entry, (ended,) = await self._read(entry, _next_end_range(entry, time_us))
+        """Convert a timestamp to a position in the history, without checking for expiry."""
+        entry, (ended,) = await self._read(entry, _next_generation_end_range(entry, time_us))
         return _instant_of_time(entry, ended, time_us)
 
     # Past states. These methods raise the errors of `PastReader`.
@@ -296,7 +304,7 @@ def _settings_writes(
     return (*bucket_record_writes(entry.name, record), *recorded)
 
 
-def _unchanged(key: bytes, found: KeyValue | None) -> Compare:
+def _unchanged_since_read_condition(key: bytes, found: KeyValue | None) -> Compare:
     return key_unchanged_condition(key, 0 if found is None else found.mod_revision)
 
 
@@ -311,8 +319,8 @@ def _snapshots_range(entry: BucketEntry, *, limit: int = 0, count_only: bool = F
     return Range(prefix, prefix_end(prefix), limit=limit, count_only=count_only)
 
 
-def _next_end_range(entry: BucketEntry, time_us: int) -> Range:
-    """Return the range that finds the first end of a generation after a time."""
+def _next_generation_end_range(entry: BucketEntry, time_us: int) -> Range:
+    """Return the key range that reads the first `GenerationEnd` record after `time_us`."""
     end = prefix_end(history_keys.generation_ends_prefix(entry.bucket_id))
     return Range(history_keys.generation_end_key(entry.bucket_id, time_us + 1), end, limit=1)
 

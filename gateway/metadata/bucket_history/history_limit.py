@@ -8,7 +8,7 @@ from gateway.metadata.records import BucketRecord
 
 
 def is_allowed_at_limit(change: DerivedChange) -> bool:
-    """Return whether a change only removes something, so that no client can repeat it forever."""
+    """Return whether a change only removes data, which is allowed even when history is full."""
     new = change.described
     if new is None or change.kind is ChangeKind.DELETE_VERSION:
         return True
@@ -20,7 +20,7 @@ def is_allowed_at_limit(change: DerivedChange) -> bool:
 
 
 def are_settings_allowed_at_limit(old: BucketRecord, new: BucketRecord) -> bool:
-    """Return whether a change only stops public access or expiry, which cannot be repeated."""
+    """Return whether a change only stops public access or expiry, as a full history requires."""
     is_allowed = {
         "policy": not new.policy,
         "lifecycle": not new.lifecycle,

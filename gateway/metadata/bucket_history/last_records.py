@@ -15,7 +15,7 @@ from gateway.metadata.unreadable import entry_or_placeholder
 from placement.metastore.interface import Metastore, Range, prefix_end
 
 _STATES_PER_READ: Final = 32
-_CONSECUTIVE_READS: Final = 2
+_READS_BEFORE_BISECTING: Final = 2
 _DELETED_VERSIONS_MAX: Final = 1000
 
 _Predicate = Callable[[ObjectRecord], bool]
@@ -28,7 +28,7 @@ async def find_last_records(metastore: Metastore, retained: ObjectEntry) -> list
     readable. The bucket is read before the history, so a concurrent delete cannot hide a record.
     """
     past, object_key = retained.record, keys.current_key_of_version(retained.record_key)
-    since = history_keys.instant_of_retained(retained.record_key)
+    since = history_keys.instant_of_retained_key(retained.record_key)
     is_same = partial(is_same_object, past)
     version_key = keys.version(object_key, past.order)
     on_key, on_version = await metastore.read((Range(object_key), Range(version_key)))
@@ -53,7 +53,7 @@ def is_same_object(one: ObjectRecord, other: ObjectRecord) -> bool:
 async def _find_deleted_version(
     metastore: Metastore, object_key: bytes, order: int, since: Instant
 ) -> ObjectEntry | None:
-    """Return a version if it is among the first that were deleted after `since`."""
+    """Find a version by order, searching a limited number of those deleted after `since`."""
     prefix = history_keys.deleted_versions_prefix(object_key)
     deleted = await metastore.range(
         Range(prefix + since.encode(), prefix_end(prefix), _DELETED_VERSIONS_MAX, keys_only=True)
@@ -77,7 +77,7 @@ async def _search_last_state(
     low, high = int.from_bytes(since.encode()), (1 << 8 * size) - 1
     last, reads = None, 0
     while low < high:
-        start = low if reads < _CONSECUTIVE_READS else (low + high) // 2
+        start = low if reads < _READS_BEFORE_BISECTING else (low + high) // 2
         page = await metastore.range(
             Range(prefix + start.to_bytes(size), prefix + high.to_bytes(size), _STATES_PER_READ)
         )

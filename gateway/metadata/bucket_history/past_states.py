@@ -85,7 +85,7 @@ class PastReader:
         self._records_left = records_max
 
     async def read(self, requests: Sequence[Range]) -> list[RangeResult]:
-        """Read up to 126 ranges at a revision at which the point's history is complete."""
+        """Read up to 126 key ranges atomically, checking that the point in time has not expired."""
         entry, point = self._entry, self._point
         if point.snapshot:
             keeper_key = history_keys.snapshot_key(entry.bucket_id, point.snapshot)
@@ -124,7 +124,7 @@ class PastReader:
                 requests += (
                     Range(self._first_state_key(key), end, limit=1),
                     Range(key),
-                    Range(keys.marker(key)),
+                    Range(keys.delete_marker_key(key)),
                 )
             found = list(map(first_or_none, await self.read(requests)))
             for past, on_object, on_marker in zip(
@@ -173,7 +173,7 @@ class PastReader:
         (None at the end). Two consecutive calls pass at least one key.
         """
         # If `begin` is an object's key, skip its older states, however many there are.
-        is_object_key = begin.endswith(keys.END, len(keys.OBJECTS) + 8)
+        is_object_key = begin.endswith(keys.KEY_TERMINATOR, len(keys.OBJECTS) + 8)
         past_begin = (
             self._first_state_key(begin)
             if is_object_key

@@ -13,7 +13,7 @@ from gateway.metadata import keys
 from gateway.metadata.bucket_history import derivation, history_limit
 from gateway.metadata.entries import ObjectEntry, RecordedBucketCondition
 from gateway.metadata.history_format import history_keys
-from gateway.metadata.history_format.history_records import CHANGES_OF_CURRENT
+from gateway.metadata.history_format.history_records import CURRENT_VERSION_CHANGE_KINDS
 from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.transactions.blob_groups import build_wide_txn
 from gateway.metadata.transactions.retry import TxnOutcome
@@ -32,14 +32,14 @@ from placement.metastore.transactions import matches
 from placement.runtime.clock import Clock, Randomness
 
 _ATTEMPTS_MAX: Final = 3
-"""Attempts at later instants before a transaction counts as having lost a race."""
-_LEAD_SECONDS: Final = 2.0
+"""Maximum attempts, each with a later timestamp, before a transaction fails as a conflict."""
+_CLOCK_OFFSET_TTL_SECONDS: Final = 2.0
 """How long a process remembers that a key's instants are ahead of its clock.
 
 Without that, a writer with a slow clock would need two attempts for every write to a busy key, and
 would lose every race.
 """
-_LEADS_MAX: Final = 1024
+_CACHED_CLOCK_OFFSETS_MAX: Final = 1024
 _KEYS_PER_PROBE: Final = 32
 _MOD_REVISION, _EQUAL = ComparedKeyProperty.MOD_REVISION, CompareOperator.EQUAL
 
@@ -58,7 +58,7 @@ class Recorder:
         self._metastore = metastore
         self._clock = clock
         self._randomness = randomness
-        self._leads: dict[bytes, tuple[int, float]] = {}
+        self._clock_offsets: dict[bytes, tuple[int, float]] = {}
         """By object key: how many microseconds to add to the clock, and until when."""
 
     async def run(
@@ -75,9 +75,9 @@ class Recorder:
         """
         operations, compares = derivation.flatten(txn.success), txn.compares
         writes = derivation.find_record_writes(operations)
-        before, missing = _find_replaced(compares, writes, known)
+        before, missing = _find_replaced_records(compares, writes, known)
         if missing:
-            compares += await self._read_replaced(missing, before)
+            compares += await self._read_replaced_records(missing, before)
         changes = derivation.derive_changes(writes, before, is_versioned=bucket.is_versioned)
         if not changes:
             return await send(build_wide_txn(compares, operations))
@@ -87,29 +87,31 @@ class Recorder:
             and not all(map(history_limit.is_allowed_at_limit, changes))
         ):
             raise history_limit.history_limit_error()
-        time_us = self._now_us(changes)
+        time_us = self._change_time_us(changes)
         for _ in range(_ATTEMPTS_MAX):
             instant = Instant(bucket.generation, time_us)
             unique = self._randomness.token(history_keys.PENDING_ID_SIZE_BYTES)
             outcome = await send(
-                derivation.recording_txn(
+                derivation.build_txn_with_history(
                     compares, operations, changes, instant, unique, bucket.requester
                 )
             )
             # After an unknown outcome the transaction may have been applied, or may still be.
             if outcome.succeeded or not outcome.certain:
                 break
-            changed = [each.object_key for each in changes if each.kind in CHANGES_OF_CURRENT]
+            changed = [
+                each.object_key for each in changes if each.kind in CURRENT_VERSION_CHANGE_KINDS
+            ]
             newest_us = await self._find_newest_us(changed, instant)
-            if newest_us is None or not await self._still_hold(compares):
+            if newest_us is None or not await self._conditions_still_hold(compares):
                 break
-            time_us = max(newest_us + 1, self._now_us(changes))
+            time_us = max(newest_us + 1, self._change_time_us(changes))
         return outcome
 
-    async def _read_replaced(
+    async def _read_replaced_records(
         self, missing: dict[bytes, bool], before: dict[bytes, ObjectEntry]
     ) -> tuple[Compare, ...]:
-        """Add the missing records to `before`. Return the conditions that they still lack."""
+        """Read `missing` records into `before`, and return any new conditions to guard them."""
         compares = []
         for key, kv in zip(missing, await self._metastore.get_many(list(missing)), strict=True):
             revision = 0 if kv is None else kv.mod_revision
@@ -119,33 +121,35 @@ class Recorder:
                 compares.append(key_unchanged_condition(key, revision))
         return tuple(compares)
 
-    def _now_us(self, changes: Sequence[derivation.DerivedChange]) -> int:
-        """Return the time for these changes."""
+    def _change_time_us(self, changes: Sequence[derivation.DerivedChange]) -> int:
+        """Return the current time, advanced if these keys' history is ahead of the local clock."""
         now_us = self._clock.now_ns() // 1000
-        if not self._leads:
+        if not self._clock_offsets:
             return now_us
         now = self._clock.monotonic()
-        leads = (self._leads.get(each.object_key, (0, 0.0)) for each in changes)
+        leads = (self._clock_offsets.get(each.object_key, (0, 0.0)) for each in changes)
         return now_us + max((lead for lead, until in leads if now < until), default=0)
 
     async def _find_newest_us(self, object_keys: Sequence[bytes], instant: Instant) -> int | None:
         """Return the time of the keys' newest past state, or None if all are before `instant`."""
         if not object_keys:
             return None
-        results = await self._metastore.read([_states_from(key, instant) for key in object_keys])
+        results = await self._metastore.read(
+            [_past_states_range_from(key, instant) for key in object_keys]
+        )
         times = []
         for key, result in zip(object_keys, results, strict=True):
             if not result.kvs:
                 continue
-            newest = history_keys.instant_of_retained(result.kvs[-1].key)
+            newest = history_keys.instant_of_retained_key(result.kvs[-1].key)
             if result.more:
-                newest = await self._search_newest(key, newest)
+                newest = await self._search_newest_instant(key, newest)
             if newest.generation == instant.generation:  # otherwise the bucket has changed
                 times.append(newest.time_us)
-                self._remember_lead(key, newest.time_us)
+                self._remember_clock_offset(key, newest.time_us)
         return max(times, default=None)
 
-    async def _search_newest(self, object_key: bytes, known: Instant) -> Instant:
+    async def _search_newest_instant(self, object_key: bytes, known: Instant) -> Instant:
         """Return the instant of a key's newest past state in the generation of `known`, a state.
 
         Ranges cannot be read backwards, so this doubles its step until it passes the last state,
@@ -154,9 +158,9 @@ class Recorder:
         step_us = 1000
         while True:
             probe = Instant(known.generation, known.time_us + step_us)
-            result = await self._metastore.range(_states_from(object_key, probe))
+            result = await self._metastore.range(_past_states_range_from(object_key, probe))
             if result.kvs:
-                newest = history_keys.instant_of_retained(result.kvs[-1].key)
+                newest = history_keys.instant_of_retained_key(result.kvs[-1].key)
                 if not result.more or newest.generation != known.generation:
                     return newest
                 known, step_us = newest, step_us * 2
@@ -165,21 +169,24 @@ class Recorder:
             else:
                 step_us //= 2
 
-    def _remember_lead(self, object_key: bytes, newest_us: int) -> None:
+    def _remember_clock_offset(self, object_key: bytes, newest_us: int) -> None:
         lead_us = newest_us + 1 - self._clock.now_ns() // 1000
         if lead_us > 0:
-            if len(self._leads) >= _LEADS_MAX:
-                self._leads.clear()
-            self._leads[object_key] = (lead_us, self._clock.monotonic() + _LEAD_SECONDS)
+            if len(self._clock_offsets) >= _CACHED_CLOCK_OFFSETS_MAX:
+                self._clock_offsets.clear()
+            self._clock_offsets[object_key] = (
+                lead_us,
+                self._clock.monotonic() + _CLOCK_OFFSET_TTL_SECONDS,
+            )
 
-    async def _still_hold(self, compares: Sequence[Compare]) -> bool:
+    async def _conditions_still_hold(self, compares: Sequence[Compare]) -> bool:
         """Return whether the conditions on single keys hold, so that another attempt can succeed."""
         on_keys = [each for each in compares if each.range_end is None]
         found = await self._metastore.get_many([each.key for each in on_keys])
         return all(map(matches, on_keys, found))
 
 
-def _find_replaced(
+def _find_replaced_records(
     compares: Sequence[Compare],
     writes: derivation.RecordWrites,
     known: Iterable[ObjectEntry | None],
@@ -205,7 +212,7 @@ def _find_replaced(
     return before, missing
 
 
-def _states_from(object_key: bytes, instant: Instant) -> Range:
+def _past_states_range_from(object_key: bytes, instant: Instant) -> Range:
     return Range(
         history_keys.past_object_key(object_key, instant),
         prefix_end(history_keys.past_objects_prefix(object_key)),

@@ -8,7 +8,7 @@ from gateway.domain import requesters
 from gateway.domain.versions import ENABLED
 from gateway.metadata import keys
 from gateway.metadata.buckets.cors import unpack_cors
-from gateway.metadata.buckets.default_history import build_hiding_txn, history_of_new_bucket
+from gateway.metadata.buckets.default_history import build_soft_delete_txn, history_of_new_bucket
 from gateway.metadata.buckets.lifecycle import unpack_lifecycle
 from gateway.metadata.buckets.notifications import unpack_notifications
 from gateway.metadata.buckets.replication import unpack_replication
@@ -301,7 +301,9 @@ class Buckets:
             if entry.record.history is not None and not entry.record.has_default_history:
                 raise BucketHasHistory(name)
             objects = keys.current_objects_prefix(entry.bucket_id)
-            markers = keys.marker(objects)  # a key with versions always has a current one
+            markers = keys.delete_marker_key(
+                objects
+            )  # a key with versions always has a current one
             uploads = keys.bucket_uploads_prefix(entry.bucket_id)
             # A range compare would load all of a non-empty bucket, so first read with limit 1.
             inside, marked, pending = await self._metastore.read(
@@ -331,7 +333,7 @@ class Buckets:
                     blob_groups.tombstone_write(entry.bucket_id, self._clock.now_ms()),
                 )
                 if entry.record.has_default_history:
-                    hiding = await build_hiding_txn(
+                    hiding = await build_soft_delete_txn(
                         self._metastore, entry, principal.requester, self._clock.now_ns() // 1000
                     )
                     compares += hiding.compares

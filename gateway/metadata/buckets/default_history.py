@@ -51,32 +51,32 @@ def with_history_changed(record: BucketRecord, **changes: int | str) -> BucketRe
     )
 
 
-def rename_head_txn(bucket_id: bytes, found: KeyValue | None, name: str) -> Txn:
-    """Return the transaction that makes a history's head, as read in `found`, name its bucket."""
+def rename_history_head_txn(bucket_id: bytes, found: KeyValue | None, name: str) -> Txn:
+    """Return the transaction that sets the bucket name in the `HistoryHead` record `found`."""
     key = history_keys.head_key(bucket_id)
     head = msgspec.structs.replace(decode_head(found), bucket=name)
     unchanged = key_unchanged_condition(key, 0 if found is None else found.mod_revision)
     return Txn((unchanged,), (Put(key, encode(head)),))
 
 
-async def build_hiding_txn(
+async def build_soft_delete_txn(
     metastore: Metastore, entry: BucketEntry, requester: str, now_us: int
 ) -> Txn:
-    """Return what a bucket's deletion must add to keep its record. Raises BucketIsRewinding."""
+    """Return the transaction that keeps a deleted bucket restorable. Raises BucketIsRewinding."""
     rewind_key = running_rewind_key(entry.bucket_id)
     head, rewind = await metastore.get_many([history_keys.head_key(entry.bucket_id), rewind_key])
     if rewind is not None:
         raise BucketIsRewinding(entry.name)
     hidden = keys.deleted_bucket_name(entry.record.owner, entry.name, entry.bucket_id)
     record = with_history_changed(entry.record, deleted_us=now_us, deleted_by=requester)
-    renaming = rename_head_txn(entry.bucket_id, head, hidden)
+    renaming = rename_history_head_txn(entry.bucket_id, head, hidden)
     return Txn(
         (*renaming.compares, absent(rewind_key)),
         (*renaming.success, Put(keys.bucket(hidden), encode(record))),
     )
 
 
-def discard_writes(deleted: BucketEntry) -> tuple[Operation, ...]:
+def build_discard_history_writes(deleted: BucketEntry) -> tuple[Operation, ...]:
     """Return the writes that turn a deleted bucket's history off, so that the keeper frees it."""
     return (
         Put(deleted.key, encode(with_history_changed(deleted.record, keep_seconds=0))),

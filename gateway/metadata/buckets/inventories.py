@@ -6,15 +6,15 @@ from gateway.metadata.records import Record
 
 PACKED_SIZE_BYTES_MAX = 64 * 1024
 """Limit on a bucket's compressed configurations, because every read of the bucket loads them."""
-_PACKED: CompressedSettingCodec[InventoryRules] = CompressedSettingCodec(
+_CODEC: CompressedSettingCodec[InventoryRules] = CompressedSettingCodec(
     InventoryRules, "inventory configurations", 4 << 20
 )
-pack_inventories = _PACKED.pack
+pack_inventories = _CODEC.pack
 
 
 def unpack_inventories(stored: bytes, bucket: str) -> InventoryRules:
     """Decode a bucket's inventory configurations, sorted by id. Unreadable data gives none."""
-    return _PACKED.unpack(stored, bucket) or ()
+    return _CODEC.unpack(stored, bucket) or ()
 
 
 class InventoryReportFile(Record, frozen=True, kw_only=True):

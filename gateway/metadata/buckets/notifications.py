@@ -3,12 +3,12 @@
 from gateway.domain.notifications import NotificationRules
 from gateway.metadata.buckets.compressed_settings import CompressedSettingCodec
 
-_PACKED: CompressedSettingCodec[NotificationRules] = CompressedSettingCodec(
+_CODEC: CompressedSettingCodec[NotificationRules] = CompressedSettingCodec(
     NotificationRules, "notifications", 4 << 20
 )
-pack_notifications = _PACKED.pack
+pack_notifications = _CODEC.pack
 
 
 def unpack_notifications(stored: bytes, bucket: str) -> NotificationRules:
     """Decode a bucket's notification rules. Unreadable rules send no events."""
-    return _PACKED.unpack(stored, bucket) or ()
+    return _CODEC.unpack(stored, bucket) or ()

@@ -26,12 +26,12 @@ from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import EncryptionEnvelope, ObjectRecord, Record, decode, encode
 from placement.metastore.interface import Put
 
-_PACKED: CompressedSettingCodec[Replication] = CompressedSettingCodec(
+_CODEC: CompressedSettingCodec[Replication] = CompressedSettingCodec(
     Replication, "replication", 4 << 20
 )
-pack_replication = _PACKED.pack
+pack_replication = _CODEC.pack
 _LIFECYCLE_EVENT = "LifecycleExpiration"
-"""Pseudo-header on delete markers created by lifecycle rules. Such markers are never replicated,
+"""Event name prefix of delete markers made by lifecycle rules. Such markers are never replicated,
 not even with existing objects.
 """
 _REPLICATED_ENCRYPTION_KINDS = frozenset(
@@ -44,7 +44,7 @@ replicated. Source: S3 User Guide, "Replicating encrypted objects".
 
 def unpack_replication(stored: bytes, bucket: str) -> Replication | None:
     """Decode a bucket's replication configuration. Return None if it is unset or unreadable."""
-    return _PACKED.unpack(stored, bucket)
+    return _CODEC.unpack(stored, bucket)
 
 
 class ReplicationTask(Record, frozen=True, kw_only=True):
@@ -197,7 +197,7 @@ def _put_task(
     is_amended: bool = False,
 ) -> Put:
     queue = keys.replication_queue_prefix(entry.bucket_id, destination)
-    key = keys.replication(queue, record.order, record.commit_id, is_new=is_new)
+    key = keys.replication_task_key(queue, record.order, record.commit_id, is_new=is_new)
     task = ReplicationTask(
         bucket=entry.name,
         object_key=object_key,

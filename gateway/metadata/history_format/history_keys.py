@@ -4,7 +4,7 @@ from gateway.metadata import keys
 from gateway.metadata.history_format.instants import Instant, decode_instant
 
 PENDING_ID_SIZE_BYTES = 6
-_BUCKET_END = 10
+_BUCKET_PREFIX_SIZE_BYTES = 10
 """The length of a family's name and a bucket's id."""
 
 
@@ -27,7 +27,7 @@ def deleted_version_key(object_key: bytes, instant: Instant, order: int) -> byte
     return deleted_versions_prefix(object_key) + instant.encode() + keys.order_suffix(order)
 
 
-def instant_of_retained(retained_key: bytes) -> Instant:
+def instant_of_retained_key(retained_key: bytes) -> Instant:
     """Return the instant in the key of a past object or a deleted version."""
     start = len(keys.current_key_of_version(retained_key))
     return decode_instant(retained_key[start : start + keys.INSTANT_SIZE_BYTES])
@@ -43,16 +43,18 @@ def pending_prefix(bucket_id: bytes) -> bytes:
 
 
 def pending_key(bucket_id: bytes, instant: Instant, unique: bytes, count: int) -> bytes:
-    """Return the key of one transaction's `count` changes, which can be numbered by key alone."""
+    """Return the key of a transaction's pending changes. It includes `count`, to save reads."""
     return keys.PENDING_CHANGES + bucket_id + instant.encode() + unique + count.to_bytes(2, "big")
 
 
-def count_of_pending(key: bytes) -> int:
+def change_count_of_pending_key(key: bytes) -> int:
     return int.from_bytes(key[-2:], "big")
 
 
-def instant_of_pending(key: bytes) -> Instant:
-    return decode_instant(key[_BUCKET_END : _BUCKET_END + keys.INSTANT_SIZE_BYTES])
+def instant_of_pending_key(key: bytes) -> Instant:
+    return decode_instant(
+        key[_BUCKET_PREFIX_SIZE_BYTES : _BUCKET_PREFIX_SIZE_BYTES + keys.INSTANT_SIZE_BYTES]
+    )
 
 
 def pages_prefix(bucket_id: bytes) -> bytes:
@@ -68,7 +70,7 @@ def page_key(bucket_id: bytes, end_number: int) -> bytes:
 
 
 def end_number_of_page(key: bytes) -> int:
-    return int.from_bytes(key[_BUCKET_END:], "big")
+    return int.from_bytes(key[_BUCKET_PREFIX_SIZE_BYTES:], "big")
 
 
 def head_key(bucket_id: bytes) -> bytes:

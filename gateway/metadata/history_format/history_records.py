@@ -43,7 +43,9 @@ class ChangeKind(IntEnum):
     """A version or delete marker was deleted permanently. It is retained as a deleted version."""
 
 
-CHANGES_OF_CURRENT: Final = frozenset((ChangeKind.PUT, ChangeKind.UPDATE, ChangeKind.DELETE))
+CURRENT_VERSION_CHANGE_KINDS: Final = frozenset(
+    (ChangeKind.PUT, ChangeKind.UPDATE, ChangeKind.DELETE)
+)
 
 
 class Change(Record, frozen=True, kw_only=True):
@@ -79,7 +81,7 @@ class Change(Record, frozen=True, kw_only=True):
 
     @property
     def changes_current_object(self) -> bool:
-        return self.kind in CHANGES_OF_CURRENT
+        return self.kind in CURRENT_VERSION_CHANGE_KINDS
 
     def retained_key(self, bucket_id: bytes) -> bytes | None:
         """Return the key of the past state or deleted version that this change wrote, if any."""
@@ -87,7 +89,7 @@ class Change(Record, frozen=True, kw_only=True):
             return history_keys.past_settings_key(bucket_id, self.instant)
         if not self.key:
             return None
-        object_key = keys.OBJECTS + bucket_id + keys.escape(self.key) + keys.END
+        object_key = keys.OBJECTS + bucket_id + keys.escape(self.key) + keys.KEY_TERMINATOR
         if self.changes_current_object:
             return history_keys.past_object_key(object_key, self.instant)
         if self.kind is ChangeKind.DELETE_VERSION:
@@ -186,7 +188,7 @@ def decode_retained(found: KeyValue) -> ObjectEntry | None:
 
 
 def decode_retained_with_requester(found: KeyValue) -> tuple[ObjectEntry | None, str]:
-    """Return the result of `decode_retained`, and who ended that state or "" if that is unknown."""
+    """Decode a past object or version, and who replaced or deleted it ("" if unknown)."""
     if found.value in (NO_OBJECT, PURGED):
         return None, ""
     record = record_or_placeholder(found.key, found.value)

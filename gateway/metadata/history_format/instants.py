@@ -3,7 +3,7 @@
 import struct
 from typing import NamedTuple
 
-_INSTANT = struct.Struct(">IQ")
+_INSTANT_STRUCT = struct.Struct(">IQ")
 
 
 class Instant(NamedTuple):
@@ -17,11 +17,11 @@ class Instant(NamedTuple):
     time_us: int
 
     def encode(self) -> bytes:
-        return _INSTANT.pack(*self)
+        return _INSTANT_STRUCT.pack(*self)
 
 
 def decode_instant(encoded: bytes) -> Instant:
-    return Instant(*_INSTANT.unpack(encoded))
+    return Instant(*_INSTANT_STRUCT.unpack(encoded))
 
 
 class PointInTime(NamedTuple):

@@ -57,7 +57,7 @@ class RewindScope(Record, frozen=True, kw_only=True):
     def record_prefix(self) -> bytes:
         """The prefix of the current records of the source's objects that the rewind covers."""
         prefix = keys.OBJECTS + self.bucket_id + keys.escape(self.prefix)
-        return prefix + keys.END if self.is_single_key else prefix
+        return prefix + keys.KEY_TERMINATOR if self.is_single_key else prefix
 
     @property
     def is_in_place(self) -> bool:
@@ -75,7 +75,7 @@ class RewindStage(IntEnum):
 
 
 class RewindPass(IntEnum):
-    """Which changes a walk through the history makes. Under a quota, a rewind frees space first."""
+    """The subset of a rewind's work done in one pass. Under a quota, a rewind frees space first."""
 
     ALL = 0
     FREEING = 1
@@ -123,7 +123,7 @@ class RewindCounts(Record, frozen=True, kw_only=True):
 
 
 class SettingsOutcome(Record, frozen=True, kw_only=True):
-    """The names of the settings that a rewind restored, that are still different, and that may be."""
+    """The bucket settings that a rewind restored, left different, or may have left different."""
 
     restored: tuple[str, ...] = ()
     different: tuple[str, ...] = ()

@@ -18,7 +18,7 @@ from gateway.metadata.history_format.history_records import (
 from gateway.metadata.records import BucketRecord, encode
 from placement.metastore.interface import Put
 
-SETTINGS: Final = {
+RECORD_FIELDS_BY_SETTING: Final = {
     "acl": ("acl",),
     "cors": ("cors",),
     "default-retention": ("lock_default",),
@@ -42,16 +42,18 @@ SETTINGS: Final = {
 def differing_settings(one: BucketRecord, other: BucketRecord) -> tuple[str, ...]:
     return tuple(
         name
-        for name, fields in SETTINGS.items()
+        for name, fields in RECORD_FIELDS_BY_SETTING.items()
         if any(getattr(one, field) != getattr(other, field) for field in fields)
     )
 
 
 def with_settings_of(
-    record: BucketRecord, source: BucketRecord, names: tuple[str, ...] = tuple(SETTINGS)
+    record: BucketRecord,
+    source: BucketRecord,
+    names: tuple[str, ...] = tuple(RECORD_FIELDS_BY_SETTING),
 ) -> BucketRecord:
     """Return `record` with the named settings taken from `source`."""
-    fields = [field for name in names for field in SETTINGS[name]]
+    fields = [field for name in names for field in RECORD_FIELDS_BY_SETTING[name]]
     return replace(record, **{field: getattr(source, field) for field in fields})
 
 

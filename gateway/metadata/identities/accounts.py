@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from gateway.domain.identity.access_keys import ACCESS_KEY, ACCESS_KEY_RULE, SECRET
+from gateway.domain.identity.access_keys import ACCESS_KEY_PATTERN, ACCESS_KEY_RULE, SECRET_PATTERN
 from gateway.metadata import keys
 from gateway.metadata.errors import (
     AccountExists,
@@ -52,11 +52,11 @@ The watch normally reports changes within milliseconds. If it is broken or late,
 deleted account are rejected after this time at the latest.
 """
 
-_NAME = re.compile(r"[A-Za-z0-9+=,.@_-]{1,64}")
-_EMAIL = re.compile(r"[^\s@\x00-\x1f]{1,64}@[^\s@\x00-\x1f]{1,189}")
+_NAME_PATTERN = re.compile(r"[A-Za-z0-9+=,.@_-]{1,64}")
+_EMAIL_PATTERN = re.compile(r"[^\s@\x00-\x1f]{1,64}@[^\s@\x00-\x1f]{1,189}")
 _SESSION_CACHE_PREFIX = "token:"
 """Prefix of session tokens in the cache. It cannot clash, because access keys contain no colon."""
-_PAGE = 500
+_PAGE_SIZE = 500
 
 
 class Identity(NamedTuple):
@@ -134,7 +134,7 @@ class Accounts:
         Raises SecretDecryptionFailed.
         """
         identity = self.cached_identity(access_key)
-        if identity is not None or not ACCESS_KEY.fullmatch(access_key):
+        if identity is not None or not ACCESS_KEY_PATTERN.fullmatch(access_key):
             return identity
         generation = self._generation
         read_at = self._clock.monotonic()
@@ -234,7 +234,7 @@ class Accounts:
 
     async def list(self) -> tuple[AccountRecord, ...]:
         """Return all accounts in id order, which puts the root account first."""
-        found = iter_keys_with_prefix(self._metastore, keys.ACCOUNTS, page_keys=_PAGE)
+        found = iter_keys_with_prefix(self._metastore, keys.ACCOUNTS, page_keys=_PAGE_SIZE)
         return tuple([decode(AccountRecord, kv.value) async for kv in found])
 
     async def create(
@@ -398,7 +398,7 @@ class Accounts:
     async def _resolve_id(self, name_or_id: str) -> str:
         if re.fullmatch(r"[0-9]{12}", name_or_id):
             return name_or_id
-        if not _NAME.fullmatch(name_or_id):
+        if not _NAME_PATTERN.fullmatch(name_or_id):
             raise NoSuchAccount(f"no account {name_or_id}")
         (found,) = await self._metastore.get_many([keys.account_name_key(name_or_id)])
         if found is None:
@@ -436,16 +436,16 @@ class Accounts:
 
 
 def _validate_account(name: str, email: str, access_key: str, secret_key: str) -> None:
-    if not _NAME.fullmatch(name) or re.fullmatch(r"[0-9]{12}", name):
+    if not _NAME_PATTERN.fullmatch(name) or re.fullmatch(r"[0-9]{12}", name):
         raise AccountInvalid(
             "an account name must have 1 to 64 characters from A-Z a-z 0-9 + = , . @ _ - and must "
             "not be a 12-digit number"
         )
-    if email and not _EMAIL.fullmatch(email):
+    if email and not _EMAIL_PATTERN.fullmatch(email):
         raise AccountInvalid("the e-mail address is not valid")
-    if not ACCESS_KEY.fullmatch(access_key):
+    if not ACCESS_KEY_PATTERN.fullmatch(access_key):
         raise AccountInvalid(f"an access key must have {ACCESS_KEY_RULE}")
-    if not SECRET.fullmatch(secret_key):
+    if not SECRET_PATTERN.fullmatch(secret_key):
         raise AccountInvalid(
             "a secret key must have 8 to 128 printable ASCII characters and no spaces"
         )

@@ -32,7 +32,7 @@ from placement.metastore.interface import (
     key_unchanged_condition,
 )
 
-_CONTENDED: Final = "the access keys are being changed by other requests; try again"
+_CONTENTION_MESSAGE: Final = "the access keys are being changed by other requests; try again"
 
 
 # Inline policies
@@ -114,8 +114,8 @@ async def attach(
         attached = entity.record.attached
         if reference in attached:
             return None
-        if len(attached) >= iam.ATTACHED_MAX:
-            raise iam.limit_exceeded_error(f"PoliciesPer{kind.title}", iam.ATTACHED_MAX)
+        if len(attached) >= iam.ATTACHED_POLICIES_MAX:
+            raise iam.limit_exceeded_error(f"PoliciesPer{kind.title}", iam.ATTACHED_POLICIES_MAX)
         record = msgspec.structs.replace(entity.record, attached=(*attached, reference))
         if own is None:
             return EntityChange(record)
@@ -215,7 +215,7 @@ def _membership_key(group: IamEntity, user: IamEntity) -> bytes:
     return prefix + user.record.unique_id.encode()
 
 
-async def change_links(
+async def change_policies_and_groups(
     identities: Identities,
     account_id: str,
     kind: EntityKind,
@@ -242,17 +242,19 @@ async def change_links(
         targets: dict[bytes, IamEntity | None] = {}  # by index key; None removes the link
         for arn in (*detach, *attach):
             own, reference = await _resolve_policy(identities, account_id, arn)
-            _set_member(attached, reference, is_member=arn in attach)
+            _add_or_remove_member(attached, reference, is_member=arn in attach)
             if own is not None:
                 targets[_attachment_key(own, entity)] = own if arn in attach else None
         for each in (*leave, *join):
             group = await identities.find(account_id, iam.GROUP, each)
-            _set_member(groups, group.record.unique_id, is_member=each in join)
+            _add_or_remove_member(groups, group.record.unique_id, is_member=each in join)
             targets[_membership_key(group, entity)] = group if each in join else None
-        if len(attached) > iam.MINIO_LINKS_MAX:
-            raise iam.limit_exceeded_error(f"PoliciesPer{kind.title}", iam.MINIO_LINKS_MAX)
-        if len(groups) > iam.MINIO_LINKS_MAX:
-            raise iam.limit_exceeded_error("GroupsPerUser", iam.MINIO_LINKS_MAX)
+        if len(attached) > iam.MINIO_POLICIES_OR_GROUPS_MAX:
+            raise iam.limit_exceeded_error(
+                f"PoliciesPer{kind.title}", iam.MINIO_POLICIES_OR_GROUPS_MAX
+            )
+        if len(groups) > iam.MINIO_POLICIES_OR_GROUPS_MAX:
+            raise iam.limit_exceeded_error("GroupsPerUser", iam.MINIO_POLICIES_OR_GROUPS_MAX)
         record = msgspec.structs.replace(
             entity.record, attached=tuple(attached), groups=tuple(groups)
         )
@@ -269,7 +271,7 @@ async def change_links(
     await identities.change(account_id, kind, name, decide)
 
 
-def _set_member(ordered_set: dict[str, None], member: str, *, is_member: bool) -> None:
+def _add_or_remove_member(ordered_set: dict[str, None], member: str, *, is_member: bool) -> None:
     if is_member:
         ordered_set[member] = None
     else:
@@ -326,7 +328,7 @@ async def create_access_key(
     """
     credentials = identities.credentials
     access_key, secret = given or (credentials.new_access_key(), credentials.new_secret())
-    attempts = identities.transactions.attempts(TooMuchContention(_CONTENDED))
+    attempts = identities.transactions.attempts(TooMuchContention(_CONTENTION_MESSAGE))
     while await attempts.next():
         owner = await find_key_holder(identities, account_id, user)
         known = None if given is None else await _find_existing_key(identities, owner, given)
@@ -379,7 +381,7 @@ async def replace_access_key(
 
     The new key never expires. Raises IamError.
     """
-    attempts = identities.transactions.attempts(TooMuchContention(_CONTENDED))
+    attempts = identities.transactions.attempts(TooMuchContention(_CONTENTION_MESSAGE))
     while await attempts.next():
         owner = await find_key_holder(identities, account_id, user)
         if given.access_key not in owner.record.access_keys:
@@ -396,7 +398,7 @@ async def set_access_key_active(
     identities: Identities, account_id: str, user: str | None, access_key: str, active: bool
 ) -> None:
     """Activate or deactivate an access key or service account. Raises IamError."""
-    attempts = identities.transactions.attempts(TooMuchContention(_CONTENDED))
+    attempts = identities.transactions.attempts(TooMuchContention(_CONTENTION_MESSAGE))
     while await attempts.next():
         owner = await find_key_holder(identities, account_id, user)
         if access_key not in owner.record.access_keys:
@@ -432,7 +434,7 @@ async def delete_access_key(
 ) -> None:
     """Delete an access key or service account of a user or root. Raises IamError."""
     outcome_unknown = False
-    attempts = identities.transactions.attempts(TooMuchContention(_CONTENDED))
+    attempts = identities.transactions.attempts(TooMuchContention(_CONTENTION_MESSAGE))
     while await attempts.next():
         owner = await find_key_holder(identities, account_id, user)
         if access_key not in owner.record.access_keys:

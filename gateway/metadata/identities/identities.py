@@ -31,7 +31,7 @@ from placement.metastore.interface import (
 )
 from placement.metastore.pages import get_all, iter_keys_with_prefix, iter_pages
 
-_PAGE = 500
+_PAGE_SIZE = 500
 
 
 class IamEntity(NamedTuple):
@@ -151,7 +151,7 @@ class Identities:
         if start >= prefix_end(prefix):
             return EntityPage((), None)
         chosen: list[IamEntity] = []
-        async for names in iter_pages(self.metastore, Range(start, prefix_end(prefix), _PAGE)):
+        async for names in iter_pages(self.metastore, Range(start, prefix_end(prefix), _PAGE_SIZE)):
             found = await self.get_entities_by_ids(
                 account_id, [kv.value.decode() for kv in names.kvs]
             )
@@ -338,7 +338,7 @@ class Identities:
 
     async def list_ids_under_prefix(self, prefix: bytes) -> list[str]:
         """Return the ids that follow `prefix` in the metadata keys that start with it."""
-        found = iter_keys_with_prefix(self.metastore, prefix, page_keys=_PAGE, keys_only=True)
+        found = iter_keys_with_prefix(self.metastore, prefix, page_keys=_PAGE_SIZE, keys_only=True)
         return [kv.key[len(prefix) :].decode() async for kv in found]
 
     async def count_keys_with_prefix(self, prefix: bytes) -> int:

@@ -6,7 +6,7 @@ from gateway.domain.identity import iam
 from gateway.metadata import keys
 from gateway.metadata.identities.identities import IamEntity, Identities
 
-_PAGE = 1000
+_PAGE_SIZE = 1000
 
 
 async def entities_with_policy(identities: Identities, policy: IamEntity) -> list[IamEntity]:
@@ -28,7 +28,7 @@ async def list_attachable_entities(identities: Identities, account_id: str) -> l
     for kind in (iam.GROUP, iam.ROLE, iam.USER):
         marker: str | None = ""
         while marker is not None:
-            page = await identities.page(account_id, kind, limit=_PAGE, marker=marker)
+            page = await identities.page(account_id, kind, limit=_PAGE_SIZE, marker=marker)
             found += page.entities
             marker = page.marker
     return found

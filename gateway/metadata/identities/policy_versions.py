@@ -16,7 +16,7 @@ from gateway.metadata.identities import grants
 from gateway.metadata.identities.identities import EntityChange, IamEntity, Identities
 from gateway.metadata.identities.records import IamRecord, PolicyVersionRecord
 
-_Decide = Callable[[IamEntity, PolicyVersions], PolicyVersions]
+_ComputeNewVersions = Callable[[IamEntity, PolicyVersions], PolicyVersions]
 
 
 def versions_of(record: IamRecord) -> PolicyVersions:
@@ -126,7 +126,7 @@ async def delete_version(
 
 
 async def _change_policy_versions(
-    identities: Identities, account_id: str, arn: str, decide: _Decide
+    identities: Identities, account_id: str, arn: str, decide: _ComputeNewVersions
 ) -> None:
     async def with_record(policy: IamEntity) -> EntityChange | None:
         if policy.arn != arn:

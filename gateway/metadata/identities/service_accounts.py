@@ -19,7 +19,7 @@ from gateway.metadata.identities.records import read_records
 from gateway.metadata.records import AccessKeyRecord, ServiceAccountRecord, decode, encode
 from placement.metastore.interface import DeleteRange, Put, Txn, absent, key_unchanged_condition
 
-_CONTENDED: Final = "the service accounts are being changed by other requests; try again"
+_CONTENTION_MESSAGE: Final = "the service accounts are being changed by other requests; try again"
 
 
 class ServiceAccount(NamedTuple):
@@ -58,7 +58,7 @@ async def create_service_account(
 ) -> AccessKeyRecord:
     """Create a service account of a user, or of the root if `user` is None. Raises IamError."""
     outcome_unknown = False
-    attempts = identities.transactions.attempts(TooMuchContention(_CONTENDED))
+    attempts = identities.transactions.attempts(TooMuchContention(_CONTENTION_MESSAGE))
     while await attempts.next():
         parent = await find_key_holder(identities, account_id, user)
         new = new._replace(user_id=parent.user_id)
@@ -111,7 +111,7 @@ async def change_service_account(
     Raises IamError (NoSuchEntity).
     """
     key, maybe_deleted = keys.access_key(access_key), False
-    attempts = identities.transactions.attempts(TooMuchContention(_CONTENDED))
+    attempts = identities.transactions.attempts(TooMuchContention(_CONTENTION_MESSAGE))
     while await attempts.next():
         found = await _read(identities, account_id, access_key)
         if found is None or found[0].user_id != user_id:

@@ -38,7 +38,7 @@ from gateway.metadata.records import (
 )
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions import blob_groups
-from gateway.metadata.transactions.retry import OBJECT_RACES_MAX, UnknownOutcomeGuard
+from gateway.metadata.transactions.retry import OBJECT_CONFLICT_ATTEMPTS_MAX, UnknownOutcomeGuard
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.metadata.transactions.write_windows import find_window_compare
 from placement.errors import OutcomeUnknown
@@ -62,7 +62,7 @@ async def create(metadata: Metadata, bucket: BucketEntry, key: str, record: Uplo
     upload_keys = (upload_key, keys.finished_upload_key(upload_key), keys.garbage(record.upload_id))
     attempts = metadata.transactions.attempts(
         TooMuchContention("the bucket is being changed by other requests; try again"),
-        OBJECT_RACES_MAX,
+        OBJECT_CONFLICT_ATTEMPTS_MAX,
     )
     while await attempts.next():
         _, window = await blob_groups.build_replay_guard_compares(
@@ -165,7 +165,7 @@ def _part_garbage_write(part: PartRecord, now_ms: int) -> Put:
     return Put(keys.garbage(part.data.blob), encode(entry))
 
 
-async def freeze(
+async def begin_completion(
     metadata: Metadata,
     bucket: BucketEntry,
     upload: UploadEntry,

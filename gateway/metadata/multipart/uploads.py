@@ -223,7 +223,9 @@ class UploadListingSource:
                     start, keys.upload(self._bucket.bucket_id, after.key, upload_id) + b"\x00"
                 )
             case PositionAfterKey():
-                start = max(start, prefix_end(uploads + keys.escape(after.key) + keys.END))
+                start = max(
+                    start, prefix_end(uploads + keys.escape(after.key) + keys.KEY_TERMINATOR)
+                )
             case PositionAfterPrefix():
                 start = max(start, prefix_end(uploads + keys.escape(after.prefix)))
             case None:
@@ -326,7 +328,7 @@ async def clean_up_stale_uploads(metastore: Metastore, age_ms: Callable[[UploadE
     Return the number changed. `age_ms` gives the time that an upload has been in its state.
     """
     changed = 0
-    for family in (keys.UPLOADS, keys.FINISHED):
+    for family in (keys.UPLOADS, keys.FINISHED_UPLOADS):
         async for page in _upload_pages(metastore, family):
             for entry in page:
                 change = _cleanup_write(entry, age_ms(entry))
@@ -381,15 +383,15 @@ async def _read_blob_usage(
         bool(queued.kvs)
         or any(_garbage_lists_blob(kv, upload_id, blob) for kv in queued_group.kvs)
         or any(decode_part_entry(kv).record.data.blob == blob for kv in part.kvs)
-        or await _any_object_uses(found_object.kvs, upload_id, blob, table_names)
+        or await _any_object_uses_blob(found_object.kvs, upload_id, blob, table_names)
     )
     if upload is not None and upload.record.state != DONE and not used:
         manifest = upload.record.manifest
         used = manifest is not None and manifest.blob == blob
         if not used and not number:
-            used = await _any_part_uses(metastore, upload_id, blob)
+            used = await _any_part_uses_blob(metastore, upload_id, blob)
     if reference.kvs and not used:
-        used = await _any_copy_uses(metastore, upload_id, blob, table_names)
+        used = await _any_copy_uses_blob(metastore, upload_id, blob, table_names)
     return _BlobUsage(
         used,
         upload.mod_revision if upload is not None else 0,
@@ -413,7 +415,7 @@ def _garbage_lists_blob(queued: KeyValue, upload_id: bytes, blob: bytes) -> bool
     return entry.group == upload_id or any(ref.blob == blob for ref in entry.blobs)
 
 
-async def _any_object_uses(
+async def _any_object_uses_blob(
     found: Iterable[KeyValue | None],
     upload_id: bytes,
     blob: bytes,
@@ -433,7 +435,7 @@ async def _any_object_uses(
     return False
 
 
-async def _any_part_uses(metastore: Metastore, upload_id: bytes, blob: bytes) -> bool:
+async def _any_part_uses_blob(metastore: Metastore, upload_id: bytes, blob: bytes) -> bool:
     async for page in _part_pages(metastore, upload_id):
         for kv in page.kvs:
             if blob in kv.value and decode(PartRecord, kv.value).data.blob == blob:
@@ -441,7 +443,7 @@ async def _any_part_uses(metastore: Metastore, upload_id: bytes, blob: bytes) ->
     return False
 
 
-async def _any_copy_uses(
+async def _any_copy_uses_blob(
     metastore: Metastore, upload_id: UploadId, blob: bytes, table_names: PartTableCheck | None
 ) -> bool:
     """Return whether a record that references the upload's group lists the blob.
@@ -456,7 +458,7 @@ async def _any_copy_uses(
         if not page.kvs:
             return False
         users = await metastore.get_many([kv.key[len(references) :] for kv in page.kvs])
-        if await _any_object_uses(users, upload_id, blob, table_names):
+        if await _any_object_uses_blob(users, upload_id, blob, table_names):
             return True
         if not page.more:
             return False

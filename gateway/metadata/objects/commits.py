@@ -307,7 +307,7 @@ class Commits:
     ) -> TxnOutcome:
         """Run a change in one transaction with the other conditions and writes of its commit."""
         record, replaced = change.record, change.replaced
-        compares = (entry.unchanged_for(write.cause), *change.compares)
+        compares = (entry.unchanged_condition_for(write.cause), *change.compares)
         if write.is_new:
             compares += (blob_groups.group_unclaimed_compare(record.group),)
         elif write.is_copy and state.present is None:
@@ -341,7 +341,7 @@ class Commits:
         is_new = write is not None and write.is_new
         window = None if write is None else find_window_compare(write.preconditions)
         version_keys = [
-            keys.marker(object_key) if record.delete_marker else object_key,
+            keys.delete_marker_key(object_key) if record.delete_marker else object_key,
             keys.version(object_key, record.order),
         ]
         wanted = [*version_keys, keys.garbage(record.group)] if record.group else version_keys
@@ -389,7 +389,7 @@ class Commits:
         the versions.
         """
         if cause is not None and cause.imported is not None:
-            await self._require_room_for_import(entry, state, record)
+            await self._require_no_import_conflict(entry, state, record)
             return record
         replica = None if cause is None else cause.replica
         if replica is not None:
@@ -404,9 +404,9 @@ class Commits:
             above=state.order,
         ):
             return record
-        return self._versions.as_newest(entry, state, record)
+        return self._versions.as_newest_version(entry, state, record)
 
-    async def _require_room_for_import(
+    async def _require_no_import_conflict(
         self, entry: BucketEntry, state: KeyState, record: ObjectRecord
     ) -> None:
         """Raise PreconditionFailed unless an imported version's id and order are both unused.
@@ -490,10 +490,12 @@ class Commits:
             marker = marker or as_imported(self._versions.new_delete_marker(entry), cause.imported)
         else:
             marker = marker or self._versions.new_delete_marker(entry)
-            marker = self._versions.as_newest(entry, state, marker)
+            marker = self._versions.as_newest_version(entry, state, marker)
         marker = await self._with_final_id_and_order(entry, state, marker, cause)
         change = version_txns.add_version(entry, state, marker, cause, self._clock.now_ms())
-        return change.record, Txn((entry.unchanged_for(cause), *change.compares), change.operations)
+        return change.record, Txn(
+            (entry.unchanged_condition_for(cause), *change.compares), change.operations
+        )
 
     async def delete_many(
         self,

@@ -20,11 +20,11 @@ from gateway.metadata.records import ObjectRecord, Record, encode
 from placement.metastore.interface import Put
 
 TEST_EVENT = "TestEvent"
-DELETED = "Delete"
-MARKER_CREATED = "DeleteMarkerCreated"
+DELETE_EVENT = "Delete"
+MARKER_CREATED_EVENT = "DeleteMarkerCreated"
 """The two event names for removing an object."""
-TRANSITION = "LifecycleTransition"
-_REMOVAL_FAMILIES = ("ObjectRemoved", "LifecycleExpiration")
+TRANSITION_EVENT = "LifecycleTransition"
+_REMOVAL_EVENT_FAMILIES = ("ObjectRemoved", "LifecycleExpiration")
 
 
 class FailedReplication(Record, frozen=True, kw_only=True):
@@ -101,17 +101,17 @@ def queue_event(
         etag=etag_text(record),
         version=format_version_id(record.public_version_id) if record.version_id else "",
         request_id=cause.request_id or record.commit_id.hex().upper(),
-        storage_class=record.storage_class if cause.event == TRANSITION else "",
+        storage_class=record.storage_class if cause.event == TRANSITION_EVENT else "",
         replication=replication,
         minio=_minio_details(record, cause.event) if is_minio_arn(rule.arn) else None,
     )
     # A delete uses the commit id of the write that created the version. With clock skew both events
     # can fall in the same millisecond, so their keys need to differ.
-    return _put_event(rule, event, record.commit_id + (b"-" if kind == DELETED else b""))
+    return _put_event(rule, event, record.commit_id + (b"-" if kind == DELETE_EVENT else b""))
 
 
 def _minio_details(record: ObjectRecord, event: str) -> MinioEventDetails:
-    if event.startswith(_REMOVAL_FAMILIES):
+    if event.startswith(_REMOVAL_EVENT_FAMILIES):
         return MinioEventDetails()
     return MinioEventDetails(
         content_type=record.content_type, headers=record.headers, metadata=record.metadata

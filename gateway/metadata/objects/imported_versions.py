@@ -14,7 +14,7 @@ from gateway.domain.imports import (
     ImportMark,
     ImportRequest,
     VersionOrigin,
-    state_digest,
+    tags_and_lock_digest,
     version_origin,
 )
 from gateway.domain.notifications import EventCause
@@ -44,21 +44,23 @@ def as_imported(record: ObjectRecord, request: ImportRequest) -> ObjectRecord:
         version_id=version.version_id,
         order=version.order,
         modified_ms=version.modified_ms,
-        imported=ImportMark(source, _state_of(record), version.has_uuid, source_etag),
+        imported=ImportMark(
+            source, _tags_and_lock_digest_of(record), version.has_uuid, source_etag
+        ),
     )
 
 
 def with_imported_state(record: ObjectRecord) -> ObjectRecord:
     """Return the record of an imported version, noting that its tags and lock are the source's."""
     assert record.imported is not None
-    mark = msgspec.structs.replace(record.imported, state=_state_of(record))
+    mark = msgspec.structs.replace(record.imported, state=_tags_and_lock_digest_of(record))
     return msgspec.structs.replace(record, imported=mark)
 
 
 def require_imported(source: bytes, record: ObjectRecord) -> None:
     """Raise PreconditionFailed unless `source` is the version's origin and no client changed it."""
     mark = record.imported
-    if mark is None or mark.source != source or mark.state != _state_of(record):
+    if mark is None or mark.source != source or mark.state != _tags_and_lock_digest_of(record):
         raise PreconditionFailed(IMPORT_HEADER)
 
 
@@ -78,5 +80,5 @@ def require_supersedable(source: bytes, current: ObjectRecord) -> None:
         raise PreconditionFailed(IMPORT_HEADER)
 
 
-def _state_of(record: ObjectRecord) -> bytes:
-    return state_digest(record.tags, record.retention, record.legal_hold)
+def _tags_and_lock_digest_of(record: ObjectRecord) -> bytes:
+    return tags_and_lock_digest(record.tags, record.retention, record.legal_hold)

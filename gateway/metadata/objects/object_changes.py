@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from gateway.metadata import keys
 from gateway.metadata.entries import etag_text
-from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED
+from gateway.metadata.objects.event_queue import DELETE_EVENT, MARKER_CREATED_EVENT
 from gateway.metadata.records import ObjectRecord
 from gateway.metadata.unreadable import record_or_placeholder
 from placement.errors import RevisionCompacted
@@ -24,7 +24,7 @@ from placement.metastore.interface import (
 )
 from placement.metastore.pages import get_all
 
-FOLLOWERS_MAX: Final = 200
+CHANGE_STREAMS_MAX: Final = 200
 """Maximum number of change streams per process. Each holds one batch of up to about 4 MB."""
 
 
@@ -43,7 +43,7 @@ class ObjectChange(NamedTuple):
 
 
 class TooManyChangeStreams(Exception):
-    """This process already serves `FOLLOWERS_MAX` change streams. Retry or use another gateway."""
+    """This process already serves `CHANGE_STREAMS_MAX` streams. Retry or use another gateway."""
 
 
 class ObjectChanges:
@@ -55,7 +55,7 @@ class ObjectChanges:
 
     @property
     def is_full(self) -> bool:
-        return self._followers >= FOLLOWERS_MAX
+        return self._followers >= CHANGE_STREAMS_MAX
 
     async def follow(self, bucket_id: BucketId | None) -> AsyncGenerator[list[ObjectChange]]:
         """Yield batches of future changes in one bucket, or in all if `bucket_id` is None.
@@ -84,7 +84,9 @@ class ObjectChanges:
     async def _read_delete_markers(self, deletions: list[Event]) -> dict[KeyValue, ObjectRecord]:
         """Return the delete markers that replaced these objects, keyed by each event's `kv`."""
         found: dict[KeyValue, ObjectRecord] = {}
-        newest = await get_all(self._metastore, [keys.marker(each.kv.key) for each in deletions])
+        newest = await get_all(
+            self._metastore, [keys.delete_marker_key(each.kv.key) for each in deletions]
+        )
         for deletion, marker in zip(deletions, newest, strict=True):
             if marker is not None or _had_versions(deletion):
                 marker = await self._marker_at_deletion(deletion, marker)
@@ -100,7 +102,7 @@ class ObjectChanges:
         if newest is not None and newest.mod_revision == revision:
             return newest
         try:
-            key = keys.marker(deletion.kv.key)
+            key = keys.delete_marker_key(deletion.kv.key)
             found = await self._metastore.range(Range(key, revision=revision))
         except RevisionCompacted:
             return None
@@ -120,15 +122,15 @@ def to_object_change(event: Event, marker: ObjectRecord | None = None) -> Object
     )
     record: ObjectRecord | None
     if marker is not None:
-        name, record = f"ObjectRemoved:{MARKER_CREATED}", marker
+        name, record = f"ObjectRemoved:{MARKER_CREATED_EVENT}", marker
     elif event.deleted:
-        name, record = f"ObjectRemoved:{DELETED}", before
+        name, record = f"ObjectRemoved:{DELETE_EVENT}", before
     else:
         record = record_or_placeholder(record_key, event.kv.value)
         if before is not None and _content_identity(before) == _content_identity(record):
             return None
         if before is not None and record.order < before.order:  # a delete exposed an older version
-            name, record = f"ObjectRemoved:{DELETED}", before
+            name, record = f"ObjectRemoved:{DELETE_EVENT}", before
         else:
             name = f"ObjectCreated:{_infer_write_event_type(record)}"
     return ObjectChange(

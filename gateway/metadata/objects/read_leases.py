@@ -27,7 +27,7 @@ REGISTER_AFTER_SECONDS = 6.0
 """How long a read runs before it is registered. This is far below the garbage grace period
 (`ops.keeper.gc.garbage.GRACE_SECONDS`), because the metadata store may be unavailable for a while.
 """
-ROUND_SECONDS = 2.0
+UPDATE_INTERVAL_SECONDS = 2.0
 READ_SECONDS_MAX = 86_400.0
 """Longest time for which a read can keep a deleted object from being collected."""
 LEASE_SECONDS = 120
@@ -116,7 +116,7 @@ class LongReads:
     async def _update_periodically(self) -> None:
         """Update the registered reads periodically until no read is left."""
         while self._reads or self._long or self._lease:
-            await self._clock.sleep(ROUND_SECONDS)
+            await self._clock.sleep(UPDATE_INTERVAL_SECONDS)
             try:
                 await self._sync_long_read_keys()
             except LeaseNotFound:

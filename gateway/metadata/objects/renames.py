@@ -14,7 +14,7 @@ import msgspec
 from gateway.domain.notifications import EventCause
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.objects import versions
-from gateway.metadata.objects.event_queue import DELETED, queue_event
+from gateway.metadata.objects.event_queue import DELETE_EVENT, queue_event
 from gateway.metadata.objects.version_store import VersionStore
 from gateway.metadata.objects.version_txns import add_version
 from gateway.metadata.objects.versions import KeyState
@@ -102,8 +102,8 @@ class Renames:
                 require_readable(found)
                 record = _renamed_record(rename, found.record)
                 if entry.record.versioning:
-                    record = self._versions.as_newest(entry, destination, record)
-                    applied = await self._copy_and_mark(
+                    record = self._versions.as_newest_version(entry, destination, record)
+                    applied = await self._copy_and_add_delete_marker(
                         entry, source, destination, record, rename.cause
                     )
                 else:
@@ -128,18 +128,18 @@ class Renames:
         left = source.object.record
         events = (
             *queue_event(
-                entry, _removal_cause(cause), source.object_key, left, now_ms, kind=DELETED
+                entry, _removal_cause(cause), source.object_key, left, now_ms, kind=DELETE_EVENT
             ),
             *queue_event(entry, cause, destination.object_key, record, now_ms),
         )
         compares = (
-            entry.unchanged_for(cause),
+            entry.unchanged_condition_for(cause),
             key_unchanged_condition(source.object_key, source.object_revision),
             key_unchanged_condition(destination.object_key, destination.object_revision),
         )
         return await self._transactions.run(Txn(compares, writes.operations(events)))
 
-    async def _copy_and_mark(
+    async def _copy_and_add_delete_marker(
         self,
         entry: BucketEntry,
         source: KeyState,
@@ -149,7 +149,9 @@ class Renames:
     ) -> TxnOutcome:
         """Add the record as a version of the destination, and a delete marker to the source."""
         now_ms = self._clock.now_ms()
-        marker = self._versions.as_newest(entry, source, self._versions.new_delete_marker(entry))
+        marker = self._versions.as_newest_version(
+            entry, source, self._versions.new_delete_marker(entry)
+        )
         marked = add_version(entry, source, marker, _removal_cause(cause), now_ms)
         copied = add_version(
             entry, destination, record, cause, now_ms, reduced_width=source.reduced_width
@@ -157,7 +159,7 @@ class Renames:
         self._versions.require_unlocked(marked.replaced)
         self._versions.require_unlocked(copied.replaced)
         txn = Txn(
-            (entry.unchanged_for(cause), *marked.compares, *copied.compares),
+            (entry.unchanged_condition_for(cause), *marked.compares, *copied.compares),
             (*marked.operations, *copied.operations),
         )
         # The source's version is kept, so the object counts twice.

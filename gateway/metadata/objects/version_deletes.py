@@ -74,10 +74,10 @@ class VersionDeletes:
                 results |= {position: error for position in batch if position not in results}
         for position, each in enumerate(deletes):
             if position not in results:
-                results[position] = await self._delete_alone(entry, key, each, cause)
+                results[position] = await self._delete_unbatched(entry, key, each, cause)
         return [results[position] for position in range(len(deletes))]
 
-    async def _delete_alone(
+    async def _delete_unbatched(
         self, entry: BucketEntry, key: str, delete: VersionDelete, cause: EventCause | None
     ) -> VersionDeleteResult:
         try:
@@ -144,7 +144,7 @@ class VersionDeletes:
         self, entry: BucketEntry, object_key: bytes, batch: dict[int, VersionDelete]
     ) -> tuple[BucketEntry, dict[int, ObjectEntry | None]]:
         """Look up the versions of a batch, atomically with their bucket."""
-        current_keys = [object_key, keys.marker(object_key)]
+        current_keys = [object_key, keys.delete_marker_key(object_key)]
         version_keys = [
             keys.version(object_key, order_from_version_id(each.version_id))
             for each in batch.values()

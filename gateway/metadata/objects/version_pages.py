@@ -33,7 +33,7 @@ class BucketVersions:
         if entry.record.versioning:
             self._families = (
                 objects,
-                keys.marker(objects),
+                keys.delete_marker_key(objects),
                 keys.noncurrent_versions_prefix(objects),
             )
 
@@ -72,11 +72,11 @@ class BucketVersions:
         first = family + keys.escape(prefix)
         bound = family + keys.escape(start.key)
         if start.origin is StartMode.AFTER:
-            bound = prefix_end(bound + keys.END)
+            bound = prefix_end(bound + keys.KEY_TERMINATOR)
         elif start.origin is StartMode.PAST:
             bound = prefix_end(bound)
         elif start.below is not None and family.startswith(keys.VERSIONS):
-            bound += keys.END + keys.order_suffix(start.below) + b"\x00"
+            bound += keys.KEY_TERMINATOR + keys.order_suffix(start.below) + b"\x00"
         begin, end = max(first, bound), prefix_end(first)
         # The key's current version is read again and dropped, so leave room for it.
         limit += start.below is not None

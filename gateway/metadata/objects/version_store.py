@@ -95,7 +95,9 @@ class VersionStore:
             random=self._randomness.token(RANDOM_SIZE_BYTES),
         )
 
-    def as_newest(self, entry: BucketEntry, state: KeyState, record: ObjectRecord) -> ObjectRecord:
+    def as_newest_version(
+        self, entry: BucketEntry, state: KeyState, record: ObjectRecord
+    ) -> ObjectRecord:
         """Return the record with a new version id, and an order above the current version's."""
         stamp = self.stamp(entry, state.present)
         return msgspec.structs.replace(record, version_id=stamp.version_id, order=stamp.order)
@@ -139,7 +141,7 @@ class VersionStore:
 
         The id b"" means the null version. Raises NoSuchBucket or BucketBusy.
         """
-        version_keys = [object_key, keys.marker(object_key)]
+        version_keys = [object_key, keys.delete_marker_key(object_key)]
         if len(version_id) == RANDOM_SIZE_BYTES:
             version_id = await self._full_version_id(object_key, version_id)
         if version_id:
@@ -178,7 +180,7 @@ class VersionStore:
         The current version is read again at the end, because a noncurrent one may have been
         promoted during the scan.
         """
-        version_keys = object_key, keys.marker(object_key)
+        version_keys = object_key, keys.delete_marker_key(object_key)
         for kv in await self._metastore.get_many(version_keys):
             if kv is not None:
                 yield kv
@@ -195,7 +197,7 @@ class VersionStore:
         """Return the key's current delete marker, for responses that explain a missing object."""
         if not entry.record.versioning:
             return None
-        marker_key = keys.marker(entry.object_key(key))
+        marker_key = keys.delete_marker_key(entry.object_key(key))
         (found,) = await self._metastore.get_many([marker_key])
         return entry_or_placeholder(marker_key, found)
 
@@ -248,7 +250,10 @@ class VersionStore:
             record, tasks = queue_updated_version(entry, keys.current_key_of_version(key), record)
             writes = (*writes, *tasks)
         txn = Txn(
-            (entry.unchanged_for(cause), key_unchanged_condition(key, version.mod_revision)),
+            (
+                entry.unchanged_condition_for(cause),
+                key_unchanged_condition(key, version.mod_revision),
+            ),
             (Put(key, encode(record)), *writes),
         )
         applied = await self._transactions.run(txn, None, (version,))

@@ -9,7 +9,7 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.replication import queue_new_version
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.objects import versions
-from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED, queue_event
+from gateway.metadata.objects.event_queue import DELETE_EVENT, MARKER_CREATED_EVENT, queue_event
 from gateway.metadata.objects.versions import KeyState
 from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.transactions.blob_groups import build_wide_txn
@@ -40,11 +40,11 @@ def add_version(
     """
     record_key = state.object_key
     record, tasks = queue_new_version(entry, record_key, record, cause)
-    kind = MARKER_CREATED if record.delete_marker else ""
+    kind = MARKER_CREATED_EVENT if record.delete_marker else ""
     events = queue_event(entry, cause, record_key, record, now_ms, kind=kind)
     compares: tuple[Compare, ...] = state.compares
     if state.null is not None:
-        compares += (_unchanged(state.null),)
+        compares += (_version_unchanged_condition(state.null),)
     if record.order > state.order:
         writes = versions.make_current_writes(state, record, encode(record), now_ms)
     else:
@@ -67,8 +67,10 @@ def delete_txn(
     events: list[Operation] = []
     if entry.notifications:
         for each in targets:
-            events += queue_event(entry, cause, each.record_key, each.record, now_ms, kind=DELETED)
-    compares = (entry.unchanged_for(cause), *map(_unchanged, targets))
+            events += queue_event(
+                entry, cause, each.record_key, each.record, now_ms, kind=DELETE_EVENT
+            )
+    compares = (entry.unchanged_condition_for(cause), *map(_version_unchanged_condition, targets))
     return build_wide_txn(compares, versions.remove(targets, now_ms).operations(events))
 
 
@@ -86,13 +88,16 @@ def delete_current_txn(
     `reduced_width` means that `newest` is queued for re-encoding.
     """
     assert state.present is not None
-    events = queue_event(entry, cause, state.object_key, state.present.record, now_ms, kind=DELETED)
+    events = queue_event(
+        entry, cause, state.object_key, state.present.record, now_ms, kind=DELETE_EVENT
+    )
     writes = versions.promote(state, newest, reduced_width=reduced_width, now_ms=now_ms)
-    compares = (entry.unchanged_for(cause), *state.compares)
+    compares = (entry.unchanged_condition_for(cause), *state.compares)
     return Txn(
-        compares if newest is None else (*compares, _unchanged(newest)), writes.operations(events)
+        compares if newest is None else (*compares, _version_unchanged_condition(newest)),
+        writes.operations(events),
     )
 
 
-def _unchanged(version: ObjectEntry) -> Compare:
+def _version_unchanged_condition(version: ObjectEntry) -> Compare:
     return key_unchanged_condition(version.record_key, version.mod_revision)

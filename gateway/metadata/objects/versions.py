@@ -70,7 +70,7 @@ class KeyState(msgspec.Struct, frozen=True, gc=False):
         """Transaction conditions that the key's current object and marker are unchanged."""
         return (
             key_unchanged_condition(self.object_key, self.object_revision),
-            key_unchanged_condition(keys.marker(self.object_key), self.marker_revision),
+            key_unchanged_condition(keys.delete_marker_key(self.object_key), self.marker_revision),
         )
 
 
@@ -78,7 +78,7 @@ def state_keys(object_key: bytes) -> tuple[bytes, ...]:
     """Return the keys to read for `decode_key_state`, followed by the null version's pointer."""
     return (
         object_key,
-        keys.marker(object_key),
+        keys.delete_marker_key(object_key),
         keys.reencode_marker_key(object_key),
         keys.null_version_pointer_key(object_key),
     )
@@ -148,10 +148,10 @@ def make_current_writes(
     null version too.
     """
     writes = WriteSet()
-    target = keys.marker(state.object_key) if record.delete_marker else state.object_key
+    target = keys.delete_marker_key(state.object_key) if record.delete_marker else state.object_key
     writes.put(target, value)
     if record.group_owner:
-        writes.put(keys.reference(record.group, target), b"")
+        writes.put(keys.group_reference_key(record.group, target), b"")
     present = state.present
     if present is not None:
         if present.record_key != target:
@@ -181,7 +181,7 @@ def insert_noncurrent_writes(state: KeyState, record: ObjectRecord) -> tuple[byt
     if not record.delete_marker:
         owner = record.group_owner or state.object_key
         record = msgspec.structs.replace(record, group_owner=owner)
-        writes.put(keys.reference(record.group, target), b"")
+        writes.put(keys.group_reference_key(record.group, target), b"")
     writes.put(target, encode(record))
     return target, writes
 
@@ -197,7 +197,7 @@ def rename(source: KeyState, destination: KeyState, record: ObjectRecord, now_ms
     writes = remove((source.present,), now_ms)
     writes.put(destination.object_key, encode(record))
     if record.group_owner:
-        writes.put(keys.reference(record.group, destination.object_key), b"")
+        writes.put(keys.group_reference_key(record.group, destination.object_key), b"")
     if destination.present is not None:
         _release_group(writes, destination.present, now_ms, successor=record)
     if source.reduced_width:
@@ -239,7 +239,7 @@ def promote(
     successor: ObjectRecord | None = None
     if newest is not None:
         marker = newest.record.delete_marker
-        target = keys.marker(state.object_key) if marker else state.object_key
+        target = keys.delete_marker_key(state.object_key) if marker else state.object_key
         writes.delete(newest.record_key)
         if not newest.record.version_id:
             writes.delete(keys.null_version_pointer_key(state.object_key))
@@ -274,11 +274,11 @@ def _add_version_move_writes(writes: WriteSet, version: ObjectEntry, target: byt
     if not record.delete_marker:
         owner = record.group_owner or version.record_key
         if record.group_owner:
-            writes.delete(keys.reference(record.group, version.record_key))
+            writes.delete(keys.group_reference_key(record.group, version.record_key))
         if owner == target:
             owner = b""
         else:
-            writes.put(keys.reference(record.group, target), b"")
+            writes.put(keys.group_reference_key(record.group, target), b"")
         record = msgspec.structs.replace(record, group_owner=owner)
     writes.put(target, encode(record))
     return record
@@ -301,7 +301,7 @@ def _release_group(
     if record.delete_marker:
         return
     if record.group_owner:
-        writes.delete(keys.reference(record.group, version.record_key))
+        writes.delete(keys.group_reference_key(record.group, version.record_key))
     if successor is None or successor.group != record.group:
         garbage = blob_groups.garbage_write(version.record_key, record, now_ms)
         writes.put(garbage.key, garbage.value)

@@ -26,8 +26,8 @@ from gateway.metadata.rewind.rules import (
     KeyContext,
     RestoreAction,
     decide_copy,
-    decide_in_place,
-    decide_version,
+    decide_deleted_version_restore,
+    decide_in_place_restore,
     usage_growth,
 )
 from gateway.metadata.rewind.writes import without_blocked_acl
@@ -38,8 +38,8 @@ from placement.metastore.interface import KeyValue, Range, RangeResult, prefix_e
 from placement.metastore.pages import get_all, iter_keys
 
 ITEMS_PER_CALL: Final = 28
-"""The most items that one call may take. So many keys fit into one read and usually one transaction."""
-_FIRST_STATES: Final = 4
+"""Maximum number of items planned at once. They fit into one read and usually one transaction."""
+_STATES_IN_FIRST_READ: Final = 4
 _STATES_PER_READ: Final = 500
 
 
@@ -64,7 +64,7 @@ class Restore(NamedTuple):
 
 
 class ItemState(NamedTuple):
-    """An item with what was read. `is_rewound` means that this rewind has changed its key."""
+    """An item's past and current state. `is_rewound` means that this rewind has changed its key."""
 
     item: RestoreItem
     context: KeyContext
@@ -99,7 +99,7 @@ class RestorePlanner:
         self._scope = scope
         self._generation = generation if scope.is_in_place else 0
         self._after_instant = scope.point.instant.encode() + b"\x00"
-        self._selects_deleters = bool(scope.by) and requesters.DELETES not in scope.by
+        self._selects_deleters = bool(scope.by) and requesters.ANY_DELETER not in scope.by
         self._replayed: tuple[object, KeyReplay] | None = None
         """The last replay. Consecutive items are often deleted versions of the same key."""
 
@@ -142,9 +142,11 @@ class RestorePlanner:
         `planned` is the growth of earlier items that the bucket's usage does not include yet.
         """
         if found.deleted is not None:
-            action = decide_version(found.context, found.deleted)
+            action = decide_deleted_version_restore(found.context, found.deleted)
         else:
-            action = (decide_in_place if self._scope.is_in_place else decide_copy)(found.context)
+            action = (decide_in_place_restore if self._scope.is_in_place else decide_copy)(
+                found.context
+            )
         growth = ZERO_USAGE
         if action in WRITING_ACTIONS:
             is_versioned = bool(entry.record.versioning)
@@ -159,7 +161,7 @@ class RestorePlanner:
             return RestoreAction.OVER_QUOTA, ZERO_USAGE
         return action, growth
 
-    def later_changes(self, object_key: bytes) -> tuple[bytes, bytes] | None:
+    def range_of_changes_since_start(self, object_key: bytes) -> tuple[bytes, bytes] | None:
         """Return the range of a key's changes since the rewind began, if those must be kept."""
         if not self._generation:
             return None
@@ -181,7 +183,11 @@ class RestorePlanner:
                 wanted |= dict.fromkeys(_version_keys(item, target))
         records = await self._get_many(list(wanted))
         ranges = [self._first_changes_range(key) for key in sources]
-        ranges += (Range(*each, limit=1) for each in map(self.later_changes, sources) if each)
+        ranges += (
+            Range(*each, limit=1)
+            for each in map(self.range_of_changes_since_start, sources)
+            if each
+        )
         results = await self._metadata.metastore.read(ranges)
         found = []
         for at, item in enumerate(items):
@@ -262,7 +268,7 @@ class RestorePlanner:
             rest = page.kvs
 
     def _is_own_change(self, past: KeyValue) -> bool:
-        is_later = 0 < self._generation <= history_keys.instant_of_retained(past.key).generation
+        is_later = 0 < self._generation <= history_keys.instant_of_retained_key(past.key).generation
         return is_later and decode_retained_with_requester(past)[1] == requesters.REWIND
 
     def _deleted_version(
@@ -276,7 +282,7 @@ class RestorePlanner:
         if self._selects_deleters and deleted.record.changed_by not in ("", *by):
             return None
         places = {}
-        for order in _possible_orders(item):
+        for order in _candidate_version_orders(item):
             key = keys.version(state.object_key, order)
             stored = entry_or_placeholder(key, records.get(key))
             places[order] = state.present if order == state.order else stored
@@ -289,7 +295,7 @@ class RestorePlanner:
         past: ObjectEntry | None,
         deleted: DeletedVersion | None,
     ) -> int:
-        """Return `KeyContext.replica_order`. It matters only for the past current version."""
+        """Return the highest order among deleted versions that a replica may still show."""
         if entry.replication is None or not self._scope.is_in_place:
             return -1
         if deleted is not None and (
@@ -307,7 +313,7 @@ class RestorePlanner:
 
     def _first_changes_range(self, object_key: bytes) -> Range:
         prefix = history_keys.past_objects_prefix(object_key)
-        limit = _FIRST_STATES if self._scope.by else 1
+        limit = _STATES_IN_FIRST_READ if self._scope.by else 1
         return Range(prefix + self._after_instant, prefix_end(prefix), limit)
 
     async def _get_many(self, wanted: Sequence[bytes]) -> dict[bytes, KeyValue]:
@@ -319,7 +325,7 @@ def _version_keys(item: RestoreItem, object_key: bytes) -> list[bytes]:
     _, *wanted = state_keys(object_key)
     if item.deleted_version:
         wanted.append(item.deleted_version)
-        wanted += (keys.version(object_key, order) for order in _possible_orders(item))
+        wanted += (keys.version(object_key, order) for order in _candidate_version_orders(item))
     return wanted
 
 
@@ -327,7 +333,7 @@ def _key_state(object_key: bytes, records: dict[bytes, KeyValue]) -> KeyState:
     return decode_key_state(object_key, [records.get(key) for key in state_keys(object_key)])
 
 
-def _possible_orders(item: RestoreItem) -> tuple[int, int]:
-    """Return a deleted version's order, and the one that it gets if another version has that."""
+def _candidate_version_orders(item: RestoreItem) -> tuple[int, int]:
+    """Return a deleted version's original sort order, and a fallback in case it is taken."""
     order = keys.order_of_version(item.deleted_version)
     return order, abs(order - 1)

@@ -13,7 +13,7 @@ from gateway.domain import requesters
 from gateway.domain.versions import ENABLED, SUSPENDED
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.history_format.setting_changes import (
-    SETTINGS,
+    RECORD_FIELDS_BY_SETTING,
     differing_settings,
     with_settings_of,
 )
@@ -35,9 +35,9 @@ class KeyReplay:
         self.is_unattributed = False
         """Whether `state` depends on a change whose requester may or may not be among `by`."""
         self._by = by
-        self._selects_requesters = set(by) != {requesters.DELETES}
+        self._selects_requesters = set(by) != {requesters.ANY_DELETER}
         self._intended: OrderedDict[Hashable, ObjectEntry | None] = OrderedDict()
-        """Maps the order and the content of each damaged state to the state that should replace it."""
+        """Maps the order and the content of each state to undo to its replacement state."""
         self._unattributed_states: set[Hashable] = set()
         """The order and the content of each state that was reached while `is_unattributed`."""
 
@@ -50,36 +50,38 @@ class KeyReplay:
             self.is_unattributed = True
         if before is not None and isinstance(before.record, UnreadableRecord):
             self.state, self.has_diverged = before, True  # the requester is unknown
-        elif self._is_left_out(before, after, requester):
+        elif self._is_change_undone(before, after, requester):
             self.has_diverged = True
-        elif is_traced and _content_of(after) in self._intended:
-            self.state, self.has_diverged = self._intended[_content_of(after)], True
-        elif _order_of(after) < _order_of(before) < _order_of(self.state):
+        elif is_traced and _content_fingerprint(after) in self._intended:
+            self.state, self.has_diverged = self._intended[_content_fingerprint(after)], True
+        elif _version_order_of(after) < _version_order_of(before) < _version_order_of(self.state):
             pass  # The deleted version was current only because they had deleted a newer one.
-        elif self._uncovers_damage(before, after):
-            self.state, self.has_diverged = self._intended[_order_of(after)], True
+        elif self._makes_undone_state_current(before, after):
+            self.state, self.has_diverged = self._intended[_version_order_of(after)], True
         elif self.has_diverged and before and after and is_update:
             self._apply_update(before, after)
         else:
             self.state, self.has_diverged = after, False
-            if requester and not is_update and not _uncovers(before, after):
+            if requester and not is_update and not _deletes_current_version_by_id(before, after):
                 self.is_unattributed = False
-        if self.state is not previous and self._returns_unattributed(before, after, requester):
+        if self.state is not previous and self._may_revive_unattributed_state(
+            before, after, requester
+        ):
             self.is_unattributed = True
-        is_copy = _content_of(self.state) == _content_of(self.original)
+        is_copy = _content_fingerprint(self.state) == _content_fingerprint(self.original)
         if self.state is not previous and not (requester == requesters.REWIND and is_copy):
             self.original = self.state
-        self._remember(after)
+        self._remember_state(after)
 
-    def _is_left_out(
+    def _is_change_undone(
         self, before: ObjectEntry | None, after: ObjectEntry | None, requester: str
     ) -> bool:
-        is_selected = requesters.DELETES in self._by and requester != requesters.REWIND
+        is_selected = requesters.ANY_DELETER in self._by and requester != requesters.REWIND
         return requester in self._by or (is_selected and _is_delete(before, after))
 
-    def _remember(self, after: ObjectEntry | None) -> None:
+    def _remember_state(self, after: ObjectEntry | None) -> None:
         """Record what is known about the state `after`, in case it becomes current again."""
-        for identity in (_order_of(after), _content_of(after)):
+        for identity in (_version_order_of(after), _content_fingerprint(after)):
             if self.is_unattributed and len(self._unattributed_states) < _REMEMBERED_STATES_MAX:
                 self._unattributed_states.add(identity)
             if self.has_diverged:
@@ -89,25 +91,27 @@ class KeyReplay:
         while len(self._intended) > 2 * _REMEMBERED_STATES_MAX:
             self._intended.popitem(last=False)
 
-    def _returns_unattributed(
+    def _may_revive_unattributed_state(
         self, before: ObjectEntry | None, after: ObjectEntry | None, requester: str
     ) -> bool:
         """Return whether a change may bring back a state that depends on an unknown requester."""
         if requester == requesters.REWIND:
-            identity = _content_of(after)
-        elif _uncovers(before, after):
-            identity = _order_of(after)
+            identity = _content_fingerprint(after)
+        elif _deletes_current_version_by_id(before, after):
+            identity = _version_order_of(after)
         else:
             return False
         known = self._unattributed_states
         return identity in known or len(known) == _REMEMBERED_STATES_MAX
 
-    def _uncovers_damage(self, before: ObjectEntry | None, after: ObjectEntry | None) -> bool:
-        """Return whether deleting a version by its id made a damaged state current again."""
-        deleted, uncovered = _order_of(before), _order_of(after)
-        if not _uncovers(before, after) or uncovered not in self._intended:
+    def _makes_undone_state_current(
+        self, before: ObjectEntry | None, after: ObjectEntry | None
+    ) -> bool:
+        """Return whether deleting a version by id exposed a state that the rewind must undo."""
+        deleted, uncovered = _version_order_of(before), _version_order_of(after)
+        if not _deletes_current_version_by_id(before, after) or uncovered not in self._intended:
             return False
-        return _order_of(self._intended[uncovered]) != deleted
+        return _version_order_of(self._intended[uncovered]) != deleted
 
     def _apply_update(self, before: ObjectEntry, after: ObjectEntry) -> None:
         """Keep someone else's new tags or ACL, if they were meant for the object that is restored."""
@@ -121,21 +125,25 @@ class KeyReplay:
         self.state = replace(self.state, record=replace(self.state.record, **changed))
 
 
-def _order_of(state: ObjectEntry | None) -> int:
+def _version_order_of(state: ObjectEntry | None) -> int:
     return -1 if state is None else state.record.order
 
 
-def _uncovers(before: ObjectEntry | None, after: ObjectEntry | None) -> bool:
+def _deletes_current_version_by_id(before: ObjectEntry | None, after: ObjectEntry | None) -> bool:
     """Return whether a change deleted the current version by its id, leaving what was below it."""
-    return _order_of(before) > max(_order_of(after), 0)
+    return _version_order_of(before) > max(_version_order_of(after), 0)
 
 
 def _is_delete(before: ObjectEntry | None, after: ObjectEntry | None) -> bool:
     """Return whether a change removed the current version, or covered it with a marker."""
-    return after is None or after.record.delete_marker or _order_of(after) < _order_of(before)
+    return (
+        after is None
+        or after.record.delete_marker
+        or _version_order_of(after) < _version_order_of(before)
+    )
 
 
-def _content_of(state: ObjectEntry | None) -> Hashable:
+def _content_fingerprint(state: ObjectEntry | None) -> Hashable:
     if state is None or state.record.delete_marker:
         return None
     return state.record.group, hash((state.record.tags, state.record.acl))
@@ -158,7 +166,9 @@ class SettingsReplay:
 
     def apply(self, before: BucketRecord, after: BucketRecord, requester: str) -> None:
         for name in differing_settings(before, after):
-            value = hash(repr([name, *(getattr(after, field) for field in SETTINGS[name])]))
+            value = hash(
+                repr([name, *(getattr(after, field) for field in RECORD_FIELDS_BY_SETTING[name])])
+            )
             if requester in self._by:
                 self.touched.add(name)
                 self._intended[value] = self.state

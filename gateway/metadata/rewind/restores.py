@@ -29,7 +29,7 @@ from gateway.metadata.rewind.writes import (
     RestoreWrites,
 )
 from gateway.metadata.store import Metadata
-from gateway.metadata.transactions.retry import OBJECT_RACES_MAX
+from gateway.metadata.transactions.retry import OBJECT_CONFLICT_ATTEMPTS_MAX
 from placement.metastore.interface import (
     Compare,
     ComparedKeyProperty,
@@ -39,7 +39,7 @@ from placement.metastore.interface import (
 )
 from placement.runtime.clock import Clock, Randomness
 
-_CAUSE: Final = EventCause("", requester=requesters.REWIND)
+_REWIND_EVENT_CAUSE: Final = EventCause("", requester=requesters.REWIND)
 
 
 class RewindSuperseded(Exception):
@@ -77,7 +77,7 @@ class Restorer:
         """
         done: list[Restore] = []
         attempts = self._metadata.transactions.attempts(
-            TooMuchContention("the objects of a rewind keep changing"), OBJECT_RACES_MAX
+            TooMuchContention("the objects of a rewind keep changing"), OBJECT_CONFLICT_ATTEMPTS_MAX
         )
         while items and await attempts.next():
             if attempts.number:
@@ -97,7 +97,7 @@ class Restorer:
     ) -> tuple[RestoreBatch, list[tuple[ItemState, RestoreAction]], list[RestoreItem]]:
         """Return a transaction, its items and those that did not fit. Add the others to `done`."""
         running = key_unchanged_condition(self._running.key, self._running.mod_revision)
-        batch = RestoreBatch((entry.unchanged_for(_CAUSE), running))
+        batch = RestoreBatch((entry.unchanged_condition_for(_REWIND_EVENT_CAUSE), running))
         builder = RestoreBuilder(entry, self._clock, self._randomness, self._has_reduced_width)
         included: list[tuple[ItemState, RestoreAction]] = []
         waiting: list[RestoreItem] = []
@@ -105,7 +105,7 @@ class Restorer:
             action, growth = self._planner.decide(entry, each, self._pass, batch.growth)
             if each.deleted is not None and action is RestoreAction.VERSION:
                 # The current version may not have been restored, and must not be displaced.
-                is_below = each.deleted.free_order < each.context.state.order
+                is_below = each.deleted.unused_version_order < each.context.state.order
                 action = action if is_below else RestoreAction.KEEP
             if action in WRITING_ACTIONS:
                 if batch.add(self._build_writes(builder, each, action), growth):
@@ -114,7 +114,7 @@ class Restorer:
                     waiting.append(each.item)
             elif action is not RestoreAction.NONE:
                 done.append(each.describe(action))
-            elif (earlier := self._earlier_result(each)) is not None:
+            elif (earlier := self._result_of_earlier_attempt(each)) is not None:
                 done.append(earlier)
         return batch, included, waiting
 
@@ -123,8 +123,8 @@ class Restorer:
     ) -> RestoreWrites:
         context, commit_id = found.context, self._commit_id(found.item, action)
         if found.deleted is not None:
-            return builder.put_back(context, found.deleted, commit_id)
-        later = self._planner.later_changes(context.state.object_key)
+            return builder.restore_deleted_version(context, found.deleted, commit_id)
+        later = self._planner.range_of_changes_since_start(context.state.object_key)
         if later is None:
             return builder.copy(context, commit_id)
         writes = builder.restore(action, context, commit_id)
@@ -139,7 +139,7 @@ class Restorer:
             action.encode() + subject, self._rewind.created_us + self._pass
         )
 
-    def _earlier_result(self, found: ItemState) -> Restore | None:
+    def _result_of_earlier_attempt(self, found: ItemState) -> Restore | None:
         """Return what an earlier attempt in this pass did to an item that needs no change now."""
         item, present = found.item, found.context.state.present
         if found.deleted is None and present is None:

@@ -29,7 +29,7 @@ class RestoreAction(StrEnum):
     OVER_QUOTA = "over_quota"
     DAMAGED = "damaged"
     CONFLICT = "conflict"
-    """Skip a deleted version, because other versions have taken both of its possible places."""
+    """Skip a deleted version, because other versions have its original and fallback sort orders."""
     UNATTRIBUTED = "unattributed"
     """Skip an item in a rewind by requester, because it is unknown who changed it."""
 
@@ -50,23 +50,23 @@ class DeletedVersion(NamedTuple):
     places: Mapping[int, ObjectEntry | None]
 
     @property
-    def free_order(self) -> int:
+    def unused_version_order(self) -> int:
         """The first order that no version has, or -1 if there is none."""
         return next((order for order, found in self.places.items() if found is None), -1)
 
     @property
-    def is_back(self) -> bool:
+    def is_restored(self) -> bool:
         """Whether the version exists again. Another one may have its id, with other content."""
         deleted = self.entry.record
         return any(
             found.record.version_id in (deleted.version_id, self.substitute_id(order))
-            and _content_of(found.record) == _content_of(deleted)
+            and _content_fields(found.record) == _content_fields(deleted)
             for order, found in self.places.items()
             if found is not None
         )
 
     def substitute_id(self, order: int) -> bytes:
-        """Return the id that every rewind gives the version if another one has its own."""
+        """Return a deterministic replacement id, for use if the version's original id is taken."""
         deleted = self.entry.record
         digest = sha256(deleted.version_id + deleted.group).digest()
         return make_version_id(order, digest[:RANDOM_SIZE_BYTES])
@@ -110,7 +110,7 @@ class KeyContext(NamedTuple):
         return bool(deleted.version_id) or not self.has_null_version
 
 
-def decide_in_place(context: KeyContext) -> RestoreAction:
+def decide_in_place_restore(context: KeyContext) -> RestoreAction:
     """Decide how to give a key its past state in its own bucket."""
     action = _compare_with_past(context)
     if context.is_unattributed and action is not RestoreAction.DAMAGED:
@@ -134,7 +134,7 @@ def _compare_with_past(context: KeyContext) -> RestoreAction:
         return RestoreAction.RESTORE
     if is_replica_ahead:
         return RestoreAction.REPLACE
-    has_same_settings = _settings_of(wanted) == _settings_of(current.record)
+    has_same_settings = _tags_acl_and_owner(wanted) == _tags_acl_and_owner(current.record)
     if is_same_write(wanted, current.record):
         return RestoreAction.NONE if has_same_settings else RestoreAction.UPDATE
     # A new version cannot have the old time, so an earlier rewind's copy is as close as it gets.
@@ -157,7 +157,7 @@ def decide_copy(context: KeyContext) -> RestoreAction:
     return RestoreAction.NONE if is_copy else RestoreAction.KEEP
 
 
-def decide_version(context: KeyContext, version: DeletedVersion) -> RestoreAction:
+def decide_deleted_version_restore(context: KeyContext, version: DeletedVersion) -> RestoreAction:
     """Decide whether to put back a version that was deleted after the instant.
 
     A version existed at the instant if it is not newer than the one that was current then.
@@ -165,16 +165,16 @@ def decide_version(context: KeyContext, version: DeletedVersion) -> RestoreActio
     deleted = version.entry.record
     if isinstance(deleted, UnreadableRecord):
         return RestoreAction.DAMAGED
-    if context.past is None or deleted.order > context.past.record.order or version.is_back:
+    if context.past is None or deleted.order > context.past.record.order or version.is_restored:
         return RestoreAction.NONE
     if context.is_unattributed:
         return RestoreAction.UNATTRIBUTED
-    keeps_id = context.is_id_free(deleted) and version.free_order == deleted.order
+    keeps_id = context.is_id_free(deleted) and version.unused_version_order == deleted.order
     if deleted.order == context.past.record.order and (
         context.can_be_current_again or not keeps_id
     ):
         return RestoreAction.NONE  # restoring the current version covers it
-    return RestoreAction.CONFLICT if version.free_order < 0 else RestoreAction.VERSION
+    return RestoreAction.CONFLICT if version.unused_version_order < 0 else RestoreAction.VERSION
 
 
 def usage_growth(
@@ -199,19 +199,19 @@ def _usage_of(version: ObjectEntry | None) -> UsageAmount:
 
 def is_same_write(one: ObjectRecord, other: ObjectRecord) -> bool:
     """Return whether two records stem from one write. Re-encoding changes their blobs."""
-    return (one.version_id, one.order, one.modified_ms, _content_of(one)) == (
+    return (one.version_id, one.order, one.modified_ms, _content_fields(one)) == (
         other.version_id,
         other.order,
         other.modified_ms,
-        _content_of(other),
+        _content_fields(other),
     )
 
 
 def _has_same_content(one: ObjectRecord, other: ObjectRecord) -> bool:
-    return one.group == other.group and _content_of(one) == _content_of(other)
+    return one.group == other.group and _content_fields(one) == _content_fields(other)
 
 
-def _content_of(record: ObjectRecord) -> tuple[object, ...]:
+def _content_fields(record: ObjectRecord) -> tuple[object, ...]:
     return (
         record.size_bytes,
         record.etag,
@@ -223,5 +223,5 @@ def _content_of(record: ObjectRecord) -> tuple[object, ...]:
     )
 
 
-def _settings_of(record: ObjectRecord) -> tuple[object, ...]:
+def _tags_acl_and_owner(record: ObjectRecord) -> tuple[object, ...]:
     return record.tags, record.acl, record.owner

@@ -11,7 +11,10 @@ from gateway.metadata.history_format import history_keys
 from gateway.metadata.history_format.history_records import PastSettings
 from gateway.metadata.history_format.instants import Instant
 from gateway.metadata.history_format.rewind_records import SettingsOutcome
-from gateway.metadata.history_format.setting_changes import SETTINGS, differing_settings
+from gateway.metadata.history_format.setting_changes import (
+    RECORD_FIELDS_BY_SETTING,
+    differing_settings,
+)
 from gateway.metadata.records import BucketRecord, RecordError, decode
 from gateway.metadata.rewind.replay import SettingsReplay, closest_valid_settings
 from placement.metastore.interface import Metastore, Range, prefix_end
@@ -45,7 +48,9 @@ async def plan_settings(
     except RecordError:
         if restore:
             raise
-        return SettingsPlan(current, SettingsOutcome(uncertain=tuple(SETTINGS)), tuple(sorted(by)))
+        return SettingsPlan(
+            current, SettingsOutcome(uncertain=tuple(RECORD_FIELDS_BY_SETTING)), tuple(sorted(by))
+        )
     record = closest_valid_settings(current, replay.state) if restore else current
     different = differing_settings(record, replay.state)
     outcome = SettingsOutcome(
@@ -61,11 +66,11 @@ async def plan_settings(
 
 
 def without_name_bound_settings(record: BucketRecord) -> BucketRecord:
-    """Return settings for another name. The policy names the bucket, and the replica is its own."""
+    """Return the settings without policy and replication, for a bucket with another name."""
     return replace(record, policy=b"", policy_principals=(), replication=b"")
 
 
-def _decode_past(value: bytes, current: BucketRecord) -> PastSettings:
+def _decode_past_settings(value: bytes, current: BucketRecord) -> PastSettings:
     past = decode(PastSettings, value)
     then, now = past.bucket.history, current.history
     if then is not None and now is not None and then.generation < now.renamed_generation:
@@ -81,14 +86,14 @@ async def _replay(
     page = await metastore.range(Range(start + b"\x00", end, limit=1))
     if not page.kvs:
         return SettingsReplay(current, by)
-    previous = _decode_past(page.kvs[0].value, current)
+    previous = _decode_past_settings(page.kvs[0].value, current)
     replay = SettingsReplay(previous.bucket, by)
     if not by:
         return replay
     if page.more:
         rest = Range(page.kvs[0].key + b"\x00", end, _RECORDS_PER_READ)
         async for kv in iter_keys(metastore, rest):
-            following = _decode_past(kv.value, current)
+            following = _decode_past_settings(kv.value, current)
             replay.apply(previous.bucket, following.bucket, previous.changed_by)
             previous = following
     replay.apply(previous.bucket, current, previous.changed_by)

@@ -11,7 +11,7 @@ import msgspec
 
 from gateway.domain import acl
 from gateway.domain.imports import LIFECYCLE_MARKER_HEADERS
-from gateway.domain.notifications import SERVICE, EventCause
+from gateway.domain.notifications import SERVICE_PRINCIPAL, EventCause
 from gateway.domain.object_lock import default_retention
 from gateway.domain.quotas import ZERO_USAGE, UsageAmount
 from gateway.domain.versions import ENABLED, RANDOM_SIZE_BYTES, new_version_stamp
@@ -19,7 +19,7 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.replication import queue_new_version, queue_updated_version
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.objects import versions
-from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED, queue_event
+from gateway.metadata.objects.event_queue import DELETE_EVENT, MARKER_CREATED_EVENT, queue_event
 from gateway.metadata.objects.versions import KeyState
 from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.rewind.rules import DeletedVersion, KeyContext, RestoreAction
@@ -38,15 +38,15 @@ from placement.runtime.clock import Clock, Randomness
 
 _COMPARES_MAX: Final = 120
 """The limit on a transaction's conditions, including the one per key that recording it adds."""
-_SIZE_BYTES_MAX: Final = 300_000
-_CREATED: Final = EventCause("ObjectCreated:Copy", SERVICE, SERVICE)
-_REMOVED: Final = EventCause("ObjectRemoved", SERVICE, SERVICE)
-_TAGGED: Final = EventCause("ObjectTagging:Put", SERVICE, SERVICE)
-_ACL_CHANGED: Final = EventCause("ObjectAcl:Put", SERVICE, SERVICE)
+_TXN_SIZE_BYTES_MAX: Final = 300_000
+_CREATED_EVENT_CAUSE: Final = EventCause("ObjectCreated:Copy", SERVICE_PRINCIPAL, SERVICE_PRINCIPAL)
+_REMOVED_EVENT_CAUSE: Final = EventCause("ObjectRemoved", SERVICE_PRINCIPAL, SERVICE_PRINCIPAL)
+_TAGGED_EVENT_CAUSE: Final = EventCause("ObjectTagging:Put", SERVICE_PRINCIPAL, SERVICE_PRINCIPAL)
+_ACL_CHANGED_EVENT_CAUSE: Final = EventCause("ObjectAcl:Put", SERVICE_PRINCIPAL, SERVICE_PRINCIPAL)
 
 
 class RestoreWrites(NamedTuple):
-    """One key's part of a transaction."""
+    """The transaction conditions and writes that restore one key."""
 
     compares: tuple[Compare, ...]
     operations: tuple[Operation, ...]
@@ -112,26 +112,26 @@ class RestoreBuilder:
             record = msgspec.structs.replace(self._as_new_object(record), version_id=b"", order=0)
         return self._make_current(context.state, context.past, record)
 
-    def put_back(
+    def restore_deleted_version(
         self, context: KeyContext, version: DeletedVersion, commit_id: bytes
     ) -> RestoreWrites:
         """Return the writes that put back a deleted version below the current version.
 
-        It gets a new id if another version has its own.
+        The version gets a new id if its original id is taken.
         """
-        state, deleted, order = context.state, version.entry, version.free_order
+        state, deleted, order = context.state, version.entry, version.unused_version_order
         record = _with_commit_id(deleted, commit_id)
         if order != record.order or not context.is_id_free(record):
             version_id = version.substitute_id(order)
             record = msgspec.structs.replace(
                 record, version_id=version_id, order=order, imported=None
             )
-        record, queued = self._announce(state, record)
+        record, queued = self._queue_event_and_replication(state, record)
         target, writes = versions.insert_noncurrent_writes(state, record)
         if self._has_reduced_width(record):
             writes.put(keys.reencode_marker_key(target), b"")
         return RestoreWrites(
-            (*self._unchanged(state), absent(target), _unchanged_source(deleted)),
+            (*self._key_unchanged_conditions(state), absent(target), _unchanged_source(deleted)),
             writes.operations(queued),
         )
 
@@ -140,29 +140,34 @@ class RestoreBuilder:
     ) -> RestoreWrites:
         if record.group_owner == state.object_key:
             record = msgspec.structs.replace(record, group_owner=b"")
-        record, queued = self._announce(state, record)
+        record, queued = self._queue_event_and_replication(state, record)
         writes = versions.make_current_writes(state, record, encode(record), self._now_ms)
         if self._has_reduced_width(record):
             writes.put(keys.reencode_marker_key(state.object_key), b"")
         ended = versions.replaced_null_version(state, record)
         assert ended is None or not self._entry.record.versioning
-        compares = self._unchanged(state)
+        compares = self._key_unchanged_conditions(state)
         return RestoreWrites(
             compares if source is None else (*compares, _unchanged_source(source)),
             writes.operations(queued),
         )
 
-    def _announce(
+    def _queue_event_and_replication(
         self, state: KeyState, record: ObjectRecord
     ) -> tuple[ObjectRecord, tuple[Put, ...]]:
         """Return a record with its replication status, and its event and replication tasks."""
         entry, key = self._entry, state.object_key
         if not record.delete_marker:
-            record, tasks = queue_new_version(entry, key, record, _CREATED)
-            return record, (*queue_event(entry, _CREATED, key, record, self._now_ms), *tasks)
-        cause = None if record.headers == LIFECYCLE_MARKER_HEADERS else _REMOVED
+            record, tasks = queue_new_version(entry, key, record, _CREATED_EVENT_CAUSE)
+            return record, (
+                *queue_event(entry, _CREATED_EVENT_CAUSE, key, record, self._now_ms),
+                *tasks,
+            )
+        cause = None if record.headers == LIFECYCLE_MARKER_HEADERS else _REMOVED_EVENT_CAUSE
         record, tasks = queue_new_version(entry, key, record, cause)
-        events = queue_event(entry, _REMOVED, key, record, self._now_ms, kind=MARKER_CREATED)
+        events = queue_event(
+            entry, _REMOVED_EVENT_CAUSE, key, record, self._now_ms, kind=MARKER_CREATED_EVENT
+        )
         return record, (*events, *tasks)
 
     def _delete(self, state: KeyState) -> RestoreWrites:
@@ -170,9 +175,14 @@ class RestoreBuilder:
         record = state.present.record
         writes = versions.promote(state, None, reduced_width=False, now_ms=self._now_ms)
         events = queue_event(
-            self._entry, _REMOVED, state.object_key, record, self._now_ms, kind=DELETED
+            self._entry,
+            _REMOVED_EVENT_CAUSE,
+            state.object_key,
+            record,
+            self._now_ms,
+            kind=DELETE_EVENT,
         )
-        return RestoreWrites(self._unchanged(state), writes.operations(events))
+        return RestoreWrites(self._key_unchanged_conditions(state), writes.operations(events))
 
     def _add_marker(self, context: KeyContext, commit_id: bytes) -> RestoreWrites:
         marker = ObjectRecord(
@@ -192,10 +202,12 @@ class RestoreBuilder:
         record = msgspec.structs.replace(
             current, tags=past.tags, acl=past.acl, owner=past.owner, commit_id=commit_id
         )
-        cause = _ACL_CHANGED if past.tags == current.tags else _TAGGED
+        cause = _ACL_CHANGED_EVENT_CAUSE if past.tags == current.tags else _TAGGED_EVENT_CAUSE
         events = queue_event(self._entry, cause, key, record, self._now_ms)
         record, tasks = queue_updated_version(self._entry, key, record)
-        return RestoreWrites(self._unchanged(state), (Put(key, encode(record)), *events, *tasks))
+        return RestoreWrites(
+            self._key_unchanged_conditions(state), (Put(key, encode(record)), *events, *tasks)
+        )
 
     def _as_new_object(self, record: ObjectRecord) -> ObjectRecord:
         """Return a record with the bucket's default lock in place of its own, as in a copy."""
@@ -222,7 +234,7 @@ class RestoreBuilder:
         stamp = new_version_stamp(ENABLED, above=above, now_ns=self._now_ns, random=random)
         return msgspec.structs.replace(record, version_id=stamp.version_id, order=stamp.order)
 
-    def _unchanged(self, state: KeyState) -> tuple[Compare, ...]:
+    def _key_unchanged_conditions(self, state: KeyState) -> tuple[Compare, ...]:
         return state.compares if self._entry.record.versioning else state.compares[:1]
 
 
@@ -262,7 +274,7 @@ class RestoreBatch:
         if self.count and (
             self.count >= blob_groups.RECORDED_KEYS_PER_TXN_MAX
             or len(self._compares) + len(writes.compares) + self.count >= _COMPARES_MAX
-            or self._size_bytes + size_bytes > _SIZE_BYTES_MAX
+            or self._size_bytes + size_bytes > _TXN_SIZE_BYTES_MAX
             or any(self._operations.get(key, each) != each for key, each in operations.items())
         ):
             return False

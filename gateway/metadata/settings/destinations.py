@@ -9,7 +9,7 @@ from gateway.domain.broker_addresses import (
     parse_broker_address,
     parse_broker_credentials,
 )
-from gateway.domain.notifications import DESTINATION_NAME
+from gateway.domain.notifications import DESTINATION_NAME_PATTERN
 from gateway.metadata import keys
 from gateway.metadata.errors import DestinationExists, DestinationInvalid, NoSuchDestination
 from gateway.metadata.identities.credentials import CredentialFactory
@@ -20,7 +20,7 @@ from placement.metastore.interface import DeleteRange, Metastore, Txn, prefix_en
 from placement.metastore.pages import iter_pages_with_prefix
 
 DESTINATIONS_MAX: Final = 100
-_HEADER: Final = re.compile(r"[\x21-\x7e][\x20-\x7e]{0,4095}")
+_AUTHORIZATION_HEADER_PATTERN: Final = re.compile(r"[\x21-\x7e][\x20-\x7e]{0,4095}")
 _EVENTS_PER_DELETE: Final = 5000
 
 
@@ -53,7 +53,7 @@ class Destinations(NamedRecords[DestinationRecord]):
         With `replace`, an existing destination is overwritten and its queued events go to the new
         address.
         """
-        if DESTINATION_NAME.fullmatch(name) is None:
+        if DESTINATION_NAME_PATTERN.fullmatch(name) is None:
             raise DestinationInvalid(
                 "a name must have 1 to 80 letters, digits, dashes and underscores"
             )
@@ -106,7 +106,7 @@ def _validate_address(url: str, authorization: str) -> None:
             f"{url!r} is not an address of a webhook (http, https) or a broker"
             " (kafka, nats, amqp, redis, mqtt)"
         )
-    if authorization and _HEADER.fullmatch(authorization) is None:
+    if authorization and _AUTHORIZATION_HEADER_PATTERN.fullmatch(authorization) is None:
         raise DestinationInvalid(
             "the Authorization header or credentials must be one line of ASCII"
         )

@@ -32,7 +32,7 @@ from placement.runtime.clock import Clock, Randomness
 
 K = TypeVar("K")
 
-UNPUBLISHED_MAX: Final = 4096
+UNCOUNTED_WRITES_MAX: Final = 4096
 """Maximum number of writes tracked individually until the keeper includes them in the usage.
 
 Older writes are merged, which only makes them count against the quota for longer.
@@ -99,7 +99,7 @@ class Quotas:
             _update_quota(self.buckets, key[len(keys.BUCKET_QUOTAS) :], value)
         elif key.startswith(keys.ACCOUNT_QUOTAS):
             _update_quota(self.accounts, key[len(keys.ACCOUNT_QUOTAS) :].decode(), value)
-        elif key == keys.GARBAGE_WAITING:
+        elif key == keys.GARBAGE_COUNT:
             empty = GarbageCountRecord(entries=0, revision=0)
             self._transactions.backlog.publish(
                 empty if value is None else decode(GarbageCountRecord, value)
@@ -215,7 +215,7 @@ class Quotas:
             return
         self._add_usage(bucket_id, owner, done)
         usage.unpublished.append((revision, done))
-        if len(usage.unpublished) > UNPUBLISHED_MAX:
+        if len(usage.unpublished) > UNCOUNTED_WRITES_MAX:
             _, oldest = usage.unpublished.popleft()
             later, next_one = usage.unpublished.popleft()
             usage.unpublished.appendleft((later, oldest.plus(next_one)))

@@ -4,7 +4,7 @@ import re
 from typing import Final
 from urllib.parse import urlsplit
 
-from gateway.domain.replication import REMOTE_NAME
+from gateway.domain.replication import REMOTE_NAME_PATTERN
 from gateway.metadata import keys
 from gateway.metadata.errors import MetadataError
 from gateway.metadata.identities.credentials import CredentialFactory
@@ -15,10 +15,10 @@ from placement.metastore.interface import Metastore
 
 REMOTES_MAX: Final = 100
 REGION_DEFAULT: Final = "us-east-1"
-_REGION: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
-_ACCESS_KEY: Final = re.compile(r"[!-+\--~]{1,128}")
+_REGION_PATTERN: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
+_ACCESS_KEY_PATTERN: Final = re.compile(r"[!-+\--~]{1,128}")
 """Visible ASCII except the comma, which would end the key in an Authorization header."""
-_SECRET: Final = re.compile(r"[!-~]{1,256}")
+_SECRET_PATTERN: Final = re.compile(r"[!-~]{1,256}")
 
 
 class RemoteInvalid(MetadataError):
@@ -76,13 +76,16 @@ class Remotes(NamedRecords[RemoteRecord]):
         With `replace`, an existing remote is overwritten and its queued versions go to the new
         address.
         """
-        if REMOTE_NAME.fullmatch(name) is None:
+        if REMOTE_NAME_PATTERN.fullmatch(name) is None:
             raise RemoteInvalid("a name must have 1 to 80 letters, digits, dashes and underscores")
-        if _REGION.fullmatch(region) is None:
+        if _REGION_PATTERN.fullmatch(region) is None:
             raise RemoteInvalid(
                 "a region must have 1 to 64 letters, digits, dashes and underscores"
             )
-        if _ACCESS_KEY.fullmatch(access_key) is None or _SECRET.fullmatch(secret_key) is None:
+        if (
+            _ACCESS_KEY_PATTERN.fullmatch(access_key) is None
+            or _SECRET_PATTERN.fullmatch(secret_key) is None
+        ):
             raise RemoteInvalid(
                 "the access key and secret key must be visible ASCII without spaces"
             )

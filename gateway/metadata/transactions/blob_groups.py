@@ -83,7 +83,7 @@ def release_blob_group_writes(
     """Return the writes that queue a record's blob group as garbage and drop its reference."""
     garbage = garbage_write(record_key, record, now_ms)
     if record.group_owner:
-        return (garbage, DeleteRange(keys.reference(record.group, record_key)))
+        return (garbage, DeleteRange(keys.group_reference_key(record.group, record_key)))
     return (garbage,)
 
 
@@ -97,7 +97,7 @@ def replace_record_writes(
     """Return the writes that replace `previous` with `record`, whose encoding is `value`."""
     operations: list[Operation] = [Put(record_key, value)]
     if record.group_owner:
-        operations.append(Put(keys.reference(record.group, record_key), b""))
+        operations.append(Put(keys.group_reference_key(record.group, record_key), b""))
     if previous is not None and previous.group != record.group:
         operations.extend(release_blob_group_writes(record_key, previous, now_ms))
     return tuple(operations)
@@ -241,7 +241,7 @@ async def build_replay_guard_compares(
     require that key to be unchanged and the window to be open.
     """
     queued, opened = await metastore.read(
-        [Range(garbage), Range(keys.WINDOWS, prefix_end(keys.WINDOWS), keys_only=True)]
+        [Range(garbage), Range(keys.WRITE_WINDOWS, prefix_end(keys.WRITE_WINDOWS), keys_only=True)]
     )
     return (
         key_unchanged_condition(garbage, queued.kvs[0].mod_revision if queued.kvs else 0),

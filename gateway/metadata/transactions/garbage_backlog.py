@@ -15,7 +15,7 @@ from gateway.metadata.limit_records import GarbageCountRecord
 from placement.metastore.interface import Operation, Put, Txn
 from placement.runtime.clock import Clock
 
-UNPUBLISHED_MAX = 4096
+UNCOUNTED_TRANSACTIONS_MAX = 4096
 """Maximum number of transactions tracked individually until the keeper counts their garbage.
 
 Older ones are merged, which only keeps them in the backlog estimate for longer.
@@ -99,7 +99,7 @@ class GarbageBacklog:
             return
         self._own += entries
         self._unpublished.append((revision, entries))
-        if len(self._unpublished) > UNPUBLISHED_MAX:
+        if len(self._unpublished) > UNCOUNTED_TRANSACTIONS_MAX:
             _, oldest = self._unpublished.popleft()
             later, next_one = self._unpublished.popleft()
             self._unpublished.appendleft((later, oldest + next_one))

@@ -25,8 +25,8 @@ from placement.metastore.interface import Metastore, Put, Txn
 from placement.runtime.attempts import Attempts
 from placement.runtime.clock import Clock, Randomness
 
-UNKNOWN_TRIES = 5
-UNKNOWN_SECONDS_MAX = 20.0
+UNKNOWN_OUTCOME_ATTEMPTS_MAX = 5
+UNKNOWN_OUTCOME_TIMEOUT_SECONDS = 20.0
 """Time after which a transaction with an unknown outcome is no longer retried.
 
 Retries are meant for responses lost with a connection. If the store does not respond at all, each
@@ -35,10 +35,10 @@ do not count, because a crashed store returns within seconds and can then report
 Otherwise the client would retry and conflict with its own write.
 """
 PAUSE_SECONDS_MAX = 0.5
-RACES_MAX = 20
-"""Number of races that a change to a bucket, an identity or a setting may lose."""
-OBJECT_RACES_MAX = 40
-"""Number of races that a commit of objects may lose. Many clients may write to one key."""
+CONFLICT_ATTEMPTS_MAX = 20
+"""Maximum attempts to change a bucket, an identity or a setting when concurrent writes conflict."""
+OBJECT_CONFLICT_ATTEMPTS_MAX = 40
+"""Maximum attempts to commit an object when writes conflict. Many clients may write to one key."""
 
 
 class TxnOutcome(msgspec.Struct, frozen=True, gc=False):
@@ -101,7 +101,7 @@ def _is_permanent(error: Exception) -> bool:
     missing request to repair a drive (a damage mark), which can be written again.
     """
     if isinstance(error, CommitPreconditionFailed):
-        return not error.key.startswith(keys.DAMAGE)
+        return not error.key.startswith(keys.DAMAGE_MARKS)
     return isinstance(error, NoSuchBucket | BlobGroupReclaimed)
 
 
@@ -168,7 +168,7 @@ class Transactions:
         unknown: OutcomeUnknown | None = None
         began = self._clock.monotonic()
         tries = pauses = 0
-        while tries < UNKNOWN_TRIES:
+        while tries < UNKNOWN_OUTCOME_ATTEMPTS_MAX:
             try:
                 if unknown is not None:
                     await self._write_required_damage_marks(txn)
@@ -189,7 +189,7 @@ class Transactions:
             else:
                 succeeded = result.succeeded
                 return TxnOutcome(succeeded, succeeded or unknown is None, result.revision)
-            if self._clock.monotonic() - began >= UNKNOWN_SECONDS_MAX:
+            if self._clock.monotonic() - began >= UNKNOWN_OUTCOME_TIMEOUT_SECONDS:
                 break
             await self.back_off(pauses, first_seconds=0.05)
             pauses += 1
@@ -204,22 +204,22 @@ class Transactions:
         The keeper may have removed a mark that the gateway remembers. The retry would then fail
         without proving that the lost attempt cannot succeed, and the client would get an error.
         """
-        marks = [each.key for each in txn.compares if each.key.startswith(keys.DAMAGE)]
+        marks = [each.key for each in txn.compares if each.key.startswith(keys.DAMAGE_MARKS)]
         if marks:
             await self._metastore.txn(
                 Txn((), tuple(Put(mark, keys.DAMAGE_MARK_VALUE) for mark in marks))
             )
 
-    def attempts(self, error: Exception, limit: int = RACES_MAX) -> Attempts:
-        """Return the attempts of a loop that reads again, and backs off, after a lost race."""
+    def attempts(self, error: Exception, limit: int = CONFLICT_ATTEMPTS_MAX) -> Attempts:
+        """Return a retry iterator with backoff, which raises `error` after `limit` attempts."""
         return Attempts(error, limit, self.back_off)
 
     def object_attempts(self, operation: str, *, conditional: bool = False) -> Attempts:
-        """Return the attempts of a commit of objects or parts. `operation` names it in the error."""
+        """Return a retry iterator for object or part commits. `operation` names it in the error."""
         kind = ConditionalConflict if conditional else TooMuchContention
         name = f"conditional {operation}" if conditional else operation
         error = kind(f"a {name} conflicted with too many concurrent writes")
-        return Attempts(error, OBJECT_RACES_MAX, self.back_off)
+        return Attempts(error, OBJECT_CONFLICT_ATTEMPTS_MAX, self.back_off)
 
     async def back_off(self, attempt: int, *, first_seconds: float = 0.001) -> None:
         """Sleep after failed attempt `attempt` (from 0), with exponential backoff and jitter."""

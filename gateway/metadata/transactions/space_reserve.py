@@ -6,4 +6,4 @@ from gateway.metadata import keys
 from placement.metastore.interface import DeleteRange
 
 USE_RESERVE: Final = DeleteRange(keys.PARTS)
-"""Deletes a data key that never exists. etcd then lends half of its reserve, and `serve` all of it."""
+"""A no-op delete that lets its transaction use reserved space: half in etcd, all under `serve`."""

@@ -26,14 +26,14 @@ def window_compare(open_windows: Collection[int]) -> Compare:
     """
     if not open_windows:
         return _INITIAL_WINDOW
-    return exists(keys.window(max(open_windows)))
+    return exists(keys.write_window_key(max(open_windows)))
 
 
 def is_open(window: Compare, open_windows: Collection[int]) -> bool:
     """Return whether the write window that a transaction condition requires is still open."""
     if not open_windows:
         return window == _INITIAL_WINDOW
-    return window in {exists(keys.window(number)) for number in open_windows}
+    return window in {exists(keys.write_window_key(number)) for number in open_windows}
 
 
 def find_window_compare(compares: Iterable[Compare]) -> Compare | None:
@@ -42,7 +42,7 @@ def find_window_compare(compares: Iterable[Compare]) -> Compare | None:
 
 
 def is_window_compare(compare: Compare) -> bool:
-    return compare.key == keys.WINDOWED or compare.key.startswith(keys.WINDOWS)
+    return compare.key == keys.WRITE_WINDOWS_STARTED or compare.key.startswith(keys.WRITE_WINDOWS)
 
 
-_INITIAL_WINDOW = absent(keys.WINDOWED)
+_INITIAL_WINDOW = absent(keys.WRITE_WINDOWS_STARTED)

@@ -5,7 +5,7 @@ from functools import partial
 
 from gateway.authorization import access_denied, get_authorizer, require_bucketless_action
 from gateway.context import Context
-from gateway.domain.access import ENFORCED, OWNERSHIPS
+from gateway.domain.access import BUCKET_OWNER_ENFORCED, OWNERSHIPS
 from gateway.domain.replication import REPLICA_HEADER
 from gateway.domain.tags import BUCKET_TAGS_MAX, Tags, check_tags
 from gateway.metadata.buckets.buckets import OwnedBucket, OwnedBuckets
@@ -28,18 +28,18 @@ from gateway.s3.headers import format_modified_time, parse_digits
 from gateway.s3.message import BUCKET_REGION, Principal, S3Request, S3Response
 from gateway.s3.xml import XML_HEADERS, element, xml_response
 
-_CREATE = "s3:CreateBucket"
-_OWNERSHIP = "x-amz-object-ownership"
-PRIVATE = "private"
+_CREATE_BUCKET_ACTION = "s3:CreateBucket"
+_OWNERSHIP_HEADER = "x-amz-object-ownership"
+PRIVATE_ACL = "private"
 LEGACY_REGION = "us-east-1"
 """The region that has no LocationConstraint, and where re-creating your own bucket succeeds."""
 BUCKETS_PER_PAGE_MAX = 10_000
 _BUCKETS_FILTERED_AT_ONCE = 200
-_OBJECT_LOCK = "x-amz-bucket-object-lock-enabled"
-_NAMESPACE = "x-amz-bucket-namespace"
-_BUCKET_ARN = "x-amz-bucket-arn"
+_OBJECT_LOCK_HEADER = "x-amz-bucket-object-lock-enabled"
+_NAMESPACE_HEADER = "x-amz-bucket-namespace"
+_BUCKET_ARN_HEADER = "x-amz-bucket-arn"
 USAGE_HEADER = "x-ostraka-usage"
-"""The request header that makes HeadBucket return the following three headers."""
+"""The request header that makes HeadBucket report object count, size and history retention."""
 OBJECTS_HEADER = "x-ostraka-object-count"
 SIZE_HEADER = "x-ostraka-bytes-used"
 HISTORY_HEADER = "x-ostraka-history-seconds"
@@ -116,13 +116,17 @@ async def _create_bucket(context: Context, request: S3Request) -> S3Response:
     bucket, principal = get_bucket_name(request), get_principal(request)
     if not is_bucket_name(bucket):
         raise S3Error(ErrorCode.INVALID_BUCKET_NAME, details={"BucketName": bucket})
-    ownership = request.headers.get(_OWNERSHIP)
+    ownership = request.headers.get(_OWNERSHIP_HEADER)
     if ownership is not None and ownership not in OWNERSHIPS:
         raise invalid_argument(
-            _OWNERSHIP, ownership, f"Invalid x-amz-object-ownership header: {ownership}"
+            _OWNERSHIP_HEADER, ownership, f"Invalid x-amz-object-ownership header: {ownership}"
         )
     requested_acl = parse_acl_headers(request.headers)
-    if ownership == ENFORCED and requested_acl is not None and requested_acl.canned != PRIVATE:
+    if (
+        ownership == BUCKET_OWNER_ENFORCED
+        and requested_acl is not None
+        and requested_acl.canned != PRIVATE_ACL
+    ):
         raise S3Error(ErrorCode.INVALID_BUCKET_ACL_WITH_OWNERSHIP)
     configuration = parse_create_bucket(request.document)
     if configuration.unsupported:
@@ -130,10 +134,10 @@ async def _create_bucket(context: Context, request: S3Request) -> S3Response:
             ErrorCode.NOT_IMPLEMENTED, details={"Element": ",".join(configuration.unsupported)}
         )
     tags = check_tags(configuration.tags, count_max=BUCKET_TAGS_MAX)
-    object_lock = request.headers.get(_OBJECT_LOCK, "").lower() == "true"
-    is_regional = request.headers.get(_NAMESPACE) == "account-regional"
+    object_lock = request.headers.get(_OBJECT_LOCK_HEADER, "").lower() == "true"
+    is_regional = request.headers.get(_NAMESPACE_HEADER) == "account-regional"
 
-    require_bucketless_action(principal, _CREATE)
+    require_bucketless_action(principal, _CREATE_BUCKET_ACTION)
     if not context.any_region:
         _check_location(configuration.location_constraint, context.region)
     for action in _additional_required_actions(tags, requested_acl, ownership, object_lock):
@@ -165,7 +169,7 @@ async def _create_bucket(context: Context, request: S3Request) -> S3Response:
             # AWS would reset the ACL here, but CreateBucket must not change who can access an
             # existing bucket.
             raise S3Error(ErrorCode.BUCKET_ALREADY_EXISTS, details={"BucketName": bucket}) from None
-    return S3Response(200, [("Location", f"/{bucket}"), (_BUCKET_ARN, _arn(bucket))])
+    return S3Response(200, [("Location", f"/{bucket}"), (_BUCKET_ARN_HEADER, _arn(bucket))])
 
 
 def _additional_required_actions(
@@ -177,7 +181,7 @@ def _additional_required_actions(
     """
     if tags:
         yield "s3:TagResource"
-    if acl is not None and acl.canned != PRIVATE:
+    if acl is not None and acl.canned != PRIVATE_ACL:
         yield "s3:PutBucketAcl"
     if ownership:
         yield "s3:PutBucketOwnershipControls"
@@ -222,7 +226,7 @@ async def head_bucket(
         raise
     headers = [
         (BUCKET_REGION, entry.record.region),
-        (_BUCKET_ARN, _arn(entry.name)),
+        (_BUCKET_ARN_HEADER, _arn(entry.name)),
         ("x-amz-access-point-alias", "false"),
         (REPLICA_HEADER, "known"),  # tells other Ostraka stores that replicas keep version IDs
         *XML_HEADERS,
@@ -259,7 +263,7 @@ OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="CreateBucket",
         match=RouteMatch("PUT", ResourceKind.BUCKET),
-        permission=_CREATE,
+        permission=_CREATE_BUCKET_ACTION,
         handle=_create_bucket,
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
         authorize_after_body=True,

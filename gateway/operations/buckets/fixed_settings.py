@@ -36,11 +36,15 @@ async def _put(context: Context, request: S3Request, feature: str) -> None:
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, f"{feature} is not implemented by this server.")
 
 
-_PAYMENT = BucketSetting("requestPayment")
-_ABAC = BucketSetting("abac")
+_REQUEST_PAYMENT_SETTING = BucketSetting("requestPayment")
+_ABAC_SETTING = BucketSetting("abac")
 OPERATIONS: tuple[Operation, ...] = (
-    _PAYMENT.get("GetBucketRequestPayment", "s3:GetBucketRequestPayment", _render_request_payment),
-    _PAYMENT.put("PutBucketRequestPayment", "s3:PutBucketRequestPayment", _put_payer),
-    _ABAC.get("GetBucketAbac", "s3:GetBucketAbac", _render_abac),
-    _ABAC.put("PutBucketAbac", "s3:PutBucketAbac", _put_abac),
+    _REQUEST_PAYMENT_SETTING.get(
+        "GetBucketRequestPayment", "s3:GetBucketRequestPayment", _render_request_payment
+    ),
+    _REQUEST_PAYMENT_SETTING.put(
+        "PutBucketRequestPayment", "s3:PutBucketRequestPayment", _put_payer
+    ),
+    _ABAC_SETTING.get("GetBucketAbac", "s3:GetBucketAbac", _render_abac),
+    _ABAC_SETTING.put("PutBucketAbac", "s3:PutBucketAbac", _put_abac),
 )

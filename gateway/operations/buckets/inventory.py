@@ -33,8 +33,8 @@ from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import boolean_element, element, xml_response
 
 CONFIGURATIONS_MAX: Final = 1000
-PAGE_CONFIGURATIONS: Final = 100
-_FIELDS: Final = frozenset(OPTIONAL_FIELDS)
+CONFIGURATIONS_PER_PAGE: Final = 100
+_OPTIONAL_REPORT_FIELDS: Final = frozenset(OPTIONAL_FIELDS)
 
 
 def _configuration_id(request: S3Request) -> str:
@@ -45,7 +45,9 @@ def _configuration_id(request: S3Request) -> str:
 
 
 async def _put(context: Context, request: S3Request) -> S3Response:
-    rule = InventoryRule(**parse_inventory(request.document, _configuration_id(request), _FIELDS))
+    rule = InventoryRule(
+        **parse_inventory(request.document, _configuration_id(request), _OPTIONAL_REPORT_FIELDS)
+    )
     entry = await find_bucket(context, request)
     destination = await _read_destination_bucket(context, entry.record.owner, rule)
     key = f"{reports_prefix(rule, entry.name)}/"
@@ -121,7 +123,7 @@ async def _list(context: Context, request: S3Request) -> S3Response:
     token = request.query.get("continuation-token", "")
     after = decode_token(token)
     rules = [rule for rule in await _read_rules(context, request) if rule.id > after]
-    page, is_truncated = rules[:PAGE_CONFIGURATIONS], len(rules) > PAGE_CONFIGURATIONS
+    page, is_truncated = rules[:CONFIGURATIONS_PER_PAGE], len(rules) > CONFIGURATIONS_PER_PAGE
     elements = [element("ContinuationToken", token)] if token else []
     for rule in page:
         inside = "".join(inventory_elements(msgspec.structs.asdict(rule)))

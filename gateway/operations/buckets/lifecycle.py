@@ -5,7 +5,11 @@ import msgspec
 from gateway.context import Context
 from gateway.domain.lifecycle import LifecycleRule, Transition
 from gateway.domain.storage_classes import TRANSITION_ORDER, unsupported_reason
-from gateway.domain.transitions import ALL_CLASSES, MINIMUMS, find_transition_error
+from gateway.domain.transitions import (
+    MINIMUM_SIZE_FOR_ALL_CLASSES,
+    MINIMUM_SIZE_MODES,
+    find_transition_error,
+)
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.metadata.entries import BucketEntry
 from gateway.operation import Operation
@@ -79,7 +83,7 @@ def _check_storage_class(context: Context, name: str) -> None:
 async def _put(context: Context, request: S3Request) -> S3Response:
     document = required_document(request)
     minimum = request.headers.get(_MINIMUM_SIZE_HEADER, "")
-    if minimum and minimum not in MINIMUMS:
+    if minimum and minimum not in MINIMUM_SIZE_MODES:
         raise invalid_argument(
             _MINIMUM_SIZE_HEADER, minimum, "The default minimum object size is not valid."
         )
@@ -90,7 +94,7 @@ async def _put(context: Context, request: S3Request) -> S3Response:
 
     await set_bucket_fields(context, request, lifecycle=packed)
     # Terraform checks the default minimum transition size in the response.
-    return S3Response(200, [(_MINIMUM_SIZE_HEADER, minimum or ALL_CLASSES)])
+    return S3Response(200, [(_MINIMUM_SIZE_HEADER, minimum or MINIMUM_SIZE_FOR_ALL_CLASSES)])
 
 
 def _render(entry: BucketEntry) -> S3Response:
@@ -99,7 +103,9 @@ def _render(entry: BucketEntry) -> S3Response:
     response = xml_response(
         "LifecycleConfiguration", [rule_element(lifecycle_rule_to_fields(r)) for r in rules]
     )
-    response.headers.append((_MINIMUM_SIZE_HEADER, rules[0].transition_minimum or ALL_CLASSES))
+    response.headers.append(
+        (_MINIMUM_SIZE_HEADER, rules[0].transition_minimum or MINIMUM_SIZE_FOR_ALL_CLASSES)
+    )
     return response
 
 

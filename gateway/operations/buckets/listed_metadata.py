@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from gateway.authorization import RequestAuthorizer, get_authorizer
 from gateway.context import Context
-from gateway.domain.encryption import CUSTOMER_ALGORITHM
+from gateway.domain.encryption import CUSTOMER_ALGORITHM_HEADER
 from gateway.domain.imports import public_version_id
 from gateway.domain.version_listing import VersionItem
 from gateway.domain.versions import format_version_id
@@ -35,9 +35,9 @@ from gateway.s3.message import S3Request
 from gateway.s3.unrepresentable import replace_forbidden_characters
 from gateway.s3.xml import element
 
-_OBJECTS_PER_TURN: Final = 50
+_OBJECTS_PER_EVENT_LOOP_TURN: Final = 50
 """How many objects are rendered before other requests get a turn."""
-_LISTING_CONDITIONS: Final = ("delimiter", "max-keys", "prefix", "versionId")
+_LISTING_ONLY_PARAMETERS: Final = ("delimiter", "max-keys", "prefix", "versionId")
 """Parameters that policies can test, and that a read of the object itself would not have."""
 _INVALID_IN_NAME: Final = re.compile(r"[^A-Za-z0-9._-]")
 
@@ -59,7 +59,7 @@ class MetadataRenderer:
         self._authorizer: RequestAuthorizer | None = None
         self._count = 0
         if (authorizer := get_authorizer(self._principal)) is not None:
-            query = {k: v for k, v in request.query.items() if k not in _LISTING_CONDITIONS}
+            query = {k: v for k, v in request.query.items() if k not in _LISTING_ONLY_PARAMETERS}
             self._authorizer = RequestAuthorizer(
                 context, replace(request, query=query), authorizer.principal, authorizer.action
             )
@@ -79,7 +79,7 @@ class MetadataRenderer:
         NotBucketOwner or ObjectRecordDamaged.
         """
         self._count += 1
-        if self._count % _OBJECTS_PER_TURN == 0:
+        if self._count % _OBJECTS_PER_EVENT_LOOP_TURN == 0:
             await asyncio.sleep(0)
         record_key = self._bucket.object_key(key)
         states = [ObjectEntry(record_key, each, 0) for each in (record, *later)]
@@ -125,7 +125,7 @@ def _render_metadata(record: ObjectRecord) -> str:
     encryption = encryption_headers(record.encryption) if record.encryption else []
     content = [("content-type", record.content_type or DEFAULT_CONTENT_TYPE), *record.headers]
     others = [*encryption, *((METADATA_PREFIX + name, value) for name, value in record.metadata)]
-    if encryption and encryption[0][0] == CUSTOMER_ALGORITHM:  # the rest requires the key
+    if encryption and encryption[0][0] == CUSTOMER_ALGORITHM_HEADER:  # the rest requires the key
         others, content = encryption[:1], []
     fields = "".join(
         element(

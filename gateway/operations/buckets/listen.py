@@ -33,11 +33,11 @@ from placement.metastore.interface import Range, prefix_end
 
 KEEP_ALIVE_SECONDS: Final = 0.5
 """The interval between keep-alive spaces, and between checks that the client is connected."""
-RECHECK_SECONDS: Final = 10.0
+ACCESS_CHECK_INTERVAL_SECONDS: Final = 10.0
 """How long a stream may continue after its bucket is deleted or the permission is revoked."""
 _PERMISSION: Final = "s3:ListenNotification"
 _PING_SECONDS_MAX: Final = 3600
-_NAMES_MAX: Final = 20_000
+_CACHED_BUCKET_NAMES_MAX: Final = 20_000
 _EMPTY_RECORDS: Final = b'{"Records":null}\n'
 _HEADERS: Final = (
     ("Content-Type", "text/event-stream"),
@@ -134,7 +134,7 @@ class EventStream:
                 if lines:
                     sent_at = now
                 yield lines
-                if now >= checked_at + RECHECK_SECONDS:
+                if now >= checked_at + ACCESS_CHECK_INTERVAL_SECONDS:
                     checked_at = now
                     if not await self._is_still_authorized():
                         return
@@ -187,7 +187,7 @@ class _BucketNameCache:
         if bucket_id not in self.known:
             prefix = keys.owned_buckets_prefix(self._account_id)
             owned = await self._metastore.range(Range(prefix, prefix_end(prefix)))
-            if len(self.known) >= _NAMES_MAX:
+            if len(self.known) >= _CACHED_BUCKET_NAMES_MAX:
                 self.known.clear()
             for kv in owned.kvs:
                 record = decode(BucketRecord, kv.value)

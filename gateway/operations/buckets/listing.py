@@ -35,10 +35,10 @@ from gateway.s3.xml import boolean_element, element, escape, xml_response
 _MAX_KEYS_LIMIT = 2**31 - 1
 _TOKEN_VERSION = 1
 _URL_SAFE = "/*"
-_OPTIONAL_ATTRIBUTES = "x-amz-optional-object-attributes"
+_OPTIONAL_ATTRIBUTES_HEADER = "x-amz-optional-object-attributes"
 _TOKEN_LENGTH_MAX = 4096
-_TOKEN_ORIGINS = {StartMode.AFTER: 0, StartMode.PAST: 1}
-_ORIGINS = {number: origin for origin, number in _TOKEN_ORIGINS.items()}
+_TOKEN_BYTE_BY_START_MODE = {StartMode.AFTER: 0, StartMode.PAST: 1}
+_START_MODE_BY_TOKEN_BYTE = {number: origin for origin, number in _TOKEN_BYTE_BY_START_MODE.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class ListObjectsInput:
     delimiter: str
     marker: str
     """The marker or start-after parameter, as the client sent it."""
-    question: ListingQuery
+    query: ListingQuery
     url_encoded: bool
     token: str | None = None
     fetch_owner: bool = False
@@ -92,11 +92,13 @@ def parse_listing_options(request: S3Request) -> bool:
     Raises InvalidArgument for an unknown encoding or optional attribute.
     """
     url_encoded = parse_encoding_type(request)
-    for attribute in request.headers.get(_OPTIONAL_ATTRIBUTES, "RestoreStatus").split(","):
+    for attribute in request.headers.get(_OPTIONAL_ATTRIBUTES_HEADER, "RestoreStatus").split(","):
         # Objects are never archived, so there is no restore status to report.
         if attribute.strip() != "RestoreStatus":
             raise invalid_argument(
-                _OPTIONAL_ATTRIBUTES, attribute, "Invalid optional object attribute specified"
+                _OPTIONAL_ATTRIBUTES_HEADER,
+                attribute,
+                "Invalid optional object attribute specified",
             )
     return url_encoded
 
@@ -119,7 +121,7 @@ def _decode(request: S3Request, marker_name: str, *, token: str | None = None) -
         prefix=prefix,
         delimiter=delimiter,
         marker=marker,
-        question=ListingQuery(
+        query=ListingQuery(
             prefix_bytes, delimiter_bytes, after, parse_max_keys(query.get("max-keys"))
         ),
         url_encoded=url_encoded,
@@ -149,7 +151,7 @@ def parse_max_keys(text: str | None) -> int:
 
 def encode_continuation_token(position: ListingPosition) -> str:
     """Encode a listing position as a continuation token that survives restarts and deletes."""
-    raw = bytes((_TOKEN_VERSION, _TOKEN_ORIGINS[position.origin])) + position.key
+    raw = bytes((_TOKEN_VERSION, _TOKEN_BYTE_BY_START_MODE[position.origin])) + position.key
     return urlsafe_b64encode(raw).decode()
 
 
@@ -157,9 +159,9 @@ def _parse_token(token: str) -> ListingPosition:
     try:
         if 0 < len(token) <= _TOKEN_LENGTH_MAX and token.isascii():
             raw = urlsafe_b64decode(token)
-            if len(raw) > 2 and raw[0] == _TOKEN_VERSION and raw[1] in _ORIGINS:
+            if len(raw) > 2 and raw[0] == _TOKEN_VERSION and raw[1] in _START_MODE_BY_TOKEN_BYTE:
                 raw[2:].decode()
-                return ListingPosition(_ORIGINS[raw[1]], raw[2:])
+                return ListingPosition(_START_MODE_BY_TOKEN_BYTE[raw[1]], raw[2:])
     except (binascii.Error, ValueError):
         pass
     raise invalid_token_error(token)
@@ -185,7 +187,7 @@ async def list_objects(
     context: Context, params: ListObjectsInput, entry: BucketEntry, pages: PageSource
 ) -> ListObjectsResult:
     """List one page of the objects in `pages`. The caller has authorized the request."""
-    listing = await list_keys(pages, params.question)
+    listing = await list_keys(pages, params.query)
     records = decode_objects_for_listing(listing.values)
     owners: dict[str, str] = {}
     # S3 does not reveal owners to anonymous callers.
@@ -296,7 +298,7 @@ def _encode(params: ListObjectsInput, output: ListObjectsResult, markers: list[s
         key_element("Prefix", params.prefix, url_encoded),
         *markers,
         *page_elements(
-            params.question.keys_max, params.delimiter, url_encoded, is_truncated=is_truncated
+            params.query.keys_max, params.delimiter, url_encoded, is_truncated=is_truncated
         ),
         *_contents_elements(output, url_encoded),
         *prefix_elements(output.listing.prefixes, url_encoded),

@@ -40,8 +40,8 @@ from placement.metastore.interface import Txn
 PACKED_SIZE_BYTES_MAX: Final = 64 * 1024
 """Maximum stored size of the configuration, which is loaded with every read of the bucket."""
 _ID_SIZE_BYTES: Final = 16
-_UNIQUE_SIZE_BYTES: Final = 8
-_SKIP: Final = "x-amz-skip-destination-validation"
+_EVENT_ID_SIZE_BYTES: Final = 8
+_SKIP_VALIDATION_HEADER: Final = "x-amz-skip-destination-validation"
 
 
 def _build_rule(context: Context, fields: NotificationFields) -> NotificationRule:
@@ -88,13 +88,13 @@ async def _put(context: Context, request: S3Request) -> None:
         return msgspec.structs.replace(record, notifications=packed)
 
     entry = await update_bucket_record(context, request, change)
-    if request.headers.get(_SKIP, "").lower() != "true":
+    if request.headers.get(_SKIP_VALIDATION_HEADER, "").lower() != "true":
         now_ms = context.metadata.now_ms()
         tests = [
             put
             for rule in entry.notifications
             for put in queue_test_event(
-                entry, rule, cause, now_ms, context.randomness.token(_UNIQUE_SIZE_BYTES)
+                entry, rule, cause, now_ms, context.randomness.token(_EVENT_ID_SIZE_BYTES)
             )
         ]
         if tests:

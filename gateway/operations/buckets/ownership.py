@@ -4,7 +4,7 @@ import msgspec
 
 from gateway.context import Context
 from gateway.domain import acl
-from gateway.domain.access import ENFORCED, OWNERSHIPS
+from gateway.domain.access import BUCKET_OWNER_ENFORCED, OWNERSHIPS
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord
 from gateway.operation import Operation
@@ -21,7 +21,7 @@ async def _put(context: Context, request: S3Request) -> None:
         raise S3Error(ErrorCode.MALFORMED_XML)
 
     def change(record: BucketRecord) -> BucketRecord:
-        if ownership == ENFORCED and not acl.is_private(record.acl, record.owner):
+        if ownership == BUCKET_OWNER_ENFORCED and not acl.is_private(record.acl, record.owner):
             raise S3Error(ErrorCode.INVALID_BUCKET_ACL_WITH_OWNERSHIP)
         return msgspec.structs.replace(record, ownership=ownership)
 

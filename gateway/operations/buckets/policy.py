@@ -5,7 +5,7 @@ import msgspec
 from gateway.authorization import access_denied
 from gateway.context import Context
 from gateway.domain import acl
-from gateway.domain.access import ENFORCED
+from gateway.domain.access import BUCKET_OWNER_ENFORCED
 from gateway.domain.policy.document import BUCKET_POLICY_SIZE_BYTES_MAX
 from gateway.domain.policy.public_access import is_public
 from gateway.domain.policy.validation import validate_bucket_policy
@@ -81,7 +81,7 @@ def is_public_bucket(entry: BucketEntry) -> bool:
     if entry.policy is not None and is_public(entry.policy):
         return True
     ignored = record.public_access_block is not None and record.public_access_block[1]
-    return record.ownership != ENFORCED and not ignored and acl.is_public(record.acl)
+    return record.ownership != BUCKET_OWNER_ENFORCED and not ignored and acl.is_public(record.acl)
 
 
 def _render_status(entry: BucketEntry) -> S3Response:

@@ -21,11 +21,13 @@ def _render(entry: BucketEntry) -> S3Response:
     return xml_response("PublicAccessBlockConfiguration", public_access_block_elements(block))
 
 
-_BLOCK = BucketSetting("publicAccessBlock")
+_PUBLIC_ACCESS_BLOCK_SETTING = BucketSetting("publicAccessBlock")
 OPERATIONS: tuple[Operation, ...] = (
-    _BLOCK.put("PutPublicAccessBlock", "s3:PutBucketPublicAccessBlock", _put),
-    _BLOCK.get("GetPublicAccessBlock", "s3:GetBucketPublicAccessBlock", _render),
-    _BLOCK.delete(
+    _PUBLIC_ACCESS_BLOCK_SETTING.put("PutPublicAccessBlock", "s3:PutBucketPublicAccessBlock", _put),
+    _PUBLIC_ACCESS_BLOCK_SETTING.get(
+        "GetPublicAccessBlock", "s3:GetBucketPublicAccessBlock", _render
+    ),
+    _PUBLIC_ACCESS_BLOCK_SETTING.delete(
         "DeletePublicAccessBlock", "s3:PutBucketPublicAccessBlock", public_access_block=None
     ),
 )

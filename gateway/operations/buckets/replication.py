@@ -10,7 +10,7 @@ import msgspec
 from gateway.context import Context
 from gateway.domain.replication import (
     DESTINATIONS_MAX,
-    REMOTE_NAME,
+    REMOTE_NAME_PATTERN,
     Replication,
     ReplicationRule,
     ReplicationTarget,
@@ -72,7 +72,7 @@ async def _check_destinations(
             f"Replication to more than {DESTINATIONS_MAX} destinations is not implemented.",
         )
     for name in sorted({target.remote for target in targets}):
-        is_name = REMOTE_NAME.fullmatch(name) is not None
+        is_name = REMOTE_NAME_PATTERN.fullmatch(name) is not None
         remote = await context.metadata.remotes.read(name) if is_name else None
         if remote is None or not remote.allows_account(owner):
             raise S3Error(
@@ -125,7 +125,7 @@ async def _put(context: Context, request: S3Request) -> None:
     ]
     if queues:
         initial_record = encode(BackfillRecord(bucket=entry.name))
-        puts = tuple(Put(keys.backfill(queue), initial_record) for queue in queues)
+        puts = tuple(Put(keys.backfill_progress_key(queue), initial_record) for queue in queues)
         await context.metadata.transactions.run(Txn((), puts))
 
 

@@ -4,7 +4,12 @@ import msgspec
 
 from gateway.authorization import access_denied, is_action_allowed
 from gateway.context import Context
-from gateway.domain.imports import ImportRequest, public_version_id, state_digest, version_origin
+from gateway.domain.imports import (
+    ImportRequest,
+    public_version_id,
+    tags_and_lock_digest,
+    version_origin,
+)
 from gateway.domain.listing import StartMode
 from gateway.domain.tags import Tags
 from gateway.domain.version_listing import (
@@ -52,7 +57,7 @@ from gateway.s3.xml import boolean_element, element, escape, xml_response
 # Versioning state
 
 
-async def _put_state(context: Context, request: S3Request) -> None:
+async def _put_versioning(context: Context, request: S3Request) -> None:
     settings = parse_versioning(request.document)
     state = settings.get("Status")
     if state is None:
@@ -79,7 +84,7 @@ async def _put_state(context: Context, request: S3Request) -> None:
     await update_bucket_record(context, request, change)
 
 
-def _render_state(entry: BucketEntry) -> S3Response:
+def _render_versioning(entry: BucketEntry) -> S3Response:
     state = entry.record.versioning
     return xml_response("VersioningConfiguration", [element("Status", state)] if state else [])
 
@@ -202,7 +207,9 @@ def _render_import_element(record: ListedVersion, source: bytes) -> str:
     """Render what an import needs to compare a version with its source without reading it."""
     decode, mark = msgspec.msgpack.decode, record.imported
     origin = version_origin(source, mark, decode(record.headers, type=Tags))
-    state = state_digest(decode(record.tags), decode(record.retention), decode(record.legal_hold))
+    state = tags_and_lock_digest(
+        decode(record.tags), decode(record.retention), decode(record.legal_hold)
+    )
     attributes = (
         f'id="{format_version_id(record.version_id)}" order="{record.order}" origin="{origin}" '
         f'modified="{record.modified_ms}" state="{state.hex()}"'
@@ -215,8 +222,8 @@ def _render_import_element(record: ListedVersion, source: bytes) -> str:
 
 _VERSIONING = BucketSetting("versioning")
 OPERATIONS: tuple[Operation, ...] = (
-    _VERSIONING.put("PutBucketVersioning", "s3:PutBucketVersioning", _put_state),
-    _VERSIONING.get("GetBucketVersioning", "s3:GetBucketVersioning", _render_state),
+    _VERSIONING.put("PutBucketVersioning", "s3:PutBucketVersioning", _put_versioning),
+    _VERSIONING.get("GetBucketVersioning", "s3:GetBucketVersioning", _render_versioning),
     Operation(
         name="ListObjectVersions",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("versions",)),

@@ -24,7 +24,7 @@ from gateway.operations.buckets.listing import ListObjectsInput, ListObjectsResu
 from gateway.operations.history.past_objects import (
     as_history_bucket,
     open_history_bucket,
-    report_missing_state,
+    translate_history_errors,
     with_last_tags_and_acls,
 )
 from gateway.s3.message import S3Request
@@ -32,30 +32,30 @@ from gateway.s3.message import S3Request
 RECORDS_PER_REQUEST: Final = 10_000
 _AUTHORIZED_KEYS_MAX: Final = 100
 """The page size if each object must be authorized, which takes several metadata reads."""
-_SEPARATOR: Final = b"\tostraka-resume:"
+_RESUME_MARKER_SEPARATOR: Final = b"\tostraka-resume:"
 """Precedes the encrypted key. The tab is the lowest character that XML allows."""
-_LAST_CHARACTER: Final = "\U0010ffff".encode()
+_HIGHEST_UTF8_CHARACTER: Final = "\U0010ffff".encode()
 
 
 async def list_past_objects(context: Context, params: ListObjectsInput) -> ListObjectsResult:
     """Handle ListObjects and ListObjectsV2 for a history bucket."""
     entry, point = await open_history_bucket(context, params.bucket, params.principal)
-    metadata, query = context.metadata, params.question
+    metadata, query = context.metadata, params.query
     scope = msgspec.msgpack.encode(
         ("listing", entry.bucket_id, point.instant, query.prefix, query.delimiter)
     )
     marker = query.after.key if params.token and query.after else params.marker.encode()
-    visible, _, sealed = marker.rpartition(_SEPARATOR)
+    visible, _, sealed = marker.rpartition(_RESUME_MARKER_SEPARATOR)
     if (key := _decrypt_key(metadata.credentials, sealed, scope)) is None:
         visible = _as_marker(query.after)
     else:
         after = ListingPosition(StartMode.AFTER, key)
-        params = replace(params, question=replace(query, after=after))
+        params = replace(params, query=replace(query, after=after))
     if params.metadata_request is not None and params.principal.authorizer is not None:
         keys_max = min(query.keys_max, _AUTHORIZED_KEYS_MAX)
-        params = replace(params, question=replace(params.question, keys_max=keys_max))
+        params = replace(params, query=replace(params.query, keys_max=keys_max))
     pages = metadata.bucket_history.pages(entry, point, RECORDS_PER_REQUEST)
-    with report_missing_state(params.bucket):
+    with translate_history_errors(params.bucket):
         result = await list_objects(context, params, entry, pages)
         if params.metadata_request is not None:
             keys = result.listing.keys
@@ -64,7 +64,7 @@ async def list_past_objects(context: Context, params: ListObjectsInput) -> ListO
     listing = result.listing
     if listing.next is not None and not listing.keys and not listing.prefixes:
         sealed = urlsafe_b64encode(metadata.credentials.seal(listing.next.key, scope))
-        listing.next = ListingPosition(StartMode.AFTER, visible + _SEPARATOR + sealed)
+        listing.next = ListingPosition(StartMode.AFTER, visible + _RESUME_MARKER_SEPARATOR + sealed)
     return result
 
 
@@ -90,7 +90,7 @@ async def _render_metadata(
 def _as_marker(position: ListingPosition | None) -> bytes:
     if position is None:
         return b""
-    return position.key + (_LAST_CHARACTER if position.origin is StartMode.PAST else b"")
+    return position.key + (_HIGHEST_UTF8_CHARACTER if position.origin is StartMode.PAST else b"")
 
 
 def _decrypt_key(credentials: CredentialFactory, sealed: bytes, scope: bytes) -> bytes | None:

@@ -29,7 +29,7 @@ from gateway.s3.message import Principal
 from placement.metastore.pages import iter_keys_with_prefix
 
 _NAMES_PER_READ: Final = 1000
-_MISSING_STATE: Final = (
+_HISTORY_UNAVAILABLE_ERRORS: Final = (
     BucketHistoryExpired,
     BucketHistoryInvalid,
     BucketHistoryOff,
@@ -81,11 +81,11 @@ async def _resolve_label(metadata: Metadata, entry: BucketEntry, label: str) -> 
 
 
 @contextmanager
-def report_missing_state(bucket: str) -> Iterator[None]:
+def translate_history_errors(bucket: str) -> Iterator[None]:
     """Convert the errors for a snapshot or time that cannot be read to NoSuchBucket."""
     try:
         yield
-    except _MISSING_STATE as error:
+    except _HISTORY_UNAVAILABLE_ERRORS as error:
         code = ErrorCode.NO_SUCH_BUCKET
         raise S3Error(code, f"{code.message}: {error}.", details={"BucketName": bucket}) from None
 
@@ -99,7 +99,7 @@ async def open_history_bucket(
     """
     entry, label = await _read_source_bucket(context.metadata, bucket)
     check_bucket_access(as_history_bucket(entry), principal)
-    with report_missing_state(bucket):
+    with translate_history_errors(bucket):
         return entry, await _resolve_label(context.metadata, entry, label)
 
 
@@ -117,13 +117,13 @@ async def find_past_object(
     metadata = context.metadata
     entry, label = await _read_source_bucket(metadata, bucket)
     history_bucket = as_history_bucket(entry)
-    with report_missing_state(bucket):
+    with translate_history_errors(bucket):
         try:
             point = await _resolve_label(metadata, entry, label)
             (state,) = await metadata.bucket_history.lookup_many(
                 entry, point, [entry.object_key(key)]
             )
-        except _MISSING_STATE:
+        except _HISTORY_UNAVAILABLE_ERRORS:
             check_bucket_access(
                 history_bucket, principal
             )  # others must not learn which snapshots exist

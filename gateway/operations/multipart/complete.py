@@ -91,7 +91,7 @@ from placement.runtime.attempts import Attempts
 
 INLINE_TABLE_SIZE_BYTES_MAX = 512
 """Maximum size of a part table that is stored in the object's record instead of in a blob."""
-_OBJECT_SIZE = "x-amz-mp-object-size"
+_OBJECT_SIZE_HEADER = "x-amz-mp-object-size"
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,18 +157,19 @@ def _decode(request: S3Request) -> CompleteUploadInput:
 
 
 def _parse_object_size(headers: Mapping[str, str]) -> int | None:
-    text = headers.get(_OBJECT_SIZE)
+    text = headers.get(_OBJECT_SIZE_HEADER)
     if text is None:
         return None
     if re.fullmatch("-[0-9]{1,18}", text):
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
-            f"Value for {_OBJECT_SIZE} header is less than zero: '{text}'",
+            f"Value for {_OBJECT_SIZE_HEADER} header is less than zero: '{text}'",
         )
     size_bytes = parse_digits(text, 18)
     if size_bytes is None:
         raise S3Error(
-            ErrorCode.INVALID_REQUEST, f"Value for {_OBJECT_SIZE} header is invalid: '{text}'"
+            ErrorCode.INVALID_REQUEST,
+            f"Value for {_OBJECT_SIZE_HEADER} header is invalid: '{text}'",
         )
     return size_bytes
 
@@ -199,7 +200,7 @@ def assemble_object_from_parts(
     if params.size_bytes is not None and params.size_bytes != size_bytes:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
-            f"The provided '{_OBJECT_SIZE}' header value {params.size_bytes} does not match what "
+            f"The provided '{_OBJECT_SIZE_HEADER}' header value {params.size_bytes} does not match what "
             f"was computed: {size_bytes}",
         )
     return AssembledObject(
@@ -367,7 +368,7 @@ async def _complete_upload(context: Context, request: S3Request) -> S3Response:
                 params.conditions, bucket.object_key(params.target.key), previous
             )
             now_ms = context.clock.now_ms()
-            frozen = await upload_commits.freeze(
+            frozen = await upload_commits.begin_completion(
                 context.metadata, bucket, upload, parts, token=params.token, now_ms=now_ms
             )
         if frozen is None:
@@ -402,7 +403,7 @@ async def _commit_or_reopen_upload(
     unchanged for the client to retry.
     """
     try:
-        return await _finish(context, params, bucket, upload, previous, assembly)
+        return await _commit_assembled_object(context, params, bucket, upload, previous, assembly)
     except CommitPreconditionFailed:
         return None
     except NoSuchBucket:
@@ -412,7 +413,7 @@ async def _commit_or_reopen_upload(
         raise
 
 
-async def _finish(
+async def _commit_assembled_object(
     context: Context,
     params: CompleteUploadInput,
     bucket: BucketEntry,

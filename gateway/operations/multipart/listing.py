@@ -36,7 +36,7 @@ from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import boolean_element, element, xml_response
 
 PARTS_MAX = 1000
-_NUMBER_MAX = 2**31 - 1
+_INTEGER_PARAMETER_MAX = 2**31 - 1
 
 
 def _parse_integer(request: S3Request, name: str, default: int) -> int:
@@ -45,9 +45,9 @@ def _parse_integer(request: S3Request, name: str, default: int) -> int:
     if not text:
         return default
     number = parse_digits(text, 10)
-    if number is None or number > _NUMBER_MAX:
+    if number is None or number > _INTEGER_PARAMETER_MAX:
         raise invalid_argument(
-            name, text, f"Argument {name} must be an integer between 0 and {_NUMBER_MAX}"
+            name, text, f"Argument {name} must be an integer between 0 and {_INTEGER_PARAMETER_MAX}"
         )
     return number
 

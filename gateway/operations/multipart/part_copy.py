@@ -20,8 +20,8 @@ from gateway.operations.multipart.parts import (
     upload_checksum_algorithm,
 )
 from gateway.operations.objects.copy_object import (
-    COPY_SOURCE,
-    SOURCE_VERSION,
+    COPY_SOURCE_HEADER,
+    SOURCE_VERSION_HEADER,
     CopySource,
     find_copy_source,
     parse_copy_source,
@@ -135,7 +135,7 @@ def _skip_verification() -> None:
 def _build_response_headers(encryption: bytes, source_version: str) -> Headers:
     headers = encryption_headers(encryption)
     if source_version:
-        headers.append((SOURCE_VERSION, source_version))
+        headers.append((SOURCE_VERSION_HEADER, source_version))
     return headers
 
 
@@ -159,7 +159,10 @@ OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="UploadPartCopy",
         match=RouteMatch(
-            "PUT", ResourceKind.OBJECT, query=("partNumber", "uploadId"), headers=(COPY_SOURCE,)
+            "PUT",
+            ResourceKind.OBJECT,
+            query=("partNumber", "uploadId"),
+            headers=(COPY_SOURCE_HEADER,),
         ),
         permission="s3:PutObject",
         handle=with_keepalive(_decode, _copy),

@@ -162,11 +162,11 @@ class PartDigests:
     def update_md5(self, buffer: memoryview) -> None:
         self._request_digests.update_md5(buffer)
 
-    def update_rest(self, buffer: memoryview) -> None:
+    def update_other_digests(self, buffer: memoryview) -> None:
         """Update the digests that `update_md5` does not."""
-        self._request_digests.update_rest(buffer)
+        self._request_digests.update_other_digests(buffer)
         if self._upload_digests is not None:
-            self._upload_digests.update_rest(buffer)
+            self._upload_digests.update_other_digests(buffer)
 
     @property
     def etag(self) -> bytes:

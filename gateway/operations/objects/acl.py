@@ -7,7 +7,7 @@ import msgspec
 from gateway.authorization import access_denied
 from gateway.context import Context
 from gateway.domain import acl
-from gateway.domain.access import ENFORCED
+from gateway.domain.access import BUCKET_OWNER_ENFORCED
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord
 from gateway.operation import Operation, ResourceKind, RouteMatch, build_event_cause, get_principal
@@ -69,7 +69,7 @@ async def _resolve_acl_grants(
 
     Raises AccessControlListNotSupported, AccessDenied, or an error from resolving the grantees.
     """
-    if entry.record.ownership == ENFORCED:
+    if entry.record.ownership == BUCKET_OWNER_ENFORCED:
         raise S3Error(ErrorCode.ACL_NOT_SUPPORTED)
     if new.owner is not None:
         document_owner = await context.metadata.accounts.find_id_by_canonical_id(new.owner)
@@ -88,7 +88,7 @@ async def _put_bucket_acl(context: Context, request: S3Request) -> None:
     grants = await _resolve_acl_grants(context, entry, new, entry.record.owner, of_bucket=True)
 
     def change(record: BucketRecord) -> BucketRecord:
-        if record.ownership == ENFORCED:  # ACLs were disabled concurrently
+        if record.ownership == BUCKET_OWNER_ENFORCED:  # ACLs were disabled concurrently
             raise S3Error(ErrorCode.ACL_NOT_SUPPORTED)
         return msgspec.structs.replace(record, acl=grants)
 
@@ -138,7 +138,7 @@ async def _render_acl(
     principal: Principal,
 ) -> list[str]:
     """Render an ACL. With ACLs disabled, it shows only the bucket owner's full control."""
-    if entry.record.ownership == ENFORCED:
+    if entry.record.ownership == BUCKET_OWNER_ENFORCED:
         owner, grants = entry.record.owner, None
     grantees = {grantee for grantee, _ in acl.effective_grants(grants, owner)} - acl.GROUPS.keys()
     return acl_elements(

@@ -88,4 +88,4 @@ def _update_md5(digests: Digests, group: Sequence[Buffer]) -> None:
 
 def _update_non_md5_digests(digests: Digests, group: Sequence[Buffer]) -> None:
     for buffer in group:
-        digests.update_rest(memoryview(buffer))
+        digests.update_other_digests(memoryview(buffer))

@@ -83,8 +83,8 @@ from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.xml import element, xml_response
 from placement.runtime.attempts import Attempts
 
-COPY_SOURCE = "x-amz-copy-source"
-SOURCE_VERSION = "x-amz-copy-source-version-id"
+COPY_SOURCE_HEADER = "x-amz-copy-source"
+SOURCE_VERSION_HEADER = "x-amz-copy-source-version-id"
 _DIRECTIVES = frozenset({"COPY", "REPLACE"})
 
 
@@ -127,20 +127,20 @@ class CopyObjectInput:
 
 def parse_copy_source(headers: Mapping[str, str]) -> CopySource:
     """Parse x-amz-copy-source and its conditional headers. Raises InvalidArgument."""
-    text = headers[COPY_SOURCE]
+    text = headers[COPY_SOURCE_HEADER]
     path, has_query, query = text.partition("?")
     # S3 decodes `+` as a space here, and clients send both `+` and %20.
     bucket, _, key = _decode_source(path.replace("+", " "), text).removeprefix("/").partition("/")
     if bucket.startswith("arn:"):
-        raise S3Error(ErrorCode.NOT_IMPLEMENTED, details={"Header": COPY_SOURCE})
+        raise S3Error(ErrorCode.NOT_IMPLEMENTED, details={"Header": COPY_SOURCE_HEADER})
     if not is_bucket_name(bucket) and parse_history_bucket_name(bucket) is None:
         # This is often a URL passed by mistake.
-        raise invalid_argument(COPY_SOURCE, text, "Invalid copy source bucket name")
+        raise invalid_argument(COPY_SOURCE_HEADER, text, "Invalid copy source bucket name")
     if not key:
-        raise invalid_argument(COPY_SOURCE, text, "Invalid copy source object key")
+        raise invalid_argument(COPY_SOURCE_HEADER, text, "Invalid copy source object key")
     name, _, version = query.partition("=")
     if has_query and (name != "versionId" or "&" in version):  # a "?" in the key is sent as %3F
-        raise invalid_argument(COPY_SOURCE, text, "Unsupported copy source parameter.")
+        raise invalid_argument(COPY_SOURCE_HEADER, text, "Unsupported copy source parameter.")
     return CopySource(
         bucket,
         key,
@@ -154,7 +154,7 @@ def _decode_source(text: str, whole: str) -> str:
         # Headers are decoded as latin-1, so first recover any unescaped UTF-8.
         return decode_escapes(text.encode("latin-1"))
     except (S3Error, UnicodeError):
-        raise invalid_argument(COPY_SOURCE, whole, "Invalid copy source encoding") from None
+        raise invalid_argument(COPY_SOURCE_HEADER, whole, "Invalid copy source encoding") from None
 
 
 async def find_copy_source(
@@ -392,14 +392,14 @@ def _build_response_headers(
     headers += encryption_headers(record.encryption, created=True)
     headers += expiration_headers(entry, copy.key, record)
     if source_version := written_version_id(source.record):  # S3 omits a null source version
-        headers.append((SOURCE_VERSION, source_version))
+        headers.append((SOURCE_VERSION_HEADER, source_version))
     return headers
 
 
 OPERATIONS: tuple[Operation, ...] = (
     Operation(
         name="CopyObject",
-        match=RouteMatch("PUT", ResourceKind.OBJECT, headers=(COPY_SOURCE,)),
+        match=RouteMatch("PUT", ResourceKind.OBJECT, headers=(COPY_SOURCE_HEADER,)),
         permission="s3:PutObject",
         handle=with_keepalive(_decode, _copy_object),
     ),

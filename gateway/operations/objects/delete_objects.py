@@ -49,8 +49,8 @@ _PERMISSION = "s3:DeleteObject"
 _BYPASS_PERMISSION = "s3:BypassGovernanceRetention"
 _REPLICA_ACTIONS = (_PERMISSION, "s3:ReplicateDelete")
 _CONCURRENT_DELETES = 32
-_IF_SIZE = "x-amz-if-match-size"
-_IF_MODIFIED = "x-amz-if-match-last-modified-time"
+_IF_MATCH_SIZE_HEADER = "x-amz-if-match-size"
+_IF_MATCH_MODIFIED_HEADER = "x-amz-if-match-last-modified-time"
 _Lookups = dict[str, tuple[BucketEntry, ObjectEntry | None]]
 """The bucket and the current object of each key that a DeleteObjects request has looked up."""
 
@@ -100,15 +100,15 @@ async def _handle_delete_object(context: Context, request: S3Request) -> S3Respo
 
 def _parse_conditions(headers: Mapping[str, str]) -> DeleteConditions | None:
     match = headers.get("if-match")
-    size, modified = headers.get(_IF_SIZE), headers.get(_IF_MODIFIED)
+    size, modified = headers.get(_IF_MATCH_SIZE_HEADER), headers.get(_IF_MATCH_MODIFIED_HEADER)
     if match is None and size is None and modified is None:
         return None
     size_bytes = None if size is None else parse_digits(size, 19)
     if size is not None and size_bytes is None:
-        raise invalid_argument(_IF_SIZE, size, "The size is not a number of bytes.")
+        raise invalid_argument(_IF_MATCH_SIZE_HEADER, size, "The size is not a number of bytes.")
     seconds = None if modified is None else parse_http_date(modified)
     if modified is not None and seconds is None:
-        raise invalid_argument(_IF_MODIFIED, modified, "The time is not an HTTP date.")
+        raise invalid_argument(_IF_MATCH_MODIFIED_HEADER, modified, "The time is not an HTTP date.")
     return DeleteConditions(
         if_match=None if match is None else parse_etags(match),
         if_match_size_bytes=size_bytes,

@@ -11,15 +11,15 @@ from typing import NamedTuple
 from gateway.context import Context, KeyServices
 from gateway.domain.encryption import (
     AES256,
-    BUCKET_KEY,
-    CONTEXT,
-    CUSTOMER_ALGORITHM,
-    CUSTOMER_KEY_MD5,
-    ENCRYPTION,
+    BUCKET_KEY_HEADER,
+    CONTEXT_HEADER,
+    COPY_SOURCE_PREFIX,
+    CUSTOMER_ALGORITHM_HEADER,
+    CUSTOMER_KEY_MD5_HEADER,
+    ENCRYPTION_HEADER,
     HEADERS,
-    KEY_ID,
+    KEY_ID_HEADER,
     KMS,
-    SOURCE,
     CustomerKey,
     DefaultEncryption,
     EncryptionError,
@@ -37,7 +37,7 @@ from gateway.domain.encryption import (
 from gateway.domain.storage.ciphertext import plain_size
 from gateway.kms.customer import new_customer_data_key, unwrap_customer_data_key
 from gateway.kms.interface import KeyUnusable
-from gateway.kms.ring import STORE_KEY
+from gateway.kms.ring import STORE_MASTER_KEY_ID
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import (
     BlobRef,
@@ -178,7 +178,7 @@ async def generate_encryption_key(
     elif settings.kind is EncryptionKind.SSE_KMS:
         generated = await key_services.kms.new_data_key(key_id, settings.context.encode())
     else:
-        key_id = STORE_KEY
+        key_id = STORE_MASTER_KEY_ID
         generated = await key_services.store_keys.new_data_key(key_id, b"")
     envelope = EncryptionEnvelope(
         kind=settings.kind.value,
@@ -258,7 +258,9 @@ async def data_key_for_copy_source(
     context: Context, encoded: bytes, requested: RequestedEncryption | None
 ) -> bytes | None:
     """Return the data key for reading the source of a copy, or None if it is not encrypted."""
-    customer = None if requested is None else _parse_customer_key(context, requested, SOURCE)
+    customer = (
+        None if requested is None else _parse_customer_key(context, requested, COPY_SOURCE_PREFIX)
+    )
     return await unwrap_data_key(context, decode_envelope(encoded), customer)
 
 
@@ -331,13 +333,13 @@ def encryption_headers(encoded: bytes, *, created: bool = False) -> Headers:
     if envelope is None or envelope.kind == EncryptionKind.AT_REST.value:
         return []
     if envelope.kind == EncryptionKind.SSE_C.value:
-        return [(CUSTOMER_ALGORITHM, AES256), (CUSTOMER_KEY_MD5, envelope.key_md5)]
-    headers = [(ENCRYPTION, envelope.kind)]
+        return [(CUSTOMER_ALGORITHM_HEADER, AES256), (CUSTOMER_KEY_MD5_HEADER, envelope.key_md5)]
+    headers = [(ENCRYPTION_HEADER, envelope.kind)]
     if envelope.kind == KMS:
-        headers.append((KEY_ID, envelope.key_id))
+        headers.append((KEY_ID_HEADER, envelope.key_id))
         if created and envelope.context:
             text = base64.b64encode(envelope.context.encode()).decode()
-            headers.append((CONTEXT, text))
+            headers.append((CONTEXT_HEADER, text))
         if envelope.bucket_key:
-            headers.append((BUCKET_KEY, "true"))
+            headers.append((BUCKET_KEY_HEADER, "true"))
     return headers

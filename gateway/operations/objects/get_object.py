@@ -43,8 +43,8 @@ from placement.runtime.stages import next_stage, require_task
 
 _ATTEMPTS_MAX = 3
 """Maximum attempts to read an object whose blob turns out to be replaced or unreadable."""
-_ALWAYS_WHOLE_BYTES_MAX = 32 << 10
-"""A body of up to this size takes no more memory than a stream does."""
+_NEVER_STREAMED_BYTES_MAX = 32 << 10
+"""Bodies up to this size ignore `prefers_stream`, because streaming them would save no memory."""
 
 
 class ReadObjectInput(msgspec.Struct, frozen=True, gc=False):
@@ -224,7 +224,7 @@ async def _read_body(
     data_key: bytes | None,
 ) -> bytes | ResponseStream:
     """Read a range as bytes if available at once, or as a stream with a verified first chunk."""
-    is_streamed = params.prefers_stream and window.length > _ALWAYS_WHOLE_BYTES_MAX
+    is_streamed = params.prefers_stream and window.length > _NEVER_STREAMED_BYTES_MAX
     if data_key is None and record.data is not None and not is_streamed:
         whole = context.objects.read_now(record.data)
         if whole is None:

@@ -130,14 +130,14 @@ async def _get_legal_hold(context: Context, request: S3Request) -> S3Response:
     return xml_response("LegalHold", [element("Status", format_legal_hold(current.record.hold))])
 
 
-_CONFIGURATION = BucketSetting("object-lock")
+_OBJECT_LOCK_SETTING = BucketSetting("object-lock")
 OPERATIONS: tuple[Operation, ...] = (
-    _CONFIGURATION.put(
+    _OBJECT_LOCK_SETTING.put(
         "PutObjectLockConfiguration",
         "s3:PutBucketObjectLockConfiguration",
         _put_configuration,
     ),
-    _CONFIGURATION.get(
+    _OBJECT_LOCK_SETTING.get(
         "GetObjectLockConfiguration", "s3:GetBucketObjectLockConfiguration", _render_configuration
     ),
     Operation(

@@ -12,33 +12,43 @@ from gateway.s3.headers import format_iso8601, parse_iso8601
 from gateway.s3.message import Principal
 from placement.runtime.clock import Clock
 
-MODE = "x-amz-object-lock-mode"
-UNTIL = "x-amz-object-lock-retain-until-date"
-HOLD = "x-amz-object-lock-legal-hold"
-BYPASS = "x-amz-bypass-governance-retention"
+LOCK_MODE_HEADER = "x-amz-object-lock-mode"
+RETAIN_UNTIL_HEADER = "x-amz-object-lock-retain-until-date"
+LEGAL_HOLD_HEADER = "x-amz-object-lock-legal-hold"
+BYPASS_GOVERNANCE_HEADER = "x-amz-bypass-governance-retention"
 
 
 def parse_lock_headers(headers: Mapping[str, str]) -> ObjectLock:
     """Parse the Object Lock headers of a write. Raises InvalidArgument."""
-    mode, until, hold = headers.get(MODE), headers.get(UNTIL), headers.get(HOLD)
+    mode, until, hold = (
+        headers.get(LOCK_MODE_HEADER),
+        headers.get(RETAIN_UNTIL_HEADER),
+        headers.get(LEGAL_HOLD_HEADER),
+    )
     if mode is None and until is None and hold is None:
         return UNLOCKED
     if (mode is None) != (until is None):
         raise invalid_argument(
-            MODE if mode is None else UNTIL, "", f"{UNTIL} and {MODE} must both be supplied"
+            LOCK_MODE_HEADER if mode is None else RETAIN_UNTIL_HEADER,
+            "",
+            f"{RETAIN_UNTIL_HEADER} and {LOCK_MODE_HEADER} must both be supplied",
         )
     retention = None
     if mode is not None and until is not None:
         if mode not in MODES:
-            raise invalid_argument(MODE, mode, "Unknown wormMode directive.")
+            raise invalid_argument(LOCK_MODE_HEADER, mode, "Unknown wormMode directive.")
         until_ms = parse_iso8601(until)
         if until_ms is None:
             raise invalid_argument(
-                UNTIL, until, "The retain until date must be provided in ISO 8601 format"
+                RETAIN_UNTIL_HEADER,
+                until,
+                "The retain until date must be provided in ISO 8601 format",
             )
         retention = (mode, until_ms)
     if hold not in (None, "ON", "OFF"):
-        raise invalid_argument(HOLD, hold or "", "Legal Hold must be either of 'ON' or 'OFF'")
+        raise invalid_argument(
+            LEGAL_HOLD_HEADER, hold or "", "Legal Hold must be either of 'ON' or 'OFF'"
+        )
     return ObjectLock(retention, None if hold is None else hold == "ON")
 
 
@@ -112,7 +122,9 @@ def require_future_date(until_ms: int, now_ms: int) -> None:
     """Raise InvalidArgument unless the retain-until date is in the future."""
     if until_ms <= now_ms:
         raise invalid_argument(
-            UNTIL, format_iso8601(until_ms), "The retain until date must be in the future!"
+            RETAIN_UNTIL_HEADER,
+            format_iso8601(until_ms),
+            "The retain until date must be in the future!",
         )
 
 
@@ -121,9 +133,9 @@ def lock_headers(record: ObjectRecord) -> Headers:
     headers: Headers = []
     if record.retention is not None:
         mode, until_ms = record.retention
-        headers += [(MODE, mode), (UNTIL, format_iso8601(until_ms))]
+        headers += [(LOCK_MODE_HEADER, mode), (RETAIN_UNTIL_HEADER, format_iso8601(until_ms))]
     if record.hold is not None:
-        headers.append((HOLD, format_legal_hold(record.hold)))
+        headers.append((LEGAL_HOLD_HEADER, format_legal_hold(record.hold)))
     return headers
 
 
@@ -132,4 +144,4 @@ def format_legal_hold(hold: bool) -> str:
 
 
 def bypasses_governance(headers: Mapping[str, str]) -> bool:
-    return headers.get(BYPASS, "").lower() == "true"
+    return headers.get(BYPASS_GOVERNANCE_HEADER, "").lower() == "true"

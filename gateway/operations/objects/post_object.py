@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 from urllib.parse import quote, urlencode, urlsplit
 
-from gateway.authorization import ANONYMOUS, EXPECTED_OWNER, PUT_OBJECT, attach_authorizer
+from gateway.authorization import ANONYMOUS, EXPECTED_OWNER_HEADER, PUT_OBJECT, attach_authorizer
 from gateway.caller_identity import look_up_identity
 from gateway.context import Context
 from gateway.domain.tags import OBJECT_TAGS_MAX, Tags, check_tags
@@ -69,8 +69,8 @@ from gateway.s3.post_signature import (
 from gateway.s3.unsupported_headers import reject_unsupported_headers
 from gateway.s3.xml import DECLARATION, element
 
-_NAME: Final = "PostObject"
-_FILE_NAME: Final = "${filename}"
+_OPERATION_NAME: Final = "PostObject"
+_FILE_NAME_PLACEHOLDER: Final = "${filename}"
 _HEADER_FIELDS: Final = frozenset(
     {
         *("cache-control", "content-disposition", "content-encoding", "content-language"),
@@ -79,7 +79,7 @@ _HEADER_FIELDS: Final = frozenset(
 )
 _HEADER_NAMES: Final = {"acl": "x-amz-acl"}
 """Maps form field names to the header names that they stand for, where the two differ."""
-_STATUSES: Final = {"200": 200, "201": 201}
+_SUCCESS_ACTION_STATUSES: Final = {"200": 200, "201": 201}
 _NANOSECONDS_PER_SECOND: Final = 1_000_000_000
 
 
@@ -95,7 +95,7 @@ async def _post_object(context: Context, request: S3Request) -> S3Response:
     fields = decode_form_fields(parser.fields, parser.file_name)
     principal, policy_text = await _authenticate(context, fields)
     request.principal = principal
-    reject_unsupported_headers(_NAME, fields, {})
+    reject_unsupported_headers(_OPERATION_NAME, fields, {})
     size_range: tuple[int, int] | None = None
     if policy_text is not None:
         policy = parse_policy(policy_text)
@@ -148,7 +148,7 @@ def decode_form_fields(
     backslash is used. As in S3, nothing is substituted if the file has no name at all. Raises
     InvalidArgument if a field is not UTF-8.
     """
-    name = _FILE_NAME if file_name is None else re.split(r"[/\\]", file_name)[-1]
+    name = _FILE_NAME_PLACEHOLDER if file_name is None else re.split(r"[/\\]", file_name)[-1]
     decoded: dict[str, str] = {}
     for field, value in fields:
         try:
@@ -156,7 +156,7 @@ def decode_form_fields(
         except UnicodeDecodeError:
             raise invalid_argument(field, "", "A form field must be UTF-8 text.") from None
         if field not in AUTHENTICATION_FIELDS:
-            text = text.replace(_FILE_NAME, name)
+            text = text.replace(_FILE_NAME_PLACEHOLDER, name)
         decoded[field] = f"{decoded[field]},{text}" if field in decoded else text
     return decoded
 
@@ -171,7 +171,7 @@ def _without_object_fields(values: Mapping[str, str]) -> dict[str, str]:
     return {
         name: text
         for name, text in values.items()
-        if name.lower() == EXPECTED_OWNER or not _is_object_attribute_field(name.lower())
+        if name.lower() == EXPECTED_OWNER_HEADER or not _is_object_attribute_field(name.lower())
     }
 
 
@@ -230,7 +230,7 @@ async def _store_form_file(
     )
     size_bytes_max = min(file.size_bytes, file.bounds[1])
     if encryption_key is None:
-        staged = await context.objects.stage_to_end(
+        staged = await context.objects.stage_unsized_body(
             file, size_bytes_max, digests, scheme=upload.storage.scheme
         )
     else:
@@ -277,7 +277,7 @@ def _encode(
     upload: ObjectWrite, record: ObjectRecord, fields: Mapping[str, str], location: str
 ) -> S3Response:
     """Build the response, with the status or redirect that the form's fields request."""
-    status = _STATUSES.get(fields.get("success_action_status", ""), 204)
+    status = _SUCCESS_ACTION_STATUSES.get(fields.get("success_action_status", ""), 204)
     target = fields.get("success_action_redirect") or fields.get("redirect", "")
     etag = quoted_etag(record)
     headers = [
@@ -311,7 +311,7 @@ def _encode(
 
 OPERATIONS: tuple[Operation, ...] = (
     Operation(
-        name=_NAME,
+        name=_OPERATION_NAME,
         match=RouteMatch("POST", ResourceKind.BUCKET),
         permission="s3:PutObject",
         handle=_post_object,

@@ -45,7 +45,7 @@ from gateway.s3.message import Principal, S3Request, S3Response
 
 RENAME_SOURCE: Final = "x-amz-rename-source"
 CLIENT_TOKEN: Final = "x-amz-client-token"  # noqa: S105 - the header's name
-_TOKEN: Final = re.compile(r"[!-~]{1,64}")
+_CLIENT_TOKEN_PATTERN: Final = re.compile(r"[!-~]{1,64}")
 _COMMIT_ID_SIZE_BYTES: Final = 8
 _SOURCE_ACTIONS: Final = ("s3:GetObject", "s3:DeleteObject")
 """Permissions required on the old key. The new key requires s3:PutObject."""
@@ -80,7 +80,7 @@ def _decode(request: S3Request) -> RenameObjectInput:
             ErrorCode.INVALID_REQUEST, "The source and destination keys must not end in a slash."
         )
     token = headers.get(CLIENT_TOKEN)
-    if token is not None and _TOKEN.fullmatch(token) is None:
+    if token is not None and _CLIENT_TOKEN_PATTERN.fullmatch(token) is None:
         raise invalid_argument(
             CLIENT_TOKEN, token, "The client token must be 1 to 64 ASCII characters."
         )

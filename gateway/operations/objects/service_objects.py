@@ -3,7 +3,7 @@
 from gateway.context import Context
 from gateway.domain import requesters
 from gateway.domain.encryption import EncryptionSpec
-from gateway.domain.notifications import SERVICE, EventCause
+from gateway.domain.notifications import SERVICE_PRINCIPAL, EventCause
 from gateway.domain.object_lock import UNLOCKED
 from gateway.metadata.entries import BucketEntry
 from gateway.objects.bodies import StreamBody
@@ -54,7 +54,9 @@ async def put_service_object(
         entry,
         None,
         key,
-        EventCause(CREATED_EVENT, SERVICE, SERVICE, requester=requesters.REPORTS),
+        EventCause(
+            CREATED_EVENT, SERVICE_PRINCIPAL, SERVICE_PRINCIPAL, requester=requesters.REPORT_WRITER
+        ),
         ObjectOwnership(entry.record.owner, None),
         parse_object_headers({"content-type": content_type}),
         None,

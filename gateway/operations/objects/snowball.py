@@ -17,7 +17,7 @@ from gateway.context import Context
 from gateway.metadata.record_authorization import check_object_access
 from gateway.operation import Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.error_map import to_s3_error
-from gateway.operations.objects.copy_object import COPY_SOURCE
+from gateway.operations.objects.copy_object import COPY_SOURCE_HEADER
 from gateway.operations.objects.held_bodies import hold_verified_body
 from gateway.operations.objects.put_object import (
     PutObjectInput,
@@ -29,7 +29,7 @@ from gateway.operations.objects.put_object import (
 from gateway.s3.archives import ArchiveEntry, read_entries
 from gateway.s3.decompression import open_decompressed
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.headers import STORE_HEADERS, quote_etag
+from gateway.s3.headers import REPLICATION_AND_IMPORT_HEADERS, quote_etag
 from gateway.s3.message import DecodedBody, S3Request, S3Response
 from gateway.s3.payload import BytesBody, Payload, UndecodedBody
 from gateway.s3.snowball import (
@@ -96,7 +96,7 @@ class _Extraction:
             check_object_access(bucket, None, get_principal(by_key))
 
     async def validate(self, archive: DecodedBody) -> None:
-        """Read the whole archive, and raise the first error that needs no write to be found."""
+        """Validate the whole archive without writing any object, and raise the first error."""
         async for entry in self._read_entries(archive):
             with self._handle_errors(entry.path):
                 self._decode_entry(entry, entry.body)
@@ -207,7 +207,7 @@ OPERATIONS: tuple[Operation, ...] = (
             "PUT",
             ResourceKind.OBJECT,
             headers=(f"{SNOWBALL_HEADER}=true",),
-            absent_headers=(COPY_SOURCE, *STORE_HEADERS),
+            absent_headers=(COPY_SOURCE_HEADER, *REPLICATION_AND_IMPORT_HEADERS),
         ),
         permission="s3:PutObject",
         handle=_extract,

@@ -14,11 +14,13 @@ CORS_DOCUMENT_LIMIT_BYTES: Final = 64 * 1024
 RULES_MAX: Final = 100
 ID_LENGTH_MAX: Final = 255
 METHODS: Final = ("GET", "PUT", "HEAD", "POST", "DELETE")
-_LISTS: Final = frozenset({"AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader"})
-_SINGLES: Final = frozenset({"ID", "MaxAgeSeconds"})
+_REPEATABLE_ELEMENTS: Final = frozenset(
+    {"AllowedOrigin", "AllowedMethod", "AllowedHeader", "ExposeHeader"}
+)
+_NONREPEATABLE_ELEMENTS: Final = frozenset({"ID", "MaxAgeSeconds"})
 HEADER_NAME: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
-_SECONDS: Final = re.compile(r"-?[0-9]{1,10}")
-_SECONDS_MAX: Final = 2**31 - 1
+_MAX_AGE_PATTERN: Final = re.compile(r"-?[0-9]{1,10}")
+_MAX_AGE_LIMIT_SECONDS: Final = 2**31 - 1
 
 
 class CorsRuleDocument(NamedTuple):
@@ -45,14 +47,14 @@ def parse_cors(text: bytes) -> tuple[CorsRuleDocument, ...]:
 
 
 def _parse_rule(node: "etree._Element") -> CorsRuleDocument:
-    lists: dict[str, list[str]] = {name: [] for name in _LISTS}
+    lists: dict[str, list[str]] = {name: [] for name in _REPEATABLE_ELEMENTS}
     singles: dict[str, str] = {}
     for child in node:
         name = name_of(child)
         value = text_of(child).strip()
-        if name in _LISTS:
+        if name in _REPEATABLE_ELEMENTS:
             lists[name].append(value)
-        elif name in _SINGLES and name not in singles:
+        elif name in _NONREPEATABLE_ELEMENTS and name not in singles:
             singles[name] = value
         else:
             raise malformed_xml(f"{name} is not expected here")
@@ -97,7 +99,7 @@ def _validate_lists(lists: dict[str, list[str]]) -> None:
 def _parse_max_age(text: str | None) -> int | None:
     if text is None:
         return None
-    if _SECONDS.fullmatch(text) is None or abs(int(text)) > _SECONDS_MAX:
+    if _MAX_AGE_PATTERN.fullmatch(text) is None or abs(int(text)) > _MAX_AGE_LIMIT_SECONDS:
         raise malformed_xml("MaxAgeSeconds must be an integer")
     return int(text)
 

@@ -14,11 +14,11 @@ from gateway.s3.elements import (
     text_of,
 )
 
-_BY_DEFAULT: Final = "ApplyServerSideEncryptionByDefault"
-_BUCKET_KEY: Final = "BucketKeyEnabled"
-_BLOCKED_TYPES: Final = "BlockedEncryptionTypes"
-_PARTS: Final = (_BY_DEFAULT, _BUCKET_KEY, _BLOCKED_TYPES)
-_BLOCKED: Final = frozenset({"NONE", "SSE-C"})
+_DEFAULT_ENCRYPTION_ELEMENT: Final = "ApplyServerSideEncryptionByDefault"
+_BUCKET_KEY_ELEMENT: Final = "BucketKeyEnabled"
+_BLOCKED_TYPES_ELEMENT: Final = "BlockedEncryptionTypes"
+_RULE_ELEMENTS: Final = (_DEFAULT_ENCRYPTION_ELEMENT, _BUCKET_KEY_ELEMENT, _BLOCKED_TYPES_ELEMENT)
+_BLOCKED_TYPE_VALUES: Final = frozenset({"NONE", "SSE-C"})
 _KMS: Final = "SSE-KMS"
 
 
@@ -56,15 +56,15 @@ def parse_encryption(text: bytes) -> EncryptionRuleDocument:
     rules = list(parse_document(text, "ServerSideEncryptionConfiguration"))
     if len(rules) != 1 or name_of(rules[0]) != "Rule" or not len(rules[0]):
         raise malformed_xml("a ServerSideEncryptionConfiguration must contain one nonempty Rule")
-    parts = children_of(rules[0], _PARTS)
+    parts = children_of(rules[0], _RULE_ELEMENTS)
     rule = EncryptionRuleDocument()
-    if _BY_DEFAULT in parts:
-        algorithm, key_id = _parse_default_encryption(parts[_BY_DEFAULT])
+    if _DEFAULT_ENCRYPTION_ELEMENT in parts:
+        algorithm, key_id = _parse_default_encryption(parts[_DEFAULT_ENCRYPTION_ELEMENT])
         rule = rule._replace(algorithm=algorithm, key_id=key_id)
-    if _BUCKET_KEY in parts:
-        rule = rule._replace(bucket_key=parse_boolean(text_of(parts[_BUCKET_KEY])))
-    if _BLOCKED_TYPES in parts:
-        rule = rule._replace(blocked=_parse_blocked_types(parts[_BLOCKED_TYPES]))
+    if _BUCKET_KEY_ELEMENT in parts:
+        rule = rule._replace(bucket_key=parse_boolean(text_of(parts[_BUCKET_KEY_ELEMENT])))
+    if _BLOCKED_TYPES_ELEMENT in parts:
+        rule = rule._replace(blocked=_parse_blocked_types(parts[_BLOCKED_TYPES_ELEMENT]))
     return rule
 
 
@@ -72,14 +72,16 @@ def _parse_default_encryption(parent: "etree._Element") -> tuple[str, str]:
     texts = child_texts_by_name(parent, ("SSEAlgorithm", "KMSMasterKeyID"))
     algorithm = texts.get("SSEAlgorithm", "").strip()
     if not algorithm:
-        raise malformed_xml(f"{_BY_DEFAULT} must contain an SSEAlgorithm")
+        raise malformed_xml(f"{_DEFAULT_ENCRYPTION_ELEMENT} must contain an SSEAlgorithm")
     return algorithm, texts.get("KMSMasterKeyID", "").strip()
 
 
 def _parse_blocked_types(parent: "etree._Element") -> tuple[str, ...]:
     if any(name_of(child) != "EncryptionType" for child in parent):
-        raise malformed_xml(f"{_BLOCKED_TYPES} may contain only EncryptionType elements")
+        raise malformed_xml(f"{_BLOCKED_TYPES_ELEMENT} may contain only EncryptionType elements")
     types = {text_of(child).strip() for child in parent}
-    if len(types) != 1 or not types <= _BLOCKED:
-        raise malformed_xml(f"EncryptionType must be one of {', '.join(sorted(_BLOCKED))}")
+    if len(types) != 1 or not types <= _BLOCKED_TYPE_VALUES:
+        raise malformed_xml(
+            f"EncryptionType must be one of {', '.join(sorted(_BLOCKED_TYPE_VALUES))}"
+        )
     return tuple(types - {"NONE"})

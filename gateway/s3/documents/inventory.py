@@ -21,7 +21,7 @@ _REQUIRED_ELEMENTS: Final = frozenset(
     {"Destination", "IsEnabled", "Id", "IncludedObjectVersions", "Schedule"}
 )
 _OPTIONAL_ELEMENTS: Final = frozenset({"Filter", "OptionalFields"})
-_ID: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
+_CONFIGURATION_ID_PATTERN: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _BUCKET_ARN: Final = re.compile(r"arn:aws[a-z-]*:s3:::([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])")
 _PREFIX_SIZE_BYTES_MAX: Final = 512
 """Maximum report prefix size, leaving room in the key for a suffix of up to 200 bytes."""
@@ -65,7 +65,7 @@ def parse_inventory(
     destination = _parse_destination(parts["Destination"])
     if text_of(parts["Id"]) != configuration_id:
         raise S3Error(ErrorCode.ID_MISMATCH)
-    if not _ID.fullmatch(configuration_id):
+    if not _CONFIGURATION_ID_PATTERN.fullmatch(configuration_id):
         raise S3Error(ErrorCode.INVALID_ARGUMENT, "The configuration ID is invalid.")
     return {
         "id": configuration_id,

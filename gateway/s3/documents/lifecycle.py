@@ -37,7 +37,7 @@ _ACTIONS: Final = frozenset(
         "DelMarkerExpiration",
     }
 )
-_RULE: Final = _ACTIONS | {"ID", "Status", "Filter", "Prefix"}
+_RULE_ELEMENTS: Final = _ACTIONS | {"ID", "Status", "Filter", "Prefix"}
 _TRANSITIONS: Final = {
     "Transition": "transitions",
     "NoncurrentVersionTransition": "noncurrent_transitions",
@@ -45,9 +45,11 @@ _TRANSITIONS: Final = {
 """Maps the actions that may be repeated in a rule to their field names."""
 TRANSITIONS_MAX: Final = 64
 """Maximum transitions per rule. Each needs its own storage class, and no store has more classes."""
-_ALL_VERSIONS: Final = "ExpiredObjectAllVersions"
+_EXPIRE_ALL_VERSIONS_ELEMENT: Final = "ExpiredObjectAllVersions"
 _ZERO_DAYS_HINT: Final = "(mc omits the days if they are 0)"
-_FILTERS: Final = frozenset({"Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"})
+_FILTER_ELEMENTS: Final = frozenset(
+    {"Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"}
+)
 
 LifecycleFields = dict[str, Any]
 """Keyword arguments for `gateway.domain.lifecycle.LifecycleRule`.
@@ -113,7 +115,7 @@ def _parse_rule(node: "etree._Element") -> LifecycleFields:
         raise invalid_value(f"ID length should not exceed allowed limit of {ID_LENGTH_MAX}")
     rule["enabled"] = text_of(parts["Status"]) == "Enabled"
     if "Filter" in parts:
-        conditions = filter_condition_elements(parts["Filter"], _FILTERS)
+        conditions = filter_condition_elements(parts["Filter"], _FILTER_ELEMENTS)
         rule.update(_parse_conditions(conditions), joined=len(conditions) > 1)
     else:
         rule.update(prefix=text_of(parts["Prefix"]), bare_prefix=True)
@@ -141,7 +143,7 @@ def _split_rule(node: "etree._Element") -> tuple[dict[str, "etree._Element"], Li
     for child in node:
         name = name_of(child)
         if name not in _TRANSITIONS:
-            if name not in _RULE or name in once:
+            if name not in _RULE_ELEMENTS or name in once:
                 raise malformed_xml(f"{name} is not expected here")
             once[name] = child
             continue
@@ -254,7 +256,7 @@ def _parse_conditions(nodes: list["etree._Element"]) -> LifecycleFields:
 def _parse_condition(name: str, node: "etree._Element") -> tuple[str, str | int]:
     if name == "Prefix":
         return "prefix", text_of(node)
-    if name not in _FILTERS:
+    if name not in _FILTER_ELEMENTS:
         raise malformed_xml(f"{name} is not expected in a Filter")
     size = _parse_integer(node)
     if size < 0:
@@ -264,9 +266,11 @@ def _parse_condition(name: str, node: "etree._Element") -> tuple[str, str | int]
 
 def _parse_expiration(node: "etree._Element") -> LifecycleFields:
     parts = children_of(
-        node, frozenset({"Days", "Date", "ExpiredObjectDeleteMarker", _ALL_VERSIONS})
+        node, frozenset({"Days", "Date", "ExpiredObjectDeleteMarker", _EXPIRE_ALL_VERSIONS_ELEMENT})
     )
-    all_versions = _ALL_VERSIONS in parts and parse_boolean(text_of(parts.pop(_ALL_VERSIONS)))
+    all_versions = _EXPIRE_ALL_VERSIONS_ELEMENT in parts and parse_boolean(
+        text_of(parts.pop(_EXPIRE_ALL_VERSIONS_ELEMENT))
+    )
     if len(parts) > 1:
         raise malformed_xml(
             "an Expiration may contain only one of Days, Date and ExpiredObjectDeleteMarker"
@@ -275,7 +279,7 @@ def _parse_expiration(node: "etree._Element") -> LifecycleFields:
         days = _parse_days(parts["Days"], "Expiration")
         return {"expire_days": days, "expire_all_versions": all_versions}
     if all_versions:
-        raise malformed_xml(f"an Expiration with {_ALL_VERSIONS} must contain Days")
+        raise malformed_xml(f"an Expiration with {_EXPIRE_ALL_VERSIONS_ELEMENT} must contain Days")
     if not parts:
         return {"idle_expiration": False}
     if "Date" in parts:
@@ -359,7 +363,9 @@ def rule_element(rule: LifecycleFields) -> str:
         parts.append(f"<Filter>{_render_filter_xml(rule)}</Filter>")
     parts.append(f"<Status>{'Enabled' if rule['enabled'] else 'Disabled'}</Status>")
     if rule["expire_days"] is not None:
-        versions = element(_ALL_VERSIONS, "true") if rule["expire_all_versions"] else ""
+        versions = (
+            element(_EXPIRE_ALL_VERSIONS_ELEMENT, "true") if rule["expire_all_versions"] else ""
+        )
         parts.append(f"<Expiration><Days>{rule['expire_days']}</Days>{versions}</Expiration>")
     elif rule["expire_at_ms"] is not None:
         parts.append(f"<Expiration>{_date_element(rule['expire_at_ms'])}</Expiration>")

@@ -14,9 +14,9 @@ from gateway.s3.xml import element
 
 _PREFIX_LENGTH_MAX: Final = 800
 """Maximum log prefix size, leaving room in a 1,024-byte key for a suffix of 160 bytes."""
-_PARTITIONED: Final = "PartitionedPrefix"
-_SOURCE: Final = "PartitionDateSource"
-_TIMES: Final = ("EventTime", "DeliveryTime")
+_PARTITIONED_PREFIX_ELEMENT: Final = "PartitionedPrefix"
+_DATE_SOURCE_ELEMENT: Final = "PartitionDateSource"
+_PARTITION_DATE_SOURCES: Final = ("EventTime", "DeliveryTime")
 
 LoggingFields = dict[str, Any]
 """Keyword arguments for `gateway.domain.bucket_logging.LoggingTarget`."""
@@ -48,15 +48,23 @@ def parse_logging(text: bytes) -> LoggingFields | None:
     fields = {"bucket": text_of(parts["TargetBucket"]).strip(), "prefix": prefix}
     if "TargetObjectKeyFormat" not in parts:
         return fields
-    formats = children_of(parts["TargetObjectKeyFormat"], ("SimplePrefix", _PARTITIONED))
+    formats = children_of(
+        parts["TargetObjectKeyFormat"], ("SimplePrefix", _PARTITIONED_PREFIX_ELEMENT)
+    )
     if len(formats) != 1:
-        raise malformed_xml(f"TargetObjectKeyFormat must be SimplePrefix or {_PARTITIONED}")
-    if _PARTITIONED in formats:
-        partition = (
-            child_texts_by_name(formats[_PARTITIONED], (_SOURCE,)).get(_SOURCE, _TIMES[1]).strip()
+        raise malformed_xml(
+            f"TargetObjectKeyFormat must be SimplePrefix or {_PARTITIONED_PREFIX_ELEMENT}"
         )
-        if partition not in _TIMES:
-            raise malformed_xml(f"{_SOURCE} must be one of {', '.join(_TIMES)}")
+    if _PARTITIONED_PREFIX_ELEMENT in formats:
+        partition = (
+            child_texts_by_name(formats[_PARTITIONED_PREFIX_ELEMENT], (_DATE_SOURCE_ELEMENT,))
+            .get(_DATE_SOURCE_ELEMENT, _PARTITION_DATE_SOURCES[1])
+            .strip()
+        )
+        if partition not in _PARTITION_DATE_SOURCES:
+            raise malformed_xml(
+                f"{_DATE_SOURCE_ELEMENT} must be one of {', '.join(_PARTITION_DATE_SOURCES)}"
+            )
         fields["partition"] = partition
     return fields
 
@@ -65,7 +73,7 @@ def logging_elements(fields: LoggingFields) -> list[str]:
     partition = fields["partition"]
     keys = ""
     if partition:
-        inside = f"<{_PARTITIONED}>{element(_SOURCE, partition)}</{_PARTITIONED}>"
+        inside = f"<{_PARTITIONED_PREFIX_ELEMENT}>{element(_DATE_SOURCE_ELEMENT, partition)}</{_PARTITIONED_PREFIX_ELEMENT}>"
         keys = f"<TargetObjectKeyFormat>{inside}</TargetObjectKeyFormat>"
     bucket = element("TargetBucket", fields["bucket"])
     prefix = element("TargetPrefix", fields["prefix"])

@@ -23,8 +23,8 @@ RULES_MAX: Final = 100
 """Maximum number of rules. Source: S3 User Guide, "Amazon S3 Event Notifications"."""
 _ID_LENGTH_MAX: Final = 255
 _VALUE_LENGTH_MAX: Final = 1024
-_KINDS: Final = ("Topic", "Queue", "CloudFunction")
-_BRIDGE: Final = "EventBridgeConfiguration"
+_DESTINATION_KINDS: Final = ("Topic", "Queue", "CloudFunction")
+_EVENT_BRIDGE_ELEMENT: Final = "EventBridgeConfiguration"
 
 NotificationFields = dict[str, Any]
 """Keyword arguments for `gateway.domain.notifications.NotificationRule`. A missing ID is ""."""
@@ -38,12 +38,12 @@ def parse_notifications(text: bytes) -> list[NotificationFields]:
     rules: list[NotificationFields] = []
     for node in parse_document(text, "NotificationConfiguration"):
         name = name_of(node)
-        if name == _BRIDGE:
+        if name == _EVENT_BRIDGE_ELEMENT:
             raise S3Error(
                 ErrorCode.NOT_IMPLEMENTED, "Notifications to EventBridge are not supported."
             )
         kind = name.removesuffix("Configuration")
-        if kind not in _KINDS or kind == name:
+        if kind not in _DESTINATION_KINDS or kind == name:
             raise malformed_xml(
                 "a NotificationConfiguration may contain only destination configurations"
             )

@@ -31,22 +31,22 @@ _ID_LENGTH_MAX: Final = 255
 _PREFIX_LENGTH_MAX: Final = 1024
 _ROLE_LENGTH_MAX: Final = 2048
 _PRIORITY_MAX: Final = 2**31 - 1
-_PRIORITY: Final = re.compile(r"[0-9]{1,10}")
-_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
+_PRIORITY_PATTERN: Final = re.compile(r"[0-9]{1,10}")
+_ACCOUNT_OR_CLASS_PATTERN: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
 """Matches an account or storage class. The destination store may use names that S3 does not."""
-_REQUIRED: Final = frozenset({"Status", "Destination"})
-_FILTERS: Final = ("Prefix", "Tag")
-_EXISTING: Final = "ExistingObjectReplication"
-_CRITERIA: Final = ("SseKmsEncryptedObjects", "ReplicaModifications")
-_RULE: Final = _REQUIRED | {
+_REQUIRED_RULE_ELEMENTS: Final = frozenset({"Status", "Destination"})
+_FILTER_ELEMENTS: Final = ("Prefix", "Tag")
+_EXISTING_OBJECTS_ELEMENT: Final = "ExistingObjectReplication"
+_SOURCE_SELECTION_ELEMENTS: Final = ("SseKmsEncryptedObjects", "ReplicaModifications")
+_RULE_ELEMENTS: Final = _REQUIRED_RULE_ELEMENTS | {
     *("ID", "Priority", "Prefix", "Filter", "DeleteMarkerReplication"),
-    *("SourceSelectionCriteria", _EXISTING),
+    *("SourceSelectionCriteria", _EXISTING_OBJECTS_ELEMENT),
 }
-_UNSUPPORTED: Final = ("AccessControlTranslation", "EncryptionConfiguration")
+_UNSUPPORTED_DESTINATION_ELEMENTS: Final = ("AccessControlTranslation", "EncryptionConfiguration")
 _MINUTES_ELEMENTS: Final = {"ReplicationTime": "Time", "Metrics": "EventThreshold"}
 """Maps a setting to its child element that holds Minutes. The only valid value is 15."""
-_DESTINATION: Final = frozenset(
-    {"Bucket", "Account", "StorageClass", *_UNSUPPORTED, *_MINUTES_ELEMENTS}
+_DESTINATION_ELEMENTS: Final = frozenset(
+    {"Bucket", "Account", "StorageClass", *_UNSUPPORTED_DESTINATION_ELEMENTS, *_MINUTES_ELEMENTS}
 )
 
 ReplicationFields = dict[str, Any]
@@ -87,8 +87,8 @@ def parse_replication(text: bytes) -> tuple[str, list[ReplicationFields]]:
 def _parse_rule(node: "etree._Element") -> ReplicationFields:
     if name_of(node) != "Rule":
         raise malformed_xml("a ReplicationConfiguration may contain only a Role and rules")
-    parts = children_of(node, _RULE)
-    if not parts.keys() >= _REQUIRED or ("Filter" in parts) == ("Prefix" in parts):
+    parts = children_of(node, _RULE_ELEMENTS)
+    if not parts.keys() >= _REQUIRED_RULE_ELEMENTS or ("Filter" in parts) == ("Prefix" in parts):
         raise malformed_xml(
             "a Rule must contain a Status, a Destination, and either a Filter or a Prefix"
         )
@@ -97,7 +97,9 @@ def _parse_rule(node: "etree._Element") -> ReplicationFields:
         raise invalid_argument("ID", rule_id, f"Rule Id cannot be greater than {_ID_LENGTH_MAX}")
     has_filter = "Filter" in parts
     conditions = (
-        filter_condition_elements(parts["Filter"], _FILTERS) if has_filter else [parts["Prefix"]]
+        filter_condition_elements(parts["Filter"], _FILTER_ELEMENTS)
+        if has_filter
+        else [parts["Prefix"]]
     )
     chosen = _parse_conditions(conditions)
     return {
@@ -131,7 +133,7 @@ def _parse_v2_elements(parts: dict[str, "etree._Element"], *, tagged: bool) -> R
     if not is_v2:
         return {"priority": None, "replicates_markers": None}
     priority = text_of(parts["Priority"]).strip()
-    if _PRIORITY.fullmatch(priority) is None or int(priority) > _PRIORITY_MAX:
+    if _PRIORITY_PATTERN.fullmatch(priority) is None or int(priority) > _PRIORITY_MAX:
         raise malformed_xml(f"Priority must be an integer from 0 to {_PRIORITY_MAX}")
     markers = children_of(parts["DeleteMarkerReplication"], ("Status",))
     if not markers:
@@ -166,10 +168,10 @@ def _parse_conditions(nodes: list["etree._Element"]) -> ReplicationFields:
 
 
 def _parse_destination(node: "etree._Element") -> ReplicationFields:
-    parts = children_of(node, _DESTINATION)
+    parts = children_of(node, _DESTINATION_ELEMENTS)
     if "Bucket" not in parts:
         raise malformed_xml("a Destination must contain a Bucket")
-    for name in _UNSUPPORTED:
+    for name in _UNSUPPORTED_DESTINATION_ELEMENTS:
         if name in parts:
             raise _not_implemented(name)
     return {
@@ -181,7 +183,7 @@ def _parse_destination(node: "etree._Element") -> ReplicationFields:
 
 def _parse_name(node: "etree._Element") -> str:
     text = text_of(node).strip()
-    if _NAME.fullmatch(text) is None:
+    if _ACCOUNT_OR_CLASS_PATTERN.fullmatch(text) is None:
         raise malformed_xml(
             f"{name_of(node)} must be 1 to 64 letters, digits, hyphens or underscores"
         )
@@ -193,11 +195,11 @@ def _not_implemented(name: str) -> S3Error:
 
 
 def _parse_existing_objects(parts: dict[str, "etree._Element"]) -> bool | None:
-    if _EXISTING not in parts:
+    if _EXISTING_OBJECTS_ELEMENT not in parts:
         return None
-    children = children_of(parts[_EXISTING], ("Status",))
+    children = children_of(parts[_EXISTING_OBJECTS_ELEMENT], ("Status",))
     if not children:
-        raise malformed_xml(f"{_EXISTING} must contain a Status")
+        raise malformed_xml(f"{_EXISTING_OBJECTS_ELEMENT} must contain a Status")
     return _is_enabled(children["Status"])
 
 
@@ -208,7 +210,7 @@ def _parse_disabled_settings(parts: dict[str, "etree._Element"]) -> tuple[str, .
     """
     settings: list[etree._Element] = []
     if "SourceSelectionCriteria" in parts:
-        criteria = children_of(parts["SourceSelectionCriteria"], _CRITERIA)
+        criteria = children_of(parts["SourceSelectionCriteria"], _SOURCE_SELECTION_ELEMENTS)
         if not criteria:
             raise invalid_request("SourceSelectionCriteria cannot be empty.")
         settings += criteria.values()
@@ -239,12 +241,12 @@ def rule_element(fields: ReplicationFields) -> str:
         elements.append(element("Priority", str(fields["priority"])))
         elements.append(f"<Filter>{_render_filter_xml(fields)}</Filter>")
     elements.append(_status_element(is_enabled=fields["is_enabled"]))
-    criteria = _render_disabled_settings(_CRITERIA, fields)
+    criteria = _render_disabled_settings(_SOURCE_SELECTION_ELEMENTS, fields)
     if criteria:
         elements.append(f"<SourceSelectionCriteria>{criteria}</SourceSelectionCriteria>")
     if fields["existing"] is not None:
         elements.append(
-            f"<{_EXISTING}>{_status_element(is_enabled=fields['existing'])}</{_EXISTING}>"
+            f"<{_EXISTING_OBJECTS_ELEMENT}>{_status_element(is_enabled=fields['existing'])}</{_EXISTING_OBJECTS_ELEMENT}>"
         )
     destination = element("Bucket", fields["arn"])
     for name, field in (("Account", "account"), ("StorageClass", "storage_class")):

@@ -22,8 +22,8 @@ Source of this limit and the rule limit: S3 User Guide, "Configuring a webpage r
 """
 RULES_MAX: Final = 50
 _TEXT_LENGTH_MAX: Final = 1024
-_CODE: Final = re.compile(r"[0-9]{3}")
-_CONTROLS: Final = re.compile(r"[\x00-\x20\x7f]")
+_STATUS_CODE_PATTERN: Final = re.compile(r"[0-9]{3}")
+_CONTROL_OR_SPACE_PATTERN: Final = re.compile(r"[\x00-\x20\x7f]")
 
 WebsiteFields = dict[str, Any]
 """Keyword arguments for `gateway.domain.website.Website`, with nested rules and redirects."""
@@ -118,7 +118,7 @@ def _parse_redirect_target(texts: dict[str, str]) -> WebsiteFields:
             "protocol will be selected "
             "automatically.",
         )
-    if _CONTROLS.search(host) or not host.isascii():
+    if _CONTROL_OR_SPACE_PATTERN.search(host) or not host.isascii():
         raise malformed_xml("HostName is not a valid host name")
     return {"host": host, "protocol": protocol}
 
@@ -140,7 +140,7 @@ _ERROR_CODES: Final = _StatusCodes(
 
 
 def _parse_status(text: str, codes: _StatusCodes) -> int:
-    if _CODE.fullmatch(text) is None or int(text) not in codes.valid:
+    if _STATUS_CODE_PATTERN.fullmatch(text) is None or int(text) not in codes.valid:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
             f"The provided HTTP {codes.kind} code ({text}) is not valid. Valid codes are "

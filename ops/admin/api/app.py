@@ -24,7 +24,7 @@ from ops.admin.api import (
     targets,
 )
 from ops.admin.api.audited_names import claimed_access_key
-from ops.admin.api.probes import LIVE, LIVE_PATH, READY_PATH, readiness_response
+from ops.admin.api.probes import LIVE_PATH, LIVE_RESPONSE, READY_PATH, readiness_response
 from ops.admin.api.routing import JSON, BackendReadinessGate, openapi_schema, signed_router
 from ops.admin.errors import AdminError, ErrorResponse, unavailable
 from ops.monitoring.metrics import render_store_metrics
@@ -59,7 +59,7 @@ def build_health_app(
 
     @app.get(LIVE_PATH)
     async def live() -> Response:
-        return JSONResponse(*LIVE)
+        return JSONResponse(*LIVE_RESPONSE)
 
     @app.get(READY_PATH)
     async def ready(request: Request) -> Response:

@@ -4,12 +4,12 @@ import json
 import re
 from typing import Any, Final
 
-from gateway.domain.identity.access_keys import ACCESS_KEY
+from gateway.domain.identity.access_keys import ACCESS_KEY_PATTERN
 from gateway.http.audit_log import format_action_identities
 
-_SIGNER: Final = re.compile(f"Credential=({ACCESS_KEY.pattern})/")
-_NAMING: Final = ("account", "action", "name", "key_id", "bucket", "recovery_speed")
-_OF_BUCKET_HISTORY: Final = (
+_CREDENTIAL_PATTERN: Final = re.compile(f"Credential=({ACCESS_KEY_PATTERN.pattern})/")
+_AUDITED_FIELDS: Final = ("account", "action", "name", "key_id", "bucket", "recovery_speed")
+_BUCKET_HISTORY_FIELDS: Final = (
     "keep_seconds",
     "time_us",
     "snapshot",
@@ -19,12 +19,16 @@ _OF_BUCKET_HISTORY: Final = (
     "by",
     "with_settings",
 )
-_OF_DEFAULT_HISTORY: Final = ("default_keep_seconds", "history_max_bytes", "history_max_changes")
+_DEFAULT_HISTORY_FIELDS: Final = (
+    "default_keep_seconds",
+    "history_max_bytes",
+    "history_max_changes",
+)
 
 
 def claimed_access_key(authorization: str) -> str:
     """Return the access key in an Authorization header, without verifying the signature."""
-    match = _SIGNER.search(authorization)
+    match = _CREDENTIAL_PATTERN.search(authorization)
     return match[1] if match else ""
 
 
@@ -36,10 +40,14 @@ def format_audited_entities(body: bytes) -> str:
         return ""
     if not isinstance(document, dict):
         return ""
-    names = [f"{name}={document[name]}" for name in _NAMING if isinstance(document.get(name), str)]
+    names = [
+        f"{name}={document[name]}"
+        for name in _AUDITED_FIELDS
+        if isinstance(document.get(name), str)
+    ]
     names += (
         f"{name}={value}"
-        for name in (*_OF_BUCKET_HISTORY, *_OF_DEFAULT_HISTORY)
+        for name in (*_BUCKET_HISTORY_FIELDS, *_DEFAULT_HISTORY_FIELDS)
         if isinstance(value := document.get(name), str | int) and value != ""
     )
     parameters = document.get("parameters")

@@ -139,7 +139,7 @@ async def get_settings(backend: Backend) -> SettingsView:
 async def change_settings(backend: Backend, new: UpdateSettingsRequest) -> SettingsView:
     """Change the given store-wide settings."""
     if new.default_keep_seconds:
-        await backend.bucket_history.allow_default()
+        await backend.bucket_history.prepare_default_history()
     _check_settings(new)
     given = new.model_dump(mode="json", exclude_none=True)
     if new.default_encryption == NO_ENCRYPTION:
@@ -188,7 +188,7 @@ async def unset_class_scheme(backend: Backend, name: str) -> ClassSchemes:
 @router.get("/schemes")
 async def check_scheme(backend: Backend, scheme: str) -> ValidScheme:
     """Check that the store has enough drives for a scheme."""
-    return ValidScheme(str(await _parse_and_check(backend.clients, scheme)))
+    return ValidScheme(str(await _parse_and_check_scheme(backend.clients, scheme)))
 
 
 @router.get("/bucket-schemes/{bucket}")
@@ -204,7 +204,7 @@ async def get_bucket_scheme(backend: Backend, bucket: str) -> BucketScheme:
 @router.put("/bucket-schemes/{bucket}")
 async def set_bucket_scheme(backend: Backend, bucket: str, new: SetSchemeRequest) -> BucketScheme:
     """Set the scheme of a bucket's new STANDARD objects."""
-    wanted = await _parse_and_check(backend.clients, new.scheme) if new.scheme else None
+    wanted = await _parse_and_check_scheme(backend.clients, new.scheme) if new.scheme else None
     widths = None if wanted is None else (wanted.k, wanted.m)
     try:
         entry = await backend.clients.metadata.buckets.change_unchecked(
@@ -218,7 +218,7 @@ async def set_bucket_scheme(backend: Backend, bucket: str, new: SetSchemeRequest
     return await _bucket_scheme(backend.clients, entry)
 
 
-async def _parse_and_check(clients: Clients, scheme: str) -> Scheme:
+async def _parse_and_check_scheme(clients: Clients, scheme: str) -> Scheme:
     wanted = _parse_scheme(scheme)
     try:
         require_scheme_fits(await _read_cluster_map(clients), wanted)

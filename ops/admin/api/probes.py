@@ -22,8 +22,8 @@ class ProbeResponse(NamedTuple):
     status: int
 
 
-LIVE: Final = ProbeResponse({"status": "live"}, 200)
-_NOT_LOADED: Final = ProbeResponse(
+LIVE_RESPONSE: Final = ProbeResponse({"status": "live"}, 200)
+_NOT_LOADED_RESPONSE: Final = ProbeResponse(
     {"detail": "The admin API cannot be loaded. Try again, or see the store's log and restart it."},
     503,
 )
@@ -56,11 +56,11 @@ class DeferredApplication:
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         route = scope.get("method"), scope["path"]
         if route == ("GET", LIVE_PATH):
-            await _send_response(send, LIVE)
+            await _send_response(send, LIVE_RESPONSE)
         elif route == ("GET", READY_PATH):
             await _send_response(send, readiness_response(await self._why_unready()))
         elif (application := await self._try_load()) is None:
-            await _send_response(send, _NOT_LOADED)
+            await _send_response(send, _NOT_LOADED_RESPONSE)
         else:
             await application(scope, receive, send)
 

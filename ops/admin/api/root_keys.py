@@ -12,8 +12,8 @@ from ops.store.clients import Clients
 from placement.errors import MetastoreUnavailable
 from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
 
-REFRESH_SECONDS: Final = 10.0
-_LOOKUP_SECONDS: Final = 1.0
+REFRESH_INTERVAL_SECONDS: Final = 10.0
+_LOOKUP_TIMEOUT_SECONDS: Final = 1.0
 _log = logging.getLogger("ostraka.admin")
 
 
@@ -24,7 +24,7 @@ class RememberedRootKeys:
         self._clients = clients
         self._identities: dict[str, Identity] = {}
         self._task = start_restarting_task(
-            self._refresh_often, clients.clock, "reading root's keys"
+            self._refresh_periodically, clients.clock, "reading root's keys"
         )
 
     async def close(self) -> None:
@@ -33,15 +33,15 @@ class RememberedRootKeys:
     async def identity(self, access_key: str) -> Identity | None:
         """Look up an access key. Use the remembered identity only if the records do not respond."""
         remembered = self._identities.get(access_key)
-        if remembered is None or self._clients.shares_store:
+        if remembered is None or self._clients.uses_single_metastore:
             return await self._clients.metadata.identity(access_key)
         try:
-            async with asyncio.timeout(_LOOKUP_SECONDS):
+            async with asyncio.timeout(_LOOKUP_TIMEOUT_SECONDS):
                 return await self._clients.metadata.identity(access_key)
         except (MetastoreUnavailable, TimeoutError):
             return remembered
 
-    async def _refresh_often(self) -> None:
+    async def _refresh_periodically(self) -> None:
         while True:
             # Also read them from etcd, because PostgreSQL may fail right after a move.
             if self._clients.member is not None:
@@ -49,7 +49,7 @@ class RememberedRootKeys:
                     self._identities = await self._read_identities()
                 except (MetastoreUnavailable, MetadataError, RecordError) as error:
                     _log.debug("root's access keys cannot be read: %s", error)
-            await self._clients.clock.sleep(REFRESH_SECONDS)
+            await self._clients.clock.sleep(REFRESH_INTERVAL_SECONDS)
 
     async def _read_identities(self) -> dict[str, Identity]:
         accounts = self._clients.metadata.accounts

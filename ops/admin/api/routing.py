@@ -22,8 +22,8 @@ from ops.admin.backend.backend import AdminBackend
 from ops.admin.errors import AdminError, ErrorResponse
 
 JSON: Final = "application/json"
-_OUTAGE_PATHS: Final = ("/api/v1/status", "/api/v1/doctor")
-"""The routes that accept root's remembered keys while the records cannot be read."""
+_PATHS_SERVED_IN_OUTAGE: Final = ("/api/v1/status", "/api/v1/doctor")
+"""The routes that accept root's cached access keys while the metadata is unavailable."""
 
 
 class BackendReadinessGate:
@@ -91,7 +91,7 @@ class SignedRoute(APIRoute):
         async def handle_signed(request: Request) -> Response:
             gate: BackendReadinessGate = request.app.state.gate
             clients = gate.require_backend().clients
-            root_keys = gate.root_keys if self.path in _OUTAGE_PATHS else None
+            root_keys = gate.root_keys if self.path in _PATHS_SERVED_IN_OUTAGE else None
             find_identity = (root_keys or clients.metadata).identity
             signed_sha256 = await authenticate(request, find_identity, clients.clock)
             body = await read_body(request)

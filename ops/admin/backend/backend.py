@@ -67,7 +67,7 @@ class AdminBackend:
             store_time=self.clients.store_clock.state,
             canary=self._canary_result(),
             workers_respond=workers_respond,
-            failed_reads=self.traffic.failed_reads.recent(clock.monotonic()),
+            failed_reads=self.traffic.failed_reads.recent_failure_count(clock.monotonic()),
             map=topology.map,
             earlier_maps=topology.earlier_maps,
             slow_hardware=topology.slow_hardware,

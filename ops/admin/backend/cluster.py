@@ -42,7 +42,7 @@ from placement.metastore.interface import Range
 from storage_node.interface import DriveReport
 
 
-class _Published(NamedTuple):
+class _PublishedRecords(NamedTuple):
     """The records that the cluster's processes have published in etcd."""
 
     jobs: JobStatuses
@@ -69,7 +69,7 @@ class ClusterDeployment:
 
     async def why_unready(self) -> str:
         topology = self._clients.topology
-        if self._clients.shares_store:
+        if self._clients.uses_single_metastore:
             try:
                 async with asyncio.timeout(READY_TIMEOUT_SECONDS):
                     await self._clients.metastore.range(Range(CLUSTER, keys_only=True))
@@ -94,11 +94,11 @@ class ClusterDeployment:
             self.reports(),
             self._surveyor.survey(),
         )
-        jobs, last_seen, machines, name_conflicts = records or _Published(JobStatuses(), {})
+        jobs, last_seen, machines, name_conflicts = records or _PublishedRecords(JobStatuses(), {})
         keeper, etcd_responds = keeper_findings_of(jobs), records is not None
         if etcd_responds and database.responds:
             try:
-                keeper = await self._with_current_hold(keeper)
+                keeper = await self._with_current_deletion_hold(keeper)
             except MetastoreUnavailable:
                 if database.holds_records:
                     database = replace(database, responds=False)
@@ -176,8 +176,8 @@ class ClusterDeployment:
         counts.commits = (self._commits.total("metadata"),)
         counts.metadata_reads = self._commits.total("reads")
 
-    async def _with_current_hold(self, keeper: KeeperFindings) -> KeeperFindings:
-        """Correct the keeper's report of a hold on deletion. Raises MetastoreUnavailable.
+    async def _with_current_deletion_hold(self, keeper: KeeperFindings) -> KeeperFindings:
+        """Refresh whether deletion is on hold in the findings. Raises MetastoreUnavailable.
 
         The report lags by seconds, both when the hold is placed and when it is confirmed.
         """
@@ -190,13 +190,13 @@ class ClusterDeployment:
         is_held, is_behind = bool(state.rebuilt), bool(state.rebuilt and state.rebuilt.behind)
         return replace(keeper, is_deletion_held=is_held, is_metadata_behind=is_behind)
 
-    async def _read_published(self) -> _Published | None:
+    async def _read_published(self) -> _PublishedRecords | None:
         """Read the published records. Return None if etcd does not respond."""
         try:
             # Reading the cluster's record also tells the client whether checksums were turned on.
             membership = self._clients.membership
             await membership.get_many([CLUSTER])
-            return _Published(
+            return _PublishedRecords(
                 await read_job_statuses(membership),
                 await read_last_seen(membership),
                 (await read_machines(membership)).values(),

@@ -11,17 +11,17 @@ from placement.errors import MetastoreUnavailable
 from placement.membership.movable_records import MovableRecords
 from placement.membership.records import CLUSTER
 from placement.metastore.interface import Metastore
-from placement.metastore.postgres.store import WAIT_SECONDS
+from placement.metastore.postgres.store import RETRY_TIMEOUT_SECONDS
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import cancel_and_wait
 
-FAILOVER_SECONDS: Final = 60.0
+FAILOVER_GRACE_SECONDS: Final = 60.0
 """How long a gateway stays ready while no writer can use the database. Its clients then wait or get
 a 503 that they retry, which is better than a load balancer without gateways."""
-_SLOW_READ_SECONDS: Final = 5.0
-"""How long status waits for a read while a writer reports that the database works."""
-_QUICK_SECONDS: Final = 0.4
-"""How long to wait otherwise. Two waits must fit into a load balancer's timeout of one second."""
+_LONG_READ_TIMEOUT_SECONDS: Final = 5.0
+"""The timeout of a test read from PostgreSQL while a metadata writer reports that it works."""
+_SHORT_READ_TIMEOUT_SECONDS: Final = 0.4
+"""The timeout of a quick check. Two must fit into a load balancer's timeout of one second."""
 _RETRY_SECONDS: Final = 0.5
 
 
@@ -40,7 +40,7 @@ class DatabaseObserver:
             await cancel_and_wait(self._reading)
 
     async def observe(self) -> ObservedDatabase:
-        """Return the database's state. It lacks the writers and the move if etcd does not respond."""
+        """Return PostgreSQL's state. If etcd is down, omit writer reports and move progress."""
         try:
             writers, move = await asyncio.gather(
                 read_writer_reports(self._membership), observe_move(self._membership)
@@ -50,12 +50,15 @@ class DatabaseObserver:
         except MetastoreUnavailable:
             if self._records.are_in_etcd:
                 return ObservedDatabase()
-            return ObservedDatabase(holds_records=True, responds=await self._reads(_QUICK_SECONDS))
+            return ObservedDatabase(
+                holds_records=True,
+                responds=await self._can_read_within(_SHORT_READ_TIMEOUT_SECONDS),
+            )
         is_working = any(writer.is_serving for writer in writers)
-        seconds = _SLOW_READ_SECONDS if is_working else _QUICK_SECONDS
+        seconds = _LONG_READ_TIMEOUT_SECONDS if is_working else _SHORT_READ_TIMEOUT_SECONDS
         return ObservedDatabase(
             holds_records=not self._records.are_in_etcd,
-            responds=self._records.are_in_etcd or await self._reads(seconds),
+            responds=self._records.are_in_etcd or await self._can_read_within(seconds),
             writers=writers,
             move_step="" if move.step in ("none", "done") else move.step,
             move_copied=move.copied,
@@ -64,21 +67,21 @@ class DatabaseObserver:
 
     async def why_unready(self) -> str:
         """Return why PostgreSQL makes this gateway unfit for clients, or else ""."""
-        if await self._reads(_QUICK_SECONDS):
+        if await self._can_read_within(_SHORT_READ_TIMEOUT_SECONDS):
             return ""
         failing_seconds = self._clock.monotonic() - self._reading_since
-        if failing_seconds < WAIT_SECONDS:  # no request has failed yet
+        if failing_seconds < RETRY_TIMEOUT_SECONDS:  # no request has failed yet
             return ""
-        if failing_seconds < FAILOVER_SECONDS:
+        if failing_seconds < FAILOVER_GRACE_SECONDS:
             with contextlib.suppress(MetastoreUnavailable, TimeoutError):
-                async with asyncio.timeout(_QUICK_SECONDS):
+                async with asyncio.timeout(_SHORT_READ_TIMEOUT_SECONDS):
                     writers = await read_writer_reports(self._membership)
                 if not any(writer.is_serving for writer in writers):
                     return ""
         return "the records cannot be read from PostgreSQL: see `ostraka admin status`"
 
-    async def _reads(self, seconds: float) -> bool:
-        """Return whether a read succeeds in time. Otherwise, it continues in the background."""
+    async def _can_read_within(self, seconds: float) -> bool:
+        """Return whether a test read succeeds within `seconds`. If not, it keeps running."""
         if self._reading is None or self._reading.done():
             self._reading_since = self._clock.monotonic()
             self._reading = asyncio.create_task(self._read_until_success())

@@ -30,7 +30,7 @@ from placement.metastore.sqlite.damage import REPLACED_SUFFIX
 from storage_node.interface import DriveReport
 
 STORAGE_TIMEOUT_SECONDS = 5.0
-FIRST_SCAN_SECONDS = 3.0
+FIRST_SCAN_WAIT_SECONDS = 3.0
 """For this long after the keeper starts, a status request waits for the first shard scan."""
 FIRST_SCAN_POLL_SECONDS = 0.02
 
@@ -45,7 +45,7 @@ class ServeDeployment:
         self._settings = settings
         self._clients = clients
         self._jobs = jobs
-        self._first_scan_deadline = started_at + FIRST_SCAN_SECONDS
+        self._first_scan_deadline = started_at + FIRST_SCAN_WAIT_SECONDS
         self._grown = MonotonicCounters()
         self._empty_directories = EmptyDirectoryFinder()
         self.drives = ServeDriveService(clients, settings.directory, self._job_statuses)

@@ -10,10 +10,10 @@ from ops.config.process_settings import ProcessSettings
 from ops.store.clients import Clients
 from ops.trends.traffic_log import TrafficLog
 
-_FAILED_READS_SECONDS: Final = 60.0
+_FAILED_READS_WINDOW_SECONDS: Final = 60.0
 _SAMPLES_MAX: Final = 256
 _OUTAGE_MARGIN_SECONDS = 2.0
-"""Gateway workers learn that a drive is back at their next poll, so their reads may fail longer."""
+"""How long reads may still fail after a drive returns, until the workers' next poll sees it."""
 
 
 class FailedReadTracker:
@@ -37,13 +37,13 @@ class FailedReadTracker:
             self._failures.append((now, total - self._total))
         self._total, self._sampled_at = max(total, self._total), now
 
-    def recent(self, now: float) -> int:
+    def recent_failure_count(self, now: float) -> int:
         """Return the number of failures in the last minute."""
-        return sum(count for at, count in self._failures if now - at < _FAILED_READS_SECONDS)
+        return sum(count for at, count in self._failures if now - at < _FAILED_READS_WINDOW_SECONDS)
 
 
 class WorkerTraffic:
-    """The connections to the workers, with the traffic log and the failed reads that they feed."""
+    """Samples the gateway workers' counters, to record traffic history and track failed reads."""
 
     def __init__(self, settings: ProcessSettings, clients: Clients) -> None:
         self._clients = clients

@@ -6,7 +6,7 @@ from typing import Final
 
 from gateway.metadata.history_format.history_records import Change, ChangeKind
 
-PAUSE_US: Final = 60_000_000
+BURST_GAP_US: Final = 60_000_000
 """A requester's pause of this length ends a burst."""
 
 
@@ -94,7 +94,7 @@ def find_bursts(slots: Iterable[Burst]) -> list[Burst]:
         burst, peak = latest.get(slot.requester, (None, 0))
         if (
             burst is None
-            or slot.first_us - burst.last_us > PAUSE_US
+            or slot.first_us - burst.last_us > BURST_GAP_US
             or _is_surge(slot, burst, peak)
         ):
             bursts.append(burst := replace(slot))
@@ -106,5 +106,5 @@ def find_bursts(slots: Iterable[Burst]) -> list[Burst]:
 
 
 def _is_surge(slot: Burst, burst: Burst, peak: int) -> bool:
-    is_established = burst.last_us - burst.first_us > 5 * PAUSE_US
+    is_established = burst.last_us - burst.first_us > 5 * BURST_GAP_US
     return is_established and slot.losses >= 10 * (peak + 1)

@@ -17,11 +17,11 @@ from ops.admin.bucket_history.activity import ActivityPage, Burst, count_changes
 from ops.admin.bucket_history.errors import as_admin_errors
 from placement.runtime.clock import Clock
 
-WAIT_SECONDS: Final = 1.0
+LONG_POLL_SECONDS: Final = 1.0
 """How long a request waits for a change. It is short, so that it does not delay a shutdown."""
-ACTIVITY_SECONDS = 2.0
-_SLOTS_MAX: Final = 5000
-"""A page of activity ends with the read that reaches `ACTIVITY_SECONDS` or this number of slots."""
+ACTIVITY_PAGE_SECONDS_MAX = 2.0
+_TIME_SLOTS_PER_PAGE_MAX: Final = 5000
+"""The number of time slots after which a page of bucket activity ends."""
 
 
 class ChangeService:
@@ -36,10 +36,10 @@ class ChangeService:
     ) -> FeedPage:
         """Return a page of changes. Without a cursor or a start time, return only a cursor."""
         with as_admin_errors():
-            feed, start = await self._open(bucket, wanted, cursor)
+            feed, start = await self._open_feed(bucket, wanted, cursor)
             page, revision = await feed.read(start, CHANGES_MAX)
             if wait and cursor is not None and not page.changes and not page.more:
-                await feed.wait(revision, WAIT_SECONDS)
+                await feed.wait(revision, LONG_POLL_SECONDS)
                 page, _ = await feed.read(parse_cursor(page.cursor), CHANGES_MAX)
         return page
 
@@ -54,10 +54,10 @@ class ChangeService:
     ) -> ActivityPage:
         """Add up the next changes, from the start of the period or backwards from the present."""
         slots: dict[tuple[int, str], Burst] = {}
-        deadline = self._clock.monotonic() + ACTIVITY_SECONDS
+        deadline = self._clock.monotonic() + ACTIVITY_PAGE_SECONDS_MAX
         wanted = wanted._replace(since_us=wanted.since_us or 0)
         with as_admin_errors():
-            feed, position = await self._open(bucket, wanted, None if newest_first else cursor)
+            feed, position = await self._open_feed(bucket, wanted, None if newest_first else cursor)
             oldest = position.number if position else 0
             if newest_first:
                 position = None if cursor is None else parse_cursor(cursor)
@@ -68,11 +68,15 @@ class ChangeService:
                     else feed.scan(position, CHANGES_MAX)
                 )
                 count_changes(slots, changes, slot_seconds * 1_000_000)
-                if not more or len(slots) >= _SLOTS_MAX or self._clock.monotonic() >= deadline:
+                if (
+                    not more
+                    or len(slots) >= _TIME_SLOTS_PER_PAGE_MAX
+                    or self._clock.monotonic() >= deadline
+                ):
                     following = format_cursor(position) if more else None
                     return ActivityPage([slots[key] for key in sorted(slots)], following)
 
-    async def _open(
+    async def _open_feed(
         self, bucket: str, wanted: ChangeFilter, cursor: str | None
     ) -> tuple[ChangeFeed, Cursor | None]:
         metadata = self._metadata

@@ -8,8 +8,8 @@ from gateway.metadata import keys
 from gateway.metadata.bucket_history.past_states import require_history
 from gateway.metadata.buckets.buckets import bucket_record_writes, decode_bucket_entry
 from gateway.metadata.buckets.default_history import (
-    discard_writes,
-    rename_head_txn,
+    build_discard_history_writes,
+    rename_history_head_txn,
     with_history_changed,
 )
 from gateway.metadata.entries import BucketEntry
@@ -27,7 +27,7 @@ from gateway.metadata.rewind.settings import without_name_bound_settings
 from gateway.metadata.store import Metadata
 from gateway.s3.addressing import is_bucket_name, parse_regional_bucket_name
 from ops.admin.bucket_history.errors import as_admin_errors
-from ops.admin.bucket_history.final_deletes import PAUSE_US_MAX, find_final_deletes
+from ops.admin.bucket_history.final_deletes import DELETE_GAP_US_MAX, find_final_deletes
 from ops.admin.bucket_history.models import RewindRequest, datetime_of
 from ops.admin.bucket_history.rewinds import plan_rewind
 from ops.admin.errors import AdminError, invalid_input
@@ -46,8 +46,8 @@ from placement.metastore.interface import (
 from placement.runtime.clock import Clock
 
 BUCKETS_PER_PAGE = 100
-_NOTABLE_SETTINGS: Final = ("policy", "acl", "lifecycle", "replication")
-"""The settings with which whoever deleted a bucket could expose or delete its objects again."""
+_RISKY_SETTINGS: Final = ("policy", "acl", "lifecycle", "replication")
+"""Settings that an attacker may have changed to expose or delete an undeleted bucket's objects."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -134,7 +134,7 @@ class DeletedBucketService:
             raise AdminError(404, "NoSuchBucket", message, "no_such_deleted_bucket")
         return entry
 
-    async def _read_head(self, entry: BucketEntry) -> KeyValue | None:
+    async def _read_history_head(self, entry: BucketEntry) -> KeyValue | None:
         (found,) = await self._metadata.metastore.get_many([history_keys.head_key(entry.bucket_id)])
         return found
 
@@ -165,30 +165,35 @@ class DeletedBucketService:
                 request, may_be_incomplete, other_deletes = await self._choose_rewind(entry)
             elif time_us > max(now_us, require_history(entry).deleted_us):
                 raise invalid_input("The time to rewind to is in the future.", "future_time")
-            record = await self._commit(entry, name, request, now_us)
+            record = await self._commit_undelete(entry, name, request, now_us)
         renamed = _with_name(entry, name)
-        had = [each for each in _NOTABLE_SETTINGS if getattr(entry.record, each)]
+        had = [each for each in _RISKY_SETTINGS if getattr(entry.record, each)]
         return UndeletedBucket(
             bucket=name,
             time_us=request.time_us,
             rewind_id=None if request.time_us is None else now_us,
             may_be_incomplete=may_be_incomplete,
             other_deletes=other_deletes,
-            settings=tuple(each for each in _NOTABLE_SETTINGS if getattr(record, each)),
+            settings=tuple(each for each in _RISKY_SETTINGS if getattr(record, each)),
             dropped_settings=tuple(each for each in had if not getattr(renamed, each)),
         )
 
     async def _choose_rewind(self, entry: BucketEntry) -> tuple[RewindRequest, bool, int]:
-        """Return the rewind of the final deletes, `may_be_incomplete` and `other_deletes`."""
+        """Return the rewind that undoes the deletes that emptied the bucket.
+
+        Also return the values for `UndeletedBucket.may_be_incomplete` and `other_deletes`.
+        """
         found = await find_final_deletes(self._metadata.bucket_changes, entry)
-        head, history = decode_head(await self._read_head(entry)), require_history(entry)
+        head, history = decode_head(await self._read_history_head(entry)), require_history(entry)
         if found is None:
             return RewindRequest(), head.first_number > 0, 0
         time_us = max(found.start_us - 1, history.started_us, head.expired_us)
-        request = RewindRequest(time_us=time_us, by=requesters.DELETES if found.has_writes else "")
-        return request, found.start_us - head.expired_us <= PAUSE_US_MAX, found.earlier
+        request = RewindRequest(
+            time_us=time_us, by=requesters.ANY_DELETER if found.has_writes else ""
+        )
+        return request, found.start_us - head.expired_us <= DELETE_GAP_US_MAX, found.earlier_deletes
 
-    async def _commit(
+    async def _commit_undelete(
         self, entry: BucketEntry, name: str, request: RewindRequest, now_us: int
     ) -> BucketRecord:
         metadata = self._metadata
@@ -210,10 +215,15 @@ class DeletedBucketService:
     async def _build_txn(
         self, entry: BucketEntry, name: str, request: RewindRequest, now_us: int
     ) -> tuple[Txn, BucketRecord]:
-        """Return the undelete. It starts a generation, so that the rewind keeps all later writes."""
+        """Build the transaction that undeletes a bucket.
+
+        It starts a new history generation, so that the rewind keeps all later writes.
+        """
         old, bucket_id = require_history(entry), entry.bucket_id
-        head = await self._read_head(entry)  # while it is unchanged, `time_us` has not expired
-        renaming = rename_head_txn(bucket_id, head, name)
+        head = await self._read_history_head(
+            entry
+        )  # while it is unchanged, `time_us` has not expired
+        renaming = rename_history_head_txn(bucket_id, head, name)
         started_us = max(now_us, old.generation_started_us + 1)
         record = with_history_changed(
             _with_name(entry, name),
@@ -268,7 +278,9 @@ class DeletedBucketService:
                 key_unchanged_condition(entry.key, entry.mod_revision),
                 prefix_empty_condition(history_keys.snapshots_prefix(entry.bucket_id)),
             )
-            await self._metadata.transactions.run(Txn(compares, discard_writes(entry)))
+            await self._metadata.transactions.run(
+                Txn(compares, build_discard_history_writes(entry))
+            )
             try:
                 current = await history.find_bucket(entry.bucket_id)
             except NoSuchBucket:  # the keeper has freed it already

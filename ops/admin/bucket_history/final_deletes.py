@@ -9,10 +9,10 @@ from gateway.metadata.bucket_history.changes import BucketChanges
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.history_format.history_records import Change, ChangeKind
 
-PAUSE_US_MAX: Final = 3600 * 1_000_000
+DELETE_GAP_US_MAX: Final = 3600 * 1_000_000
 """How far to look for more deletes before the earliest one that was found."""
-MARGIN_US: Final = 60 * 1_000_000
-"""Deletes this shortly before the emptying belong to it, even if as many writes followed them."""
+EMPTYING_MARGIN_US: Final = 60 * 1_000_000
+"""Deletes this shortly before a bucket was emptied are undone too, even if writes followed."""
 CHANGES_PER_STEP = 1000
 _REMEMBERED_KEYS_MAX: Final = 100_000
 
@@ -20,12 +20,13 @@ _REMEMBERED_KEYS_MAX: Final = 100_000
 class FinalDeletes(NamedTuple):
     """When the emptying of a bucket began, and whether anything was written after that.
 
-    `earlier` is the number of deletes in the `PAUSE_US_MAX` before, unless their keys were written again.
+    `earlier_deletes` counts the deletes in the `DELETE_GAP_US_MAX` before `start_us`, except those
+    of keys that were written again.
     """
 
     start_us: int
     has_writes: bool
-    earlier: int = 0
+    earlier_deletes: int = 0
 
 
 async def find_final_deletes(changes: BucketChanges, entry: BucketEntry) -> FinalDeletes | None:
@@ -39,9 +40,9 @@ async def find_final_deletes(changes: BucketChanges, entry: BucketEntry) -> Fina
     created = Counter[str]()  # each requester's later objects that no earlier delete has balanced
     rewritten = set[int]()
     async for change, previous in _iter_backward(changes, entry):
-        if not change.key or _is_uncovered(change, previous):
+        if not change.key or _is_older_version_becoming_current(change, previous):
             continue
-        if found is not None and found.start_us - change.time_us > PAUSE_US_MAX:
+        if found is not None and found.start_us - change.time_us > DELETE_GAP_US_MAX:
             break
         is_delete = change.kind in (ChangeKind.DELETE, ChangeKind.DELETE_VERSION)
         if not is_delete or change.requester == requesters.REWIND:
@@ -56,10 +57,10 @@ async def find_final_deletes(changes: BucketChanges, entry: BucketEntry) -> Fina
             created[change.requester] -= 1
         if found is None:
             found, began_us = FinalDeletes(change.time_us, has_writes), change.time_us
-        elif began_us - change.time_us <= MARGIN_US:
+        elif began_us - change.time_us <= EMPTYING_MARGIN_US:
             found = FinalDeletes(min(found.start_us, change.time_us), has_writes)
         elif hash(change.key) not in rewritten:
-            found = found._replace(earlier=found.earlier + 1)
+            found = found._replace(earlier_deletes=found.earlier_deletes + 1)
     return found
 
 
@@ -69,8 +70,8 @@ def _adds_object(change: Change) -> bool:
     )
 
 
-def _is_uncovered(change: Change, previous: Change | None) -> bool:
-    """Return whether a change only shows what became current when `previous` deleted a version."""
+def _is_older_version_becoming_current(change: Change, previous: Change | None) -> bool:
+    """Return whether `change` only records the version that the delete `previous` made current."""
     return (
         previous is not None
         and previous.kind is ChangeKind.DELETE_VERSION

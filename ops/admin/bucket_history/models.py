@@ -153,7 +153,7 @@ class RewindView:
 
     @property
     def undo_by(self) -> str:
-        """The `by` of the rewind that undoes this one. It keeps others' work if this one did."""
+        """The requester filter for undoing this rewind, keeping others' changes if it did."""
         return requesters.REWIND if self.by else ""
 
     @property

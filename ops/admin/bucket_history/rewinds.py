@@ -58,16 +58,16 @@ from ops.keeper.bucket_history.rewind_walk import RewindWalk
 from placement.metastore.interface import Compare, Metastore, Txn, absent, key_unchanged_condition
 from placement.runtime.clock import Clock
 
-PREVIEW_CHANGES = 1000
-PREVIEW_SECONDS: Final = 2.0
-"""A page of a preview ends with the step that reaches `PREVIEW_CHANGES` or this time."""
+PREVIEW_CHANGES_PER_PAGE = 1000
+PREVIEW_PAGE_SECONDS_MAX: Final = 2.0
+"""The time limit for computing one page of a rewind preview. It is checked after each step."""
 _UNDO_SNAPSHOT_PREFIX: Final = "before-rewind-"
 _CLOCK_TOLERANCE_US: Final = 5_000_000
-_NUMBER_MAX: Final = 1 << 63
+_CHANGE_NUMBER_MAX: Final = 1 << 63
 
 
-class _Target(NamedTuple):
-    """A resolved request. While `compares` hold, the state that it asks for has not expired."""
+class _ResolvedRewind(NamedTuple):
+    """A validated rewind request. While `compares` hold, the history it needs has not expired."""
 
     scope: RewindScope
     source: BucketEntry
@@ -77,7 +77,7 @@ class _Target(NamedTuple):
     has_future_dates: bool
 
 
-class _Outdated(Exception):
+class _StartConditionFailed(Exception):
     """A condition of the transaction that starts a rewind no longer holds."""
 
 
@@ -89,7 +89,7 @@ async def plan_rewind(
     time_us: int,
     request: RewindRequest,
 ) -> tuple[RewindScope, SettingsPlan]:
-    """Return the scope of a rewind to `point`, whose time is `time_us`, and the settings it leaves."""
+    """Return the scope of a rewind to `point` (at `time_us`), and its plan for bucket settings."""
     settings = SettingsPlan(destination.record, SettingsOutcome(), ())
     if not request.into:
         by = set(request.by.split())
@@ -133,11 +133,11 @@ class RewindService:
                     if rewind.scope != target.scope:
                         raise rewind_running(bucket)
                     return _rewind_view(rewind)
-                with suppress(_Outdated, BucketSnapshotExists):
+                with suppress(_StartConditionFailed, BucketSnapshotExists):
                     return _rewind_view(await self._create(target, attempts.number))
 
-    async def _create(self, target: _Target, attempt: int) -> RewindRecord:
-        """Store a new rewind, together with the snapshot that undoes it. Raises _Outdated."""
+    async def _create(self, target: _ResolvedRewind, attempt: int) -> RewindRecord:
+        """Store a new rewind, together with the snapshot that undoes it. Raises _StartConditionFailed."""
         key = running_rewind_key(target.source.bucket_id)
         rewind = RewindRecord(
             scope=target.scope,
@@ -150,13 +150,13 @@ class RewindService:
         if history is None:
             txn = Txn(compares, running_rewind_writes(rewind))
             if not (await self._metadata.transactions.run(txn)).succeeded:
-                raise _Outdated
+                raise _StartConditionFailed
             return rewind
 
         def add_rewind(snapshot: BucketSnapshotRecord) -> Txn:
             nonlocal rewind
             if rewind.undo_snapshot:  # the first transaction failed
-                raise _Outdated
+                raise _StartConditionFailed
             rewind = msgspec.structs.replace(
                 rewind, undo_snapshot=snapshot.name, generation=snapshot.generation
             )
@@ -171,7 +171,7 @@ class RewindService:
         )
         return rewind
 
-    async def _resolve(self, bucket: str, request: RewindRequest) -> _Target:
+    async def _resolve(self, bucket: str, request: RewindRequest) -> _ResolvedRewind:
         _check_request(bucket, request)
         buckets, history = self._metadata.buckets, self._metadata.bucket_history
         source = destination = await buckets.read_unchecked(bucket)
@@ -205,7 +205,7 @@ class RewindService:
             try:
                 point = await history.at_time(source, time_us)
             except BucketHistoryExpired:
-                raise _too_early(source, decode_head(pin).expired_us) from None
+                raise _time_too_early_error(source, decode_head(pin).expired_us) from None
         scope, settings = await plan_rewind(
             self._metadata.metastore, source, destination, point, time_us, request
         )
@@ -219,7 +219,7 @@ class RewindService:
         has_future_dates = not request.snapshot and expiry_rules.has_future_dates(
             decode_head(head), source.recorded_history, self._clock.now_ns() // 1000
         )
-        return _Target(scope, source, destination, compares, settings, has_future_dates)
+        return _ResolvedRewind(scope, source, destination, compares, settings, has_future_dates)
 
     async def preview(self, bucket: str, request: RewindRequest, after: str) -> RewindPreview:
         """Return a page of the changes that a rewind would make now."""
@@ -234,7 +234,7 @@ class RewindService:
             planner = RestorePlanner(self._metadata, scope)
             position: RewindPosition | None
             position = _parse_position(after) if after else await walk.first_position()
-            deadline = self._clock.monotonic() + PREVIEW_SECONDS
+            deadline = self._clock.monotonic() + PREVIEW_PAGE_SECONDS_MAX
             restores: list[Restore] = []
             while position is not None:
                 step, planned = await walk.step(position), UsageAmount(*position.planned)
@@ -245,7 +245,7 @@ class RewindService:
                     )
                     restores += found
                 position = step.position and msgspec.structs.replace(step.position, planned=planned)
-                if len(restores) >= PREVIEW_CHANGES or self._clock.monotonic() >= deadline:
+                if len(restores) >= PREVIEW_CHANGES_PER_PAGE or self._clock.monotonic() >= deadline:
                     break
         return RewindPreview(
             scope.time_us,
@@ -311,7 +311,7 @@ def _check_request(bucket: str, request: RewindRequest) -> None:
         raise invalid_input(message, "invalid_history_request")
 
 
-def _too_early(entry: BucketEntry, expired_us: int) -> AdminError:
+def _time_too_early_error(entry: BucketEntry, expired_us: int) -> AdminError:
     earliest_us = max(require_history(entry).started_us, expired_us)
     whole_second = datetime_of(earliest_us + 999_999)
     message = (
@@ -328,7 +328,7 @@ def _parse_position(text: str) -> RewindPosition:
         position = decode(RewindPosition, base64.urlsafe_b64decode(text))
     except (RecordError, ValueError):
         raise invalid_cursor() from None
-    if not 0 <= position.number < _NUMBER_MAX:
+    if not 0 <= position.number < _CHANGE_NUMBER_MAX:
         raise invalid_cursor()
     return position
 

@@ -26,7 +26,7 @@ from ops.store.clients import Clients
 from ops.store.map_store import MapStore
 from ops.text.units import size_text
 
-_NAMES_MAX = 5
+_NAMES_SHOWN_MAX = 5
 
 
 class BucketHistoryService:
@@ -70,11 +70,11 @@ class BucketHistoryService:
                 await self._prepare_turning_off(entry, before, discard=discard)
             elif not discard and (loss := _describe_shortening(before, keep_seconds)):
                 snapshots = await self._describe_snapshots(entry)
-                raise _would_be_lost(bucket, f"{loss} {snapshots}")
+                raise _history_loss_error(bucket, f"{loss} {snapshots}")
             entry = await self._metadata.bucket_history.set_keep(bucket, keep_seconds)
             return await self._view(entry)
 
-    async def allow_default(self) -> None:
+    async def prepare_default_history(self) -> None:
         """Prepare the store for a default history. Raises AdminError during an upgrade."""
         if not (await read_store_settings(self._metadata)).default_keep_seconds:
             await require_support(self._clients, Feature.DEFAULT_HISTORY, "a default history")
@@ -98,7 +98,7 @@ class BucketHistoryService:
         """Check that history may be turned off, and delete the snapshots that rewinds created."""
         if await self._running_rewind(entry) is not None:
             raise rewind_running(entry.name)
-        rewinds = await self._ended_rewinds_into(entry)
+        rewinds = await self._finished_rewinds_targeting(entry)
         automatic = {each.generation for each in rewinds}
         snapshots = await self._metadata.bucket_history.list_snapshots(entry)
         if names := [each.name for each in snapshots if each.generation not in automatic]:
@@ -116,13 +116,16 @@ class BucketHistoryService:
                 f" {size_text(before.size_bytes)} of replaced and deleted objects. The bucket can"
                 " then no longer be rewound."
             )
-            raise _would_be_lost(entry.name, loss)
+            raise _history_loss_error(entry.name, loss)
         for rewind in rewinds:
             await forget_rewind(self._metadata, rewind)
 
     async def _describe_snapshots(self, entry: BucketEntry) -> str:
-        """Say what a shorter time does to a bucket's snapshots."""
-        rewinds = [await self._running_rewind(entry), *await self._ended_rewinds_into(entry)]
+        """Describe how a shorter retention period affects a bucket's snapshots."""
+        rewinds = [
+            await self._running_rewind(entry),
+            *await self._finished_rewinds_targeting(entry),
+        ]
         automatic = {(each.undo_snapshot, each.generation) for each in rewinds if each}
         snapshots = await self._metadata.bucket_history.list_snapshots(entry)
         names = [each.name for each in snapshots if (each.name, each.generation) in automatic]
@@ -133,7 +136,7 @@ class BucketHistoryService:
             f" with the objects that only they hold: {_join(names)}. Other snapshots are kept."
         )
 
-    async def _ended_rewinds_into(self, entry: BucketEntry) -> list[RewindRecord]:
+    async def _finished_rewinds_targeting(self, entry: BucketEntry) -> list[RewindRecord]:
         return [
             each
             async for each in iter_ended_rewinds(self._metadata.metastore)
@@ -178,7 +181,7 @@ class BucketHistoryService:
 
 
 def _describe_shortening(before: BucketHistoryView, keep_seconds: int) -> str:
-    """Say which part of the history a new time would delete, or return "" if none."""
+    """Describe the history that a new retention period would delete, or return "" if none."""
     earliest_us = before.now_us - keep_seconds * 1_000_000
     is_shorter = keep_seconds < before.keep_seconds
     if not is_shorter or before.earliest_us is None or earliest_us <= before.earliest_us:
@@ -193,10 +196,10 @@ def _describe_shortening(before: BucketHistoryView, keep_seconds: int) -> str:
 
 
 def _join(names: list[str]) -> str:
-    return ", ".join(names[:_NAMES_MAX]) + (", …" if len(names) > _NAMES_MAX else "")
+    return ", ".join(names[:_NAMES_SHOWN_MAX]) + (", …" if len(names) > _NAMES_SHOWN_MAX else "")
 
 
-def _would_be_lost(bucket: str, message: str) -> AdminError:
+def _history_loss_error(bucket: str, message: str) -> AdminError:
     return AdminError(409, "ConfirmationRequired", message, "history_would_be_lost", bucket=bucket)
 
 

@@ -17,7 +17,7 @@ log = logging.getLogger("ostraka.admin")
 
 
 class DefaultKeepOption:
-    """Sets the store's default if the option differs from the one that was last applied.
+    """Applies `--default-keep` to the store, if its value has changed since it was last applied.
 
     A restart with the same option therefore keeps what an administrator has set since.
     `keep_seconds` is None if the option was not given.
@@ -52,7 +52,7 @@ class DefaultKeepOption:
             if seconds:
                 from ops.admin.bucket_history.settings import BucketHistoryService  # slow import
 
-                await BucketHistoryService(self._clients).allow_default()
+                await BucketHistoryService(self._clients).prepare_default_history()
             await change_settings(
                 metadata,
                 lambda now: msgspec.structs.replace(

@@ -19,7 +19,7 @@ Edit = Callable[[ClusterMap, Sequence[DriveView], Records], ClusterMap]
 
 It raises MapChangeError to reject the change.
 """
-_READABLE: Final = frozenset(condition.value for condition in READABLE)
+_READABLE_CONDITIONS: Final = frozenset(condition.value for condition in READABLE)
 
 
 def online_drives(records: Records) -> set[DriveId]:
@@ -100,7 +100,7 @@ def require_empty(drive: DriveView) -> None:
             "drive_recovering",
             drive=name,
         )
-    if drive.state == DriveState.DRAINING.value and drive.condition not in _READABLE:
+    if drive.state == DriveState.DRAINING.value and drive.condition not in _READABLE_CONDITIONS:
         raise MapChangeError(
             f"drive {name} is offline and may still hold shards: bring it back, or declare it lost"
             " with `ostraka admin drive out`",

@@ -13,7 +13,7 @@ from placement.ids import DriveId
 from placement.map_changes import MapChangeError, mark_out
 from storage_node.interface import LOST
 
-_OFFLINE: Final = ("away", *(condition.value for condition in LOST))
+_OFFLINE_CONDITIONS: Final = ("away", *(condition.value for condition in LOST))
 
 
 def find_lost_drives(drives: Sequence[DriveView], names: Sequence[str]) -> list[DriveView]:
@@ -56,7 +56,9 @@ def drive_loss_warnings(
         if drive.drive in named and drive.condition == "silent"
     ]
     in_map = [drive for drive in drives if drive.slot is not None]
-    offline = sum(drive.drive in named or drive.condition in _OFFLINE for drive in in_map)
+    offline = sum(
+        drive.drive in named or drive.condition in _OFFLINE_CONDITIONS for drive in in_map
+    )
     scheme = current.scheme
     if offline > scheme.m:
         message = (

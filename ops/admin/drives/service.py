@@ -43,8 +43,8 @@ from storage_node.interface import DriveCondition, DriveReport
 from storage_node.rpc.client import NodeClient
 
 # The approximate pace at which the keeper moves or rebuilds shards while clients are served.
-SHARDS_PER_SECOND: Final = 100
-BYTES_PER_SECOND: Final = 50 * 10**6
+ESTIMATED_SHARDS_PER_SECOND: Final = 100
+ESTIMATED_BYTES_PER_SECOND: Final = 50 * 10**6
 
 
 class _CachedMapLayout(NamedTuple):
@@ -227,7 +227,8 @@ class DriveService:
             moved_share=plan.moved_share,
             moved_bytes=plan.moved_bytes,
             moved_shards=shards,
-            seconds=shards / SHARDS_PER_SECOND + plan.moved_bytes / BYTES_PER_SECOND,
+            seconds=shards / ESTIMATED_SHARDS_PER_SECOND
+            + plan.moved_bytes / ESTIMATED_BYTES_PER_SECOND,
             is_upper_bound=plan.is_upper_bound,
             warnings=[warning.message for warning in plan.warnings],
             notices=plan.warnings,

@@ -11,7 +11,7 @@ from placement.ids import DriveId
 from placement.map_changes import WEIGHT_UNIT_BYTES, add_drives
 from placement.membership.records import DriveRecord
 
-EXAMPLES: Final = 24
+EXAMPLE_PLACEMENT_COUNT: Final = 24
 
 
 def preferred_drives(placement: Placement) -> list[tuple[MapDrive, ...]]:
@@ -27,8 +27,8 @@ def shard_fraction_by_drive(placements: Sequence[Sequence[MapDrive]]) -> dict[Dr
 
 def example_placements(placements: Sequence[Sequence[MapDrive]]) -> list[list[str]]:
     """Return the drive ids of some evenly spaced partitions, as examples for the console."""
-    some = placements[:: max(len(placements) // EXAMPLES, 1)]
-    return [[drive.drive_id.hex() for drive in order] for order in some[:EXAMPLES]]
+    some = placements[:: max(len(placements) // EXAMPLE_PLACEMENT_COUNT, 1)]
+    return [[drive.drive_id.hex() for drive in order] for order in some[:EXAMPLE_PLACEMENT_COUNT]]
 
 
 def unreadable_share_without(

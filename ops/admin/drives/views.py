@@ -8,7 +8,7 @@ import msgspec
 
 from ops.admin.drives.models import DriveInfo
 from ops.admin.errors import Notice
-from ops.health.inputs import NODE_AWAY, NOT_ON_NODE
+from ops.health.inputs import NODE_OFFLINE_REASON, NOT_ON_NODE_REASON
 from ops.store.clients import Clients
 from ops.store.drive_reports import collect_drive_reports
 from placement.cluster_map import MapDrive
@@ -19,8 +19,8 @@ from storage_node import interface
 from storage_node.interface import DriveCondition, DriveReport
 
 _NOTICE_CODES: Final = (
-    (NODE_AWAY, "node_offline"),
-    (NOT_ON_NODE, "not_on_node"),
+    (NODE_OFFLINE_REASON, "node_offline"),
+    (NOT_ON_NODE_REASON, "not_on_node"),
     (interface.DIRECTORY_MISSING, "directory_missing"),
     (interface.DIRECTORY_EMPTY, "directory_missing"),
     (interface.DIRECTORY_REPLACED, "directory_replaced"),
@@ -113,7 +113,7 @@ async def cluster_drive_reports(clients: Clients) -> tuple[DriveReport, ...]:
         if report := reports.get(drive.drive_id):
             return msgspec.structs.replace(report, path=f"{drive.node}:{report.path}")
         is_gone = drive.node in responding and drive.drive_id not in records
-        reason = NOT_ON_NODE if is_gone else NODE_AWAY
+        reason = NOT_ON_NODE_REASON if is_gone else NODE_OFFLINE_REASON
         # The path is unknown, so the id keeps the names of a node's drives distinct.
         name = f"{drive.node}:{drive.drive_id.hex()[:12]}"
         return DriveReport(drive.drive_id, name, DriveCondition.MISSING, 0, 0, 0, 0, 0, reason)

@@ -13,7 +13,7 @@ from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock, Randomness
 
 POLL_SECONDS = 0.5
-_NO_WRITER = "no running keeper has a database: restart the keepers with --metadata URL"
+_NO_WRITER_MESSAGE = "no running keeper has a database: restart the keepers with --metadata URL"
 
 
 async def start_move(membership: Metastore, randomness: Randomness) -> MoveProgress:
@@ -44,7 +44,7 @@ async def wait_for_move(
 
 
 async def stop_move(membership: Metastore) -> MoveProgress:
-    """Cancel the move, if there is one. Raises OperationFailed after the switch."""
+    """Cancel any move to PostgreSQL. Raises OperationFailed if the cluster has switched to it."""
     if not await cancel_move(membership):
         raise OperationFailed(
             "the records have been switched to PostgreSQL, which cannot be undone"
@@ -55,14 +55,14 @@ async def stop_move(membership: Metastore) -> MoveProgress:
 def describe_obstacle(reports: list[WriterReport]) -> str:
     """Return why no metadata writer can do the move, or "" if one can."""
     if not reports:
-        return _NO_WRITER
+        return _NO_WRITER_MESSAGE
     if all(report.problem for report in reports):
         return f"keeper {reports[0].keeper}: {reports[0].problem}"
     return ""
 
 
 async def observe_move(membership: Metastore) -> MoveProgress:
-    """Return the progress, with the writers' problems as the reason for a standstill."""
+    """Return the move's progress. If the metadata writers cannot continue it, include why."""
     progress = await read_progress(membership)
     if progress.step in ("none", "done"):
         return progress

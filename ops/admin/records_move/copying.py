@@ -39,7 +39,7 @@ class CopyState(msgspec.Struct, frozen=True, kw_only=True):
 
     move_id: bytes
     owner: bytes
-    """Unique to each attempt, so that an earlier one can no longer write."""
+    """The id of the current copy attempt, which fences the writes of earlier attempts."""
     cluster_id: bytes = b""
     revision: int = 0
     position: bytes | None = FIRST_KEY
@@ -47,7 +47,7 @@ class CopyState(msgspec.Struct, frozen=True, kw_only=True):
     copied: int = 0
     is_verified: bool = False
     is_complete: bool = False
-    """Whether the copy includes the switch. It never changes afterwards."""
+    """Whether the copy is final, with every change up to the cluster's switch to PostgreSQL."""
 
 
 class RecordCopy:
@@ -60,7 +60,7 @@ class RecordCopy:
         self, etcd: Metastore, loader: DatabaseLoader, move_id: bytes, owner: bytes
     ) -> None:
         self._etcd = etcd
-        self._source = CopySource(etcd, self._records_among, PAGE_KEYS)
+        self._source = CopySource(etcd, self._select_records_to_copy, PAGE_KEYS)
         self._loader = loader
         self.state = CopyState(move_id=move_id, owner=owner)
         self._map_pointer: list[KeyValue] | None = None
@@ -105,7 +105,10 @@ class RecordCopy:
         self._changes = ChangeBuffer(self._etcd, revision)
 
     def expect_switch(self, map_pointer: KeyValue | None) -> None:
-        """Copy `map_pointer` in place of the `m/current` that the switch writes."""
+        """Remember the real pointer to the current cluster map, to copy it to PostgreSQL.
+
+        The switch to PostgreSQL overwrites etcd's pointer with one that stops earlier releases.
+        """
         self._map_pointer = [map_pointer] if map_pointer else []
 
     async def close(self) -> None:
@@ -171,9 +174,9 @@ class RecordCopy:
                 stored += (await self._etcd.range(Range(key, revision=revision))).kvs
             else:
                 stored.append(event.kv)
-        return self._records_among(stored), deleted
+        return self._select_records_to_copy(stored), deleted
 
-    def _records_among(self, kvs: Iterable[KeyValue]) -> list[KeyValue]:
+    def _select_records_to_copy(self, kvs: Iterable[KeyValue]) -> list[KeyValue]:
         records = []
         for kv in kvs:
             if kv.key == keys.MAP_CURRENT and kv.value == POINTER_TO_UNREADABLE_MAP.value:

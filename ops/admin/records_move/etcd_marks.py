@@ -15,21 +15,23 @@ from placement.runtime.clock import Clock, pause_until_tick
 
 _UNREADABLE_EPOCH = Epoch((1 << 63) - 1)
 UNREADABLE_MAP = Put(keys.map_epoch_key(_UNREADABLE_EPOCH), b"\xffthe records are in PostgreSQL")
-"""A cluster map of a format version at which every release asks to be upgraded."""
+"""A cluster map with an unknown format version, so that a reader stops and asks for an upgrade."""
 POINTER_TO_UNREADABLE_MAP = Put(
     keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=_UNREADABLE_EPOCH))
 )
-DELETION_HOLD = Put(keys.REBUILT, encode(MetadataRebuiltRecord(running=False, incarnation=0)))
+DELETION_HOLD = Put(
+    keys.METADATA_REBUILT, encode(MetadataRebuiltRecord(running=False, incarnation=0))
+)
 """Keeps a keeper of an earlier release, which was cut off during the move and now finds no records,
 from deleting all shards as orphans."""
 
-CHECK_SECONDS = 2.0
+CHECK_INTERVAL_SECONDS = 2.0
 DELETE_AFTER_SECONDS = 30.0
-"""The delay before the old records are deleted, in which such a keeper notices the hold."""
+"""How long the moved records stay in etcd, so old keepers see `DELETION_HOLD` first."""
 log = logging.getLogger("ostraka.metadata")
 
 
-async def tend_etcd(etcd: Metastore, clock: Clock) -> None:
+async def maintain_etcd_after_move(etcd: Metastore, clock: Clock) -> None:
     """Delete the moved records from etcd, and check its marks. Run this beside the serving writer.
 
     Raises MetastoreUnavailable if etcd was replaced by one without the marks. The writer must then
@@ -37,7 +39,7 @@ async def tend_etcd(etcd: Metastore, clock: Clock) -> None:
     """
     delete_at = clock.monotonic() + DELETE_AFTER_SECONDS
     while True:
-        await clock.sleep(pause_until_tick(clock.monotonic(), CHECK_SECONDS))
+        await clock.sleep(pause_until_tick(clock.monotonic(), CHECK_INTERVAL_SECONDS))
         try:
             if (await read_location(etcd)).phase is not MovePhase.MOVED:
                 break

@@ -12,13 +12,13 @@ from ops.admin.records_move.etcd_marks import POINTER_TO_UNREADABLE_MAP, UNREADA
 from ops.admin.records_move.progress import MoveProgress, Step, publish_progress
 from placement.errors import RevisionCompacted
 from placement.membership.location import (
-    TRUST_SECONDS,
+    LOCATION_TTL_SECONDS,
     Location,
     LocationRecord,
     MovePhase,
     read_location,
 )
-from placement.membership.records import LOCATION, encode
+from placement.membership.records import METADATA_LOCATION_KEY, encode
 from placement.metastore.interface import (
     Compare,
     Metastore,
@@ -30,18 +30,18 @@ from placement.metastore.interface import (
 from placement.metastore.postgres.loading import DatabaseLoader
 from placement.runtime.clock import Clock, Randomness
 
-REPORT_SECONDS = 1.0
-BLOCKED_SECONDS = 5.0
-"""How long to wait before asking again whether all processes can follow the switch."""
-_IDLE_SECONDS = 0.1
+REPORT_INTERVAL_SECONDS = 1.0
+BLOCKED_RETRY_SECONDS = 5.0
+"""The interval between checks of whether all processes are able to switch to PostgreSQL."""
+_IDLE_WAIT_SECONDS = 0.1
 _LAG_SECONDS_MAX = 1.0
-"""The switch waits until the copy is at most this far behind, because writes pause for the rest."""
-_TRUST_MARGIN = 1.2
-"""Allows for clocks that run at different rates."""
+"""The copy's maximum lag at the switch to PostgreSQL. Writes pause until it has caught up."""
+_CLOCK_DRIFT_MARGIN = 1.2
+"""The factor that lengthens the wait before the switch to PostgreSQL, to allow for clock drift."""
 log = logging.getLogger("ostraka.metadata")
 
 FindBlocker = Callable[[], Awaitable[str]]
-"""Returns why some process could not follow the switch, or "" if all can."""
+"""A function that returns why some process cannot switch to PostgreSQL, or "" if all can."""
 
 
 class MoveChanged(Exception):
@@ -49,7 +49,7 @@ class MoveChanged(Exception):
 
 
 class Move:
-    """One attempt to take a move from the phase in `location` to a complete copy."""
+    """One attempt to move the records from etcd to PostgreSQL, from the phase in `location`."""
 
     def __init__(
         self,
@@ -103,9 +103,9 @@ class Move:
         if self._record.phase is not MovePhase.SWITCHED:
             await self._wait_until_unblocked()
             await self._enter(MovePhase.ANNOUNCED)
-            await self._follow_for(TRUST_SECONDS * _TRUST_MARGIN)
-            await self._switch()
-        await self._follow_to(self._revision)
+            await self._copy_changes_for(LOCATION_TTL_SECONDS * _CLOCK_DRIFT_MARGIN)
+            await self._switch_to_database()
+        await self._copy_changes_up_to(self._revision)
         await self._copy.complete()
 
     async def _wait_until_unblocked(self) -> None:
@@ -113,14 +113,14 @@ class Move:
             if blocker != self._blocker:
                 log.warning("the records are copied, but the switch has to wait. %s", blocker)
             self._blocker = blocker
-            await self._follow_for(BLOCKED_SECONDS)
+            await self._copy_changes_for(BLOCKED_RETRY_SECONDS)
         self._blocker = ""
 
-    async def _switch(self) -> None:
+    async def _switch_to_database(self) -> None:
         while self._record.phase is not MovePhase.SWITCHED:
             began = self._clock.monotonic()
             found = await self._etcd.range(Range(keys.MAP_CURRENT))
-            await self._follow_to(found.revision)
+            await self._copy_changes_up_to(found.revision)
             if self._clock.monotonic() - began <= _LAG_SECONDS_MAX:
                 pointer = found.kvs[0] if found.kvs else None
                 await self._replace_record(
@@ -142,10 +142,10 @@ class Move:
     async def _replace_record(
         self, record: LocationRecord, compares: tuple[Compare, ...] = (), puts: tuple[Put, ...] = ()
     ) -> None:
-        """Write the location, unless one of `compares` fails. Raises MoveChanged."""
-        unchanged = key_unchanged_condition(LOCATION, self._revision)
+        """Store the record of where the metadata is. Raises MoveChanged if a comparison fails."""
+        unchanged = key_unchanged_condition(METADATA_LOCATION_KEY, self._revision)
         result = await self._etcd.txn(
-            Txn((unchanged, *compares), (Put(LOCATION, encode(record)), *puts))
+            Txn((unchanged, *compares), (Put(METADATA_LOCATION_KEY, encode(record)), *puts))
         )
         if result.succeeded:
             self._record, self._revision = record, result.revision
@@ -156,18 +156,18 @@ class Move:
         if (await read_location(self._etcd)).revision != self._revision:
             raise MoveChanged
 
-    async def _follow_for(self, seconds: float) -> None:
+    async def _copy_changes_for(self, seconds: float) -> None:
         end = self._clock.monotonic() + seconds
         while (left := end - self._clock.monotonic()) > 0:
-            await self._step(min(left, _IDLE_SECONDS))
+            await self._step(min(left, _IDLE_WAIT_SECONDS))
 
-    async def _follow_to(self, revision: int) -> None:
+    async def _copy_changes_up_to(self, revision: int) -> None:
         while self._copy.state.revision < revision:
             await self._step()
 
-    async def _step(self, idle_seconds: float = _IDLE_SECONDS) -> None:
+    async def _step(self, idle_seconds: float = _IDLE_WAIT_SECONDS) -> None:
         await self._copy.step(idle_seconds)
-        if self._clock.monotonic() - self._reported_at >= REPORT_SECONDS:
+        if self._clock.monotonic() - self._reported_at >= REPORT_INTERVAL_SECONDS:
             self._reported_at = self._clock.monotonic()
             await self._require_unchanged()
             await self._publish_progress()

@@ -8,7 +8,7 @@ from placement.membership.location import MovePhase, read_location
 from placement.membership.records import PROGRESS
 from placement.metastore.interface import Metastore, Put, Txn
 
-_KEY = PROGRESS + b"move"
+_PROGRESS_KEY = PROGRESS + b"move"
 Step = Literal["none", "requested", "copying", "verifying", "waiting", "switching", "done"]
 
 
@@ -25,14 +25,14 @@ class MoveProgress(msgspec.Struct, frozen=True, kw_only=True):
     reason: str = ""
 
 
-class _Published(msgspec.Struct, frozen=True):
+class _PublishedProgress(msgspec.Struct, frozen=True):
     move_id: bytes
     progress: MoveProgress
 
 
 async def publish_progress(membership: Metastore, move_id: bytes, progress: MoveProgress) -> None:
-    value = msgspec.json.encode(_Published(move_id, progress))
-    await membership.txn(Txn((), (Put(_KEY, value),)))
+    value = msgspec.json.encode(_PublishedProgress(move_id, progress))
+    await membership.txn(Txn((), (Put(_PROGRESS_KEY, value),)))
 
 
 async def read_progress(membership: Metastore) -> MoveProgress:
@@ -40,9 +40,9 @@ async def read_progress(membership: Metastore) -> MoveProgress:
     record = (await read_location(membership)).record
     if record is None:
         return MoveProgress(step="none")
-    (stored,) = await membership.get_many([_KEY])
+    (stored,) = await membership.get_many([_PROGRESS_KEY])
     try:
-        published = msgspec.json.decode(stored.value if stored else b"", type=_Published)
+        published = msgspec.json.decode(stored.value if stored else b"", type=_PublishedProgress)
     except (msgspec.DecodeError, UnicodeDecodeError):
         published = None
     is_current = published is not None and published.move_id == record.move_id

@@ -29,9 +29,9 @@ from placement.membership.location import (
 )
 from placement.membership.records import (
     CLUSTER,
-    LOCATION,
+    DRIVE_PATHS_PREFIX,
+    METADATA_LOCATION_KEY,
     NODES,
-    SERVED,
     ClusterRecord,
     decode,
     encode,
@@ -146,7 +146,7 @@ async def _require_same_cluster(
         if known and decode(ClusterRecord, known.value).cluster_id == record.cluster_id:
             return record
         if pointer is None or pointer.value == POINTER_TO_UNREADABLE_MAP.value:
-            is_unused = (prefix_empty_condition(NODES), prefix_empty_condition(SERVED))
+            is_unused = (prefix_empty_condition(NODES), prefix_empty_condition(DRIVE_PATHS_PREFIX))
             if (await etcd.txn(Txn(is_unused, (Put(CLUSTER, encode(record)),)))).succeeded:
                 return record
     raise WrongDatabase(
@@ -173,9 +173,16 @@ async def _mark_moved(
         move_id=location.record.move_id if location.record else b"",
         switch_revision=location.switch_revision or 0,
     )
-    marks = (Put(LOCATION, encode(moved)), UNREADABLE_MAP, POINTER_TO_UNREADABLE_MAP, DELETION_HOLD)
+    marks = (
+        Put(METADATA_LOCATION_KEY, encode(moved)),
+        UNREADABLE_MAP,
+        POINTER_TO_UNREADABLE_MAP,
+        DELETION_HOLD,
+    )
     if (
-        await etcd.txn(Txn((key_unchanged_condition(LOCATION, location.revision),), marks))
+        await etcd.txn(
+            Txn((key_unchanged_condition(METADATA_LOCATION_KEY, location.revision),), marks)
+        )
     ).succeeded:
         log.info("the records are now in %s", database.address)
 

@@ -8,7 +8,7 @@ from ops.admin.accounts import Account, MasterKey
 from ops.cli.admin.options import AdminOptions, command
 from ops.cli.admin.output import print_items, print_json, print_table, time_text
 
-_ACCOUNTS: Final = "/api/v1/accounts"
+_ACCOUNTS_PATH: Final = "/api/v1/accounts"
 _COLUMNS: Final = {
     "name": "name",
     "email": "email",
@@ -32,7 +32,7 @@ def create_account(
     """Create an account with one access key. The secret is shown once."""
     fields = {"name": name, "email": email, "access_key": access_key, "secret_key": secret_key}
     body = {field: value for field, value in fields.items() if value is not None}
-    account = options.request(Account, "POST", _ACCOUNTS, body)
+    account = options.request(Account, "POST", _ACCOUNTS_PATH, body)
     columns = _COLUMNS | {"secret key": "secret_key"}
     print_items([account], columns, as_json=options.as_json, single=True)
 
@@ -40,13 +40,13 @@ def create_account(
 @command(account_app, "list")
 def list_accounts(options: AdminOptions) -> None:
     """List accounts."""
-    print_items(options.get(list[Account], _ACCOUNTS), _COLUMNS, as_json=options.as_json)
+    print_items(options.get(list[Account], _ACCOUNTS_PATH), _COLUMNS, as_json=options.as_json)
 
 
 @command(account_app, "delete")
 def delete_account(options: AdminOptions, name: AccountName) -> None:
     """Delete an account that owns no buckets."""
-    options.delete(_ACCOUNTS, name)
+    options.delete(_ACCOUNTS_PATH, name)
 
 
 @command(kms_key_app, "create")

@@ -28,7 +28,7 @@ URL_DEFAULT: Final = "http://127.0.0.1:9001"
 TIMEOUT_SECONDS: Final = 30.0
 REGION = "us-east-1"
 _BACKUP_PATH = "/api/v1/metadata-copy"
-_NO_BACKUPS = (
+_BACKUP_UNSUPPORTED_MESSAGE = (
     "runs an earlier release of Ostraka, which cannot create backups. For a cluster, run `etcdctl snapshot save FILE`"
     " and copy the cluster key. For `serve`, stop it and copy its directory without the drives."
     " `ostraka admin backup create` works after the upgrade"
@@ -156,7 +156,7 @@ def call(
     except (OSError, http.client.HTTPException) as error:
         raise AdminRequestError(f"{url} cannot be reached: {error}") from error
     if status == 404 and path == _BACKUP_PATH and b'"detail"' in content:
-        raise AdminRequestError(f"{url} {_NO_BACKUPS}")
+        raise AdminRequestError(f"{url} {_BACKUP_UNSUPPORTED_MESSAGE}")
     if status >= 300:
         raise _response_error(status, content)
     try:

@@ -14,7 +14,7 @@ from ops.cli.admin.output import print_json, print_sentence
 from ops.runtime.documentation import page_path
 from placement.runtime.clock import SystemClock
 
-CLOCK_SECONDS_MAX = 2.0
+CLOCK_SKEW_WARNING_SECONDS = 2.0
 
 clock_app = typer.Typer(help="Check the store's time, and confirm the clock.", no_args_is_help=True)
 
@@ -32,7 +32,7 @@ def doctor(options: AdminOptions) -> None:
     report = options.get(DoctorReport, "/api/v1/doctor")
     findings = report.findings
     ahead = report.now_seconds - SystemClock().now_ns() / 1e9
-    if abs(ahead) > CLOCK_SECONDS_MAX:
+    if abs(ahead) > CLOCK_SKEW_WARNING_SECONDS:
         sentence = f"this machine's clock and the store's are {abs(ahead):.0f} s apart"
         findings.append(Finding("clocks", sentence, "sizing.md"))
     _print_findings(findings, report.checks, as_json=options.as_json)

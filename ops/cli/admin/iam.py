@@ -13,7 +13,7 @@ from urllib.parse import unquote
 
 import typer
 
-from gateway.domain.policy.principals import INVALID
+from gateway.domain.policy.principals import INVALID_PRINCIPAL_MESSAGE
 from gateway.domain.policy.validation import validate_identity_policy, validate_trust_policy
 from ops.cli.admin.client import AdminRequestError
 from ops.cli.admin.options import AdminOptions, command
@@ -52,14 +52,14 @@ RoleName = Annotated[str, typer.Argument(metavar="ROLE", help="Name of the role.
 PolicyName = Annotated[str, typer.Argument(metavar="POLICY", help="Name or ARN of the policy.")]
 AccessKeyId = Annotated[str, typer.Argument(metavar="ACCESS_KEY", help="ID of the access key.")]
 _PAGE_ITEMS: Final = "1000"
-_USER: Final = ("UserName", "Path", "UserId", "Arn")
-_GROUP: Final = ("GroupName", "Path", "GroupId", "Arn")
-_ROLE: Final = ("RoleName", "Path", "RoleId", "Arn")
-_POLICY: Final = ("PolicyName", "Arn", "AttachmentCount")
-_OPTIONAL: Final = ("Path", "UserId", "GroupId", "RoleId", "AttachmentCount")
-"""The members that a narrow terminal does not show."""
-_KEY: Final = ("UserName", "AccessKeyId", "Status")
-_KEY_OPTIONAL: Final = ("SecretAccessKey", "ExpirationDate", "ServiceAccount")
+_USER_COLUMNS: Final = ("UserName", "Path", "UserId", "Arn")
+_GROUP_COLUMNS: Final = ("GroupName", "Path", "GroupId", "Arn")
+_ROLE_COLUMNS: Final = ("RoleName", "Path", "RoleId", "Arn")
+_POLICY_COLUMNS: Final = ("PolicyName", "Arn", "AttachmentCount")
+_OPTIONAL_COLUMNS: Final = ("Path", "UserId", "GroupId", "RoleId", "AttachmentCount")
+"""The table columns that are omitted in a narrow terminal."""
+_KEY_COLUMNS: Final = ("UserName", "AccessKeyId", "Status")
+_OPTIONAL_KEY_COLUMNS: Final = ("SecretAccessKey", "ExpirationDate", "ServiceAccount")
 
 user_app = typer.Typer(help="Manage an account's users.", no_args_is_help=True)
 access_key_app = typer.Typer(help="Manage users' access keys.", no_args_is_help=True)
@@ -84,7 +84,7 @@ class IamOptions(AdminOptions):
 
     def explain_error(self, error: AdminRequestError, body: Any) -> str:
         trust = body["parameters"].get("AssumeRolePolicyDocument")
-        if trust and INVALID in str(error):
+        if trust and INVALID_PRINCIPAL_MESSAGE in str(error):
             return escape_unprintable(describe_missing_principal(trust, is_trust_policy=True))
         return str(error)
 
@@ -130,12 +130,12 @@ class IamOptions(AdminOptions):
 
     def print_list(self, items: list[IamDocument], fields: tuple[str, ...]) -> None:
         columns = {_label_of(field): field for field in fields}
-        optional = [label for label, field in columns.items() if field in _OPTIONAL]
+        optional = [label for label, field in columns.items() if field in _OPTIONAL_COLUMNS]
         print_items(items, columns, as_json=self.as_json, optional=optional)
 
     def print_keys(self, keys: list[IamDocument]) -> None:
-        optional = (field for field in _KEY_OPTIONAL if any(field in key for key in keys))
-        self.print_list(keys, (*_KEY, *optional))
+        optional = (field for field in _OPTIONAL_KEY_COLUMNS if any(field in key for key in keys))
+        self.print_list(keys, (*_KEY_COLUMNS, *optional))
 
     def print_entity(self, entity: IamDocument) -> None:
         if self.as_json:
@@ -183,13 +183,13 @@ def create_user(
     ] = "/",
 ) -> None:
     """Create a user. A new user has no permissions until a policy grants some."""
-    iam.print_list([iam.call("CreateUser", UserName=name, Path=path)["User"]], _USER)
+    iam.print_list([iam.call("CreateUser", UserName=name, Path=path)["User"]], _USER_COLUMNS)
 
 
 @command(user_app, "list")
 def list_users(iam: IamOptions) -> None:
     """List an account's users."""
-    iam.print_list(iam.list_all("ListUsers", "Users"), _USER)
+    iam.print_list(iam.list_all("ListUsers", "Users"), _USER_COLUMNS)
 
 
 @command(user_app, "delete")
@@ -294,7 +294,7 @@ def show_group(iam: IamOptions, group: GroupName) -> None:
 @command(group_app, "list")
 def list_groups(iam: IamOptions) -> None:
     """List an account's groups."""
-    iam.print_list(iam.list_all("ListGroups", "Groups"), _GROUP)
+    iam.print_list(iam.list_all("ListGroups", "Groups"), _GROUP_COLUMNS)
 
 
 @command(group_app, "create")
@@ -340,13 +340,13 @@ def create_role(
     """Create a role. A new role has no permissions until a policy grants some."""
     document = _read_policy(trust, validate_trust_policy)
     result = iam.call("CreateRole", RoleName=name, AssumeRolePolicyDocument=document)
-    iam.print_list([result["Role"]], _ROLE)
+    iam.print_list([result["Role"]], _ROLE_COLUMNS)
 
 
 @command(role_app, "list")
 def list_roles(iam: IamOptions) -> None:
     """List an account's roles."""
-    iam.print_list(iam.list_all("ListRoles", "Roles"), _ROLE)
+    iam.print_list(iam.list_all("ListRoles", "Roles"), _ROLE_COLUMNS)
 
 
 @command(role_app, "show")
@@ -382,13 +382,13 @@ def create_policy(
 ) -> None:
     """Create a managed policy."""
     result = iam.call("CreatePolicy", PolicyName=name, PolicyDocument=_read_policy(file))
-    iam.print_list([result["Policy"]], _POLICY)
+    iam.print_list([result["Policy"]], _POLICY_COLUMNS)
 
 
 @command(policy_app, "list")
 def list_policies(iam: IamOptions) -> None:
     """List an account's managed policies and the built-in ones."""
-    iam.print_list(iam.list_all("ListPolicies", "Policies"), _POLICY)
+    iam.print_list(iam.list_all("ListPolicies", "Policies"), _POLICY_COLUMNS)
 
 
 @command(policy_app, "delete")

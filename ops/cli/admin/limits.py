@@ -26,8 +26,8 @@ from ops.keeper.job_status import RetainedAmount
 from ops.text.units import size_text
 from placement.recovery_speed import RecoverySpeed
 
-_BUCKETS: Final = "/api/v1/buckets"
-_SETTINGS: Final = "/api/v1/settings"
+_BUCKETS_PATH: Final = "/api/v1/buckets"
+_SETTINGS_PATH: Final = "/api/v1/settings"
 T = TypeVar("T")
 
 bucket_app = typer.Typer(
@@ -60,7 +60,7 @@ class DefaultToSetCommandGroup(TyperGroup):
 def list_buckets(options: AdminOptions) -> None:
     """List buckets with their sizes, object counts and how long they keep history."""
     pages = options.pages(
-        BucketPage, _BUCKETS, {}, lambda page: page.buckets[-1].name if page.more else None
+        BucketPage, _BUCKETS_PATH, {}, lambda page: page.buckets[-1].name if page.more else None
     )
     buckets = [bucket for page in pages for bucket in page.buckets]
     if options.as_json:
@@ -75,7 +75,7 @@ def list_buckets(options: AdminOptions) -> None:
                 each.versioning or "off",
                 *_usage_cells(each.held),
                 _quota_text(each.quota),
-                _keep_cell(each),
+                _history_retention_cell(each),
             )
             for each in buckets
         ),
@@ -86,14 +86,14 @@ def list_buckets(options: AdminOptions) -> None:
 @command(bucket_app, "show")
 def show_bucket(options: AdminOptions, bucket: Bucket) -> None:
     """Show a bucket's settings and usage."""
-    view = options.get(BucketView, named_resource_path(_BUCKETS, bucket))
+    view = options.get(BucketView, named_resource_path(_BUCKETS_PATH, bucket))
     _print_response(options, view, _bucket_lines)
 
 
 @command(settings_app, "show")
 def show_settings(options: AdminOptions) -> None:
     """Show the store-wide settings."""
-    _print_response(options, options.get(SettingsView, _SETTINGS), _settings_lines)
+    _print_response(options, options.get(SettingsView, _SETTINGS_PATH), _settings_lines)
 
 
 @command(settings_app, "set")
@@ -158,7 +158,9 @@ def change_settings(
             "give --default-encryption, --bucket-metrics, --orphan-retention-hours,"
             " --default-keep, --history-max-bytes, --history-max-changes or --recovery-speed"
         )
-    _print_response(options, options.request(SettingsView, "PUT", _SETTINGS, body), _settings_lines)
+    _print_response(
+        options, options.request(SettingsView, "PUT", _SETTINGS_PATH, body), _settings_lines
+    )
 
 
 def _print_response(
@@ -214,7 +216,7 @@ def _settings_lines(settings: SettingsView) -> Iterator[str]:
         yield f"history limit       {most} or {settings.history_max_changes} changes per account"
 
 
-def _keep_cell(bucket: BucketView) -> str:
+def _history_retention_cell(bucket: BucketView) -> str:
     if bucket.keep_seconds is None:
         return ""
     return keep_text(bucket.keep_seconds) + (" (default)" if bucket.has_default_history else "")
@@ -281,7 +283,9 @@ def _build_quota_commands(
     return app
 
 
-bucket_quota_app = _build_quota_commands(_BUCKETS, "BUCKET", "a bucket", BucketView, _bucket_lines)
+bucket_quota_app = _build_quota_commands(
+    _BUCKETS_PATH, "BUCKET", "a bucket", BucketView, _bucket_lines
+)
 account_quota_app = _build_quota_commands(
     "/api/v1/accounts", "ACCOUNT", "all buckets of an account together", AccountView, _account_lines
 )

@@ -17,7 +17,7 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 if TYPE_CHECKING:
     from ops.admin.records_move.progress import MoveProgress
 
-_STEPS = {
+_STEP_DESCRIPTIONS = {
     "none": "no move is in progress; the records stay in etcd",
     "requested": "the move is requested",
     "copying": "copying: {copied:,} records",
@@ -29,7 +29,9 @@ _STEPS = {
 
 
 def describe_progress(progress: "MoveProgress") -> str:
-    text = _STEPS[progress.step].format(copied=progress.copied, verified=progress.verified)
+    text = _STEP_DESCRIPTIONS[progress.step].format(
+        copied=progress.copied, verified=progress.verified
+    )
     return f"{text} ({progress.reason.rstrip('.')})" if progress.reason else text
 
 

@@ -12,8 +12,8 @@ from ops.admin.drives.views import cluster_drive_reports
 from ops.admin.errors import AdminError
 from ops.admin.lost_objects import LostObject, LostObjectsPage, UnreadableDrive
 from ops.admin.object_locate import (
-    PAGE_SECONDS,
-    VERIFY_SECONDS,
+    PAGE_TIME_LIMIT_SECONDS,
+    VERIFY_TIMEOUT_SECONDS,
     LocatedBlob,
     ShardLocator,
     ShardsPage,
@@ -46,7 +46,7 @@ def locate(
     if cluster.etcd:
         blobs = run_in_cluster(cluster, lambda clients: _locate_directly(clients, query))
     else:
-        timeout = PAGE_SECONDS + 2 * VERIFY_SECONDS
+        timeout = PAGE_TIME_LIMIT_SECONDS + 2 * VERIFY_TIMEOUT_SECONDS
         pages = options.pages(
             ShardsPage,
             "/api/v1/object-shards",

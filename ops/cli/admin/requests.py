@@ -20,10 +20,10 @@ from ops.monitoring.metrics import DriveCounts
 from ops.text.units import size_text
 from placement.runtime.clock import SystemRandomness
 
-TRACE_SECONDS = 0.5
+TRACE_POLL_SECONDS = 0.5
 ROWS_MAX = 12
-_CLEAR = "\x1b[H\x1b[2J"
-Times = Annotated[
+_CLEAR_SCREEN = "\x1b[H\x1b[2J"
+UpdateCountOption = Annotated[
     int, typer.Option("--count", help="Stop after this many updates. 0 runs until Ctrl-C.")
 ]
 
@@ -58,7 +58,7 @@ def trace(
             "Show only requests that take at least this long. A bare number is milliseconds.", "ms"
         ),
     ] = 0.0,
-    count: Times = 0,
+    count: UpdateCountOption = 0,
 ) -> None:
     """Show requests as they finish, with their request ids. In a cluster this covers one
     gateway.
@@ -84,13 +84,13 @@ def trace(
                 f"ostraka: {response.lost} more requests were not shown: use a filter", err=True
             )
 
-    _repeat_at_interval(update, TRACE_SECONDS, count)
+    _repeat_at_interval(update, TRACE_POLL_SECONDS, count)
 
 
 def top(
     options: AdminOptions,
     every: Annotated[float, duration_option("Time between updates.")] = 2.0,
-    count: Times = 0,
+    count: UpdateCountOption = 0,
 ) -> None:
     """Show requests, bytes and latency by operation, bucket and drive, with the busiest first.
 
@@ -160,7 +160,7 @@ def drive_activity_between(
 
 def show_top(sample: TopScreenSample) -> None:
     if sys.stdout.isatty():
-        typer.echo(_CLEAR, nl=False)
+        typer.echo(_CLEAR_SCREEN, nl=False)
     seconds = sample.seconds
     for name in ("operation", "bucket"):
         print_table(

@@ -9,7 +9,7 @@ from ops.cli.admin.options import AdminOptions, Bucket, command, named_resource_
 from ops.cli.admin.output import print_json, print_outcome, print_table
 
 DEFAULT = "default"
-_CLASSES = "/api/v1/storage-classes"
+_STORAGE_CLASSES_PATH = "/api/v1/storage-classes"
 
 SchemeArgument = Annotated[
     str, typer.Argument(metavar="K+M", help="Data and parity shards per object, such as 4+2.")
@@ -28,21 +28,21 @@ class_app = typer.Typer(help="Manage the schemes of storage classes.", no_args_i
 @command(class_app, "set")
 def set_class(options: AdminOptions, name: Class, scheme: SchemeArgument) -> None:
     """Give a storage class a scheme. Stored objects keep theirs."""
-    path = named_resource_path(_CLASSES, name)
+    path = named_resource_path(_STORAGE_CLASSES_PATH, name)
     _print_classes(options, options.request(ClassSchemes, "PUT", path, {"scheme": scheme}))
 
 
 @command(class_app, "unset")
 def unset_class(options: AdminOptions, name: Class) -> None:
     """Stop accepting new objects in a storage class. Stored objects are unchanged."""
-    path = named_resource_path(_CLASSES, name)
+    path = named_resource_path(_STORAGE_CLASSES_PATH, name)
     _print_classes(options, options.request(ClassSchemes, "DELETE", path))
 
 
 @command(class_app, "list")
 def list_classes(options: AdminOptions) -> None:
     """List the storage classes that have a scheme, and the default scheme."""
-    _print_classes(options, options.get(ClassSchemes, _CLASSES))
+    _print_classes(options, options.get(ClassSchemes, _STORAGE_CLASSES_PATH))
 
 
 def bucket_scheme(

@@ -24,9 +24,9 @@ from ops.errors import OperationFailed
 from ops.text.units import size_text
 from placement.runtime.clock import SystemRandomness
 
-KEYS_EACH: Final = 4
+KEYS_PER_CLIENT: Final = 4
 """The number of keys that each client overwrites in turn, which bounds the space used."""
-GAIN_MIN: Final = 1.05
+THROUGHPUT_GAIN_MIN: Final = 1.05
 """The test ends when doubling the clients raises the throughput by less than this factor."""
 TIMEOUT_SECONDS: Final = 60.0
 SIZE_BYTES_MAX: Final = 256 << 20
@@ -98,7 +98,7 @@ def measure_operation_speed(
     def work(number: int, client: S3Client) -> None:
         turn = 0
         while (now := time.monotonic()) < began + seconds and not stopped.is_set():
-            key = f"/{bucket}/{number}-{turn % KEYS_EACH}"
+            key = f"/{bucket}/{number}-{turn % KEYS_PER_CLIENT}"
             try:
                 client.request(operation, key, body if operation == "PUT" else b"")
             except SpeedtestFailed as error:
@@ -151,13 +151,13 @@ def speedtest(
                     stored = count
                 level = measure_operation_speed(operation, clients[:count], bucket, body, seconds)
                 levels.append(level)
-                if level.requests_per_second < best * GAIN_MIN:
+                if level.requests_per_second < best * THROUGHPUT_GAIN_MIN:
                     break
                 best, count = level.requests_per_second, count * 2
     finally:
         cleaner = make()
         for number in range(len(clients)):
-            for turn in range(KEYS_EACH):
+            for turn in range(KEYS_PER_CLIENT):
                 cleaner.request("DELETE", f"/{bucket}/{number}-{turn}")
         cleaner.request("DELETE", f"/{bucket}")
         for client in (*clients, cleaner):
@@ -170,7 +170,7 @@ def _write_test_objects(
 ) -> None:
     """Write every object that these clients will read, which a short PUT test may not have done."""
     for number in numbers:
-        for turn in range(KEYS_EACH):
+        for turn in range(KEYS_PER_CLIENT):
             clients[number].request("PUT", f"/{bucket}/{number}-{turn}", body)
 
 

@@ -34,13 +34,13 @@ from ops.health.result import Health, Problem
 from ops.health.text import headline_of, message_of, tolerance_text
 from placement.runtime.clock import SystemClock
 
-WATCH_SECONDS = 2.0
+WATCH_INTERVAL_SECONDS = 2.0
 _PROBLEMS_MAX = 20
-_GROUPS_WITH_TARGET = ("drive", "object")
+_COMMAND_GROUPS_ACCEPTING_URL = ("drive", "object")
 """The command groups that accept `--url` and `--dir` for a cluster. The others find etcd through
 the environment.
 """
-_CLEAR = "\x1b[H\x1b[2J"
+_CLEAR_SCREEN = "\x1b[H\x1b[2J"
 
 
 def status(
@@ -62,12 +62,12 @@ def status(
                 print_json(response)
             else:
                 if watch and sys.stdout.isatty():
-                    typer.echo(_CLEAR, nl=False)
+                    typer.echo(_CLEAR_SCREEN, nl=False)
                 print_status(response, SystemClock().now_ns() / 1e9)
             if not watch:
                 # No drives are listed while the metadata store is down.
                 raise typer.Exit(0 if response.drives else 1)
-            time.sleep(WATCH_SECONDS)
+            time.sleep(WATCH_INTERVAL_SECONDS)
     except KeyboardInterrupt:
         return
 
@@ -83,7 +83,7 @@ def add_target_to_commands(
         command = problem.command
         if command[:2] != ("ostraka", "admin") or "--dir" in command:
             return problem
-        if command[2] in _GROUPS_WITH_TARGET:
+        if command[2] in _COMMAND_GROUPS_ACCEPTING_URL:
             if url != URL_DEFAULT and not problem.machine:
                 command += ("--url", url)
             if directory is not None:

@@ -8,13 +8,13 @@ from typing import Final
 from ops.cli.usage.invocation import names_of_children
 from ops.cli.usage.tree import Command, Parameter
 
-_FILES: Final = ":files"
+_PATHS_PLACEHOLDER: Final = ":files"
 """Stands in a list of candidates for the shell's own completion of paths."""
 _PATH_METAVARS: Final = frozenset({"DIR", "DRIVE", "FILE", "FOLDER", "PATH"})
 
 # Each script finds the command with `child`, and then asks `words` for the candidates: of the
 # previous word if that is an option with a value, else of "-" for options, else of "" for the rest.
-_LOOKUPS: Final = """_ostraka_child() {
+_SHELL_LOOKUP_FUNCTIONS: Final = """_ostraka_child() {
     case $1 in
 @CHILDREN@
     esac
@@ -49,7 +49,7 @@ _BASH: Final = r"""# Completion of ostraka for bash.
 }
 
 complete -F _ostraka ostraka
-""".replace("@LOOKUPS@", _LOOKUPS)
+""".replace("@LOOKUPS@", _SHELL_LOOKUP_FUNCTIONS)
 _ZSH: Final = r"""#compdef ostraka
 @LOOKUPS@_ostraka() {
     local command=ostraka previous=${words[CURRENT-1]} word kind=
@@ -72,7 +72,7 @@ if [[ ${funcstack[1]-} == _ostraka ]]; then
 else
     compdef _ostraka ostraka
 fi
-""".replace("@LOOKUPS@", _LOOKUPS)
+""".replace("@LOOKUPS@", _SHELL_LOOKUP_FUNCTIONS)
 _FISH: Final = r"""# Completion of ostraka for fish.
 function __ostraka_child
     switch "$argv[1] $argv[2]"
@@ -117,7 +117,7 @@ class Shell(StrEnum):
     FISH = "fish"
 
 
-_FORMATS: Final = {
+_TEMPLATES_BY_SHELL: Final = {
     Shell.BASH: (_BASH, "{}) command={} ;;", "{}) words=({}) ;;"),
     Shell.ZSH: (_ZSH, "{}) command={} ;;", "{}) candidates=({}) ;;"),
     Shell.FISH: (_FISH, "case {}; echo {}", "case {}; string join -- \\n {}"),
@@ -127,7 +127,7 @@ _FORMATS: Final = {
 
 def completion_script(root: Command, shell: Shell) -> str:
     """Return the script that completes commands, options, choices and paths in a shell."""
-    script, child_case, words_case = _FORMATS[shell]
+    script, child_case, words_case = _TEMPLATES_BY_SHELL[shell]
     children = [
         child_case.format(shlex.quote(f"{group.name} {name}"), shlex.quote(child.name))
         for group in root.walk()
@@ -162,5 +162,5 @@ def _candidates(command: Command, *, with_summaries: bool) -> Iterator[tuple[str
 
 def _values(parameter: Parameter) -> list[str]:
     if _PATH_METAVARS.intersection(parameter.metavar.split("|")):
-        return [_FILES]
+        return [_PATHS_PLACEHOLDER]
     return list(parameter.choices)

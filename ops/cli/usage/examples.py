@@ -2,7 +2,7 @@
 
 from typing import Final
 
-_ETCD: Final = "--etcd http://m1:2379 --cluster-key-file cluster.key"
+_ETCD_OPTIONS: Final = "--etcd http://m1:2379 --cluster-key-file cluster.key"
 
 EXAMPLES: Final = {
     "": """
@@ -36,12 +36,12 @@ EXAMPLES: Final = {
     "invite": "ostraka invite",
     "leave": "ostraka leave",
     "root-keys": "ostraka root-keys",
-    "node": f"ostraka node --drive '/mnt/d{{1...4}}' --listen 10.0.0.1:9100 {_ETCD}",
-    "gateway": f"ostraka gateway --bind 0.0.0.0 {_ETCD}",
+    "node": f"ostraka node --drive '/mnt/d{{1...4}}' --listen 10.0.0.1:9100 {_ETCD_OPTIONS}",
+    "gateway": f"ostraka gateway --bind 0.0.0.0 {_ETCD_OPTIONS}",
     "keeper": f"""
-        ostraka keeper --grace 30m {_ETCD}
+        ostraka keeper --grace 30m {_ETCD_OPTIONS}
         # With the records in PostgreSQL
-        ostraka keeper --metadata postgresql://ostraka@db1,db2,db3/ostraka --metadata-password-file db.password {_ETCD}""",
+        ostraka keeper --metadata postgresql://ostraka@db1,db2,db3/ostraka --metadata-password-file db.password {_ETCD_OPTIONS}""",
     "console": """
         # For a store on this machine
         ostraka console
@@ -70,7 +70,7 @@ EXAMPLES: Final = {
         ostraka admin user create alice
         ostraka admin policy attach AmazonS3ReadOnlyAccess --user alice
         ostraka admin access-key create --user alice""",
-    "admin init": f"ostraka admin init --drives 6 --scheme 4+2 --wait 5m {_ETCD}",
+    "admin init": f"ostraka admin init --drives 6 --scheme 4+2 --wait 5m {_ETCD_OPTIONS}",
     "admin key": "ostraka admin key /etc/ostraka/cluster.key",
     "admin migrate": "ostraka admin migrate /srv/ostraka --etcd http://m1:2379",
     "admin status": """
@@ -159,7 +159,7 @@ EXAMPLES: Final = {
         ostraka admin object lost photos --prefix 2026/""",
     "admin rebuild directory": "ostraka admin rebuild directory /srv/ostraka",
     "admin rebuild keep": "ostraka admin rebuild keep --dir /srv/ostraka --drive /mnt/d1",
-    "admin rebuild cluster": f"ostraka admin rebuild cluster --drive /mnt/d1 --drives 12 {_ETCD}",
+    "admin rebuild cluster": f"ostraka admin rebuild cluster --drive /mnt/d1 --drives 12 {_ETCD_OPTIONS}",
     "admin rebuild later": """
         ostraka admin rebuild later
         ostraka admin rebuild later --put-back --only photos/beach.jpg""",

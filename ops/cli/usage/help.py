@@ -13,7 +13,7 @@ from ops.cli.usage.tree import Command, Parameter
 
 WIDTH: Final = 80
 _LABEL_WIDTH_MAX: Final = 24
-"""The description of a longer label starts on the next line."""
+"""The widest label that shares a line with its description."""
 
 VALUE_FORMATS: Final = {
     "SIZE": "Bytes, or a number and a unit. G and GB are 1000^3 bytes; Gi and GiB are 1024^3 bytes."
@@ -76,7 +76,7 @@ def format_help(command: Command) -> str:
 
 
 def examples_of(command: Command) -> list[str]:
-    """Return the lines of a command's examples. A group without any shows its commands' first."""
+    """Return a command's example lines. A group without any uses each subcommand's first."""
     if (text := EXAMPLES.get(" ".join(command.path[1:]))) is not None:
         return [line.strip() for line in text.strip().splitlines()]
     firsts = (

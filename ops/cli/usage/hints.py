@@ -15,7 +15,7 @@ from ops.config.environment import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from ops.config.quantities import SECRET_LENGTH_MIN
 
 _SIMILARITY_MIN: Final = 0.7
-"""Typer's threshold of 0.6 would suggest `create` for `rotate`."""
+"""The minimum similarity of a suggestion. Typer's 0.6 would suggest `create` for `rotate`."""
 _SUGGESTIONS_MAX: Final = 3
 _COMMANDS_LISTED_MAX: Final = 9
 _OPTION_NAME: Final = re.compile(r"--[A-Za-z_-]{1,32}|-[A-Za-z]")
@@ -36,7 +36,7 @@ _ADVICE: Final = {
         " `ostraka serve` with --scheme K+M",
     },
 }
-"""For some commands, the advice on words that they lack. A key lists words, separated by spaces."""
+"""Hints for unknown subcommands and options, by command. A key lists space-separated words."""
 
 
 def explain_usage_error(root: Command, argv: Sequence[str], error: Any) -> str:

@@ -13,7 +13,7 @@ _ALIASES: Final = {
     "ls": ("list",),
     "rm": ("delete", "remove"),
 }
-"""The short names of `mc`. One applies only in a group that has exactly one of its commands."""
+"""Command aliases from MinIO's `mc`. An alias applies only in groups where it is unambiguous."""
 
 
 class Invocation(NamedTuple):

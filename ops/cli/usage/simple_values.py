@@ -11,11 +11,11 @@ from enum import Enum
 from typing import Any, Final
 
 _INTEGER: Final = re.compile(r"[0-9]{1,9}")
-_NOT_SIMPLE: Final = object()
+_NOT_CONVERTED: Final = object()
 
 
 def convert_simple_values(command: Any) -> None:
-    """Install the shortcut in a command that typer has built, and in all commands below it."""
+    """Make a command and its subcommands parse simple values without typer's slow conversion."""
     command.add_help_option = False  # `main.run` prints the help; this option needs pydantic
     for parameter in command.params:
         if parameter.callback is None:
@@ -30,7 +30,7 @@ def _process_value(
     parameter: Any, with_typer: Callable[[Any, Any], Any], context: Any, value: Any
 ) -> Any:
     converted = _convert(parameter, value)
-    return with_typer(context, value) if converted is _NOT_SIMPLE else converted
+    return with_typer(context, value) if converted is _NOT_CONVERTED else converted
 
 
 def _convert(parameter: Any, value: object) -> object:
@@ -38,14 +38,14 @@ def _convert(parameter: Any, value: object) -> object:
     if value is None and not parameter.required:
         return () if parameter.multiple or parameter.nargs == -1 else None
     if (info.parser, info.min, info.max) != (None, None, None):
-        return _NOT_SIMPLE
+        return _NOT_CONVERTED
     if kind is int and type(value) in (int, str) and _INTEGER.fullmatch(str(value)):
         return int(str(value))
     if (kind is str and _is_text(value)) or (isinstance(value, Enum) and type(value) is kind):
         return value
     if kind == list[str] and isinstance(value, list | tuple) and value:
-        return list(value) if all(map(_is_text, value)) else _NOT_SIMPLE
-    return _NOT_SIMPLE
+        return list(value) if all(map(_is_text, value)) else _NOT_CONVERTED
+    return _NOT_CONVERTED
 
 
 def _is_text(value: object) -> bool:

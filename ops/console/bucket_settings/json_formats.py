@@ -18,7 +18,7 @@ from placement.runtime.user_text import TextError, clean_text, parse_json
 Shape = dict[str, Any]
 """The description of a type in botocore's model."""
 
-_REQUESTS: Final = {
+_REQUEST_SHAPE_BY_SETTING: Final = {
     "publicAccessBlock": "PutPublicAccessBlockRequest",
     "lifecycle": "PutBucketLifecycleConfigurationRequest",
     "cors": "PutBucketCorsRequest",
@@ -31,11 +31,17 @@ _REQUESTS: Final = {
     "object-lock": "PutObjectLockConfigurationRequest",
 }
 """The shape of the request that saves each setting."""
-_RULE_LISTS: Final = {"lifecycle": "Rules", "cors": "CORSRules", "tagging": "TagSet"}
+_RULE_LIST_FIELDS: Final = {"lifecycle": "Rules", "cors": "CORSRules", "tagging": "TagSet"}
 """The field that a bare JSON list stands for, as in the AWS console's CORS editor."""
-_MINIMUM_SIZE: Final = "TransitionDefaultMinimumObjectSize"
+_TRANSITION_MINIMUM_SIZE_FIELD: Final = "TransitionDefaultMinimumObjectSize"
 """A field that the aws CLI prints beside the lifecycle rules, and that S3 takes as a header."""
-_SCALARS: Final = {"integer": int, "long": int, "boolean": bool, "string": str, "timestamp": str}
+_SCALAR_TYPES: Final = {
+    "integer": int,
+    "long": int,
+    "boolean": bool,
+    "string": str,
+    "timestamp": str,
+}
 _XML_DECLARATION: Final = re.compile(r"\A(\s*)<\?xml[^>]*>")
 
 
@@ -56,17 +62,20 @@ def parse_setting_document(name: str, text: str) -> SettingRequest:
         document = parse_json(text)
     except TextError as error:
         raise ConsoleError(400, "", describe_text_error(error)) from None
-    request = _shapes()[_REQUESTS[name]]
+    request = _shapes()[_REQUEST_SHAPE_BY_SETTING[name]]
     root = request["payload"]
-    if isinstance(document, list) and name in _RULE_LISTS:
-        document = {_RULE_LISTS[name]: document}
+    if isinstance(document, list) and name in _RULE_LIST_FIELDS:
+        document = {_RULE_LIST_FIELDS[name]: document}
     headers = {}
     if isinstance(document, dict):
-        if name == "lifecycle" and _MINIMUM_SIZE in document:
-            member, value = request["members"][_MINIMUM_SIZE], document.pop(_MINIMUM_SIZE)
+        if name == "lifecycle" and _TRANSITION_MINIMUM_SIZE_FIELD in document:
+            member, value = (
+                request["members"][_TRANSITION_MINIMUM_SIZE_FIELD],
+                document.pop(_TRANSITION_MINIMUM_SIZE_FIELD),
+            )
             if value not in (choices := _shapes()[member["shape"]]["enum"]):
                 expected = ", ".join(map(quote_value, choices))
-                raise _error(_MINIMUM_SIZE, "choice", value, expected=expected)
+                raise _error(_TRANSITION_MINIMUM_SIZE_FIELD, "choice", value, expected=expected)
             headers[member["locationName"]] = value
         document = _unwrap(document, root)
     content = _serialize_fields(_shapes()[request["members"][root]["shape"]], document, "")
@@ -151,7 +160,7 @@ def _serialize(member: Shape, name: str, value: object, path: str) -> str:
             _serialize(item, "member", each, f"{path}[{index}]") for index, each in enumerate(value)
         )
         return xml if is_flat else f"<{tag}>{xml}</{tag}>"
-    expected = _SCALARS[shape["type"]]
+    expected = _SCALAR_TYPES[shape["type"]]
     if type(value) is not expected:
         raise _error(path, {int: "integer", bool: "boolean", str: "string"}[expected], value)
     return element(tag, str(value).lower() if expected is bool else str(value))

@@ -10,13 +10,13 @@ from ops.console.forms import Form
 
 ENABLED_OR_DISABLED: Final = (("Enabled", ""), ("Disabled", ""))
 TRUE_OR_FALSE: Final = (("true", ""), ("false", ""))
-_EVENTS: Final = (
+_EVENT_CHOICES: Final = (
     ("s3:ObjectCreated:*", "fields.object_created"),
     ("s3:ObjectRemoved:*", "fields.object_deleted"),
     ("s3:LifecycleExpiration:*", "fields.object_expired"),
     ("s3:ObjectTagging:*", "fields.tags_changed"),
 )
-_PREFIX: Final = Field("Filter/Prefix", "fields.prefix", hint="fields.all", always=True)
+_PREFIX_FIELD: Final = Field("Filter/Prefix", "fields.prefix", hint="fields.all", always=True)
 
 FORM_SCHEMAS: Final = {
     "lifecycle": FormSchema(
@@ -24,7 +24,7 @@ FORM_SCHEMAS: Final = {
         row="Rule",
         rows=(
             Field("ID", "fields.rule_name"),
-            _PREFIX,
+            _PREFIX_FIELD,
             Field("Expiration/Days", "fields.expire_days", "positive"),
             Field(
                 "NoncurrentVersionExpiration/NoncurrentDays", "fields.expire_versions", "positive"
@@ -126,7 +126,7 @@ FORM_SCHEMAS: Final = {
         rows=(
             Field("Id", kind="hidden"),
             Field("Queue", "fields.destination", hint="arn:aws:sqs:::NAME"),
-            Field("Event", "fields.events", "many", _EVENTS),
+            Field("Event", "fields.events", "many", _EVENT_CHOICES),
             Field("Filter/S3Key/FilterRule[prefix]", "fields.prefix", hint="fields.all"),
             Field("Filter/S3Key/FilterRule[suffix]", "fields.suffix", hint="fields.all"),
         ),
@@ -140,7 +140,7 @@ FORM_SCHEMAS: Final = {
             Field(
                 "Destination/Bucket", "fields.destination_bucket", hint="arn:aws:s3:::STORE/BUCKET"
             ),
-            _PREFIX,
+            _PREFIX_FIELD,
             Field("Priority", "fields.priority", "number"),
             Field(
                 "DeleteMarkerReplication/Status",
@@ -167,7 +167,7 @@ FORM_SCHEMAS: Final = {
 }
 """The form for each bucket setting, by its S3 query parameter."""
 
-AUDIENCES: Final = ("nobody", "read", "list")
+ACCESS_PRESETS: Final = ("nobody", "read", "list")
 """The preset levels of public access to a bucket: none, read, or list and read."""
 CUSTOM_POLICY: Final = "own"
 
@@ -235,7 +235,7 @@ def access_preset_of_policy(bucket: str, policy: str) -> str:
     if not policy:
         return "nobody"
     with contextlib.suppress(ValueError):
-        for audience in AUDIENCES:
+        for audience in ACCESS_PRESETS:
             if audience != "nobody" and json.loads(policy) == json.loads(
                 policy_for_access_preset(bucket, audience)
             ):

@@ -9,7 +9,7 @@ from ops.console.bucket_settings.schemas import FORM_SCHEMAS
 from ops.text.language import translate
 
 RULES_SHOWN_MAX: Final = 5
-_PHRASES: Final = {
+_PHRASES_BY_ELEMENT: Final = {
     "Prefix": "prefix",
     "Filter/Prefix": "prefix",
     "Filter/Tag/Key": "tagged",
@@ -52,10 +52,10 @@ _PHRASES: Final = {
     "LoggingEnabled/TargetPrefix": "prefix",
 }
 """The text for each XML element, in the order of display."""
-_NOT_DESCRIBED: Final = (
+_OMITTED_ELEMENTS: Final = (
     *("ID", "Id", "Status", "Role", "Priority", "ObjectLockEnabled", "Filter/Tag/Value"),
 )
-_SWITCHED_OFF: Final = ("false", "Disabled")
+_DISABLED_VALUES: Final = ("false", "Disabled")
 
 
 class RuleSummary(NamedTuple):
@@ -92,21 +92,23 @@ def _summarize_rule(node: Any) -> RuleSummary:
     values: dict[str, list[str]] = {}
     for path, text in leaf_elements(node, ""):
         is_switch = path.endswith(("/Status", "Enabled", "Marker", "Acls", "Policy", "Buckets"))
-        if text and not (is_switch and text in _SWITCHED_OFF):
+        if text and not (is_switch and text in _DISABLED_VALUES):
             path = path.replace("Filter/And/", "Filter/")
             values.setdefault(path, []).append(text[:10] if path.endswith("/Date") else text)
     phrases = [
-        translate(f"setting_values.{phrase}", value=", ".join(found), count=_count(found))
-        for path, phrase in _PHRASES.items()
+        translate(
+            f"setting_values.{phrase}", value=", ".join(found), count=_value_for_plural_form(found)
+        )
+        for path, phrase in _PHRASES_BY_ELEMENT.items()
         if (found := values.get(path))
     ]
-    if values.keys() - _PHRASES.keys() - set(_NOT_DESCRIBED):
+    if values.keys() - _PHRASES_BY_ELEMENT.keys() - set(_OMITTED_ELEMENTS):
         phrases.append(translate("setting_values.more"))
     name = "".join(values.get("ID", ()))
     return RuleSummary(name, phrases, values.get("Status") != ["Disabled"])
 
 
-def _count(values: list[str]) -> int | str:
+def _value_for_plural_form(values: list[str]) -> int | str:
     """Return a single number as an int, which selects a text's singular or plural form."""
     text = ", ".join(values)
     return int(text) if text.isdecimal() and len(text) < 20 else text

@@ -32,7 +32,7 @@ from ops.console.permissions import (
 )
 from ops.console.responses import FolderPage
 from ops.console.search import (
-    ORDERS,
+    SORT_ORDERS,
     FolderView,
     SearchResult,
     measure_folder,
@@ -371,7 +371,7 @@ def _parse_view(request: Request) -> FolderView:
         query.get("bucket", ""),
         query.get("prefix", ""),
         query.get("find", "").strip(),
-        order if order in ORDERS else "",
+        order if order in SORT_ORDERS else "",
         ascending="rising" in query,
         deleted="deleted" in query,
         recursive="deep" in query,

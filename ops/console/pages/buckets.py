@@ -9,10 +9,10 @@ from fastapi.responses import JSONResponse, RedirectResponse
 from gateway.domain.policy.named_folders import Folder
 from ops.console.forms import Form, form_value, read_form, redirect, redirect_with_failure
 from ops.console.handlers import Routes, render
-from ops.console.pages.history import KEEP_DAYS, set_keep_days
+from ops.console.pages.history import RETENTION_DAY_CHOICES, set_keep_days
 from ops.console.permissions import accessible_folders, describe_own_access
 from ops.console.responses import Bucket
-from ops.console.search import SCAN_SECONDS
+from ops.console.search import SCAN_TIME_LIMIT_SECONDS
 from ops.console.store import ConsoleError, StoreClient, or_default
 from ops.console.views.bucket_columns import load_bucket_columns
 from ops.console.views.bucket_history import describe_default, read_default_keep_seconds
@@ -21,9 +21,9 @@ from ops.text.language import translate
 
 routes = Routes()
 PAGE_BUCKETS: Final = 50
-NAMES_MAX: Final = 100
+BUCKETS_PER_REQUEST_MAX: Final = 100
 SCAN_PAGE_SIZE: Final = 250
-SCAN_MARKER: Final = "~"
+SCAN_CURSOR_PREFIX: Final = "~"
 """Marks a page token from the second phase of a search, which scans all names for a substring."""
 DEFAULT_ENCRYPTION: Final = (
     b"<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault>"
@@ -35,7 +35,7 @@ _ERROR_FIELDS: Final = {"Quota": "quota", "SchemeRefused": "scheme", "InvalidInp
 
 
 @routes.add("GET", "/start")
-async def _start(request: Request, store: StoreClient) -> Response:
+async def _redirect_to_start_page(request: Request, store: StoreClient) -> Response:
     """Redirect a user who has signed in to their only folder, or else to the bucket list."""
     try:
         access = await describe_own_access(store)
@@ -81,7 +81,7 @@ async def _bucket_list_page(request: Request, store: StoreClient) -> Response:
         error=error,
         prefix=prefix,
         next_token=next_token,
-        is_searching=next_token.startswith(SCAN_MARKER) and len(buckets) < PAGE_BUCKETS,
+        is_searching=next_token.startswith(SCAN_CURSOR_PREFIX) and len(buckets) < PAGE_BUCKETS,
         is_first=not token,
         by_size=by_size,
     )
@@ -90,7 +90,7 @@ async def _bucket_list_page(request: Request, store: StoreClient) -> Response:
 @routes.add("GET", "/buckets/facts")
 async def _bucket_details(request: Request, store: StoreClient) -> Response:
     """Return the columns of the bucket list as JSON, for buckets.js to complete the page."""
-    names = request.query_params.getlist("bucket")[:NAMES_MAX]
+    names = request.query_params.getlist("bucket")[:BUCKETS_PER_REQUEST_MAX]
     return JSONResponse({"buckets": await load_bucket_columns(store, names)})
 
 
@@ -109,7 +109,7 @@ async def _new_bucket_form(
         error=str(error or ""),
         field="" if error is None else _ERROR_FIELDS.get(error.code, "name"),
         actions=(await describe_own_access(store)).actions,
-        keep_days=KEEP_DAYS[0],
+        keep_days=RETENTION_DAY_CHOICES[0],
         default_history=await _describe_default_history(store),
     )
 
@@ -160,18 +160,21 @@ async def _search_buckets(
     scan of all names, which stops at a time limit.
     """
     matches: tuple[Bucket, ...] = ()
-    if not token.startswith(SCAN_MARKER):
+    if not token.startswith(SCAN_CURSOR_PREFIX):
         matches, next_token = await store.list_buckets(text, token, PAGE_BUCKETS)
         if next_token or not text:
             return matches, next_token
-    after, deadline = token.removeprefix(SCAN_MARKER), store.clock.monotonic() + SCAN_SECONDS
+    after, deadline = (
+        token.removeprefix(SCAN_CURSOR_PREFIX),
+        store.clock.monotonic() + SCAN_TIME_LIMIT_SECONDS,
+    )
     while True:
         page, after = await store.list_buckets("", after, SCAN_PAGE_SIZE)
         matches += tuple(
             each for each in page if text in each.name and not each.name.startswith(text)
         )
         if not after or len(matches) >= PAGE_BUCKETS or store.clock.monotonic() >= deadline:
-            return matches, after and SCAN_MARKER + after
+            return matches, after and SCAN_CURSOR_PREFIX + after
 
 
 async def _apply_initial_settings(
@@ -186,4 +189,4 @@ async def _apply_initial_settings(
     if scheme := form_value(form, "scheme").strip():
         await store.admin_request("PUT", f"v1/bucket-schemes/{name}", {"scheme": scheme})
     if "history" in form:
-        await set_keep_days(store, name, KEEP_DAYS[0])
+        await set_keep_days(store, name, RETENTION_DAY_CHOICES[0])

@@ -12,7 +12,12 @@ from gateway.s3.history_names import parse_time_label
 from ops.admin.bucket_history.deleted_buckets import DeletedBucketPage, UndeletedBucket
 from ops.console.forms import Form, form_value, read_form, redirect, safe_redirect_path
 from ops.console.handlers import Routes, render
-from ops.console.pages.history import KEEP_DAYS, moment_context, parse_days, parse_typed_time_us
+from ops.console.pages.history import (
+    RETENTION_DAY_CHOICES,
+    moment_context,
+    parse_days,
+    parse_typed_time_us,
+)
 from ops.console.store import ConsoleError, StoreClient
 from ops.console.views.bucket_history import describe_default, read_default_keep_seconds
 from ops.text.language import translate
@@ -29,7 +34,7 @@ async def _default_page(request: Request, store: StoreClient) -> Response:
         "default_history",
         is_on=seconds > 0,
         state=describe_default(seconds),
-        days=-(-seconds // 86_400) or KEEP_DAYS[0],
+        days=-(-seconds // 86_400) or RETENTION_DAY_CHOICES[0],
     )
 
 

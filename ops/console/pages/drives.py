@@ -92,7 +92,7 @@ async def _preview_drive_change(request: Request, store: StoreClient) -> Respons
         request,
         "drive_plan",
         change_request=change_request,
-        kind=_text_key(change, query.getlist("drive"), drive_list),
+        kind=_translation_key(change, query.getlist("drive"), drive_list),
         name=drive_names(machines, query.getlist("drive")) or ", ".join(query.getlist("drive")),
         new=drive_names(machines, (query.get("new", ""),)),
         plan=plan,
@@ -134,8 +134,8 @@ async def _fetch_drives_and_status(store: StoreClient) -> tuple[DriveList, Statu
     return msgspec.convert(drive_list, DriveList), StatusResponse.from_json(status)
 
 
-def _text_key(change: str, drive_ids: list[str], drive_list: DriveList) -> str:
-    """Return the key of a change's texts, which for two changes depends on the situation."""
+def _translation_key(change: str, drive_ids: list[str], drive_list: DriveList) -> str:
+    """Return the translation key for a drive change, which can depend on the drives."""
     if change == "grow" and not drive_list.is_cluster:
         return "grow_here"
     was_in_use = any(drive.id in drive_ids and drive.state != "new" for drive in drive_list.drives)

@@ -11,7 +11,7 @@ from urllib.parse import unquote
 import msgspec
 from fastapi import Request, Response
 
-from gateway.metadata.history_format.setting_changes import SETTINGS
+from gateway.metadata.history_format.setting_changes import RECORD_FIELDS_BY_SETTING
 from gateway.s3.headers import parse_digits
 from gateway.s3.history_names import (
     KEEP_SECONDS_MAX,
@@ -42,7 +42,7 @@ from ops.text.units import duration_text
 from placement.runtime.clock import Clock
 
 routes = Routes()
-KEEP_DAYS: Final = (7, 1, 30, 90)
+RETENTION_DAY_CHOICES: Final = (7, 1, 30, 90)
 """The lengths of history that the console offers. The first is the default."""
 PREVIEW_ROWS_MAX: Final = 200
 _FAILED_ACTIONS: Final = ("over_quota", "damaged", "conflict", "unattributed")
@@ -78,12 +78,12 @@ async def _past_folder_page(request: Request, store: StoreClient) -> Response:
         path=path,
         history=history,
         keep=duration_text(history.keep_seconds) if history else "",
-        keep_days=KEEP_DAYS,
+        keep_days=RETENTION_DAY_CHOICES,
         snapshots=await _get(store, bucket, "snapshots", list[BucketSnapshotView]) if is_on else (),
         rewinds=await _get(store, bucket, "rewinds", list[RewindView]) if is_on else (),
         past_bucket=history_bucket_name(bucket, at),
         folder=folder,
-        gone=await _find_gone(store, bucket, folder) if folder else (),
+        gone=await _find_keys_deleted_since(store, bucket, folder) if folder else (),
         token=token,
         can_restore=folder is not None
         and (await probe_permissions(store, bucket, here)).can_upload,
@@ -113,7 +113,7 @@ async def _enable_history(request: Request, store: StoreClient) -> Response:
 
 
 @routes.add("POST", "/history/keep")
-async def _set_keep(request: Request, store: StoreClient) -> Response:
+async def _set_retention(request: Request, store: StoreClient) -> Response:
     """Change how long history is kept. If that deletes history, ask for confirmation first."""
     form = await read_form(request)
     bucket, days = form_value(form, "bucket"), parse_days(form_value(form, "days"), minimum=0)
@@ -248,8 +248,8 @@ async def _read_snapshot_form(request: Request) -> tuple[str, str]:
     return form_value(form, "bucket"), name
 
 
-async def _find_gone(store: StoreClient, bucket: str, past: FolderPage) -> set[str]:
-    """Return the keys and subfolders of a past page that the bucket is known not to have now."""
+async def _find_keys_deleted_since(store: StoreClient, bucket: str, past: FolderPage) -> set[str]:
+    """Return the keys and subfolders in a listing of the past that are known not to exist now."""
 
     async def is_gone(name: str) -> bool:
         listing = store.list_folder(bucket, name, "", is_flat=True, limit=1)
@@ -262,7 +262,7 @@ async def _find_gone(store: StoreClient, bucket: str, past: FolderPage) -> set[s
 
 
 def moment_context(bucket: str, prefix: str, at: str) -> dict[str, Any]:
-    """Return what every page needs to name a folder at a moment."""
+    """Return the template values that identify a folder at the snapshot or time `at`."""
     return {
         "bucket": bucket,
         "prefix": prefix,
@@ -308,7 +308,9 @@ def _undelete_notes(request: Request) -> list[tuple[str, str]]:
     if others := parse_digits(query.get("other_deletes", "0"), 10):
         notes.append(("warn", translate("undelete.other_deletes", count=others)))
     for kind in ("applied", "dropped"):
-        names = describe_settings(name for name in query.getlist(kind) if name in SETTINGS)
+        names = describe_settings(
+            name for name in query.getlist(kind) if name in RECORD_FIELDS_BY_SETTING
+        )
         if names:
             notes.append(("warn", translate(f"undelete.settings_{kind}", names=names)))
     return notes

@@ -43,7 +43,7 @@ routes = Routes()
 PLURALS: Final = {"user": "Users", "group": "Groups", "role": "Roles", "policy": "Policies"}
 """The plural that IAM action names use for each kind of entity."""
 PAGE_ROWS: Final = 50
-_TAB_CHECKS: Final[tuple[Check, ...]] = (
+_TAB_PERMISSION_CHECKS: Final[tuple[Check, ...]] = (
     *(((f"List{plural}",), (f"{kind}/",)) for kind, plural in PLURALS.items()),
     (("SimulatePrincipalPolicy",), tuple(f"{kind}/" for kind in PRINCIPAL_KINDS)),
 )
@@ -86,7 +86,7 @@ async def _render_list(
     clients = await list_oidc_clients(store) if kind == "role" else []
     # A policy may allow creating only certain names, for which the listed ones are examples.
     arns = [f"{kind}/", *(each["Arn"] for each in entities)]
-    checks: list[Check] = [*_TAB_CHECKS, ((f"Get{title}", f"Create{title}"), arns)]
+    checks: list[Check] = [*_TAB_PERMISSION_CHECKS, ((f"Get{title}", f"Create{title}"), arns)]
     if kind == "role":
         checks.append((_PROVIDER_ACTIONS, ["oidc-provider/", *(each.arn for each in clients)]))
     return render(
@@ -264,7 +264,7 @@ async def _policy_simulator_page(request: Request, store: StoreClient) -> Respon
         error=error,
         kinds=tuple(PRINCIPAL_KINDS),
         plurals=PLURALS,
-        can=await check_permissions(store, *_TAB_CHECKS),
+        can=await check_permissions(store, *_TAB_PERMISSION_CHECKS),
         common_actions=COMMON_ACTIONS,
         actions=sorted(S3_ACTIONS),
         principals=principals,

@@ -41,8 +41,8 @@ from ops.console.views.user_metadata import decode_metadata
 from ops.text.language import translate
 
 routes = Routes()
-LINK_SECONDS: Final = {"hour": 3600, "day": 86_400, "week": 604_800}
-PREVIEW_SECONDS: Final = 3 * 3600
+SHARE_LINK_LIFETIMES: Final = {"hour": 3600, "day": 86_400, "week": 604_800}
+PREVIEW_URL_TTL_SECONDS: Final = 3 * 3600
 """The lifetime of a preview URL, which is long enough to play a video to the end."""
 LOCK_MODES: Final = ("GOVERNANCE", "COMPLIANCE")
 _HIDDEN_HEADERS: Final = (
@@ -158,7 +158,7 @@ async def _load_preview(
             text = decode_text(response.body)
             return (preview, "", text) if text else (Preview(""), "", None)
         if preview.kind:
-            address = store.presign(*ref, PREVIEW_SECONDS, served_as=preview.media_type)
+            address = store.presign(*ref, PREVIEW_URL_TTL_SECONDS, served_as=preview.media_type)
             return preview, address, None
     except ConsoleError:  # The object is empty, or its content is not readable.
         pass
@@ -202,7 +202,7 @@ async def _thumbnail_source(request: Request, store: StoreClient) -> Response:
     preview = choose_preview(key, "")
     if preview.kind != "image":
         raise ConsoleError(404, "", translate("error_page.not_found"))
-    url = store.presign(bucket, key, "", PREVIEW_SECONDS, served_as=preview.media_type)
+    url = store.presign(bucket, key, "", PREVIEW_URL_TTL_SECONDS, served_as=preview.media_type)
     return RedirectResponse(url, 303)
 
 
@@ -212,11 +212,11 @@ async def _create_share_link(request: Request, store: StoreClient) -> Response:
     form = await read_form(request)
     ref = _object_ref(form)
     duration = form_value(form, "term")
-    if duration not in LINK_SECONDS:
+    if duration not in SHARE_LINK_LIFETIMES:
         raise ConsoleError(400, "", translate("link.invalid_duration"))
-    link = store.presign(*ref, LINK_SECONDS[duration])
+    link = store.presign(*ref, SHARE_LINK_LIFETIMES[duration])
     expires = datetime.fromtimestamp(store.clock.now_ns() / 1e9, UTC)
-    expires += timedelta(seconds=LINK_SECONDS[duration])
+    expires += timedelta(seconds=SHARE_LINK_LIFETIMES[duration])
     return JSONResponse({"link": link, "expires": expires.isoformat(timespec="seconds")})
 
 

@@ -8,7 +8,7 @@ from urllib.parse import unquote
 
 from fastapi import Request, Response
 
-from gateway.domain.identity.iam import ATTACHED_MAX, GROUPS_OF_USER_MAX
+from gateway.domain.identity.iam import ATTACHED_POLICIES_MAX, GROUPS_OF_USER_MAX
 from ops.console.access_grants import (
     ACCESS_LEVELS,
     Grant,
@@ -114,9 +114,11 @@ async def _render_principal(
         inline_policies.append((failed.policy, "", None))
     attached_policies = list_from_iam_response(attached, "AttachedPolicies")
     attached_arns = [each["PolicyArn"] for each in attached_policies]
-    can = await check_permissions(store, *_checks(kind, entity["Arn"], attached_arns, context))
+    can = await check_permissions(
+        store, *_permission_checks(kind, entity["Arn"], attached_arns, context)
+    )
     attachable = list_from_iam_response(managed, "Policies")
-    if len(attached_arns) >= ATTACHED_MAX or not can(f"Attach{title}Policy"):
+    if len(attached_arns) >= ATTACHED_POLICIES_MAX or not can(f"Attach{title}Policy"):
         attachable = []
     return render(
         request,
@@ -221,7 +223,9 @@ async def _save_document(request: Request, store: StoreClient) -> Response:
     return redirect(f"/identity/{kind}", translate("identity.policy_saved"), name=name)
 
 
-def _checks(kind: str, arn: str, policies: list[str], context: dict[str, Any]) -> list[Check]:
+def _permission_checks(
+    kind: str, arn: str, policies: list[str], context: dict[str, Any]
+) -> list[Check]:
     """Return the actions behind the buttons and links on a principal's page."""
     title = PRINCIPAL_KINDS[kind]
     own = [

@@ -15,7 +15,7 @@ from ops.console.bucket_settings.documents import (
 )
 from ops.console.bucket_settings.json_formats import SettingRequest, parse_setting_document
 from ops.console.bucket_settings.schemas import (
-    AUDIENCES,
+    ACCESS_PRESETS,
     CUSTOM_POLICY,
     FORM_SCHEMAS,
     access_preset_of_policy,
@@ -54,7 +54,7 @@ SECTIONS: Final = {
     "monitoring": ("notification", "logging"),
 }
 """The settings in each section of the overview."""
-_ACTION_NOUNS: Final = {
+_IAM_ACTION_SUFFIXES: Final = {
     "policy": "BucketPolicy",
     "publicAccessBlock": "BucketPublicAccessBlock",
     "lifecycle": "LifecycleConfiguration",
@@ -71,7 +71,7 @@ _ACTION_NOUNS: Final = {
 """The suffix after s3:Get and s3:Put in the names of each setting's permissions."""
 _DELETE_ACTIONS: Final = {"policy": "s3:DeleteBucketPolicy", "website": "s3:DeleteBucketWebsite"}
 """The settings whose deletion needs another permission than saving them."""
-_NEEDING_VERSIONING: Final = ("object-lock", "replication")
+_SETTINGS_NEEDING_VERSIONING: Final = ("object-lock", "replication")
 
 
 class SettingPermissions(NamedTuple):
@@ -85,7 +85,7 @@ class SettingPermissions(NamedTuple):
 
     def can_save(self, name: str) -> bool:
         """Return whether to offer changing a setting that the user has been able to read."""
-        noun = _ACTION_NOUNS[name]
+        noun = _IAM_ACTION_SUFFIXES[name]
         # If only the unknown policy can have allowed the read, it may allow the change too.
         return self.can(f"s3:Put{noun}") or not (self.is_policy_known or self.can(f"s3:Get{noun}"))
 
@@ -167,7 +167,7 @@ async def _render_settings_page(
         "settings": settings,
         "stored": stored,
         "permissions": permissions,
-        "unavailable": _NEEDING_VERSIONING if is_unversioned else (),
+        "unavailable": _SETTINGS_NEEDING_VERSIONING if is_unversioned else (),
         "own_policy": CUSTOM_POLICY,
         "describe_policy": describe_policy,
     }
@@ -175,7 +175,7 @@ async def _render_settings_page(
         is_blocked = "<BlockPublicPolicy>true<" in stored.get("publicAccessBlock", "")
         context |= {
             "setting": settings[edited],
-            "audiences": AUDIENCES,
+            "audiences": ACCESS_PRESETS,
             "is_blocked": is_blocked,
         }
         return render(request, "setting", status, **context)
@@ -195,7 +195,7 @@ async def _render_settings_page(
             if (shown := [name for name in names if name in visible])
         },
         versioning=versioning,
-        needs_versioning=any(stored.get(name) for name in _NEEDING_VERSIONING),
+        needs_versioning=any(stored.get(name) for name in _SETTINGS_NEEDING_VERSIONING),
         keep_seconds=keep_seconds,
         retention=describe_retention(keep_seconds),
         has_default_history=details.get("has_default_history", False),
@@ -277,7 +277,9 @@ async def _check_permissions(
 ) -> SettingPermissions:
     """Simulate the changes to a bucket. `policy` is None if the user cannot read it."""
     arn = f"arn:aws:s3:::{bucket}"
-    actions = [f"s3:{verb}{noun}" for noun in _ACTION_NOUNS.values() for verb in ("Get", "Put")]
+    actions = [
+        f"s3:{verb}{noun}" for noun in _IAM_ACTION_SUFFIXES.values() for verb in ("Get", "Put")
+    ]
     can = await check_permissions(
         store,
         ([*actions, *_DELETE_ACTIONS.values(), "s3:DeleteBucket"], [arn]),

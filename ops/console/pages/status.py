@@ -16,7 +16,7 @@ from ops.console.views.overview import active_jobs, forecast_text, recovery_job,
 from ops.text.language import translate
 
 routes = Routes()
-SPANS: Final = ("hour", "day", "month")
+CHART_TIME_SPANS: Final = ("hour", "day", "month")
 
 
 class FirstSteps(NamedTuple):
@@ -30,7 +30,7 @@ class FirstSteps(NamedTuple):
 @routes.add("GET", "/store")
 async def _overview_page(request: Request, store: StoreClient) -> Response:
     requested_span = request.query_params.get("span")
-    span = requested_span if requested_span in SPANS else SPANS[0]
+    span = requested_span if requested_span in CHART_TIME_SPANS else CHART_TIME_SPANS[0]
     document = await store.admin_request("GET", "v1/status")
     status = StatusResponse.from_json(document)
     history: dict[str, Any] = {}
@@ -59,7 +59,7 @@ async def _overview_page(request: Request, store: StoreClient) -> Response:
         full_in=forecast_text(history.get("full_in_seconds")),
         graphs=traffic_graphs(history),
         slot_seconds=history.get("slot_seconds"),
-        spans=SPANS,
+        spans=CHART_TIME_SPANS,
         span=span,
         height=HEIGHT,
     )

@@ -5,22 +5,22 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from ops.admin.bucket_history.activity import PAUSE_US, ActivityPage, Burst, find_bursts
+from ops.admin.bucket_history.activity import BURST_GAP_US, ActivityPage, Burst, find_bursts
 from ops.admin.bucket_history.models import BucketHistoryView
 from ops.console.store import StoreClient
-from ops.console.views.graphs import COUNT, Graph, draw_graph
+from ops.console.views.graphs import COUNT_UNIT, Graph, draw_graph
 from ops.text.language import number_text, translate
 
 SPAN_SECONDS: Final = {"hour": 3600, "day": 86_400, "week": 604_800, "all": None}
-COLUMNS: Final = 60
+CHART_COLUMNS: Final = 60
 BURSTS_MAX: Final = 20
 """The page lists this many of the largest bursts, and as many of the latest that changed settings."""
-LATEST_BURSTS: Final = 5
-"""The page also lists this many of the latest bursts that deleted or overwrote anything."""
+LATEST_BURSTS_SHOWN: Final = 5
+"""The number of recent bursts of deletes or overwrites that are listed regardless of size."""
 
 
 class BurstRow(NamedTuple):
-    """A burst and its columns in the chart. With `may_be_cut`, it may have begun before them."""
+    """A burst of changes and its chart columns. With `may_be_cut`, it may have begun earlier."""
 
     burst: Burst
     first_column: int
@@ -60,15 +60,17 @@ async def read_activity(
 
 def summarize_activity(page: ActivityPage, since_us: int, now_us: int) -> Activity:
     def column_of(time_us: int) -> int:
-        return min(max((time_us - since_us) * COLUMNS // (now_us - since_us), 0), COLUMNS - 1)
+        return min(
+            max((time_us - since_us) * CHART_COLUMNS // (now_us - since_us), 0), CHART_COLUMNS - 1
+        )
 
-    deleted, overwritten, versions = [0] * COLUMNS, [0] * COLUMNS, [0] * COLUMNS
+    deleted, overwritten, versions = [0] * CHART_COLUMNS, [0] * CHART_COLUMNS, [0] * CHART_COLUMNS
     for slot in page.slots:
         deleted[column_of(slot.first_us)] += slot.deleted
         versions[column_of(slot.first_us)] += slot.deleted_versions
         overwritten[column_of(slot.first_us)] += slot.overwritten
     first_us = min((slot.first_us for slot in page.slots), default=since_us)
-    cut_us = (first_us if page.next else since_us) + PAUSE_US
+    cut_us = (first_us if page.next else since_us) + BURST_GAP_US
     bursts = find_bursts(page.slots)
     rows = [
         BurstRow(each, column_of(each.first_us), column_of(each.last_us), each.first_us <= cut_us)
@@ -76,7 +78,7 @@ def summarize_activity(page: ActivityPage, since_us: int, now_us: int) -> Activi
     ]
     return Activity(
         graph=_draw(deleted, overwritten, versions),
-        column_seconds=(now_us - since_us) / COLUMNS / 1_000_000,
+        column_seconds=(now_us - since_us) / CHART_COLUMNS / 1_000_000,
         rows=rows,
         omitted_bursts=len(bursts) - len(rows),
         first_us=first_us,
@@ -90,7 +92,7 @@ def _select_bursts(bursts: Sequence[Burst]) -> list[Burst]:
     by_size = sorted(bursts, key=lambda burst: (burst.losses + burst.updated, burst.created))
     selected = by_size[-BURSTS_MAX:]
     selected += [each for each in bursts if each.settings and each not in selected][-BURSTS_MAX:]
-    latest = [each for each in bursts if each.losses][-LATEST_BURSTS:]
+    latest = [each for each in bursts if each.losses][-LATEST_BURSTS_SHOWN:]
     selected += [each for each in latest if each not in selected]
     return sorted(selected, key=lambda burst: -burst.first_us)
 
@@ -100,6 +102,6 @@ def _draw(deleted: list[int], overwritten: list[int], versions: list[int]) -> Gr
     named = {translate("activity.deleted"): deleted, translate("activity.overwritten"): overwritten}
     if any(versions):
         named[translate("activity.deleted_versions")] = versions
-    graph = draw_graph(translate("activity.chart"), COUNT, named)
+    graph = draw_graph(translate("activity.chart"), COUNT_UNIT, named)
     series = tuple(each._replace(now=number_text(sum(named[each.name]))) for each in graph.series)
     return graph._replace(series=series)

@@ -44,7 +44,7 @@ def describe_default(keep_seconds: int) -> str:
 
 
 def describe_requester(requester: str) -> str:
-    """Return a label for an unknown requester or one of the store's own, or else its name."""
+    """Return a requester's name, or a translated label if it is unknown or the store itself."""
     if not requester:
         return translate("requesters.unknown")
     key = f"requesters.{requester.removeprefix('ostraka/')}"

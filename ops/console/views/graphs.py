@@ -92,10 +92,10 @@ def _format_latency(seconds: float) -> str:
     return f"{number_text(seconds * 1000, '.3g')} ms"
 
 
-COUNT: Final = Unit(lambda count: number_text(count, ",.0f"), top_min=2)
-RATE: Final = Unit(_format_rate, top_min=2)
-THROUGHPUT: Final = Unit(_format_throughput, top_min=2048, base=1024)
-LATENCY: Final = Unit(_format_latency, top_min=0.01, has_gaps=True)
+COUNT_UNIT: Final = Unit(lambda count: number_text(count, ",.0f"), top_min=2)
+RATE_UNIT: Final = Unit(_format_rate, top_min=2)
+THROUGHPUT_UNIT: Final = Unit(_format_throughput, top_min=2048, base=1024)
+LATENCY_UNIT: Final = Unit(_format_latency, top_min=0.01, has_gaps=True)
 
 
 def traffic_graphs(history: Mapping[str, Any]) -> list[Graph]:
@@ -109,7 +109,7 @@ def traffic_graphs(history: Mapping[str, Any]) -> list[Graph]:
         return draw_graph(translate(f"graphs.{title}"), unit, series)
 
     return [
-        draw("requests", RATE, all_requests="requests", failures="failures"),
-        draw("throughput", THROUGHPUT, sent="sent_bytes", received="received_bytes"),
-        draw("latency", LATENCY, p50="half_seconds", p99="most_seconds"),
+        draw("requests", RATE_UNIT, all_requests="requests", failures="failures"),
+        draw("throughput", THROUGHPUT_UNIT, sent="sent_bytes", received="received_bytes"),
+        draw("latency", LATENCY_UNIT, p50="half_seconds", p99="most_seconds"),
     ]

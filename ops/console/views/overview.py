@@ -21,7 +21,7 @@ JOB_NAMES: Final = (
     *("notifications", "inventories", "scrub"),
 )
 """The background jobs that the overview shows, in display order."""
-_DRIVE_CHANGES: Final[dict[str, str]] = {
+_DRIVE_CHANGE_BY_PROBLEM: Final[dict[str, str]] = {
     Code.DRIVE_OFFLINE: "adopt",
     Code.DRIVE_EMPTY: "adopt",
     Code.DRIVE_UNMOUNTED: "adopt",
@@ -114,7 +114,7 @@ def _problem_view(problem: Problem) -> ProblemView:
         # Only the directory is missing. If something else is in its place, a person must move it.
         message = translate("home.directory_missing", path=problem.command[-1])
         return ProblemView(message, problem.runbook, "", "recreate", drives)
-    change = _DRIVE_CHANGES.get(problem.code, "")
+    change = _DRIVE_CHANGE_BY_PROBLEM.get(problem.code, "")
     return ProblemView(message_of(problem), problem.runbook, command, change, drives)
 
 

@@ -8,20 +8,30 @@ TEXT_SIZE_BYTES_MAX: Final = 1 << 16
 """The maximum number of bytes that a text preview shows."""
 THUMBNAIL_SIZE_BYTES_MAX: Final = 10 << 20
 """The size limit of an image with a thumbnail. The browser downloads the whole image to make it."""
-_IMAGES: Final = ("png", "jpeg", "gif", "webp", "avif", "svg+xml", "bmp", "x-icon")
-_VIDEOS: Final = ("mp4", "webm", "ogg", "quicktime")
-_AUDIO: Final = ("mpeg", "mp4", "ogg", "wav", "x-wav", "webm", "aac", "flac")
-_TEXTS: Final = ("json", "xml", "javascript", "x-sh", "yaml", "x-yaml", "toml", "sql", "x-ndjson")
-_KINDS: Final = {
-    **{f"image/{name}": "image" for name in _IMAGES},
-    **{f"video/{name}": "video" for name in _VIDEOS},
-    **{f"audio/{name}": "audio" for name in _AUDIO},
-    **{f"application/{name}": "text" for name in _TEXTS},
+_IMAGE_SUBTYPES: Final = ("png", "jpeg", "gif", "webp", "avif", "svg+xml", "bmp", "x-icon")
+_VIDEO_SUBTYPES: Final = ("mp4", "webm", "ogg", "quicktime")
+_AUDIO_SUBTYPES: Final = ("mpeg", "mp4", "ogg", "wav", "x-wav", "webm", "aac", "flac")
+_TEXT_SUBTYPES: Final = (
+    "json",
+    "xml",
+    "javascript",
+    "x-sh",
+    "yaml",
+    "x-yaml",
+    "toml",
+    "sql",
+    "x-ndjson",
+)
+_KIND_BY_MEDIA_TYPE: Final = {
+    **{f"image/{name}": "image" for name in _IMAGE_SUBTYPES},
+    **{f"video/{name}": "video" for name in _VIDEO_SUBTYPES},
+    **{f"audio/{name}": "audio" for name in _AUDIO_SUBTYPES},
+    **{f"application/{name}": "text" for name in _TEXT_SUBTYPES},
     "application/pdf": "pdf",
 }
 _TEXT_EXTENSIONS: Final = (".log", ".md", ".yaml", ".yml", ".toml", ".ini", ".conf", ".cfg", ".tf")
-_TYPES: Final = MimeTypes()
-_TYPES.add_type("image/webp", ".webp")  # Python knows this type only from 3.13 on.
+_MIME_TYPES: Final = MimeTypes()
+_MIME_TYPES.add_type("image/webp", ".webp")  # Python knows this type only from 3.13 on.
 
 
 class Preview(NamedTuple):
@@ -38,10 +48,10 @@ def choose_preview(key: str, content_type: str) -> Preview:
     """Choose a preview by content type, or by the key's extension if the type is generic."""
     media_type = content_type.partition(";")[0].strip().lower()
     if media_type in ("", "application/octet-stream", "binary/octet-stream"):
-        media_type = _TYPES.types_map[True].get(splitext(key)[1].lower(), "")
+        media_type = _MIME_TYPES.types_map[True].get(splitext(key)[1].lower(), "")
         if key.lower().endswith(_TEXT_EXTENSIONS):
             media_type = "text/plain"
-    kind = _KINDS.get(media_type, "text" if media_type.startswith("text/") else "")
+    kind = _KIND_BY_MEDIA_TYPE.get(media_type, "text" if media_type.startswith("text/") else "")
     return Preview(kind, media_type if kind else "")
 
 

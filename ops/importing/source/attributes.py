@@ -14,15 +14,25 @@ from ops.importing.listings import BucketPair
 from ops.importing.setting_rules import ACL, LOCK, is_shared
 from ops.importing.source.bucket import OBJECT_TAGS
 from ops.importing.stores import ImportFailure, Query, Store, parse_xml
-from ops.importing.versions import HOLD, MODE, UNTIL, SourceVersion, StoredVersion, state_of
+from ops.importing.versions import (
+    LEGAL_HOLD_HEADER,
+    LOCK_MODE_HEADER,
+    RETAIN_UNTIL_HEADER,
+    SourceVersion,
+    StoredVersion,
+    source_state_digest,
+)
 
 _DOCUMENT_SIZE_BYTES_MAX: Final = 256 << 10
-_TAG_COUNT: Final = "x-amz-tagging-count"
-_PLAIN_STATE: Final = state_of({}, ())
+_TAG_COUNT_HEADER: Final = "x-amz-tagging-count"
+_NO_TAGS_OR_LOCK_DIGEST: Final = source_state_digest({}, ())
 
 
 class _Attribute(NamedTuple):
-    """`option` is its name for --skip. `root` ends the name of its document's root element."""
+    """An attribute of a version that is read with its own request, such as its tags.
+
+    `option` is its name for --skip. `root` is the suffix of its XML root element's name.
+    """
 
     name: str
     option: str
@@ -45,15 +55,15 @@ _RETENTION: Final = _Attribute(
     "retention",
     "Retention",
     "s3:GetObjectRetention",
-    (("Mode", MODE), ("RetainUntilDate", UNTIL)),
+    (("Mode", LOCK_MODE_HEADER), ("RetainUntilDate", RETAIN_UNTIL_HEADER)),
 )
-_HOLD: Final = _Attribute(
+_LEGAL_HOLD: Final = _Attribute(
     "legal-holds",
     LOCK.name,
     "legal-hold",
     "LegalHold",
     "s3:GetObjectLegalHold",
-    (("Status", HOLD),),
+    (("Status", LEGAL_HOLD_HEADER),),
 )
 _ACL: Final = _Attribute(
     "object-acls",
@@ -83,22 +93,24 @@ class AttributeReader:
         self._on_hidden = on_hidden
         self._is_supported: dict[_Attribute, bool] = {}
         if self._source.has_lock:
-            self._is_supported = {_RETENTION: True, _HOLD: True}
+            self._is_supported = {_RETENTION: True, _LEGAL_HOLD: True}
 
     async def read_state(
         self, version: SourceVersion, stored: StoredVersion | None
     ) -> VersionState:
         """Return the tags and lock. What is hidden or skipped keeps its value from Ostraka."""
-        tags, lock = await self._read_or_keep(_TAGS, version, stored), dict[str, str]()
-        for attribute in () if self._source.has_lock is False else (_RETENTION, _HOLD):
-            lock.update(await self._read_or_keep(attribute, version, stored))
+        tags, lock = await self._read_source_or_stored(_TAGS, version, stored), dict[str, str]()
+        for attribute in () if self._source.has_lock is False else (_RETENTION, _LEGAL_HOLD):
+            lock.update(await self._read_source_or_stored(attribute, version, stored))
         return VersionState(lock, tags)
 
-    async def read_counted_tags(self, version: SourceVersion, headers: Mapping[str, str]) -> Tags:
+    async def read_tags_if_present(
+        self, version: SourceVersion, headers: Mapping[str, str]
+    ) -> Tags:
         """Return the tags that the listing or a GET shows. The verification finds any others."""
         if version.tags is not None:
             return version.tags
-        count = headers.get(_TAG_COUNT, "0")
+        count = headers.get(_TAG_COUNT_HEADER, "0")
         tags = () if count == "0" else await self._try_reading(_TAGS, version)
         if tags is not None and str(len(tags)) != count:
             raise ImportFailure(
@@ -107,14 +119,14 @@ class AttributeReader:
             )
         return tags or ()
 
-    async def is_held_in_ostraka(self, stored: StoredVersion) -> bool:
-        return (HOLD, "ON") in await self._read_stored(_HOLD, stored)
+    async def has_legal_hold_in_ostraka(self, stored: StoredVersion) -> bool:
+        return (LEGAL_HOLD_HEADER, "ON") in await self._read_stored(_LEGAL_HOLD, stored)
 
     async def has_grants(self, version: SourceVersion) -> bool:
         """Return whether the version's ACL is known to grant access to others."""
         return self._source.may_have_acls and bool(await self._try_reading(_ACL, version))
 
-    async def _read_or_keep(
+    async def _read_source_or_stored(
         self, attribute: _Attribute, version: SourceVersion, stored: StoredVersion | None
     ) -> Tags:
         value = await self._try_reading(attribute, version, stored)
@@ -136,7 +148,7 @@ class AttributeReader:
         return None
 
     async def _read_stored(self, attribute: _Attribute, stored: StoredVersion | None) -> Tags:
-        if stored is None or stored.state == _PLAIN_STATE:
+        if stored is None or stored.state == _NO_TAGS_OR_LOCK_DIGEST:
             return ()
         bucket, query = self._bucket, [("versionId", stored.full_id)]
         return await _read(attribute, bucket.destination, bucket.name, stored.key, query) or ()
@@ -154,7 +166,7 @@ class AttributeReader:
         if attribute is _ACL:
             return ()
         headers = (await store.request("HEAD", *place)).headers
-        if attribute is _TAGS and headers.get(_TAG_COUNT, "0") != "0":
+        if attribute is _TAGS and headers.get(_TAG_COUNT_HEADER, "0") != "0":
             raise ImportFailure("The source counts tags, but does not send them.")
         names = (name for _, name in attribute.header_of_element)
         value = tuple((name, headers[name]) for name in names if name in headers)
@@ -170,7 +182,7 @@ async def _read(
     """Return an attribute as names and values, or None if the store lacks the operation."""
     query = [(attribute.subresource, ""), *version]
     try:
-        response = await store.read_start(bucket, key, query, {}, _DOCUMENT_SIZE_BYTES_MAX)
+        response = await store.read_first_bytes(bucket, key, query, {}, _DOCUMENT_SIZE_BYTES_MAX)
     except ImportFailure as failure:
         is_gone = failure.code in ("NoSuchBucket", "NoSuchKey", "NoSuchVersion")
         # MinIO sends NoSuchObjectLockConfiguration with the status 400.

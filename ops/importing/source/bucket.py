@@ -22,7 +22,7 @@ from ops.importing.stores import BLOCKED_STATUSES, ImportFailure, Store, StoreKi
 VERSIONS: Final = "versions"
 OBJECT_TAGS: Final = "object-tags"
 _OWNERSHIP: Final = Setting("ownership", "ownershipControls", "s3:GetBucketOwnershipControls")
-_LISTING_DENIED: Final = (
+_LISTING_DENIED_ADVICE: Final = (
     "The key needs s3:ListBucket. If the bucket charges its readers, give --requester-pays."
 )
 
@@ -82,7 +82,7 @@ class SourceBucket:
         return self.exported.get(setting.file, b"")
 
     async def read_current(self, setting: Setting) -> bytes | None:
-        """Ask the store, not the export. Return None if access to the setting is blocked.
+        """Read a setting from the live source, not its export. Return None if access is blocked.
 
         Raises ImportFailure for any other failure.
         """
@@ -130,7 +130,9 @@ class SourceBucket:
         try:
             await self._first_page("list-type", "2")
         except ImportFailure as failure:
-            raise (failure.with_advice(_LISTING_DENIED) if failure.is_denied else failure) from None
+            raise (
+                failure.with_advice(_LISTING_DENIED_ADVICE) if failure.is_denied else failure
+            ) from None
         is_versioned = VERSIONS not in self.skipped and await self._is_set(VERSIONING)
         if is_versioned or (is_versioned is None and (is_denied or page is not None)):
             self.why_versions_are_hidden = (
@@ -149,7 +151,7 @@ class SourceBucket:
         return None if document is None else bool(digest_of(setting, document))
 
     async def _try_reading(self, setting: Setting) -> bytes | None:
-        """Ask the store, because an export may be outdated. Return None if the request fails."""
+        """Read a setting from the live source, as an export may be old. Return None on failure."""
         try:
             return await self._request(setting)
         except ImportFailure:

@@ -25,7 +25,10 @@ _SAMPLES_MIN: Final = 20
 
 
 def source_id_of(bucket: SourceBucket, created: str) -> bytes:
-    """Return the mark for a bucket with this creation time, or "". The mark is a stored format."""
+    """Return the id that marks the versions imported from a bucket. `created` may be "".
+
+    The id is stored with each version, so its derivation must not change.
+    """
     try:
         identity = f"{bucket.name} {datetime.fromisoformat(created).timestamp()}"
     except ValueError:
@@ -54,8 +57,8 @@ async def recognize_earlier_imports(
         if is_same_source
         or mark in (bucket.source_id, *bucket.former_ids)
         or (
-            _was_used(state_directory, bucket.source, mark)
-            and await _has_any_of(bucket.source, samples[mark])
+            _is_known_source_id(state_directory, bucket.source, mark)
+            and await _has_any_version(bucket.source, samples[mark])
         )
     ]
     if own:
@@ -63,23 +66,23 @@ async def recognize_earlier_imports(
     return bucket, counts.total() - sum(counts[mark] for mark in own)
 
 
-def remember_marks(bucket: BucketPair, state_directory: Path) -> None:
-    """Note the marks that belong to the bucket's address."""
+def remember_source_ids(bucket: BucketPair, state_directory: Path) -> None:
+    """Save the bucket's source ids locally, so that later imports from its address know them."""
     with contextlib.suppress(OSError):  # a later run then asks for --same-source
         state_directory.mkdir(parents=True, exist_ok=True)
         for mark in (bucket.source_id, *bucket.former_ids):
-            _note_of(state_directory, bucket.source, mark).touch()
+            _source_id_file(state_directory, bucket.source, mark).touch()
 
 
-def _was_used(state_directory: Path, bucket: SourceBucket, mark: bytes) -> bool:
-    return os.path.exists(_note_of(state_directory, bucket, mark))
+def _is_known_source_id(state_directory: Path, bucket: SourceBucket, mark: bytes) -> bool:
+    return os.path.exists(_source_id_file(state_directory, bucket, mark))
 
 
-def _note_of(state_directory: Path, bucket: SourceBucket, mark: bytes) -> Path:
+def _source_id_file(state_directory: Path, bucket: SourceBucket, mark: bytes) -> Path:
     return state_directory / f"{source_id_of(bucket, '').hex()}-{mark.hex()}.mark"
 
 
-async def _has_any_of(bucket: SourceBucket, samples: Sequence[StoredVersion]) -> bool:
+async def _has_any_version(bucket: SourceBucket, samples: Sequence[StoredVersion]) -> bool:
     for stored in samples:
         versions = await source_versions_of(bucket, stored.key)
         if any(is_same_version(each, stored) for each in versions):

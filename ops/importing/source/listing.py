@@ -51,7 +51,7 @@ async def source_keys(
         if (key := group[0].key) in at_page_ends:
             at_page_ends.remove(key)
             # Some stores lose versions where a page ends, so list this key from its start.
-            versions = _fuller(bucket, versions, await source_versions_of(bucket, key))
+            versions = _longer_listing(bucket, versions, await source_versions_of(bucket, key))
         yield versions
 
 
@@ -60,7 +60,7 @@ async def source_versions_of(bucket: SourceBucket, key: str) -> list[SourceVersi
     versions, fills_page = await _list_key(bucket, key, is_shifted=False)
     if not fills_page:
         return versions
-    return _fuller(bucket, versions, (await _list_key(bucket, key, is_shifted=True))[0])
+    return _longer_listing(bucket, versions, (await _list_key(bucket, key, is_shifted=True))[0])
 
 
 async def is_proved_absent(bucket: SourceBucket, key: str, token: bytes) -> bool:
@@ -79,20 +79,20 @@ async def is_proved_absent(bucket: SourceBucket, key: str, token: bytes) -> bool
 
 
 async def current_objects(bucket: SourceBucket) -> AsyncIterator[list[SourceVersion]]:
-    """Yield the current objects, from another operation than `source_keys` uses."""
-    async for page in _second_listing(bucket):
+    """Yield the current objects from a second kind of listing, to cross-check the first."""
+    async for page in _cross_check_pages(bucket):
         for version in _parse_page(bucket, page):
             yield [version]
 
 
-async def sum_current_keys(bucket: SourceBucket) -> int | None:
+async def sum_current_key_hashes(bucket: SourceBucket) -> int | None:
     """Return the sum of the hashes of the keys in `current_objects`. Raises ImportFailure.
 
     Return None if the store has only one kind of listing.
     """
     total, is_first = 0, True
     try:
-        async for page in _second_listing(bucket):
+        async for page in _cross_check_pages(bucket):
             decode, is_first = key_decoder(page), False
             total += sum(hash(decode(item.findtext("Key", ""))) for item in items_of(page))
     except ImportFailure as failure:
@@ -102,7 +102,7 @@ async def sum_current_keys(bucket: SourceBucket) -> int | None:
     return total
 
 
-async def _second_listing(bucket: SourceBucket) -> AsyncIterator[Element]:
+async def _cross_check_pages(bucket: SourceBucket) -> AsyncIterator[Element]:
     """Yield the pages of ListObjects, trusting neither the store's markers nor its last page."""
     store, options = bucket.store, listing_options(bucket.prefix)
     if store.is_minio and bucket.lists_versions:
@@ -120,7 +120,7 @@ async def _second_listing(bucket: SourceBucket) -> AsyncIterator[Element]:
                 yield page
 
 
-def _fuller(
+def _longer_listing(
     bucket: SourceBucket, first: list[SourceVersion], second: list[SourceVersion]
 ) -> list[SourceVersion]:
     """Return the longer of two listings of one key, and record it if they disagree."""
@@ -156,10 +156,12 @@ async def _pages(
 def _parse_page(bucket: SourceBucket, page: Element) -> list[SourceVersion]:
     decode = key_decoder(page)
     versions = [_parse_version(bucket, item, decode) for item in items_of(page)]
-    return _interleaved(versions) if bucket.store.kind is StoreKind.OTHER else versions
+    return (
+        _interleave_delete_markers(versions) if bucket.store.kind is StoreKind.OTHER else versions
+    )
 
 
-def _interleaved(page: list[SourceVersion]) -> list[SourceVersion]:
+def _interleave_delete_markers(page: list[SourceVersion]) -> list[SourceVersion]:
     """Order a page on which all delete markers come before or after all versions."""
     runs = [list(run) for _, run in groupby(page, lambda each: each.is_marker)]
     if len(runs) != 2:

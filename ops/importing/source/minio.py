@@ -16,7 +16,7 @@ BucketExport = dict[str, dict[str, bytes]]
 Statements = Sequence[dict[str, Any]]
 
 _EXPORTED_SIZE_BYTES_MAX: Final = 16 << 20
-_UNKNOWN: Final = (ImportFailure, ValueError, KeyError, TypeError)
+_LOOKUP_ERRORS: Final = (ImportFailure, ValueError, KeyError, TypeError)
 
 
 def read_bucket_export(file: Path) -> BucketExport:
@@ -49,7 +49,7 @@ async def read_own_policy(minio: Store) -> Statements:
         # A service account is shown the policy of its parent, which may allow more.
         is_own = account["AccountName"] == minio.endpoint.credentials.access_key
         return list(account["Policy"]["Statement"]) if is_own else []
-    except _UNKNOWN:
+    except _LOOKUP_ERRORS:
         return []
 
 
@@ -78,5 +78,5 @@ async def read_erasure_sets(minio: Store) -> list[tuple[int, set[str]]] | None:
             for pool, count in enumerate(backend["totalSets"])
             for index in range(count)
         ]
-    except _UNKNOWN:
+    except _LOOKUP_ERRORS:
         return None

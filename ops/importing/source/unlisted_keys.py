@@ -24,13 +24,13 @@ from ops.importing.versions import SourceVersion, token_and_order
 from placement.runtime.user_files import UserFileError, read_text_file
 
 _METADATA_FILE: Final = "xl.meta"
-_SIGNATURE: Final = b"XL2 \x01\x00\x03\x00\xc6"
+_XL_META_MAGIC: Final = b"XL2 \x01\x00\x03\x00\xc6"
 """Format 1.3, which MinIO has written since 2021, and the start of a MessagePack `bin 32`."""
 _FOLDER_SUFFIX: Final = "__XLDIR__"
-_FREE_VERSION: Final = 1
+_FREE_VERSION_FLAG: Final = 1
 _FILE_SIZE_BYTES_MAX: Final = 1 << 30
-_PROBLEM: Final = "MinIO does not list `a/b` while `a` exists."
-_PROBLEM_OF_SEAWEEDFS: Final = (
+_MINIO_LISTING_WARNING: Final = "MinIO does not list `a/b` while `a` exists."
+_SEAWEEDFS_LISTING_WARNING: Final = (
     "SeaweedFS does not list keys in folders named `.uploads` or `*.versions`, and may not list `a` "
     "while `a/b` exists. Name such keys with --keys-from. An empty file says that there are none."
 )
@@ -54,25 +54,25 @@ class UnlistedKeys:
             if self._drives:
                 raise ImportFailure("--source-drive needs MinIO as the source.")
             if source.is_seaweedfs and self._named is None:
-                self.why_incomplete = _PROBLEM_OF_SEAWEEDFS
+                self.why_incomplete = _SEAWEEDFS_LISTING_WARNING
             return
         if not self._drives:
             if self._named is None:
                 self.why_incomplete = (
-                    f"{_PROBLEM} To find them, give --source-drive or --keys-from."
+                    f"{_MINIO_LISTING_WARNING} To find them, give --source-drive or --keys-from."
                 )
             return
         sets = await read_erasure_sets(source)
         if sets is None:
             advice = "To confirm that all its drives were given, the key needs admin:ServerInfo."
-            self.why_incomplete = f"{_PROBLEM} {advice}"
+            self.why_incomplete = f"{_MINIO_LISTING_WARNING} {advice}"
         elif foreign := set(self._drives).difference(*(ids for _, ids in sets)):
             path = self._drives[min(foreign)]
             raise ImportFailure(f"{path} is not an online drive of {source.endpoint.url}.")
         # MinIO writes an object to more than half of the drives of one set.
         elif any(2 * len(ids & self._drives.keys()) < size for size, ids in sets):
             advice = "Give --source-drive for at least half of the drives of each erasure set."
-            self.why_incomplete = f"{_PROBLEM} {advice}"
+            self.why_incomplete = f"{_MINIO_LISTING_WARNING} {advice}"
 
     async def find(self, bucket: str, prefix: str) -> set[str]:
         """Return the keys of a bucket that its listing may omit."""
@@ -84,10 +84,10 @@ class UnlistedKeys:
                         keys.add(key)
                     await asyncio.sleep(0)  # for the progress line and Ctrl-C
         except OSError as error:
-            raise _unreadable(error) from None
+            raise _unreadable_error(error) from None
         return {key for key in keys if key.startswith(prefix)}
 
-    def is_named(self, bucket: str, key: str) -> bool:
+    def is_in_keys_file(self, bucket: str, key: str) -> bool:
         return key in (self._named or {}).get(bucket, ())
 
     def is_missing_on_drives(self, bucket: str, key: str) -> bool:
@@ -175,7 +175,7 @@ def _read_versions(path: Path) -> list[tuple[str, int]]:
     """Return the ids and times in nanoseconds of the versions that a drive has of an object."""
     try:
         with path.open("rb") as file:
-            if file.read(len(_SIGNATURE)) != _SIGNATURE:
+            if file.read(len(_XL_META_MAGIC)) != _XL_META_MAGIC:
                 raise ValueError("unknown format")
             block = file.read(int.from_bytes(file.read(4)))
         # Two format numbers and the count are followed by a header and details for each version.
@@ -185,12 +185,12 @@ def _read_versions(path: Path) -> list[tuple[str, int]]:
         return [
             (str(UUID(bytes=raw)) if any(raw) else NULL_VERSION, time_ns)
             for raw, time_ns, _, _, flags, *_ in map(msgspec.msgpack.decode, values[3::2])
-            if not flags & _FREE_VERSION
+            if not flags & _FREE_VERSION_FLAG
         ]
     except FileNotFoundError:
         return []
     except OSError as error:
-        raise _unreadable(error) from None
+        raise _unreadable_error(error) from None
     except (ValueError, TypeError, IndexError, OverflowError, msgspec.DecodeError) as error:
         advice = "Name the key with --keys-from instead."
         raise ImportFailure(f"{path} cannot be parsed: {error}. {advice}") from None
@@ -202,7 +202,7 @@ def _read_drive_id(drive: Path) -> str:
     except (FileNotFoundError, ValueError, KeyError, TypeError):
         raise ImportFailure(f"{drive} is not a drive of MinIO's erasure backend.") from None
     except OSError as error:
-        raise _unreadable(error) from None
+        raise _unreadable_error(error) from None
 
 
 def _read_names(file: Path) -> dict[str, set[str]]:
@@ -220,5 +220,5 @@ def _read_names(file: Path) -> dict[str, set[str]]:
     return names
 
 
-def _unreadable(error: OSError) -> ImportFailure:
+def _unreadable_error(error: OSError) -> ImportFailure:
     return ImportFailure(f"{error.filename} cannot be read: {error.strerror}.")

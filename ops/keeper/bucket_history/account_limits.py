@@ -27,8 +27,8 @@ CHANGES_MAX_DEFAULT: Final = 5_000_000
 CAPACITY_SHARE_DEFAULT: Final = 0.25
 _REPORTED_SHARE_MIN: Final = 0.8
 _REPORTED_ACCOUNTS_MAX: Final = 20
-EVERY_SECONDS = 5.0
-_REST_FACTOR: Final = 20
+MEASURE_INTERVAL_SECONDS = 5.0
+_PAUSE_TO_WORK_RATIO: Final = 20
 """The minimum pause between two measurements, as a multiple of one measurement's duration."""
 _BUCKETS_PER_READ: Final = 100
 
@@ -39,7 +39,7 @@ def changes_max(settings: StoreSettings) -> int:
     return settings.history_max_changes or CHANGES_MAX_DEFAULT
 
 
-async def measure_limit_shares(metastore: Metastore, settings: StoreSettings) -> dict[str, float]:
+async def measure_limit_usage(metastore: Metastore, settings: StoreSettings) -> dict[str, float]:
     """Return the used fraction of each account's limit on default bucket history, by account id."""
     changes, sizes = Counter[str](), Counter[str]()
     async for page in iter_pages_with_prefix(metastore, keys.BUCKETS, page_keys=_BUCKETS_PER_READ):
@@ -61,7 +61,7 @@ async def measure_limit_shares(metastore: Metastore, settings: StoreSettings) ->
 
 
 async def _read_default_bytes_max(metastore: Metastore) -> float:
-    (found,) = await metastore.get_many([keys.SPACE])
+    (found,) = await metastore.get_many([keys.SPACE_TREND])
     samples = decode_samples(found)
     capacity_bytes = samples[-1].capacity_bytes if samples else 0
     return capacity_bytes * CAPACITY_SHARE_DEFAULT or float("inf")
@@ -83,8 +83,10 @@ class AccountLimits:
         began = self._clock.monotonic()
         if quotas.settings.default_keep_seconds is None or began < self._due_at:
             return
-        shares = await measure_limit_shares(metastore, quotas.settings)
-        self._due_at = began + max(EVERY_SECONDS, _REST_FACTOR * (self._clock.monotonic() - began))
+        shares = await measure_limit_usage(metastore, quotas.settings)
+        self._due_at = began + max(
+            MEASURE_INTERVAL_SECONDS, _PAUSE_TO_WORK_RATIO * (self._clock.monotonic() - began)
+        )
         self.percents = {
             account: int(100 * shares[account])
             for account in heapq.nlargest(_REPORTED_ACCOUNTS_MAX, shares, key=shares.__getitem__)

@@ -13,7 +13,7 @@ import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import bucket_record_writes
-from gateway.metadata.buckets.default_history import discard_writes
+from gateway.metadata.buckets.default_history import build_discard_history_writes
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.history_format import history_keys
 from gateway.metadata.history_format.history_records import (
@@ -28,8 +28,8 @@ from ops.keeper.bucket_history import expiry_rules
 from ops.keeper.bucket_history.head_updates import (
     HeadChanged,
     HeadWriter,
+    blob_release_writes,
     head_with_adjusted_totals,
-    release_writes,
 )
 from ops.keeper.bucket_history.snapshot_retention import find_needed_changes
 from placement.metastore.interface import (
@@ -147,19 +147,21 @@ class BucketExpiry:
             and not await self._read_snapshots()
         ):
             no_pending = prefix_empty_condition(history_keys.pending_prefix(self._bucket_id))
-            await self._writer.commit(head, discard_writes(self._entry), (no_pending,))
+            await self._writer.commit(
+                head, build_discard_history_writes(self._entry), (no_pending,)
+            )
 
     async def remove_history(self) -> None:
         """Delete the remains of a bucket history that is turned off and expired, a batch per call.
 
         The head record goes last. Other records remain only if changes were lost to damage.
         """
-        for family in (*keys.RETAINED, keys.PAST_SETTINGS, keys.CHANGE_PAGES):
+        for family in (*keys.HISTORY_RECORD_PREFIXES, keys.PAST_SETTINGS, keys.CHANGE_PAGES):
             prefix = family + self._bucket_id
             request = Range(prefix, prefix_end(prefix), limit=_LEFTOVERS_PER_TURN)
             if kvs := (await self._metastore.range(request)).kvs:
-                retained = kvs if prefix.startswith(keys.RETAINED) else ()
-                writes = release_writes(retained, self._now_us // 1000)
+                retained = kvs if prefix.startswith(keys.HISTORY_RECORD_PREFIXES) else ()
+                writes = blob_release_writes(retained, self._now_us // 1000)
                 await self._writer.commit(
                     self.head, [*writes, *(DeleteRange(kv.key) for kv in kvs)]
                 )
@@ -219,7 +221,7 @@ class BucketExpiry:
                 if change.retained_bytes is not None:
                     holding_blobs.append(key)
         retained = list(filter(None, await get_all(self._metastore, holding_blobs)))
-        writes += release_writes(retained, self._now_us // 1000)
+        writes += blob_release_writes(retained, self._now_us // 1000)
         if needed:
             kept = msgspec.structs.replace(
                 page,

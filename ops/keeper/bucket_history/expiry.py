@@ -41,7 +41,7 @@ PASS_SECONDS_PER_BUCKET = 0.003
 GARBAGE_SHARE_MAX = 0.5
 """History expiry pauses while garbage exceeds this fraction of the backlog that slows clients."""
 _HEADS_PER_STEP = 100
-_NOT_REBUILT = absent(keys.REBUILT)
+_NO_REBUILD_CONDITION = absent(keys.METADATA_REBUILT)
 
 log = logging.getLogger("ostraka.keeper.history")
 
@@ -103,19 +103,21 @@ class Expiry:
         """Check some buckets and expire some history. Return whether more is due at once."""
         if self._position is not None or self._clock.monotonic() >= self._next_pass_at:
             await self._read_heads()
-        if self._turns and not await self._is_allowed():
+        if self._turns and not await self._may_expire_now():
             self._turns.clear()
-        await gather_all(map(self._take_turn, list(islice(self._turns, CONCURRENT_BUCKETS))))
+        await gather_all(
+            map(self._expire_and_requeue, list(islice(self._turns, CONCURRENT_BUCKETS)))
+        )
         return bool(self._turns) or self._position is not None
 
-    async def _is_allowed(self) -> bool:
+    async def _may_expire_now(self) -> bool:
         most = GARBAGE_SHARE_MAX * garbage_backlog.ENTRIES_BEFORE_SLOWDOWN
         return self._metadata.transactions.backlog.waiting < most and await self._may_delete()
 
     async def _read_heads(self) -> None:
         start, end = self._position or keys.HISTORY_HEADS, prefix_end(keys.HISTORY_HEADS)
         page = await self._metastore.range(Range(start, end, limit=_HEADS_PER_STEP))
-        tracked = [(kv.key[len(keys.HISTORY_HEADS) :], self._track(kv)) for kv in page.kvs]
+        tracked = [(kv.key[len(keys.HISTORY_HEADS) :], self._track_history(kv)) for kv in page.kvs]
         wanted = [keys.bucket(history.head.bucket) for _, history in tracked]
         buckets = await self._metastore.get_many(wanted) if wanted else ()
         for (bucket_id, history), bucket in zip(tracked, buckets, strict=True):
@@ -135,7 +137,7 @@ class Expiry:
             pause = max(PASS_SECONDS_MIN, PASS_SECONDS_PER_BUCKET * len(self.histories))
             self._next_pass_at = self._clock.monotonic() + pause
 
-    def _track(self, found: KeyValue) -> TrackedHistory:
+    def _track_history(self, found: KeyValue) -> TrackedHistory:
         head = try_decode(HistoryHead, found) or HistoryHead()  # its turn reports the damage
         history = self.histories.setdefault(
             found.key[len(keys.HISTORY_HEADS) :], TrackedHistory(head)
@@ -145,7 +147,7 @@ class Expiry:
         history.head, history.last_pass = head, self._pass
         return history
 
-    async def _take_turn(self, bucket_id: bytes) -> None:
+    async def _expire_and_requeue(self, bucket_id: bytes) -> None:
         """Expire some of a bucket's history, and queue it again if it may have more."""
         del self._turns[bucket_id]
         if (history := self.histories.get(bucket_id)) is None:
@@ -187,7 +189,11 @@ class Expiry:
             bucket_id,
             head,
             found.mod_revision,
-            (key_unchanged_condition(entry.key, entry.mod_revision), same_rewind, _NOT_REBUILT),
+            (
+                key_unchanged_condition(entry.key, entry.mod_revision),
+                same_rewind,
+                _NO_REBUILD_CONDITION,
+            ),
         )
         cutoff = await self._find_cutoff(entry, settings, pin)
         start = Instant(0, 0)
@@ -195,7 +201,9 @@ class Expiry:
             start = await self._metadata.bucket_history.instant_at(entry, settings.started_us)
         expiry = BucketExpiry(self._metadata, entry, writer, cutoff, now_us, start)
         try:
-            has_progressed = await self._advance(expiry, history, is_pinned=pin is not None)
+            has_progressed = await self._delete_expired_batch(
+                expiry, history, is_pinned=pin is not None
+            )
         finally:
             history.head = writer.head
             self.expired += head.records - writer.head.records
@@ -214,7 +222,7 @@ class Expiry:
             return pin  # that of a snapshot has the time 0, so nothing expires
         return await self._metadata.bucket_history.instant_at(entry, time_us)
 
-    async def _advance(
+    async def _delete_expired_batch(
         self, expiry: BucketExpiry, history: TrackedHistory, *, is_pinned: bool
     ) -> bool:
         """Delete a bounded amount of a bucket's expired history. Return whether there was any."""

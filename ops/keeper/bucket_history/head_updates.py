@@ -28,7 +28,7 @@ from placement.metastore.interface import (
 
 CONCURRENT_BUCKETS = 8
 """The number of buckets that are worked on concurrently, so that their commits share flushes."""
-_NESTED_OPERATIONS = 100
+_OPERATIONS_PER_NESTED_TXN = 100
 
 
 class HeadChanged(Exception):
@@ -61,7 +61,7 @@ class HeadWriter:
         puts = [write for write in writes if isinstance(write, Put)]
         deletes = [write for write in writes if not isinstance(write, Put)]
         ordered = [Put(history_keys.head_key(self.bucket_id), encode(head)), *puts, *deletes]
-        nested = tuple(Txn((), tuple(some)) for some in chunks(ordered, _NESTED_OPERATIONS))
+        nested = tuple(Txn((), tuple(some)) for some in chunks(ordered, _OPERATIONS_PER_NESTED_TXN))
         outcome = await self.transactions.run(Txn((*self.unchanged, *compares), nested))
         if not outcome.succeeded:
             raise HeadChanged
@@ -79,7 +79,7 @@ def head_with_adjusted_totals(
     )
 
 
-def release_writes(retained: Sequence[KeyValue], now_ms: int) -> list[Operation]:
+def blob_release_writes(retained: Sequence[KeyValue], now_ms: int) -> list[Operation]:
     """Return the writes that release the blobs of expired object records to garbage collection."""
     writes: dict[bytes, Operation] = {}
     for entry in filter(None, map(decode_retained, retained)):

@@ -13,7 +13,7 @@ from gateway.metadata.history_format import history_keys
 from placement.metastore.interface import KeyValue, Metastore, Range
 from placement.metastore.pages import iter_pages, iter_pages_with_prefix
 
-SPAN_KEYS = 2000
+KEYS_PER_SPAN = 2000
 BATCH_KEYS = 20_000
 """The most change keys that are sorted in memory at once. They take about 4 MB."""
 
@@ -51,20 +51,22 @@ class PendingOrder:
         batch = await (self._read_spans() if self.revision else self._scan())
         self._spans = [span for span in self._spans if span.oldest < math.inf]
         found = [key for _, key, _ in batch]
-        self.changes_left -= sum(map(history_keys.count_of_pending, found))
+        self.changes_left -= sum(map(history_keys.change_count_of_pending_key, found))
         return found
 
     async def _scan(self) -> list[_Candidate]:
         batch: list[_Candidate] = []
         async for page in iter_pages_with_prefix(
-            self._metastore, self._prefix, page_keys=SPAN_KEYS, keys_only=True
+            self._metastore, self._prefix, page_keys=KEYS_PER_SPAN, keys_only=True
         ):
             # A later commit may fall into a span that was already read, so none of them counts.
             self.revision = self.revision or page.revision
             if kvs := [kv for kv in page.kvs if kv.create_revision <= self.revision]:
                 span = _Span(kvs[0].key, kvs[-1].key + b"\x00")
                 self._spans.append(span)
-                self.changes_left += sum(history_keys.count_of_pending(kv.key) for kv in kvs)
+                self.changes_left += sum(
+                    history_keys.change_count_of_pending_key(kv.key) for kv in kvs
+                )
                 self._merge(batch, span, kvs)
         return batch
 
@@ -74,7 +76,7 @@ class PendingOrder:
             if len(batch) == BATCH_KEYS and span.oldest > batch[-1][0]:
                 break
             span.oldest = math.inf
-            request = Range(span.start, span.end, limit=SPAN_KEYS, keys_only=True)
+            request = Range(span.start, span.end, limit=KEYS_PER_SPAN, keys_only=True)
             async for page in iter_pages(self._metastore, request):
                 self._merge(batch, span, page.kvs)
         return batch

@@ -19,7 +19,7 @@ from placement.metastore.interface import (
 )
 from placement.metastore.pages import get_all
 
-RUN_KEYS_MIN = 16
+RANGE_DELETE_KEYS_MIN = 16
 """The fewest adjacent keys that are deleted as a range, since each range needs a condition."""
 _OTHER_KEYS_MAX = 64
 
@@ -32,13 +32,13 @@ class PendingRead(NamedTuple):
     revision: int
 
     def range_deletes(self, some: Sequence[KeyValue]) -> tuple[list[DeleteRange], list[Compare]]:
-        """Return deletes for `some` changes, and conditions that no range has gained a key."""
+        """Return range deletes for the changes `some`, and checks that no key was added to them."""
         left = {kv.key for kv in some}
         deletes: list[DeleteRange] = []
         compares: list[Compare] = []
         runs = [list(run) for is_own, run in groupby(self.neighbors, left.__contains__) if is_own]
         for run in runs:
-            if len(run) >= RUN_KEYS_MIN:
+            if len(run) >= RANGE_DELETE_KEYS_MIN:
                 start, end = run[0], run[-1] + b"\x00"
                 deletes.append(DeleteRange(start, end))
                 compares.append(no_puts_since_condition(start, self.revision, end))

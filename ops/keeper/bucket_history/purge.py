@@ -33,8 +33,8 @@ from gateway.metadata.store import Metadata
 from ops.keeper.bucket_history.head_updates import (
     HeadChanged,
     HeadWriter,
+    blob_release_writes,
     head_with_adjusted_totals,
-    release_writes,
 )
 from ops.keeper.tolerant_reads import iter_readable
 from placement.metastore.interface import (
@@ -51,8 +51,8 @@ from placement.metastore.interface import (
 from placement.metastore.pages import get_all, iter_keys_with_prefix
 
 RECORDS_PER_TXN = 100
-_SCANNED_KEYS = 100
-_RACES_MAX = 100
+_SCAN_PAGE_KEYS = 100
+_CONFLICT_ATTEMPTS_MAX = 100
 
 
 @dataclass(slots=True)
@@ -94,20 +94,22 @@ class _Purge:
         self._result = PurgeResult()
 
     async def run(self) -> PurgeResult:
-        await self._repeat(self._erase_deleted_versions)
-        await self._repeat(self._erase_past_objects)
+        await self._repeat_until_done(self._erase_deleted_versions)
+        await self._repeat_until_done(self._erase_past_objects)
         # Changes move from the first family to the second, so this order misses none.
         for family in (keys.PENDING_CHANGES, keys.CHANGE_PAGES):
             prefix = family + self._entry.bucket_id
-            async for kv in iter_keys_with_prefix(self._metastore, prefix, page_keys=_SCANNED_KEYS):
+            async for kv in iter_keys_with_prefix(
+                self._metastore, prefix, page_keys=_SCAN_PAGE_KEYS
+            ):
                 if self._key in kv.value:
-                    await self._repeat(partial(self._erase_key_from_changes, kv.key))
-        await self._repeat(self._erase_from_rewinds)
+                    await self._repeat_until_done(partial(self._erase_key_from_changes, kv.key))
+        await self._repeat_until_done(self._erase_from_rewinds)
         others = keys.noncurrent_versions_prefix(self._object_key)
         current, marker, versions = await self._metastore.read(
             [
                 Range(self._object_key, keys_only=True),
-                Range(keys.marker(self._object_key), keys_only=True),
+                Range(keys.delete_marker_key(self._object_key), keys_only=True),
                 Range(others, prefix_end(others), limit=1, keys_only=True),
             ]
         )
@@ -115,10 +117,10 @@ class _Purge:
         self._result.has_versions = bool(marker.kvs or versions.kvs)
         return self._result
 
-    async def _repeat(self, step: Callable[[HeadWriter], Awaitable[bool]]) -> None:
+    async def _repeat_until_done(self, step: Callable[[HeadWriter], Awaitable[bool]]) -> None:
         """Run a step until it returns False, which means that it has nothing more to do."""
         bucket_id, transactions = self._entry.bucket_id, self._metadata.transactions
-        attempts = transactions.attempts(BucketBusy(self._entry.name), _RACES_MAX)
+        attempts = transactions.attempts(BucketBusy(self._entry.name), _CONFLICT_ATTEMPTS_MAX)
         while await attempts.next():
             (found,) = await self._metastore.get_many([history_keys.head_key(bucket_id)])
             if found is None:
@@ -133,9 +135,12 @@ class _Purge:
         prefix = history_keys.deleted_versions_prefix(self._object_key)
         found = await self._metastore.range(Range(prefix, prefix_end(prefix), RECORDS_PER_TXN))
         if found.kvs:
-            writes = [*self._releases(found.kvs), *(DeleteRange(kv.key) for kv in found.kvs)]
+            writes = [
+                *self._blob_release_writes(found.kvs),
+                *(DeleteRange(kv.key) for kv in found.kvs),
+            ]
             await writer.commit(writer.head, writes)
-            self._count(found.kvs)
+            self._count_erased(found.kvs)
         return found.more
 
     async def _erase_past_objects(self, writer: HeadWriter) -> bool:
@@ -150,20 +155,22 @@ class _Purge:
         if not found.kvs:
             return False
         *older, last = found.kvs
-        writes = [*self._releases(found.kvs), *(DeleteRange(kv.key) for kv in older)]
+        writes = [*self._blob_release_writes(found.kvs), *(DeleteRange(kv.key) for kv in older)]
         if found.more or current.kvs:
             await writer.commit(writer.head, [*writes, Put(last.key, PURGED)])
         else:
             unwritten = (absent(self._object_key), no_puts_since_condition(prefix, found.revision))
             await writer.commit(writer.head, [*writes, DeleteRange(last.key)], unwritten)
-        self._count(found.kvs)
+        self._count_erased(found.kvs)
         return found.more
 
     async def _erase_from_rewinds(self, writer: HeadWriter) -> bool:
         """Remove the key from the lists of keys that rewinds have skipped."""
         prefix = ended_rewinds_prefix(self._entry.bucket_id)
         # The keeper deletes damaged records.
-        async for kv, rewind in iter_readable(self._metastore, RewindRecord, prefix, _SCANNED_KEYS):
+        async for kv, rewind in iter_readable(
+            self._metastore, RewindRecord, prefix, _SCAN_PAGE_KEYS
+        ):
             skipped = tuple(each for each in rewind.skipped if each[1] != self._key)
             if skipped != rewind.skipped:
                 erased = Put(kv.key, encode(msgspec.structs.replace(rewind, skipped=skipped)))
@@ -171,10 +178,10 @@ class _Purge:
                 await writer.commit(writer.head, [erased], [unchanged])
         return False
 
-    def _releases(self, retained: Sequence[KeyValue]) -> list[Operation]:
-        return release_writes(retained, self._metadata.now_ms())
+    def _blob_release_writes(self, retained: Sequence[KeyValue]) -> list[Operation]:
+        return blob_release_writes(retained, self._metadata.now_ms())
 
-    def _count(self, erased: Sequence[KeyValue]) -> None:
+    def _count_erased(self, erased: Sequence[KeyValue]) -> None:
         for version in filter(None, map(decode_retained, erased)):
             self._result.records += 1
             self._result.size_bytes += version.record.size_bytes

@@ -53,10 +53,10 @@ ENDED_REWINDS_MAX = 100
 """The most finished rewinds that are kept per bucket. Each keeps a snapshot for undoing it."""
 _SKIPPED_KEYS_MAX: Final = 20
 """The number of skipped keys that a rewind remembers for each reason."""
-_FORGET_EVERY_SECONDS: Final = 60.0
+_CLEANUP_INTERVAL_SECONDS: Final = 60.0
 _TRANSACTIONS_IN_FLIGHT: Final = 8
 _RECORDS_PER_PAGE: Final = 100
-_COUNTERS: Final = {
+_COUNTER_BY_ACTION: Final = {
     RestoreAction.RESTORE: "restored",
     RestoreAction.REPLACE: "restored",
     RestoreAction.UPDATE: "restored",
@@ -76,7 +76,7 @@ def count_restores(counts: RewindCounts, restores: Iterable[Restore]) -> RewindC
     """Return a rewind's `counts` with the outcome of each of the `restores` added."""
     totals = msgspec.structs.asdict(counts)
     for each in restores:
-        counter = _COUNTERS[each.action]
+        counter = _COUNTER_BY_ACTION[each.action]
         totals[counter] += 1
         if counter == "restored" and each.record is not None:
             totals["restored_bytes"] += each.record.size_bytes
@@ -108,7 +108,7 @@ class Rewinder:
         self._clock = clock
         self._randomness = randomness
         self._schemes = schemes
-        self._forget_at = clock.monotonic() + _FORGET_EVERY_SECONDS
+        self._forget_at = clock.monotonic() + _CLEANUP_INTERVAL_SECONDS
 
     async def work(self) -> bool:
         """Do one step of each running rewind, and return True if more is due at once."""
@@ -120,14 +120,14 @@ class Rewinder:
                 return False
             more |= await self._advance(running)
         if not more and self._clock.monotonic() >= self._forget_at:
-            self._forget_at = self._clock.monotonic() + _FORGET_EVERY_SECONDS
+            self._forget_at = self._clock.monotonic() + _CLEANUP_INTERVAL_SECONDS
             if not await self._is_rebuild_running():
                 await self.forget_old_rewinds()
         return more
 
     async def _is_rebuild_running(self) -> bool:
         """Return whether a metadata rebuild is running, which can revive finished rewinds."""
-        (rebuilt,) = await self._metadata.metastore.get_many([keys.REBUILT])
+        (rebuilt,) = await self._metadata.metastore.get_many([keys.METADATA_REBUILT])
         return rebuilt is not None and decode(MetadataRebuiltRecord, rebuilt.value).running
 
     async def _advance(self, running: KeyValue) -> bool:
@@ -152,7 +152,7 @@ class Rewinder:
         ) as error:
             reason = str(error)
             log.warning("the rewind of bucket %s failed: %s", rewind.scope.bucket, reason)
-            rewind = msgspec.structs.replace(self._ended(rewind, FAILED), error=reason)
+            rewind = msgspec.structs.replace(self._with_final_state(rewind, FAILED), error=reason)
         await save_rewind(self._metadata.metastore, running, rewind)
         return not rewind.ended_us
 
@@ -185,9 +185,9 @@ class Rewinder:
             skipped=_with_skipped_keys(rewind.skipped, done),
             error="",
         )
-        return self._ended(rewind, DONE) if step.position is None else rewind
+        return self._with_final_state(rewind, DONE) if step.position is None else rewind
 
-    def _ended(self, rewind: RewindRecord, state: str) -> RewindRecord:
+    def _with_final_state(self, rewind: RewindRecord, state: str) -> RewindRecord:
         return msgspec.structs.replace(rewind, state=state, ended_us=self._clock.now_ns() // 1000)
 
     def _has_reduced_width(self, record: ObjectRecord) -> bool:

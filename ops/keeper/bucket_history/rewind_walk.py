@@ -21,9 +21,9 @@ from gateway.metadata.rewind.rules import RestoreAction
 from gateway.metadata.store import Metadata
 from placement.metastore.interface import Range, prefix_end
 
-STEP_ITEMS = 1000
+ITEMS_PER_STEP = 1000
 SCAN_ENTRIES_MAX: Final = 5000
-"""Up to this many old objects under a prefix, a rewind scans them instead of all changes."""
+"""The most old objects under a prefix that a rewind scans. With more, it reads the change log."""
 
 
 class RewindStep(NamedTuple):
@@ -72,7 +72,7 @@ class RewindWalk:
             sample = Range(prefix, prefix_end(prefix), limit=SCAN_ENTRIES_MAX, keys_only=True)
             if not (await self._metadata.metastore.range(sample)).more:
                 return RewindPosition(stage=RewindStage.PAST_OBJECTS)
-        first = await changes.first_after(self._entry, self._instant)
+        first = await changes.seek_change_number(self._entry, self._instant)
         end = await changes.end(self._entry)
         return RewindPosition(
             stage=RewindStage.CHANGES, first_number=first, number=first, end_number=end
@@ -85,7 +85,7 @@ class RewindWalk:
             case RewindStage.SINGLE_KEY:
                 step = RewindStep([RestoreItem(self._scope.prefix)], None)
             case RewindStage.LISTING:
-                step = await self._list_past(position)
+                step = await self._list_past_objects(position)
             case RewindStage.PAST_OBJECTS:
                 step = await self._scan(position, history_keys.past_objects_prefix)
             case RewindStage.DELETED_VERSIONS:
@@ -105,7 +105,7 @@ class RewindWalk:
         if position.number >= position.end_number:
             return RewindStep([], None)
         batch = await self._metadata.bucket_changes.after(
-            self._entry, position.number, STEP_ITEMS, with_expired=True
+            self._entry, position.number, ITEMS_PER_STEP, with_expired=True
         )
         items = [
             RestoreItem(change.key, change.instant)
@@ -124,10 +124,12 @@ class RewindWalk:
             return RewindStep(items, None, lost)
         return RewindStep(items, msgspec.structs.replace(position, number=batch.next_number), lost)
 
-    async def _list_past(self, position: RewindPosition) -> RewindStep:
-        pages = self._metadata.bucket_history.pages(self._entry, self._scope.point, 10 * STEP_ITEMS)
+    async def _list_past_objects(self, position: RewindPosition) -> RewindStep:
+        pages = self._metadata.bucket_history.pages(
+            self._entry, self._scope.point, 10 * ITEMS_PER_STEP
+        )
         start = ListingPosition(StartMode.AFTER, position.after)
-        page = await pages.page(self._scope.prefix, start, STEP_ITEMS)
+        page = await pages.page(self._scope.prefix, start, ITEMS_PER_STEP)
         following = (
             msgspec.structs.replace(position, after=page.searched_to or page.keys[-1])
             if page.more
@@ -140,11 +142,11 @@ class RewindWalk:
         prefix = family(self._scope.record_prefix)
         start = max(prefix, position.after + b"\x00")
         page = await self._metadata.metastore.range(
-            Range(start, prefix_end(prefix), limit=STEP_ITEMS, keys_only=True)
+            Range(start, prefix_end(prefix), limit=ITEMS_PER_STEP, keys_only=True)
         )
         items = []
         for kv in page.kvs:
-            instant = history_keys.instant_of_retained(kv.key)
+            instant = history_keys.instant_of_retained_key(kv.key)
             if self._undoes_change_at(instant):
                 key = keys.s3_key_of_record_key(keys.current_key_of_version(kv.key))
                 is_version = position.stage is RewindStage.DELETED_VERSIONS

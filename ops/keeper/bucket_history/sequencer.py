@@ -45,9 +45,9 @@ from placement.runtime.clock import Clock
 PAGE_CHANGES = 256
 PAGE_SIZE_BYTES = 64 << 10
 """The size limit of a page of changes. Only the changes of a single commit may exceed it."""
-WAIT_SECONDS = 5.0
+PARTIAL_PAGE_WAIT_SECONDS = 5.0
 """How long a bucket's changes stay unnumbered if they are too few to fill a page."""
-_LISTED_KEYS = 500
+_KEYS_PER_LISTING = 500
 
 log = logging.getLogger("ostraka.keeper.history")
 
@@ -96,10 +96,16 @@ class Sequencer:
         for bucket_id, count in counts.items():
             bucket = self._waiting.setdefault(bucket_id, _WaitingBucket(now))
             bucket.changes = max(bucket.changes, count)
-            if count >= PAGE_CHANGES or bucket.order or now - bucket.since >= WAIT_SECONDS:
+            if (
+                count >= PAGE_CHANGES
+                or bucket.order
+                or now - bucket.since >= PARTIAL_PAGE_WAIT_SECONDS
+            ):
                 due.append(bucket_id)
         self._listed |= counts.keys()
-        await run_concurrently(self._take_turn, iter(due), min(len(due), CONCURRENT_BUCKETS))
+        await run_concurrently(
+            self._try_numbering_changes, iter(due), min(len(due), CONCURRENT_BUCKETS)
+        )
         if has_more:
             return True
         self._waiting = {each: self._waiting[each] for each in self._waiting.keys() & self._listed}
@@ -110,12 +116,14 @@ class Sequencer:
         """Return some buckets' minimum counts of unnumbered changes, and whether more follow."""
         end = prefix_end(keys.PENDING_CHANGES)
         page = await self._metastore.range(
-            Range(self._position, end, limit=_LISTED_KEYS, keys_only=True)
+            Range(self._position, end, limit=_KEYS_PER_LISTING, keys_only=True)
         )
         counts: dict[bytes, int] = {}
         for kv in page.kvs:
             bucket_id = kv.key[2:10]
-            counts[bucket_id] = counts.get(bucket_id, 0) + history_keys.count_of_pending(kv.key)
+            counts[bucket_id] = counts.get(bucket_id, 0) + history_keys.change_count_of_pending_key(
+                kv.key
+            )
         if not page.more:
             self._position = keys.PENDING_CHANGES
         elif len(counts) == 1:
@@ -125,7 +133,7 @@ class Sequencer:
             self._position = history_keys.pending_prefix(counts.popitem()[0])
         return counts, self._position != keys.PENDING_CHANGES
 
-    async def _take_turn(self, bucket_id: bytes) -> None:
+    async def _try_numbering_changes(self, bucket_id: bytes) -> None:
         bucket = self._waiting[bucket_id]
         try:
             await self._number_batch(bucket_id, bucket)
@@ -133,20 +141,20 @@ class Sequencer:
             self._has_backlog = True
         except RecordError as error:
             # Only the first attempts are logged. Health reports the stall.
-            if self._clock.monotonic() - bucket.since < 2 * WAIT_SECONDS:
+            if self._clock.monotonic() - bucket.since < 2 * PARTIAL_PAGE_WAIT_SECONDS:
                 log.warning("cannot number the changes of bucket %s: %s", bucket_id.hex(), error)
 
     async def _number_batch(self, bucket_id: bytes, bucket: _WaitingBucket) -> None:
         order, bucket.order = bucket.order, None
         found, rebuilt = await self._metastore.read(
-            [Range(history_keys.head_key(bucket_id)), Range(keys.REBUILT)]
+            [Range(history_keys.head_key(bucket_id)), Range(keys.METADATA_REBUILT)]
         )
         if rebuilt.kvs and decode(MetadataRebuiltRecord, rebuilt.kvs[0].value).running:
             return  # the head and the pending changes are restored at different times
         if not found.kvs:
             raise RecordError("the head of its history is missing")
         no_rebuild = key_unchanged_condition(
-            keys.REBUILT, rebuilt.kvs[0].mod_revision if rebuilt.kvs else 0
+            keys.METADATA_REBUILT, rebuilt.kvs[0].mod_revision if rebuilt.kvs else 0
         )
         writer = HeadWriter(
             self._metadata.transactions,
@@ -162,7 +170,9 @@ class Sequencer:
         ):
             order = PendingOrder(self._metastore, bucket_id)
         batch = await order.next_batch()
-        for wanted in split_by_weight(batch, history_keys.count_of_pending, PAGE_CHANGES):
+        for wanted in split_by_weight(
+            batch, history_keys.change_count_of_pending_key, PAGE_CHANGES
+        ):
             read = await read_pending(self._metastore, wanted)
             for some in split_by_weight(read.pending, lambda kv: len(kv.value), PAGE_SIZE_BYTES):
                 await self._write_page(writer, some, read)
@@ -203,8 +213,8 @@ def _decode_pending(found: KeyValue) -> Sequence[Change]:
         log.warning(
             "changes in the history of bucket %s are lost: %s", found.key[2:10].hex(), error
         )
-        generation, time_us = history_keys.instant_of_pending(found.key)
+        generation, time_us = history_keys.instant_of_pending_key(found.key)
         lost = Change(
             kind=ChangeKind.PUT, key=b"", generation=generation, time_us=time_us, is_lost=True
         )
-        return [lost] * history_keys.count_of_pending(found.key)
+        return [lost] * history_keys.change_count_of_pending_key(found.key)

@@ -98,7 +98,7 @@ def _first_entry_since(generation: int, retained_key: bytes) -> Range:
     if retained_key.startswith(keys.DELETED_VERSIONS):
         retained_key = history_keys.past_object_key(
             keys.current_key_of_version(retained_key),
-            history_keys.instant_of_retained(retained_key),
+            history_keys.instant_of_retained_key(retained_key),
         )
     start = retained_key[: -keys.INSTANT_SIZE_BYTES] + Instant(generation, 0).encode()
     return Range(start, retained_key + b"\x00", limit=1)

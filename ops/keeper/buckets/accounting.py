@@ -33,16 +33,16 @@ from placement.metastore.writes import write_all
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.supervised_tasks import cancel_and_wait
 
-PUBLISH_SECONDS = 0.5
+QUOTA_PUBLISH_INTERVAL_SECONDS = 0.5
 """The interval at which changed counts are published, if a quota depends on them."""
-PUBLISH_ALL_SECONDS = 2.0
+PUBLISH_ALL_INTERVAL_SECONDS = 2.0
 PUBLISH_ALL_SECONDS_PER_BUCKET = 0.01
 """The extra publishing interval per changed bucket for counts that no quota depends on, up to
-`CHECKPOINT_SECONDS`. It limits the metadata writes that compete with those of clients.
+`CHECKPOINT_INTERVAL_SECONDS`. It limits the metadata writes that compete with those of clients.
 """
 IDLE_SECONDS_MAX = 30.0
 """If the job has not run for this long, this keeper has lost leadership and stops watching."""
-CHECKPOINT_SECONDS = 30.0
+CHECKPOINT_INTERVAL_SECONDS = 30.0
 """The interval between usage checkpoints. etcd keeps old revisions for five minutes."""
 CHECKPOINT_CHANGES = 2000
 """A usage checkpoint is also due after this many changes, because the embedded store keeps only a
@@ -122,8 +122,8 @@ class BucketAccounting:
         elif self._following is None or self._following.done():
             await self._restart_watch()
         more = self._is_watch_live and await self._read_page()
-        # The job runs every `PUBLISH_SECONDS`, and may be slightly early.
-        if self._clock.monotonic() - self._published_at >= 0.9 * PUBLISH_SECONDS:
+        # The job runs every `QUOTA_PUBLISH_INTERVAL_SECONDS`, and may be slightly early.
+        if self._clock.monotonic() - self._published_at >= 0.9 * QUOTA_PUBLISH_INTERVAL_SECONDS:
             self._published_at = self._clock.monotonic()
             await self._delete_usage_of_deleted_buckets()
             if self._is_watch_live:
@@ -247,7 +247,7 @@ class BucketAccounting:
                 continue
             self._changed[count.bucket_id] = None
             try:
-                count.take(event)
+                count.apply_change(event)
             except RecountNeeded:
                 log.warning("recounting bucket %s", count.name)
                 self.progress.recounts += 1
@@ -285,12 +285,12 @@ class BucketAccounting:
                     count.abandon()
                     raise
                 count.read(page)
-                count.settle(self._revision)
+                count.advance_to_revision(self._revision)
             except RecountNeeded:
                 log.warning("recounting bucket %s", count.name)
                 if self._counts[bucket_id] is count:
                     self._recount(bucket_id)
-        if self._counts[bucket_id].is_whole:
+        if self._counts[bucket_id].is_scan_complete:
             del self._unscanned[bucket_id]
             self._changed[bucket_id] = None
         elif not self._has_quota(bucket_id):
@@ -300,8 +300,10 @@ class BucketAccounting:
     async def _publish_round(self) -> None:
         """Publish the counts that quotas depend on, and the others and a checkpoint when due."""
         now = self._clock.monotonic()
-        interval = max(PUBLISH_ALL_SECONDS, len(self._changed) * PUBLISH_ALL_SECONDS_PER_BUCKET)
-        if now - self._all_published_at < min(interval, CHECKPOINT_SECONDS):
+        interval = max(
+            PUBLISH_ALL_INTERVAL_SECONDS, len(self._changed) * PUBLISH_ALL_SECONDS_PER_BUCKET
+        )
+        if now - self._all_published_at < min(interval, CHECKPOINT_INTERVAL_SECONDS):
             await self._publish(filter(self._has_quota, self._changed))
             return
         if self._changed:
@@ -331,7 +333,7 @@ class BucketAccounting:
             if not is_replaced and published_revision(UsageRecord, kv) <= self._revision:
                 included.append(count)
                 self._changed.pop(count.bucket_id, None)
-                count.settle(self._revision)
+                count.advance_to_revision(self._revision)
                 usage = count.usage(self._revision, now_ms, self._incarnation)
                 publications.append(CountUpdate(keys.usage(count.bucket_id), kv, usage))
         if not included:
@@ -349,7 +351,10 @@ class BucketAccounting:
         waited = self._clock.monotonic() - self._checkpoint_at
         if waited < len(self._counts) * CHECKPOINT_SECONDS_PER_BUCKET:
             return False
-        return waited >= CHECKPOINT_SECONDS or self._changes_since_checkpoint >= CHECKPOINT_CHANGES
+        return (
+            waited >= CHECKPOINT_INTERVAL_SECONDS
+            or self._changes_since_checkpoint >= CHECKPOINT_CHANGES
+        )
 
     async def _save_checkpoint(self) -> None:
         self._checkpoint_at, self._changes_since_checkpoint = self._clock.monotonic(), 0

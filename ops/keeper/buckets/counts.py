@@ -73,7 +73,7 @@ class ScanCoverage:
         """Return whether the scan is complete and includes no change after `revision`."""
         return self.is_done and self._revisions[-1] <= revision
 
-    def settle(self, revision: int) -> None:
+    def advance_to_revision(self, revision: int) -> None:
         """Merge the pages scanned up to `revision`, once all changes up to it have been counted."""
         last = bisect_right(self._revisions, revision) - 1
         if last > 0:
@@ -125,7 +125,7 @@ class BucketCount(msgspec.Struct):
     # The initial scan
 
     @property
-    def is_whole(self) -> bool:
+    def is_scan_complete(self) -> bool:
         """Whether the initial scan is complete."""
         return all(coverage.is_done for coverage in self._coverages())
 
@@ -147,7 +147,7 @@ class BucketCount(msgspec.Struct):
         self._reading = None
         held, self._held = self._held, []
         for event in held:
-            self.take(event)
+            self.apply_change(event)
 
     def _coverages(self) -> Iterator[ScanCoverage]:
         yield from self._families.values()
@@ -178,7 +178,7 @@ class BucketCount(msgspec.Struct):
 
     # Following changes
 
-    def take(self, event: Event) -> None:
+    def apply_change(self, event: Event) -> None:
         """Count a change to an object, upload or part of this bucket. Raises RecountNeeded."""
         key, revision = event.kv.key, event.kv.mod_revision
         if self._reading is not None:
@@ -255,12 +255,12 @@ class BucketCount(msgspec.Struct):
         for upload_id in [each for each, count in self.index.items() if count is self]:
             del self.index[upload_id]
 
-    def settle(self, revision: int) -> None:
+    def advance_to_revision(self, revision: int) -> None:
         """Record that all changes up to `revision` have arrived."""
         if self._reading is not None:
             return
         for coverage in self._coverages():
-            coverage.settle(revision)
+            coverage.advance_to_revision(revision)
 
     def exact_totals(self, revision: int) -> ObjectTotals | None:
         """Return the totals after the changes up to `revision`, or None if they may be wrong."""

@@ -21,8 +21,8 @@ from gateway.metadata.records import ObjectRecord
 from gateway.operations.objects.encryption import decode_envelope
 from gateway.s3.headers import format_iso8601, format_modified_time
 
-_KEY_SAFE: Final = "/-_.~!*'()"
-_ENCRYPTION: Final = {
+_UNESCAPED_KEY_CHARACTERS: Final = "/-_.~!*'()"
+_ENCRYPTION_LABELS: Final = {
     EncryptionKind.SSE_S3.value: "SSE-S3",
     EncryptionKind.SSE_KMS.value: "SSE-KMS",
     EncryptionKind.SSE_C.value: "SSE-C",
@@ -47,7 +47,7 @@ class InventoryItem(NamedTuple):
 
 def _encryption_status(item: InventoryItem) -> str:
     envelope = decode_envelope(item.record.encryption)
-    return "NOT-SSE" if envelope is None else _ENCRYPTION.get(envelope.kind, "NOT-SSE")
+    return "NOT-SSE" if envelope is None else _ENCRYPTION_LABELS.get(envelope.kind, "NOT-SSE")
 
 
 def _bucket_key_status(item: InventoryItem) -> str:
@@ -92,7 +92,7 @@ def _format_boolean(value: object) -> str:
 
 
 _COMMON_COLUMNS: Final[Mapping[str, Callable[[InventoryItem], str]]] = {
-    "Key": lambda item: quote(item.key, safe=_KEY_SAFE),
+    "Key": lambda item: quote(item.key, safe=_UNESCAPED_KEY_CHARACTERS),
     "VersionId": lambda item: format_version_id(item.record.public_version_id),
     "IsLatest": lambda item: _format_boolean(item.is_latest),
     "IsDeleteMarker": lambda item: _format_boolean(item.record.delete_marker),

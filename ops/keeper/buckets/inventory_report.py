@@ -43,7 +43,7 @@ from placement.metastore.interface import (
 FILE_SIZE_BYTES: Final = 8 << 20
 """The minimum compressed size of each report file except the last."""
 PAGE_RECORDS: Final = 500
-_GZIP: Final = 16 + zlib.MAX_WBITS
+_GZIP_WBITS: Final = 16 + zlib.MAX_WBITS
 _ACCOUNT_COLUMNS: Final = frozenset({"ObjectOwner", "ObjectAccessControlList"})
 _FORMAT_VERSION: Final = "2016-11-30"
 
@@ -58,7 +58,7 @@ class _GzipBuffer:
     """A gzip file that is being built in memory."""
 
     def __init__(self) -> None:
-        self._compressor = zlib.compressobj(wbits=_GZIP)
+        self._compressor = zlib.compressobj(wbits=_GZIP_WBITS)
         self._pieces: list[bytes] = []
         self.size_bytes = 0
         self.is_empty = True
@@ -123,7 +123,7 @@ class InventoryReportWriter:
         objects = keys.current_objects_prefix(self._source.bucket_id) + key_prefix
         families = [objects]
         if self._rule.all_versions:
-            families += [keys.marker(objects), keys.noncurrent_versions_prefix(objects)]
+            families += [keys.delete_marker_key(objects), keys.noncurrent_versions_prefix(objects)]
         revision = 0
         for family in families:
             start, end = family, prefix_end(family)
@@ -204,7 +204,7 @@ class InventoryReportWriter:
         )
 
     async def _save_progress(self, record: InventoryReportRecord) -> None:
-        key = keys.report(self._source.bucket_id, self._rule.id)
+        key = keys.inventory_report_key(self._source.bucket_id, self._rule.id)
         txn = Txn((key_unchanged_condition(key, self._revision),), (Put(key, encode(record)),))
         result = await self._context.metadata.metastore.txn(txn)
         if not result.succeeded:

@@ -29,7 +29,7 @@ from placement.metastore.pages import iter_keys_with_prefix
 from placement.metastore.writes import write_if_unchanged
 
 PAGE_BUCKETS: Final = 500
-_EVERY_SECONDS_MAX: Final = 600.0
+_PASS_INTERVAL_SECONDS_MAX: Final = 600.0
 _REPORT_ERRORS: Final = (
     *(S3Error, MetadataError, PlacementError, ObjectsError),
     *(EncryptionError, KeyServiceError, RecordError),
@@ -46,7 +46,7 @@ class InventoryReports:
         self._metastore = context.metadata.metastore
         self._day_ms = int(lifecycle_day_seconds() * 1000)
         self._steps: AsyncIterator[None] | None = None
-        self.every_seconds = min(_EVERY_SECONDS_MAX, self._day_ms / 1000 / 5)
+        self.every_seconds = min(_PASS_INTERVAL_SECONDS_MAX, self._day_ms / 1000 / 5)
         self.listed = 0
         """The number of records written to reports since the process started."""
 
@@ -62,16 +62,16 @@ class InventoryReports:
         known = {
             kv.key: kv
             async for kv in iter_keys_with_prefix(
-                self._metastore, keys.REPORTS, page_keys=PAGE_BUCKETS
+                self._metastore, keys.INVENTORY_REPORTS, page_keys=PAGE_BUCKETS
             )
         }
         async for kv in iter_keys_with_prefix(
             self._metastore, keys.BUCKETS, page_keys=PAGE_BUCKETS
         ):
-            if (entry := await self._bucket(kv)) is None:
+            if (entry := await self._bucket_with_inventory(kv)) is None:
                 continue
             for rule in unpack_inventories(entry.record.inventories, entry.name):
-                last = known.pop(keys.report(entry.bucket_id, rule.id), None)
+                last = known.pop(keys.inventory_report_key(entry.bucket_id, rule.id), None)
                 if not rule.is_enabled:
                     continue
                 try:
@@ -85,7 +85,7 @@ class InventoryReports:
         for kv in known.values():  # progress records of deleted configurations and buckets
             await write_if_unchanged(self._metastore, kv, DeleteRange(kv.key))
 
-    async def _bucket(self, kv: KeyValue) -> BucketEntry | None:
+    async def _bucket_with_inventory(self, kv: KeyValue) -> BucketEntry | None:
         """Return the bucket if it has inventory configurations, or None."""
         name = kv.key[len(keys.BUCKETS) :].decode()
         try:
@@ -100,14 +100,14 @@ class InventoryReports:
     ) -> AsyncIterator[None]:
         """Write a report if one is due, or resume one with the same rule and target."""
         now_ms = self._context.metadata.now_ms()
-        warn = partial(log.warning, "%r: %s", keys.report(source.bucket_id, rule.id))
+        warn = partial(log.warning, "%r: %s", keys.inventory_report_key(source.bucket_id, rule.id))
         before = try_decode(InventoryReportRecord, last, warn)
         if before is not None and before.is_done:
             is_ahead = before.started_ms > now_ms + self._day_ms  # the clock was wrong
             if now_ms < next_report_due_ms(rule, before.started_ms, self._day_ms) and not is_ahead:
                 return
             before = None
-        target, packed = await self._target(source, rule), pack_inventories((rule,))
+        target, packed = await self._destination_bucket(source, rule), pack_inventories((rule,))
         record = InventoryReportRecord(started_ms=now_ms, rule=packed, target=target.bucket_id)
         if before is not None and (before.rule, before.target) == (record.rule, record.target):
             record = before
@@ -117,7 +117,7 @@ class InventoryReports:
             self.listed += listed
             yield
 
-    async def _target(self, source: BucketEntry, rule: InventoryRule) -> BucketEntry:
+    async def _destination_bucket(self, source: BucketEntry, rule: InventoryRule) -> BucketEntry:
         """Return the destination bucket. Raises NoSuchBucket, also if it has another owner."""
         target = await self._context.metadata.buckets.read_unchecked(rule.bucket)
         if target.record.owner != source.record.owner:

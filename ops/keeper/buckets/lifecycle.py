@@ -27,7 +27,7 @@ from gateway.domain.lifecycle import (
     is_noncurrent_expired,
     upload_expiry,
 )
-from gateway.domain.notifications import SERVICE, EventCause
+from gateway.domain.notifications import SERVICE_PRINCIPAL, EventCause
 from gateway.domain.object_lock import ObjectLock, is_locked
 from gateway.domain.storage_classes import StorageClassHasNoScheme
 from gateway.domain.transitions import (
@@ -71,11 +71,13 @@ from placement.runtime.supervised_tasks import gather_all
 PAGE_RECORDS = 1000
 PAGE_BUCKETS = 200
 DAY_SECONDS = 24 * 60 * 60
-EXPIRATION = EventCause("LifecycleExpiration", SERVICE, SERVICE, requester=requesters.LIFECYCLE)
-TRANSITION = EventCause(event_queue.TRANSITION, SERVICE, SERVICE)
-CHECKPOINT_SECONDS = 10.0
+EXPIRATION_EVENT_CAUSE = EventCause(
+    "LifecycleExpiration", SERVICE_PRINCIPAL, SERVICE_PRINCIPAL, requester=requesters.LIFECYCLE
+)
+TRANSITION = EventCause(event_queue.TRANSITION_EVENT, SERVICE_PRINCIPAL, SERVICE_PRINCIPAL)
+CHECKPOINT_INTERVAL_SECONDS = 10.0
 """How often a pass saves its position, which bounds the work that is repeated after an outage."""
-_EVERY_SECONDS_MAX = 3600.0
+_PASS_INTERVAL_SECONDS_MAX = 3600.0
 
 log = logging.getLogger("ostraka.keeper.lifecycle")
 
@@ -120,7 +122,7 @@ class Lifecycle:
         self._resume_key = b""
         """The key at which an interrupted pass resumes. Cleared once the pass reaches it."""
         self._has_checkpoint, self._checkpoint_at = False, 0.0
-        self.every_seconds = min(_EVERY_SECONDS_MAX, self._day_ms / 1000 / 5)
+        self.every_seconds = min(_PASS_INTERVAL_SECONDS_MAX, self._day_ms / 1000 / 5)
         self.progress = LifecycleStatus()
 
     async def work(self) -> bool:
@@ -169,7 +171,7 @@ class Lifecycle:
 
     async def _save_checkpoint(self, bucket: str, start: bytes) -> None:
         now = self._clock.monotonic()
-        if now - self._checkpoint_at < CHECKPOINT_SECONDS:
+        if now - self._checkpoint_at < CHECKPOINT_INTERVAL_SECONDS:
             return
         position = LifecyclePosition(bucket=bucket, start=start)
         self._has_checkpoint = True
@@ -198,7 +200,7 @@ class Lifecycle:
         if entry.record.versioning:
             async for _ in self._process_versions(entry, keys.noncurrent_versions_prefix(objects)):
                 yield
-            async for page in self._scan_record_pages(entry, keys.marker(objects)):
+            async for page in self._scan_record_pages(entry, keys.delete_marker_key(objects)):
                 await self._expire_markers(page)
                 yield
         async for page in self._scan_record_pages(
@@ -233,7 +235,7 @@ class Lifecycle:
             if last.startswith(keys.VERSIONS):
                 position = keys.noncurrent_versions_prefix(keys.current_key_of_version(last))
 
-    def _read(self, kv: KeyValue) -> ObjectEntry | None:
+    def _try_decode_object(self, kv: KeyValue) -> ObjectEntry | None:
         """Decode an object record. If it is damaged, log and count that, and return None."""
         try:
             return decode_object_entry(kv.key, kv)
@@ -251,7 +253,7 @@ class Lifecycle:
         expired: list[ObjectEntry] = []
         deleted: list[ObjectEntry] = []
         for kv in page.kvs:
-            version = self._read(kv)
+            version = self._try_decode_object(kv)
             if version is None:
                 continue
             record = version.record
@@ -297,7 +299,9 @@ class Lifecycle:
         return is_locked(lock, now_ms=self._clock.confirmed_ms(), bypass=False)
 
     async def _delete_object_txn(self, entry: BucketEntry, version: ObjectEntry) -> Txn:
-        return version_txns.delete_txn(entry, (version,), EXPIRATION, self._clock.now_ms())
+        return version_txns.delete_txn(
+            entry, (version,), EXPIRATION_EVENT_CAUSE, self._clock.now_ms()
+        )
 
     async def _transition_current(
         self, page: _Page, staying: list[ObjectEntry]
@@ -369,9 +373,14 @@ class Lifecycle:
         if state.object_revision != version.mod_revision:
             self.progress.skipped += 1
             return None
-        marker = store.as_newest(entry, state, store.new_delete_marker(entry))
-        change = version_txns.add_version(entry, state, marker, EXPIRATION, self._clock.now_ms())
-        return Txn((entry.unchanged_for(EXPIRATION), *change.compares), change.operations)
+        marker = store.as_newest_version(entry, state, store.new_delete_marker(entry))
+        change = version_txns.add_version(
+            entry, state, marker, EXPIRATION_EVENT_CAUSE, self._clock.now_ms()
+        )
+        return Txn(
+            (entry.unchanged_condition_for(EXPIRATION_EVENT_CAUSE), *change.compares),
+            change.operations,
+        )
 
     async def _process_versions(self, entry: BucketEntry, family: bytes) -> AsyncIterator[None]:
         """Expire and transition noncurrent versions. Those of a key are listed newest first."""
@@ -387,7 +396,7 @@ class Lifecycle:
                 and self._are_all_versions_expired(page, current)
             }
             for kv in page.kvs:
-                version = self._read(kv)
+                version = self._try_decode_object(kv)
                 object_key = keys.current_key_of_version(kv.key)
                 if object_key != key:
                     key, succeeded_ms, newer = object_key, self._clock.now_ms(), 0
@@ -419,7 +428,9 @@ class Lifecycle:
         `ending` has the current version of each key whose versions all expire.
         """
         current = ending.get(keys.current_key_of_version(version.record_key))
-        txn = version_txns.delete_txn(entry, (version,), EXPIRATION, self._clock.now_ms())
+        txn = version_txns.delete_txn(
+            entry, (version,), EXPIRATION_EVENT_CAUSE, self._clock.now_ms()
+        )
         if current is None:
             return txn
         unchanged = key_unchanged_condition(current.record_key, current.mod_revision)
@@ -445,15 +456,17 @@ class Lifecycle:
         object_keys = dict.fromkeys(keys.current_key_of_version(kv.key) for kv in page.kvs)
         currents: dict[bytes, ObjectEntry] = {}
         for some in chunks(list(object_keys), OPERATIONS_MAX // 2):
-            for kv in await self._metadata.metastore.get_many([*some, *map(keys.marker, some)]):
-                if kv is not None and (current := self._read(kv)) is not None:
+            for kv in await self._metadata.metastore.get_many(
+                [*some, *map(keys.delete_marker_key, some)]
+            ):
+                if kv is not None and (current := self._try_decode_object(kv)) is not None:
                     currents[keys.current_key_of_version(kv.key)] = current
         return currents
 
     async def _expire_markers(self, page: _Page) -> None:
         expired: list[ObjectEntry] = []
         for kv in page.kvs:
-            version = self._read(kv)
+            version = self._try_decode_object(kv)
             if version is None or is_unreplicated(page.entry, version.record):
                 continue
             modified_ms = self._clock.latest_date_ms(version.record.modified_ms)
@@ -484,7 +497,9 @@ class Lifecycle:
             slot = versions.KeyState(
                 object_key, current.mod_revision, 0, current, reduced_width=True
             )
-        return version_txns.delete_current_txn(entry, slot, None, EXPIRATION, self._clock.now_ms())
+        return version_txns.delete_current_txn(
+            entry, slot, None, EXPIRATION_EVENT_CAUSE, self._clock.now_ms()
+        )
 
     async def _abort_uploads(self, page: _Page) -> None:
         for kv in page.kvs:

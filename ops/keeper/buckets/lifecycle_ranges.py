@@ -6,7 +6,7 @@ from gateway.domain.lifecycle import LifecycleRule, LifecycleRules
 from gateway.metadata import keys
 from placement.metastore.interface import prefix_end
 
-_ACTS_ON: dict[bytes, Callable[[LifecycleRule], bool]] = {
+_HAS_ACTION_BY_RECORD_KIND: dict[bytes, Callable[[LifecycleRule], bool]] = {
     keys.OBJECTS: lambda rule: (
         rule.expire_days is not None or rule.expire_at_ms is not None or bool(rule.transitions)
     ),
@@ -16,7 +16,7 @@ _ACTS_ON: dict[bytes, Callable[[LifecycleRule], bool]] = {
         or rule.expire_all_versions
         or rule.marker_days is not None
     ),
-    keys.MARKERS: lambda rule: (
+    keys.DELETE_MARKERS: lambda rule: (
         rule.expire_lone_markers or rule.expire_days is not None or rule.marker_days is not None
     ),
     keys.UPLOADS: lambda rule: rule.abort_days is not None,
@@ -29,7 +29,7 @@ def next_range(rules: LifecycleRules, family: bytes, start: bytes) -> tuple[byte
 
     `family` is the key prefix of one bucket's objects, versions, delete markers or uploads.
     """
-    acts = _ACTS_ON[family[: len(keys.OBJECTS)]]
+    acts = _HAS_ACTION_BY_RECORD_KIND[family[: len(keys.OBJECTS)]]
     prefixes = [
         family + keys.escape(rule.prefix.encode()) for rule in rules if rule.enabled and acts(rule)
     ]

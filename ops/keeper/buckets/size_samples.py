@@ -61,7 +61,7 @@ class SizeSamples:
             or not self._metadata.quotas.mirror.is_loaded
         ):
             return False
-        (found,) = await self._metastore.get_many([keys.SPACE])
+        (found,) = await self._metastore.get_many([keys.SPACE_TREND])
         self._begun_at = now
         if (known := decode_samples(found)) and not is_size_sample_due(known[-1].at_seconds, now):
             return False
@@ -92,7 +92,9 @@ class SizeSamples:
         counted = {keys.size_trend_key(bucket) for bucket in buckets}
         deletions = [
             DeleteRange(kv.key)
-            async for kv in iter_keys_with_prefix(self._metastore, keys.SIZES, page_keys=PAGE_KEYS)
+            async for kv in iter_keys_with_prefix(
+                self._metastore, keys.BUCKET_SIZE_TRENDS, page_keys=PAGE_KEYS
+            )
             if kv.key not in counted
         ]
         await write_all(self._metastore, deletions)
@@ -109,7 +111,7 @@ class SizeSamples:
             return
         capacity = sum(report.capacity_bytes for report in reports)
         free = sum(report.free_bytes for report in reports)
-        (found,) = await self._metastore.get_many([keys.SPACE])
+        (found,) = await self._metastore.get_many([keys.SPACE_TREND])
         new = SizeSample(at_seconds=now, size_bytes=capacity - free, capacity_bytes=capacity)
         history = SizeTrend(samples=downsample_size_trend((*decode_samples(found), new), now))
-        await self._metastore.txn(Txn((), (Put(keys.SPACE, encode(history)),)))
+        await self._metastore.txn(Txn((), (Put(keys.SPACE_TREND, encode(history)),)))

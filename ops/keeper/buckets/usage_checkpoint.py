@@ -22,7 +22,7 @@ from placement.errors import RevisionCompacted
 from placement.membership import records as membership
 from placement.metastore.interface import Metastore, Put, Range, Txn
 
-OUTDATED_MAX = 10_000
+OUTDATED_BUCKETS_MAX = 10_000
 """The most buckets that a usage checkpoint can list as outdated. With more, it is not saved."""
 _PAGE_RECORDS = 500
 
@@ -67,9 +67,10 @@ async def save_checkpoint(
     revision: int,
     totals: Mapping[bytes, ObjectTotals | None],
 ) -> int | None:
-    """Save a checkpoint that says which published counts still equal the `totals` at `revision`.
+    """Record which buckets' stored usage is correct at `revision`, to avoid rescans later.
 
-    Return the revision of the write, or None if too many counts are outdated.
+    Buckets whose stored usage differs from the in-memory `totals` are listed as outdated. Return
+    the revision of the write, or None if that list is too long to store.
     """
     _, checked_revision = await read_incarnation(metastore)
     outdated = [
@@ -77,7 +78,7 @@ async def save_checkpoint(
         async for bucket_id, usage, _ in _trusted_usage(metastore, incarnation)
         if usage.revision <= revision and totals.get(bucket_id) != object_totals(usage)
     ]
-    if len(outdated) > OUTDATED_MAX:
+    if len(outdated) > OUTDATED_BUCKETS_MAX:
         return None
     checkpoint = UsageCheckpoint(
         incarnation=incarnation,

@@ -115,7 +115,7 @@ class GarbageCollector:
         return len(self._seen) - self._done
 
     @property
-    def _step_entries(self) -> int:
+    def _entries_per_step(self) -> int:
         drives = 1 if self._topology is None else len(self._topology.map.drives)
         return min(max(drives, 1) * STEP_ENTRIES_PER_DRIVE, STEP_ENTRIES_MAX)
 
@@ -129,7 +129,7 @@ class GarbageCollector:
         due = await self._exclude_groups_being_read(due)
         if not has_more:
             self._end_pass()
-        await self._in_batches(self._drop, expired)
+        await self._in_batches(self._delete_queue_entries, expired)
         deleted = await self._collect(due)
         await self.waiting.update(self._done)
         if self._done:
@@ -144,11 +144,11 @@ class GarbageCollector:
         due: list[QueueEntry] = []
         expired: list[QueueEntry] = []
         start, end, has_more = self._position, prefix_end(keys.GARBAGE), True
-        while has_more and max(len(due), len(expired)) < self._step_entries:
+        while has_more and max(len(due), len(expired)) < self._entries_per_step:
             page = await self._metastore.range(Range(start, end, limit=PAGE_ENTRIES))
             now = self._clock.monotonic()
             for kv in page.kvs:
-                entry = self._track(kv, now)
+                entry = self._track_entry(kv, now)
                 age = now - entry.first_seen
                 if not entry.done:
                     if age >= GRACE_SECONDS:
@@ -161,7 +161,7 @@ class GarbageCollector:
         self._position = start
         return due, expired, has_more
 
-    def _track(self, kv: KeyValue, now: float) -> GarbageEntryState:
+    def _track_entry(self, kv: KeyValue, now: float) -> GarbageEntryState:
         """Return an entry's state. An entry that was queued again starts a new grace period."""
         entry = self._seen.get(kv.key)
         if entry is None or entry.revision != kv.mod_revision:
@@ -196,7 +196,7 @@ class GarbageCollector:
         work: Callable[[Sequence[QueueEntry]], Awaitable[None]],
         entries: Sequence[QueueEntry],
     ) -> None:
-        workers = math.ceil(self._step_entries / STEP_ENTRIES_PER_TXN_IN_FLIGHT)
+        workers = math.ceil(self._entries_per_step / STEP_ENTRIES_PER_TXN_IN_FLIGHT)
         await run_concurrently(work, chunks(entries, BATCH_TXNS), workers)
 
     async def _collect(self, due: Sequence[QueueEntry]) -> bool:
@@ -209,7 +209,7 @@ class GarbageCollector:
             failed = error  # the other claims are still valid
         deleted = await self._delete(claimed)
         for entry, _ in deleted:
-            self._finish(entry)
+            self._mark_done(entry)
         for entry, _ in claimed:
             if not entry.done:
                 entry.first_seen = self._clock.monotonic()  # try again after another grace period
@@ -271,7 +271,7 @@ class GarbageCollector:
             )
             # An aborted upload still has part records, which would keep its blobs in use.
             await delete_part_records(self._metastore, kv.key[len(keys.GARBAGE) :])
-            self._finish(entry)
+            self._mark_done(entry)
             return None
         if not record.group or record.claimed:
             return record, None
@@ -279,13 +279,13 @@ class GarbageCollector:
         txn = await claim(self._metastore, record.group, record.owner_key, now_ms=now_ms)
         if txn is None:
             # Another record uses the group. The last record to be deleted queues it again.
-            self._finish(entry)
+            self._mark_done(entry)
             return None
         # If the group was queued again since the page was read, its grace period starts again.
         unchanged = key_unchanged_condition(kv.key, kv.mod_revision)
         return record, Txn((*txn.compares, unchanged), txn.success)
 
-    def _finish(self, entry: GarbageEntryState) -> None:
+    def _mark_done(self, entry: GarbageEntryState) -> None:
         entry.done = True
         self._done += 1
 
@@ -355,7 +355,7 @@ class GarbageCollector:
             )
             return []
 
-    async def _drop(self, batch: Sequence[QueueEntry]) -> None:
+    async def _delete_queue_entries(self, batch: Sequence[QueueEntry]) -> None:
         txns = [
             Txn((key_unchanged_condition(kv.key, kv.mod_revision),), (DeleteRange(kv.key),))
             for kv, _ in batch
@@ -364,7 +364,7 @@ class GarbageCollector:
             if revision:
                 del self._seen[kv.key]
                 self._done -= 1
-                self.waiting.record_drop()
+                self.waiting.record_entry_deleted()
 
 
 def _is_upload(record: GarbageRecord) -> bool:

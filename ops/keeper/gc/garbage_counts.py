@@ -14,10 +14,10 @@ from placement.errors import MetastoreFull
 from placement.metastore.interface import Metastore, Range, prefix_end
 from placement.runtime.clock import Clock
 
-COUNT_SECONDS = 2.0
+COUNT_INTERVAL_SECONDS = 2.0
 """The minimum interval between counts of the garbage queue."""
-PUBLISH_DIVISOR = 16
-"""The count is published when it has changed by this fraction of the write throttling threshold."""
+PUBLISH_THRESHOLD_DIVISOR = 16
+"""The backlog is published once it changes by the write throttling threshold divided by this."""
 _NO_BACKLOG = GarbageCountRecord(entries=0, revision=0)
 
 
@@ -32,7 +32,7 @@ class GarbageCounts:
         self._total_before = 0
         self._dropped = 0
 
-    def record_drop(self) -> None:
+    def record_entry_deleted(self) -> None:
         self._dropped += 1
 
     async def update(self, collected: int) -> None:
@@ -41,11 +41,11 @@ class GarbageCounts:
         `collected` is the number of entries whose shards are already deleted.
         """
         now = self._clock.monotonic()
-        if now - self._counted_at < COUNT_SECONDS:
+        if now - self._counted_at < COUNT_INTERVAL_SECONDS:
             return
         self._counted_at = now
         queue = Range(keys.GARBAGE, prefix_end(keys.GARBAGE), count_only=True)
-        found, stored = await self._metastore.read([queue, Range(keys.GARBAGE_WAITING)])
+        found, stored = await self._metastore.read([queue, Range(keys.GARBAGE_COUNT)])
         before = stored.kvs[0] if stored.kvs else None
         published = try_decode(GarbageCountRecord, before) or _NO_BACKLOG
         if published.revision != self._published_revision:
@@ -54,12 +54,12 @@ class GarbageCounts:
         waiting = GarbageCountRecord(
             entries=max(found.count - collected, 0), revision=found.revision
         )
-        part = max(garbage_backlog.ENTRIES_BEFORE_SLOWDOWN // PUBLISH_DIVISOR, 1)
+        part = max(garbage_backlog.ENTRIES_BEFORE_SLOWDOWN // PUBLISH_THRESHOLD_DIVISOR, 1)
         queued = found.count + self._dropped - self._total_before
         if abs(waiting.entries - published.entries) < part and queued < part:
             return
         try:
-            update = CountUpdate(keys.GARBAGE_WAITING, before, waiting)
+            update = CountUpdate(keys.GARBAGE_COUNT, before, waiting)
             is_published = await publish_counts(self._metastore, [update])
         except MetastoreFull:
             return  # collection must continue, because it may be what frees the disk

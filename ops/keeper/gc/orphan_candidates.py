@@ -100,7 +100,9 @@ class CandidateFilter:
         try:
             if user.key.startswith(keys.SNAPSHOT_PARTS):
                 return decode(SnapshotPart, user.value).data.blob == blob
-            if not user.key.startswith((keys.OBJECTS, keys.VERSIONS, *keys.RETAINED)):
+            if not user.key.startswith(
+                (keys.OBJECTS, keys.VERSIONS, *keys.HISTORY_RECORD_PREFIXES)
+            ):
                 return False
             record = decode(ObjectRecord, user.value)
         except RecordError:

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from ops.keeper.blob_usage import blob_ref_from_envelope
 from ops.keeper.gc import orphan_rules
 from ops.keeper.gc.orphan_ledger import OrphanLedger, SuspectRecord
-from ops.keeper.gc.orphan_rules import OrphanCount, is_old, is_unreadable_remnant
+from ops.keeper.gc.orphan_rules import OrphanCount, is_unreadable_remnant, was_seen_in_use
 from ops.keeper.gc.orphan_search import NotOrphanReason, OrphanSearch
 from ops.keeper.gc.orphan_shards import ListedBlobs, ListedShard, locate_shards
 from ops.keeper.repair.blob_envelopes import BlobEnvelopes
@@ -102,7 +102,7 @@ class OrphanFindings:
         for blob, found in verdicts.items():
             record = records[blob]
             if found is NotOrphanReason.UNDECIDED:
-                self._remember(blob, record)
+                self._remember_suspect(blob, record)
             if isinstance(found, NotOrphanReason):
                 continue
             envelope, shards = found.shards[0].envelope, len({s.shard.index for s in found.shards})
@@ -110,13 +110,13 @@ class OrphanFindings:
                 remnants.append(found)
                 continue
             self.count.add(envelope, shards, record.checked_until_ms)
-            if self._remember(blob, record):
+            if self._remember_suspect(blob, record):
                 self.new[blob] = _summarize(located[blob])
-                if record.has_arrived and not is_old(envelope, record.checked_until_ms):
+                if record.has_arrived and not was_seen_in_use(envelope, record.checked_until_ms):
                     self.from_failed_writes.add(blob)
         await self.delete(remnants)
 
-    def _remember(self, blob: BlobId, record: SuspectRecord) -> bool:
+    def _remember_suspect(self, blob: BlobId, record: SuspectRecord) -> bool:
         if len(self.suspects) >= orphan_rules.QUARANTINED_BLOBS_MAX:
             self.overflow += 1
             return False

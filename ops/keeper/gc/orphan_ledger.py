@@ -155,8 +155,11 @@ async def read_ledger(metastore: Metastore, state: SweepState) -> OrphanLedger:
     # A damaged record counts as just found by the full scan.
     just_found = SuspectRecord(checked_until_ms=state.checked_until_ms)
     suspects = {
-        BlobId(kv.key.removeprefix(keys.SUSPECTS)): try_decode(SuspectRecord, kv) or just_found
-        async for kv in iter_keys_with_prefix(metastore, keys.SUSPECTS, page_keys=PAGE_ENTRIES)
+        BlobId(kv.key.removeprefix(keys.SUSPECTED_ORPHANS)): try_decode(SuspectRecord, kv)
+        or just_found
+        async for kv in iter_keys_with_prefix(
+            metastore, keys.SUSPECTED_ORPHANS, page_keys=PAGE_ENTRIES
+        )
     }
     return OrphanLedger(retention_hours(settings) * 3600, quarantined, suspects)
 
@@ -165,8 +168,12 @@ async def write_suspects(
     metastore: Metastore, old: Mapping[BlobId, SuspectRecord], new: Mapping[BlobId, SuspectRecord]
 ) -> None:
     """Update the stored list of possible orphans from `old` to `new`."""
-    operations: list[Operation] = [DeleteRange(keys.SUSPECTS + b) for b in old if b not in new]
-    operations += [Put(keys.SUSPECTS + b, encode(new[b])) for b in new if new[b] != old.get(b)]
+    operations: list[Operation] = [
+        DeleteRange(keys.SUSPECTED_ORPHANS + b) for b in old if b not in new
+    ]
+    operations += [
+        Put(keys.SUSPECTED_ORPHANS + b, encode(new[b])) for b in new if new[b] != old.get(b)
+    ]
     await write_all(metastore, operations)
 
 

@@ -25,7 +25,7 @@ RECENT_MARGIN_MS = 15 * 60_000
 pass.
 """
 LOW_SPACE_FRACTION = 0.01
-EARLY_REPORT_SECONDS = 86_400.0
+EARLY_DELETION_NOTICE_SECONDS = 86_400.0
 """How long status reports that orphans were deleted early."""
 
 
@@ -40,14 +40,16 @@ class OrphanCount(msgspec.Struct):
     _old: set[bytes] = msgspec.field(default_factory=set)
 
     def add(self, envelope: ShardEnvelope, shards: int, checked_until_ms: int) -> None:
-        """Count an orphan of which `shards` shards exist. `is_old` explains `checked_until_ms`.
+        """Count an orphan of which `shards` shards exist. `was_seen_in_use` explains `checked_until_ms`.
 
         At most m shards are what remains of an object that was deleted while drives were offline.
         Any number of those is normal.
         """
         if shards <= envelope.m:
             return
-        (self._old if is_old(envelope, checked_until_ms) else self._recent).add(envelope.group)
+        (self._old if was_seen_in_use(envelope, checked_until_ms) else self._recent).add(
+            envelope.group
+        )
 
     @property
     def total(self) -> int:
@@ -62,7 +64,7 @@ class OrphanCount(msgspec.Struct):
         )
 
 
-def is_old(envelope: ShardEnvelope, checked_until_ms: int) -> bool:
+def was_seen_in_use(envelope: ShardEnvelope, checked_until_ms: int) -> bool:
     """Return whether the sweep once saw an orphan in use, so that no failed write explains it.
 
     When the orphan was found, the sweep had checked all blobs written before `checked_until_ms`.

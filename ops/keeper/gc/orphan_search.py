@@ -78,15 +78,15 @@ class OrphanSearch:
             else:
                 envelopes.append(envelope)
         batches = list(chunks(envelopes, KEYS_PER_READ))
-        for left in await self._map(self._filter.keep_candidates, batches):
+        for left in await self._map_concurrently(self._filter.keep_candidates, batches):
             candidates += [envelope.blob for envelope in left]
         return sorted(map(BlobId, candidates))
 
     async def still_unused(self, blobs: ListedBlobs) -> set[BlobId]:
-        """Return the blobs that look unused from one shard each, which is too weak for deletion."""
+        """Return the blobs that one shard each shows as unused. Deletion needs a full check."""
         read = await read_envelopes(self._nodes, [shards[0] for shards in blobs.values()])
         envelopes = [e for found in read.values() if (e := _undisputed_envelope(found)) is not None]
-        usages = await self._map(self._usage, envelopes)
+        usages = await self._map_concurrently(self._usage, envelopes)
         return {
             BlobId(envelope.blob)
             for envelope, usage in zip(envelopes, usages, strict=True)
@@ -102,7 +102,7 @@ class OrphanSearch:
         another owner than the rest are corrected.
         """
         read = await read_envelopes(self._nodes, [s for shards in blobs.values() for s in shards])
-        verdicts = await self._map(
+        verdicts = await self._map_concurrently(
             lambda found: self._evaluate(found, min_age_seconds), read.values()
         )
         return dict(zip(read, verdicts, strict=True))
@@ -138,15 +138,15 @@ class OrphanSearch:
         async def delete_group(group: list[BlobEnvelopes]) -> None:
             for orphan in group:  # concurrent claims of one group would conflict
                 first = orphan.shards[0]
-                if await self._claim(first.envelope):
+                if await self._claim_for_deletion(first.envelope):
                     await delete_shards(orphan.shards)
                     deleted[first.shard.blob] = len(orphan.shards)
                     log.info("orphan blob %s removed", first.shard.blob.hex())
 
-        await self._map(delete_group, by_group.values())
+        await self._map_concurrently(delete_group, by_group.values())
         return deleted
 
-    async def _map(
+    async def _map_concurrently(
         self, query: Callable[[_Item], Awaitable[_Result]], items: Iterable[_Item]
     ) -> list[_Result]:
         """Run `query` for all items, with a limit on concurrency that all callers share."""
@@ -157,7 +157,7 @@ class OrphanSearch:
 
         return await gather_all(map(run, items))
 
-    async def _claim(self, envelope: ShardEnvelope) -> bool:
+    async def _claim_for_deletion(self, envelope: ShardEnvelope) -> bool:
         if envelope.owner_key.startswith(keys.SNAPSHOT_PARTS):
             return await claim_snapshot_part(self._metastore, envelope)
         if envelope.owner_key.startswith(keys.UPLOADS):

@@ -12,7 +12,7 @@ from placement.membership.records import CLUSTER
 from placement.metastore.interface import Metastore, Range
 from placement.runtime.clock import Clock
 
-KEPT_SECONDS = 300.0
+REVISION_RETENTION_SECONDS = 300.0
 EVERY_SECONDS = 30.0
 
 
@@ -24,7 +24,7 @@ class RevisionCompaction:
     ) -> None:
         self._metastore = metastore
         self._clock = clock
-        self._kept_seconds = KEPT_SECONDS if kept_seconds is None else kept_seconds
+        self._kept_seconds = REVISION_RETENTION_SECONDS if kept_seconds is None else kept_seconds
         self._seen: deque[tuple[float, int]] = deque()
         self._compacted = 0
 

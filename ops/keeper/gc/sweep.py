@@ -19,7 +19,7 @@ from ops.keeper.gc.orphan_ledger import (
 from ops.keeper.gc.orphan_moves import leaving_drives
 from ops.keeper.gc.orphan_search import OrphanSearch
 from ops.keeper.gc.sweep_listing import read_online_drives
-from ops.keeper.gc.sweep_pass import SweepContext, SweepPass, has_drain_ended
+from ops.keeper.gc.sweep_pass import SweepContext, SweepPass, has_map_change_completed
 from ops.keeper.job_status import SweepStatus
 from ops.keeper.part_tables import PartTableCache
 from ops.keeper.repair.placement_view import PlacementView
@@ -30,13 +30,13 @@ from storage_node.interface import NodeInterface, NodeTooOld
 
 GRACE_SECONDS = 30.0
 """Shards younger than this are ignored, because their commit may still arrive."""
-FIRST_AFTER_SECONDS = 35.0
+FIRST_PASS_DELAY_SECONDS = 35.0
 EVERY_SECONDS = 600.0
 POLL_SECONDS = 5.0
 """How often the keeper checks whether a sweep pass is due."""
 EARLY_PASS_GAP_SECONDS = 30.0
 """Minimum time between passes that a full or draining drive triggers."""
-NAMED_MAX = 10
+DISPUTED_BLOBS_SHOWN_MAX = 10
 """Maximum number of disputed blobs that the status names."""
 
 log = logging.getLogger("ostraka.keeper.sweep")
@@ -60,7 +60,7 @@ class Sweep:
         self._objects = objects
         self._tables: PartTableCache | None = None
         self._started = clock.monotonic()
-        self.first_after_seconds = FIRST_AFTER_SECONDS
+        self.first_after_seconds = FIRST_PASS_DELAY_SECONDS
         self.every_seconds = EVERY_SECONDS
         self.progress = SweepStatus(left=0)
         self.scanned_shards = 0
@@ -86,7 +86,7 @@ class Sweep:
             return state.resumed
         view = self._context.view()
         leaving = leaving_drives(view)
-        drained = leaving if has_drain_ended(view, self._swept_epoch) else frozenset()
+        drained = leaving if has_map_change_completed(view, self._swept_epoch) else frozenset()
         if waited < EARLY_PASS_GAP_SECONDS or not (drained or self._drives_to_revisit):
             return False
         drives = await read_online_drives(self._context.nodes)
@@ -154,7 +154,7 @@ class Sweep:
     def _end_pass(self, ended: SweepPass) -> None:
         progress, findings = self.progress, ended.findings
         progress.passes += 1
-        progress.disputed = ended.search.disputed[:NAMED_MAX]
+        progress.disputed = ended.search.disputed[:DISPUTED_BLOBS_SHOWN_MAX]
         progress.orphans = progress.halted_orphans or len(findings.suspects) + findings.overflow
         if ended.has_updated_ledger:
             kept = findings.quarantined.values()

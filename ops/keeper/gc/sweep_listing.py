@@ -12,11 +12,11 @@ from placement.ids import BlobId, DriveId
 from placement.runtime.supervised_tasks import gather_all
 from storage_node.interface import LOST, READABLE, SHARD_KEY, DriveReport, NodeInterface, ShardId
 
-ARRIVALS_PER_READ = 1 << 16
+NEW_SHARDS_PER_READ = 1 << 16
 """The most new shards that are listed at a time, on all drives together."""
-ARRIVALS_PER_DRIVE_MAX = 1024
+NEW_SHARDS_PER_DRIVE_MAX = 1024
 LEFTOVERS_PER_DRIVE_MAX = 256
-REMEMBERED_BLOBS = 100_000
+RECENT_BLOB_IDS_MAX = 100_000
 """How many recent blob ids are remembered, so that a blob is checked once and not per shard."""
 
 
@@ -66,7 +66,7 @@ async def list_shards_on_drained_drives(
     ]
 
 
-class ArrivalPage(msgspec.Struct, frozen=True):
+class NewShardPage(msgspec.Struct, frozen=True):
     """A page of `shard_count` new shards: one to read per blob, and each drive's next cursor."""
 
     to_read: list[ListedShard]
@@ -77,18 +77,18 @@ class ArrivalPage(msgspec.Struct, frozen=True):
     has_more: bool
 
 
-class ArrivalReader:
+class NewShardReader:
     """Lists the shards that all drives have received since the sweep's previous pass."""
 
     def __init__(self, nodes: Mapping[str, NodeInterface], drives: OnlineDrives) -> None:
         self._nodes = nodes
         self._drives = drives
-        share = ARRIVALS_PER_READ // max(len(drives.reports), 1)
-        self._limit = max(min(share, ARRIVALS_PER_DRIVE_MAX), 1)
+        share = NEW_SHARDS_PER_READ // max(len(drives.reports), 1)
+        self._limit = max(min(share, NEW_SHARDS_PER_DRIVE_MAX), 1)
         self._seen: set[BlobId] = set()
         self._seen_earlier: set[BlobId] = set()
 
-    async def read(self, marks: Mapping[bytes, bytes]) -> ArrivalPage:
+    async def read(self, marks: Mapping[bytes, bytes]) -> NewShardPage:
         """Return the new shards after the cursors `marks`. Raises NodeTooOld and PeerUnavailable.
 
         A drive that is offline or rebuilds its index loses its cursor. When it returns, `has_gap`
@@ -101,7 +101,7 @@ class ArrivalReader:
             )
             for name, reports in self._drives.by_node.items()
         )
-        if len(self._seen) > REMEMBERED_BLOBS:
+        if len(self._seen) > RECENT_BLOB_IDS_MAX:
             self._seen_earlier, self._seen = self._seen, set()
         blobs: dict[BlobId, list[tuple[str, DriveId, int]]] = {}
         for name, response in zip(self._drives.by_node, responses, strict=True):
@@ -112,7 +112,7 @@ class ArrivalReader:
         self._seen.update(blobs)
         drives = [arrived for response in responses for arrived in response]
         counts = [len(arrived.keys or b"") // SHARD_KEY.size for arrived in drives]
-        return ArrivalPage(
+        return NewShardPage(
             [_choose_shard(blob, shards, 0) for blob, shards in blobs.items()],
             sum(counts),
             {arrived.drive: arrived.mark for arrived in drives},

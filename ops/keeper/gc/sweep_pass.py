@@ -32,7 +32,7 @@ from ops.keeper.gc.orphan_ledger import (
 from ops.keeper.gc.orphan_moves import drained_drives, leaving_drives, move_off_leaving_drives
 from ops.keeper.gc.orphan_search import OrphanSearch
 from ops.keeper.gc.sweep_listing import (
-    ArrivalReader,
+    NewShardReader,
     OnlineDrives,
     list_shards_on_drained_drives,
     read_scan_page,
@@ -45,12 +45,12 @@ from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import gather_all
 from storage_node.interface import NodeInterface
 
-STEP_SECONDS = 15.0
+STEP_TIME_LIMIT_SECONDS = 15.0
 """How long a sweep step may start new batches. A restart repeats at most one step."""
-ARRIVALS_SECONDS_MAX = 600.0
+NEW_SHARD_CHECK_SECONDS_MAX = 600.0
 """The time after which a pass leaves the remaining new shards to the next pass."""
 BATCH_BLOBS = 500
-IDLE_SAVE_MS = 300_000
+IDLE_SAVE_INTERVAL_MS = 300_000
 """While passes scan the whole store and find nothing, the state is saved at most this often."""
 
 log = logging.getLogger("ostraka.keeper.sweep")
@@ -66,10 +66,10 @@ class SweepContext(msgspec.Struct, frozen=True):
     store: SweepStateStore
 
 
-def has_drain_ended(view: PlacementView, swept_epoch: int) -> bool:
-    """Return whether the cluster map has changed since `swept_epoch`, and its shard moves are done.
+def has_map_change_completed(view: PlacementView, swept_epoch: int) -> bool:
+    """Return whether the cluster map has changed since `swept_epoch`, and its moves are done.
 
-    What is then left on a leaving drive keeps its drain from finishing.
+    The sweep must then clear the unused shards from draining drives, so that they can be removed.
     """
     cluster_map = view.placement.map
     return cluster_map.epoch != swept_epoch and not cluster_map.open_epochs
@@ -92,8 +92,8 @@ class SweepPass:
         self._ledger = ledger
         self._drives = drives
         self._began_ms = context.clock.now_ms()
-        self._arrivals = ArrivalReader(context.nodes, drives)
-        self._arrivals_until = context.clock.monotonic() + ARRIVALS_SECONDS_MAX
+        self._arrivals = NewShardReader(context.nodes, drives)
+        self._arrivals_until = context.clock.monotonic() + NEW_SHARD_CHECK_SECONDS_MAX
         self._step_until = self._scan_seconds = 0.0
         self._leaving = leaving_drives(context.view())
         self.drives_with_leftovers = drained_drives(context.view()) & drives.with_shards
@@ -103,10 +103,10 @@ class SweepPass:
         self.state = state
         """The state as of the last save, or of the end of the pass."""
         self._position = self._initial_position()
-        self._stages: deque[Callable[[], Awaitable[None]]] = deque([self._check_arrivals])
+        self._stages: deque[Callable[[], Awaitable[None]]] = deque([self._check_new_shards])
         self._stages += _in_batches(findings.review_suspects, list(ledger.suspects))
         self._stages += _in_batches(findings.review_quarantined, list(ledger.quarantined))
-        self._stages += [self._check_leftovers, self._scan, self._update_ledger]
+        self._stages += [self._check_drained_drives, self._scan, self._update_ledger]
         self.scanned_shards = 0
         self.has_halted = False
         self.has_updated_ledger = False
@@ -121,8 +121,8 @@ class SweepPass:
         return self._position.urgency is Urgency.NOW and not self.has_halted
 
     async def run_step(self) -> bool:
-        """Work for about `STEP_SECONDS`, and return whether the pass needs another step."""
-        self._step_until = self._clock.monotonic() + STEP_SECONDS
+        """Work for about `STEP_TIME_LIMIT_SECONDS`, and return whether the pass needs another step."""
+        self._step_until = self._clock.monotonic() + STEP_TIME_LIMIT_SECONDS
         while self._stages:
             await self._stages.popleft()()
             if self._must_halt:
@@ -137,7 +137,7 @@ class SweepPass:
         if position is None:
             is_awaited = self.state.resumed or self.state.halted_orphans
             position = SweepPosition(urgency=Urgency.NOW if is_awaited else Urgency.SOON)
-        if has_drain_ended(view, position.swept_epoch):
+        if has_map_change_completed(view, position.swept_epoch):
             position = replace(position, swept_epoch=view.placement.map.epoch)
             if self._leaving & self._drives.with_shards:
                 position = sweep_plan.request_scan(position, Urgency.NOW)
@@ -145,7 +145,7 @@ class SweepPass:
 
     # -- Looking for orphans --
 
-    async def _check_arrivals(self) -> None:
+    async def _check_new_shards(self) -> None:
         page = await self._arrivals.read(self._position.marks)
         record = SuspectRecord(checked_until_ms=self.state.checked_until_ms, has_arrived=True)
         await self.findings.add_candidates(await self.search.find_candidates(page.to_read), record)
@@ -155,9 +155,9 @@ class SweepPass:
         if page.has_gap or is_behind or self.findings.overflow:
             self._position = sweep_plan.request_scan(self._position, Urgency.SOON)
         if page.has_more and not is_behind:
-            self._stages.appendleft(self._check_arrivals)
+            self._stages.appendleft(self._check_new_shards)
 
-    async def _check_leftovers(self) -> None:
+    async def _check_drained_drives(self) -> None:
         """Check the shards left on drained drives, which the full scan may have seen as garbage."""
         shards = await list_shards_on_drained_drives(
             self._context.nodes, self._drives, self.drives_with_leftovers
@@ -173,7 +173,7 @@ class SweepPass:
                 self._position, len(drives.reports), drives.shards, self._began_ms
             )
         least = Urgency.SOON if drives.low_on_space else Urgency.ROUTINE
-        allowed_seconds = sweep_plan.SCAN_SECONDS[max(self._position.urgency, least)]
+        allowed_seconds = sweep_plan.SCAN_SECONDS_PER_PASS[max(self._position.urgency, least)]
         until = min(self._step_until, began + allowed_seconds - self._scan_seconds)
         overflow = self.findings.overflow
         await gather_all(self._scan_lane(n, until) for n in range(len(self._position.cursors)))
@@ -186,7 +186,7 @@ class SweepPass:
     async def _scan_lane(self, lane: int, until: float) -> None:
         shards, drives = self._drives.shards, len(self._drives.reports)
         is_small = shards <= sweep_plan.SMALL_STORE_SHARDS_PER_DRIVE * drives
-        width = sweep_plan.page_width(drives, shards)
+        width = sweep_plan.page_id_range_width(drives, shards)
         turn = None if is_small else self._position.scan_number
         record = SuspectRecord(checked_until_ms=self.state.checked_until_ms)
         while (ids := sweep_plan.next_page(self._position, lane, width)) is not None:
@@ -204,7 +204,7 @@ class SweepPass:
         return self.findings.count.suggests_lost_records and not is_accepted
 
     async def _halt(self) -> None:
-        """Stop the sweep because of too many orphans. None ages until a full scan completes."""
+        """Halt the sweep because of too many orphans. Their retention pauses until a full scan."""
         total = self.findings.count.total
         log.error(
             "the sweep is halted: it found at least %d objects on the drives that no record refers"
@@ -250,11 +250,11 @@ class SweepPass:
                 to_move.append(blob)
         self._stages += _in_batches(self._delete, expired)
         self._stages += _in_batches(partial(self._delete, is_early=True), early)
-        self._stages += [partial(self._move, blob) for blob in to_move]
+        self._stages += [partial(self._move_off_leaving_drives, blob) for blob in to_move]
 
     def _has_nothing_to_save(self) -> bool:
         saved, ledger = self._context.store.saved, self._ledger
-        return abs(self._began_ms - saved.checked_until_ms) < IDLE_SAVE_MS and not (
+        return abs(self._began_ms - saved.checked_until_ms) < IDLE_SAVE_INTERVAL_MS and not (
             ledger.quarantined
             or ledger.suspects
             or self.findings.suspects
@@ -296,7 +296,7 @@ class SweepPass:
         elif not is_complete and any(not pressed.isdisjoint(orphan.drives) for orphan in waiting):
             position = replace(position, urgency=Urgency.NOW)
         reported_seconds = state.clock_seconds - state.reclaimed_early_at_seconds
-        if reported_seconds >= orphan_rules.EARLY_REPORT_SECONDS:
+        if reported_seconds >= orphan_rules.EARLY_DELETION_NOTICE_SECONDS:
             state = replace(state, reclaimed_early_blobs=0)
         self.state, self._position = replace(state, halted_orphans=0), position
 
@@ -317,7 +317,7 @@ class SweepPass:
             )
             await self._save()
 
-    async def _move(self, blob: BlobId) -> None:
+    async def _move_off_leaving_drives(self, blob: BlobId) -> None:
         for orphan in await self.findings.confirm([blob]):
             await move_off_leaving_drives(orphan, self._context.view(), self._context.nodes)
 

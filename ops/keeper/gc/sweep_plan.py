@@ -19,7 +19,7 @@ PAGE_SHARDS_PER_DRIVE = 250
 SMALL_STORE_SHARDS_PER_DRIVE = 1000
 """Up to this size, a scan reads the envelope of every shard instead of one per blob."""
 _ID_SIZE_BYTES = 16
-_ID_COUNT = 1 << 8 * _ID_SIZE_BYTES
+_BLOB_ID_SPACE_SIZE = 1 << 8 * _ID_SIZE_BYTES
 
 
 class Urgency(IntEnum):
@@ -32,7 +32,7 @@ class Urgency(IntEnum):
     """An operator, a drain or a full drive waits for the scan, so passes follow without a pause."""
 
 
-SCAN_SECONDS = {Urgency.ROUTINE: 30.0, Urgency.SOON: 150.0, Urgency.NOW: 600.0}
+SCAN_SECONDS_PER_PASS = {Urgency.ROUTINE: 30.0, Urgency.SOON: 150.0, Urgency.NOW: 600.0}
 """The time that one pass spends on the full scan."""
 
 
@@ -63,23 +63,27 @@ def request_scan(position: SweepPosition, urgency: Urgency) -> SweepPosition:
 def begin_scan(position: SweepPosition, drives: int, shards: int, now_ms: int) -> SweepPosition:
     """Start a full scan, in enough parallel ranges of blob ids to keep all drives busy."""
     lanes = 1 + min(drives // 2, shards // PAGE_SHARDS, LANES_MAX - 1)
-    cursors = tuple(_encode_id(_ID_COUNT * lane // lanes) for lane in range(lanes))
+    cursors = tuple(_encode_id(_BLOB_ID_SPACE_SIZE * lane // lanes) for lane in range(lanes))
     return replace(position, cursors=cursors, scan_began_ms=now_ms, overflow=0)
 
 
-def page_width(drives: int, shards: int) -> int:
+def page_id_range_width(drives: int, shards: int) -> int:
     """Return the width of a range of ids that holds about one page of a store's shards.
 
     Ids are random, so the estimate is good. An open range would make every drive list shards for
     which the page has no room.
     """
-    return _ID_COUNT * min(PAGE_SHARDS, PAGE_SHARDS_PER_DRIVE * max(drives, 1)) // max(shards, 1)
+    return (
+        _BLOB_ID_SPACE_SIZE
+        * min(PAGE_SHARDS, PAGE_SHARDS_PER_DRIVE * max(drives, 1))
+        // max(shards, 1)
+    )
 
 
 def next_page(position: SweepPosition, lane: int, width: int) -> tuple[bytes, bytes] | None:
     """Return the next blob ids [start, end) to scan in the range `lane`, or None at its end."""
     start = position.cursors[lane]
-    lane_end = _encode_id(_ID_COUNT * (lane + 1) // len(position.cursors))
+    lane_end = _encode_id(_BLOB_ID_SPACE_SIZE * (lane + 1) // len(position.cursors))
     if start >= lane_end:
         return None
     return start, min(_encode_id(int.from_bytes(start, "big") + width), lane_end)
@@ -98,10 +102,10 @@ def unscanned_fraction(position: SweepPosition) -> float:
     """Return the fraction of all ids that the current scan has not reached, or 0 between scans."""
     lanes = len(position.cursors)
     left = sum(
-        max(_ID_COUNT * (lane + 1) // lanes - int.from_bytes(cursor, "big"), 0)
+        max(_BLOB_ID_SPACE_SIZE * (lane + 1) // lanes - int.from_bytes(cursor, "big"), 0)
         for lane, cursor in enumerate(position.cursors)
     )
-    return left / _ID_COUNT
+    return left / _BLOB_ID_SPACE_SIZE
 
 
 def end_scan(position: SweepPosition) -> SweepPosition:
@@ -120,4 +124,4 @@ def restart_scan(position: SweepPosition) -> SweepPosition:
 
 
 def _encode_id(number: int) -> bytes:
-    return BLOB_IDS_END if number >= _ID_COUNT else number.to_bytes(_ID_SIZE_BYTES, "big")
+    return BLOB_IDS_END if number >= _BLOB_ID_SPACE_SIZE else number.to_bytes(_ID_SIZE_BYTES, "big")

@@ -35,7 +35,9 @@ class WriteWindowTracker:
         self._seen_at = clock.monotonic()
 
     async def read(self) -> None:
-        found = await self._metastore.range(Range(keys.WINDOWS, prefix_end(keys.WINDOWS)))
+        found = await self._metastore.range(
+            Range(keys.WRITE_WINDOWS, prefix_end(keys.WRITE_WINDOWS))
+        )
         if found.kvs[-1:] != self._open[-1:]:
             self._seen_at = self._clock.monotonic()
         self._open = found.kvs
@@ -49,15 +51,15 @@ class WriteWindowTracker:
         if self._clock.monotonic() - self._seen_at < WINDOW_SECONDS:
             return
         number = 1
-        preconditions: tuple[Compare, ...] = (absent(keys.WINDOWED),)
+        preconditions: tuple[Compare, ...] = (absent(keys.WRITE_WINDOWS_STARTED),)
         if self._open:
             newest = self._open[-1]
             number = keys.window_number(newest.key) + 1
             preconditions = (key_unchanged_condition(newest.key, newest.mod_revision),)
         closing = tuple(DeleteRange(kv.key) for kv in self._open[:-1])
-        opening = [Put(keys.window(number), b"\x01")]
+        opening = [Put(keys.write_window_key(number), b"\x01")]
         if number == 1:
-            opening.append(Put(keys.WINDOWED, b"\x01"))
+            opening.append(Put(keys.WRITE_WINDOWS_STARTED, b"\x01"))
         await self._metastore.txn(
-            Txn((*preconditions, absent(keys.window(number))), (*opening, *closing))
+            Txn((*preconditions, absent(keys.write_window_key(number))), (*opening, *closing))
         )

@@ -30,24 +30,24 @@ from ops.keeper.buckets.usage_checkpoint import read_incarnation
 from ops.keeper.job_status import DeliveryCounts, NotificationsStatus
 from ops.keeper.notifications.brokers.interface import EventTarget
 from ops.keeper.notifications.event_messages import encode_event_message
-from ops.keeper.target_workers import PAUSE_SECONDS, TargetWorkers
+from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS, TargetWorkers
 from placement.metastore.interface import DeleteRange, KeyValue, Range, prefix_end
 from placement.metastore.pages import iter_pages_with_prefix, list_key_groups_with_prefix
 from placement.metastore.writes import delete_first_keys, write_all
 from placement.runtime.clock import Clock
 
-ROUND_EVENTS: Final = 100
+EVENTS_PER_ROUND: Final = 100
 """The number of a destination's events that are read in one request."""
 WEBHOOK_CONCURRENCY: Final = 4
 """The number of concurrent messages to one webhook."""
 BROKER_CONCURRENCY: Final = 32
 """The number of concurrent messages to one broker. They share a connection."""
 AGE_SECONDS_MAX: Final = 24 * 3600
-WAITING_MAX: Final = 100_000
+QUEUED_EVENTS_MAX: Final = 100_000
 """The most events queued for one destination, which take about 50 MB in AWS's format."""
-_DROPPED_AT_ONCE: Final = 10_000
+_DROP_BATCH_EVENTS: Final = 10_000
 _PAGE_KEYS: Final = 100
-_REVISION_BITS: Final = 48
+_SEQUENCER_REVISION_BITS: Final = 48
 """An event's S3 `sequencer` has the revision in this many low bits, and the incarnation above."""
 
 log = logging.getLogger("ostraka.keeper.notifications")
@@ -129,10 +129,10 @@ class EventDelivery:
             await self._drop_excess(name, delivery)
             return self._record_failure(name, delivery, str(error), progressed=False)
         if destination is None:  # deleted, although bucket rules may still name it
-            removed = await delete_first_keys(self._metastore, events, _DROPPED_AT_ONCE)
+            removed = await delete_first_keys(self._metastore, events, _DROP_BATCH_EVENTS)
             delivery.dropped += removed
             self._rejected.pop(name, None)
-            return removed == _DROPPED_AT_ONCE
+            return removed == _DROP_BATCH_EVENTS
         queued, done, is_more = await self._read_event_page(name)
         accepted, rejected, failure = await self._deliver(destination, queued)
         # Drop old events only after an attempt: with a clock that is ahead, every event looks too
@@ -153,7 +153,7 @@ class EventDelivery:
     ) -> bool:
         """Count a failed delivery round and back off. Return False, as nothing more is due."""
         delivery.failed += 1
-        if self._rounds.pause(name, progressed=progressed):
+        if self._rounds.back_off(name, progressed=progressed):
             log.warning(
                 "events cannot be delivered to destination %s and stay queued: %s", name, why
             )
@@ -169,7 +169,7 @@ class EventDelivery:
         found: list[_QueuedEvent] = []
         damaged: list[bytes] = []
         async for page in iter_pages_with_prefix(
-            self._metastore, keys.event_queue_prefix(name), page_keys=ROUND_EVENTS
+            self._metastore, keys.event_queue_prefix(name), page_keys=EVENTS_PER_ROUND
         ):
             events, unreadable = _decode_events(page.kvs)
             found += events
@@ -189,7 +189,7 @@ class EventDelivery:
         if found and found[0].object_name not in rejected:
             # While other events wait, retry rejected ones rarely: their timeouts would take most of
             # the time.
-            due = self._clock.monotonic() - PAUSE_SECONDS[1]
+            due = self._clock.monotonic() - BACKOFF_RANGE_SECONDS[1]
             found = [each for each in found if rejected.get(each.object_name, -math.inf) <= due]
         return found, damaged, page.more
 
@@ -241,7 +241,7 @@ class EventDelivery:
         rejected: list[_QueuedEvent] = []
         failure: str | None = None
         for each in events:
-            order = (self._incarnation << _REVISION_BITS) + each.stored.create_revision
+            order = (self._incarnation << _SEQUENCER_REVISION_BITS) + each.stored.create_revision
             message = encode_event_message(each.event, order)
             try:
                 await self._send(target, each.object_name, message)
@@ -265,9 +265,9 @@ class EventDelivery:
         waiting = await self._metastore.range(Range(events, prefix_end(events), count_only=True))
         delivery.waiting = waiting.count
         # Loop, because more than one batch can accumulate during the longest back-off.
-        while (excess := delivery.waiting - WAITING_MAX) > 0:
+        while (excess := delivery.waiting - QUEUED_EVENTS_MAX) > 0:
             removed = await delete_first_keys(
-                self._metastore, events, min(excess, _DROPPED_AT_ONCE)
+                self._metastore, events, min(excess, _DROP_BATCH_EVENTS)
             )
             if not removed:  # the destination and its queue were deleted concurrently
                 delivery.waiting = 0

@@ -12,10 +12,10 @@ from typing import Any
 from urllib.parse import quote_plus
 
 from gateway.metadata.objects.event_queue import (
-    DELETED,
-    MARKER_CREATED,
+    DELETE_EVENT,
+    MARKER_CREATED_EVENT,
     TEST_EVENT,
-    TRANSITION,
+    TRANSITION_EVENT,
     EventRecord,
     MinioEventDetails,
 )
@@ -27,11 +27,13 @@ from gateway.s3.headers import (
     header_to_text,
 )
 
-_ATTRIBUTE_FAMILIES = ("ObjectTagging", "ObjectAcl")
+_METADATA_ONLY_EVENT_FAMILIES = ("ObjectTagging", "ObjectAcl")
 """Event families that do not change an object's data."""
-_VERSIONS = {
+_EVENT_VERSION_BY_FAMILY = {
     "Replication": "2.2",
-    **dict.fromkeys(("LifecycleExpiration", TRANSITION, *_ATTRIBUTE_FAMILIES), "2.3"),
+    **dict.fromkeys(
+        ("LifecycleExpiration", TRANSITION_EVENT, *_METADATA_ONLY_EVENT_FAMILIES), "2.3"
+    ),
 }
 """The `eventVersion` of each event family that does not use 2.1."""
 _EMPTY_ETAG = hashlib.md5(usedforsecurity=False).hexdigest()
@@ -62,7 +64,7 @@ def encode_event_message(event: EventRecord, order: int) -> bytes:
 
 def _build_event_record(event: EventRecord, order: int) -> dict[str, Any]:
     return {
-        "eventVersion": _VERSIONS.get(event.event.partition(":")[0], "2.1"),
+        "eventVersion": _EVENT_VERSION_BY_FAMILY.get(event.event.partition(":")[0], "2.1"),
         "eventSource": "aws:s3",
         "awsRegion": event.region,
         "eventTime": format_iso8601(event.at_ms),
@@ -109,7 +111,7 @@ def _convert_to_minio_record(
 
 def _event_type_extra_fields(event: EventRecord) -> dict[str, Any]:
     """Return the extra fields of lifecycle transition and replication events."""
-    if event.event == TRANSITION:
+    if event.event == TRANSITION_EVENT:
         moved = {"destinationStorageClass": event.storage_class or "STANDARD"}
         return {"lifecycleEventData": {"transitionEventData": moved}}
     failed = event.replication
@@ -129,11 +131,11 @@ def _build_object_field(event: EventRecord, order: int) -> dict[str, Any]:
     """Return the `object` field. The key is form-encoded, and only writes report a size."""
     fields: dict[str, Any] = {"key": quote_plus(event.key, safe="/*")}
     family, _, kind = event.event.partition(":")
-    if family in _ATTRIBUTE_FAMILIES:
+    if family in _METADATA_ONLY_EVENT_FAMILIES:
         fields["eTag"] = event.etag
-    elif kind == MARKER_CREATED:
+    elif kind == MARKER_CREATED_EVENT:
         fields["eTag"] = _EMPTY_ETAG
-    elif kind != DELETED:
+    elif kind != DELETE_EVENT:
         fields |= {"size": event.size_bytes, "eTag": event.etag}
     if event.version:
         fields["versionId"] = event.version

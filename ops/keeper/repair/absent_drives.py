@@ -22,13 +22,13 @@ from placement.runtime.clock import Clock
 from storage_node.interface import LOST
 
 GRACE_SECONDS = 600.0
-SETTLING_FRACTION = 0.1
+SETTLING_TO_GRACE_RATIO = 0.1
 """The settling time, as a fraction of the grace period.
 
 A drive that was marked out must be online this long before it is used again. After a larger outage,
 the last drives also get this long to return, because machines do not all start equally fast.
 """
-STEP_SECONDS_MAX = 5.0
+OBSERVATION_GAP_SECONDS_MAX = 5.0
 """The longest gap between two observations that counts in full toward a drive's offline time."""
 _LOST_CONDITIONS = frozenset(condition.value for condition in LOST)
 
@@ -48,7 +48,9 @@ class DriveStateTimer:
 
     def observe(self, now: float, drives: Iterable[DriveId]) -> None:
         """Record that exactly these drives are in the tracked state at the monotonic time `now`."""
-        step = 0.0 if self._seen_at is None else min(now - self._seen_at, STEP_SECONDS_MAX)
+        step = (
+            0.0 if self._seen_at is None else min(now - self._seen_at, OBSERVATION_GAP_SECONDS_MAX)
+        )
         self._seen_at = now
         self._seconds = {drive: self._seconds.get(drive, -step) + step for drive in drives}
 
@@ -77,7 +79,7 @@ class OfflineDriveMonitor:
         self._view = view
         self._clock = clock
         self._grace_seconds = grace_seconds
-        self._settled_seconds = grace_seconds * SETTLING_FRACTION
+        self._settled_seconds = grace_seconds * SETTLING_TO_GRACE_RATIO
         self._held_back_at = float("-inf")
         self._absences = DriveStateTimer()
         self._returns = DriveStateTimer()

@@ -97,7 +97,7 @@ class BlobRepairs:
             raise
 
     @asynccontextmanager
-    async def exclusive(self, blob: BlobId) -> AsyncIterator[None]:
+    async def lock_blob(self, blob: BlobId) -> AsyncIterator[None]:
         """Lock a blob against this keeper's other repair tasks.
 
         Two tasks could otherwise each verify a different copy of a shard and delete the other.
@@ -110,7 +110,7 @@ class BlobRepairs:
         finally:
             self._in_repair.pop(blob).set()
 
-    async def identify(
+    async def identify_used_blob(
         self,
         nodes: Mapping[str, NodeInterface],
         blob: BlobId,
@@ -119,7 +119,7 @@ class BlobRepairs:
     ) -> ShardEnvelope | None:
         """Return the envelope of a blob that was found on the drives, or None if it is unused."""
         envelope = await _read_agreed_envelope(nodes, blob, shards, priority)
-        usage = BlobUsage.ORPHAN if envelope is None else await self._usage(envelope)
+        usage = BlobUsage.ORPHAN if envelope is None else await self._look_up_usage(envelope)
         if usage is BlobUsage.ORPHAN:  # the shards that were read may name the wrong owner
             return await self.find_used_envelope(nodes, blob)
         return envelope if usage is BlobUsage.USED else None
@@ -131,12 +131,12 @@ class BlobRepairs:
         for group in (await read_blob_envelopes(nodes, blob)).by_owner:
             envelope = group[0].envelope
             if group[0].belongs_to(blob_ref_from_envelope(envelope)) and (
-                await self._usage(envelope) is BlobUsage.USED
+                await self._look_up_usage(envelope) is BlobUsage.USED
             ):
                 return envelope
         return None
 
-    async def _usage(self, envelope: ShardEnvelope) -> BlobUsage:
+    async def _look_up_usage(self, envelope: ShardEnvelope) -> BlobUsage:
         return await look_up_blob_usage(self._metastore, envelope, now_ms=self._clock.now_ms())
 
 

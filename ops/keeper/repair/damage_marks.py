@@ -19,7 +19,7 @@ MARKS_PER_PAGE = 1000
 async def has_marks(metastore: Metastore, ignored_slots: Collection[bytes]) -> bool:
     """Return whether any write has skipped a drive, other than the drives in `ignored_slots`."""
     if not ignored_slots:
-        return await has_keys(metastore, keys.DAMAGE)
+        return await has_keys(metastore, keys.DAMAGE_MARKS)
     async for marks in _pages(metastore, ignored_slots, MARKS_PER_PAGE):
         if marks:
             return True
@@ -50,6 +50,6 @@ async def _pages(
     metastore: Metastore, ignored_slots: Collection[bytes], page_keys: int
 ) -> AsyncIterator[list[KeyValue]]:
     async for page in iter_pages_with_prefix(
-        metastore, keys.DAMAGE, page_keys=page_keys, keys_only=True
+        metastore, keys.DAMAGE_MARKS, page_keys=page_keys, keys_only=True
     ):
         yield [kv for kv in page.kvs if keys.slot_of_damage_mark(kv.key) not in ignored_slots]

@@ -39,18 +39,18 @@ from placement.metastore.writes import write_if_unchanged
 from storage_node.formats.shard import ShardEnvelope, decode_envelope
 from storage_node.interface import NodeInterface, ShardInfo
 
-REPAIRED_AT_ONCE = 100
+REPAIRS_PER_SCAN_MAX = 100
 """The most records repaired after one shard scan. The rest wait for the next scan."""
-NAMED_MAX = 10
+KEYS_SHOWN_MAX = 10
 PAGE_RECORDS = 500
 ID_SIZE_BYTES = 16
-SEARCHED_SIZE_BYTES = 2048
+BLOB_ID_SEARCH_BYTES = 2048
 """A record's blob id is within this many bytes of its start."""
-_KINDS: Mapping[bytes, type[Record]] = {
+_RECORD_TYPE_BY_PREFIX: Mapping[bytes, type[Record]] = {
     keys.OBJECTS: ObjectRecord,
-    keys.MARKERS: ObjectRecord,
+    keys.DELETE_MARKERS: ObjectRecord,
     keys.VERSIONS: ObjectRecord,
-    **dict.fromkeys(keys.RETAINED, ObjectRecord),
+    **dict.fromkeys(keys.HISTORY_RECORD_PREFIXES, ObjectRecord),
     keys.PARTS: PartRecord,
     keys.UPLOADS: UploadRecord,
     keys.SNAPSHOT_PARTS[:2]: SnapshotPart,
@@ -60,7 +60,7 @@ _KINDS: Mapping[bytes, type[Record]] = {
     keys.ACCESS_KEYS: AccessKeyRecord,
     keys.KMS_KEYS: KmsKeyRecord,
 }
-_UNSCANNED_FAMILIES = (
+_UNSCANNED_KEY_PREFIXES = (
     keys.BUCKETS,
     keys.OWNED_BUCKETS,
     keys.ACCOUNTS,
@@ -91,11 +91,11 @@ class DamagedRecordRepair(msgspec.Struct):
         """Reset the collected records at the start of a shard scan."""
         self._found, self._found_count = [], 0
 
-    def note(self, kv: KeyValue) -> None:
+    def add_damaged_record(self, kv: KeyValue) -> None:
         if any(kv.key == known.key for known in self._found):
             return  # found twice: by its key and through its reference
         self._found_count += 1
-        if len(self._found) < REPAIRED_AT_ONCE:
+        if len(self._found) < REPAIRS_PER_SCAN_MAX:
             self._found.append(kv)
 
     async def repair(self) -> bool:
@@ -103,10 +103,10 @@ class DamagedRecordRepair(msgspec.Struct):
 
         Return True if any record was repaired, in which case its blobs have yet to be scanned.
         """
-        for family in _UNSCANNED_FAMILIES:
+        for family in _UNSCANNED_KEY_PREFIXES:
             async for kv in iter_keys_with_prefix(self.metastore, family, page_keys=PAGE_RECORDS):
                 if _try_decode(kv.key, kv.value) is None:
-                    self.note(kv)
+                    self.add_damaged_record(kv)
         found, left = self._found, []
         # Repair the records of snapshot parts first, because the other records are read from those
         # parts.
@@ -129,7 +129,7 @@ class DamagedRecordRepair(msgspec.Struct):
         repaired = len(found) - len(left)
         self.repaired += repaired
         self.count = self._found_count - repaired
-        self.left = tuple(left[:NAMED_MAX])
+        self.left = tuple(left[:KEYS_SHOWN_MAX])
         return repaired > 0
 
     def status(self) -> DamagedRecordsStatus:
@@ -138,20 +138,22 @@ class DamagedRecordRepair(msgspec.Struct):
     async def _repair_record(self, kv: KeyValue, from_snapshot: bytes | None) -> bool:
         owner_key, value = b"", from_snapshot
         # A retained record may have been modified before it got its key.
-        if value is None or (kv.version == 1 and not kv.key.startswith(keys.RETAINED)):
+        if value is None or (
+            kv.version == 1 and not kv.key.startswith(keys.HISTORY_RECORD_PREFIXES)
+        ):
             envelope = await self._read_from_shards(kv)
             if envelope is not None:
                 owner_key, value = envelope.owner_key, envelope.record
         if value is None:
             return False
-        record = decode(_KINDS[kv.key[:2]], value)
+        record = decode(_RECORD_TYPE_BY_PREFIX[kv.key[:2]], value)
         if kv.key.startswith(keys.VERSIONS) and isinstance(record, ObjectRecord):
             record = await self._with_id_for_version_key(kv.key, record)
         writes: list[Operation] = []
         if owner_key and isinstance(record, ObjectRecord) and owner_key != kv.key:
             # The object was moved or copied since, so it uses the group through a reference.
             record = msgspec.structs.replace(record, group_owner=owner_key)
-            writes.append(Put(keys.reference(record.group, kv.key), b""))
+            writes.append(Put(keys.group_reference_key(record.group, kv.key), b""))
         return await write_if_unchanged(self.metastore, kv, *writes, Put(kv.key, encode(record)))
 
     async def _with_id_for_version_key(self, key: bytes, record: ObjectRecord) -> ObjectRecord:
@@ -174,7 +176,7 @@ class DamagedRecordRepair(msgspec.Struct):
             if part := try_decode(SnapshotPart, kv):
                 parts.append(part)
             else:
-                self.note(kv)
+                self.add_damaged_record(kv)
         return await find_in_snapshots(
             wanted, parts, lambda part: self.objects.read_bytes(part.data), _is_copy_of
         )
@@ -185,7 +187,7 @@ class DamagedRecordRepair(msgspec.Struct):
         Any 16 bytes of the damaged value may be the blob id, so all of them are looked up on the
         nodes.
         """
-        head = kv.value[:SEARCHED_SIZE_BYTES]
+        head = kv.value[:BLOB_ID_SEARCH_BYTES]
         windows = [
             BlobId(head[at : at + ID_SIZE_BYTES]) for at in range(len(head) - ID_SIZE_BYTES + 1)
         ]
@@ -254,7 +256,7 @@ def _is_owner(owner_key: bytes, key: bytes) -> bool:
 
 
 def _try_decode(key: bytes, value: bytes) -> Record | None:
-    kind = _KINDS.get(key[:2])
+    kind = _RECORD_TYPE_BY_PREFIX.get(key[:2])
     try:
         return None if kind is None else decode(kind, value)
     except RecordError:
@@ -288,8 +290,12 @@ def _is_copy_of(damaged: KeyValue, value: bytes) -> bool:
 
 
 def format_record_key(key: bytes) -> str:
-    if key.startswith((keys.OBJECTS, keys.MARKERS, keys.VERSIONS, *keys.RETAINED)):
+    if key.startswith(
+        (keys.OBJECTS, keys.DELETE_MARKERS, keys.VERSIONS, *keys.HISTORY_RECORD_PREFIXES)
+    ):
         plain = keys.s3_key_of_record_key(keys.current_key_of_version(key)).decode(errors="replace")
-        place = "the history of bucket" if key.startswith(keys.RETAINED) else "bucket"
+        place = (
+            "the history of bucket" if key.startswith(keys.HISTORY_RECORD_PREFIXES) else "bucket"
+        )
         return f"{plain} in {place} {key[2:10].hex()}"
-    return key.decode(errors="replace") if key.startswith(_UNSCANNED_FAMILIES) else repr(key)
+    return key.decode(errors="replace") if key.startswith(_UNSCANNED_KEY_PREFIXES) else repr(key)

@@ -16,7 +16,7 @@ from storage_node.interface import LOST, NodeInterface
 NAME = "sightings"
 KEY = PROGRESS + NAME.encode()
 EVERY_SECONDS = 5.0
-WRITE_SECONDS = 600.0
+WRITE_INTERVAL_SECONDS = 600.0
 """How often the record is written while the set of online drives does not change."""
 
 
@@ -67,7 +67,7 @@ class LastSeenRecorder:
         self._display_name = named
         self._last: LastSeenDrives | None = None
         self._online: frozenset[str] = frozenset()
-        self._written_at = -WRITE_SECONDS
+        self._written_at = -WRITE_INTERVAL_SECONDS
 
     async def known(self) -> LastSeenDrives:
         """Return the last-seen states, including unsaved ones. Raises MetastoreUnavailable."""
@@ -101,7 +101,7 @@ class LastSeenRecorder:
         """Poll the drives. Save the result periodically, and when the online drives change."""
         online = await self._poll_drives()
         now = self._clock.monotonic()
-        if online == self._online and now - self._written_at < WRITE_SECONDS:
+        if online == self._online and now - self._written_at < WRITE_INTERVAL_SECONDS:
             return
         await self._membership.txn(Txn((), (Put(KEY, msgspec.json.encode(self._last)),)))
         self._online, self._written_at = online, now

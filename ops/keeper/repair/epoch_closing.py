@@ -36,8 +36,8 @@ _UNWRITABLE_CONDITIONS = frozenset(
     (DriveCondition.FULL.value, DriveCondition.FAILED.value, DriveCondition.MISSING.value)
 )
 """Drives in these conditions cannot receive shards, so a map change can finish without them."""
-_OFFLINE = "away"
-_UNSEARCHABLE = frozenset((DriveCondition.RECOVERING.value, _OFFLINE))
+_OFFLINE_CONDITION = "away"
+_UNSEARCHABLE_CONDITIONS = frozenset((DriveCondition.RECOVERING.value, _OFFLINE_CONDITION))
 """Drive conditions in which lookups miss shards. A scan may end before the keeper sees them."""
 
 ReadDriveConditions = Callable[[], Awaitable[Mapping[DriveId, str]]]
@@ -64,7 +64,7 @@ def local_drive_conditions_reader(node: NodeInterface) -> ReadDriveConditions:
 
     async def read() -> dict[DriveId, str]:
         return {
-            report.drive: _OFFLINE if report.condition in LOST else report.condition.value
+            report.drive: _OFFLINE_CONDITION if report.condition in LOST else report.condition.value
             for report in await node.reports()
         }
 
@@ -84,7 +84,10 @@ def incompletely_scanned_drives(
         for drive in cluster.drives
         if drive.state is not DriveState.OUT
         and conditions.get(drive.drive_id) not in _UNWRITABLE_CONDITIONS
-        and (drive.drive_id not in covered or conditions.get(drive.drive_id) in _UNSEARCHABLE)
+        and (
+            drive.drive_id not in covered
+            or conditions.get(drive.drive_id) in _UNSEARCHABLE_CONDITIONS
+        )
     )
 
 

@@ -20,7 +20,7 @@ from storage_node.interface import NodeInterface, ShardId
 
 DAMAGED_PER_ROUND = 64
 """The most quarantined shards of one node that a keeper repairs in one round."""
-LISTED_MAX = 4096
+LISTED_SHARDS_MAX = 4096
 """The most quarantined shards that a node lists."""
 UNREPAIRABLE_MAX = 1 << 16
 POLL_SECONDS_PER_KEEPER = 0.15
@@ -87,7 +87,9 @@ class QuarantineRepair:
             nodes = await term.fence()
             async with asyncio.TaskGroup() as group:
                 for entry in chosen:
-                    await self._repairs.start(group, 0, partial(self._attempt, term, nodes, entry))
+                    await self._repairs.start(
+                        group, 0, partial(self._try_repair, term, nodes, entry)
+                    )
         self.unrepairable &= {shard.blob for _, shard in self._failed}
         is_busy = not (self._failed | self._held).issuperset(chosen)
         if not is_busy:
@@ -99,7 +101,7 @@ class QuarantineRepair:
     async def _list_entries(self, term: RangeTerm) -> list[list[_Entry]]:
         """Return each node's quarantined shards in this keeper's ranges."""
         named = sorted(self._nodes.items())
-        responses = await gather_all([node.damaged(LISTED_MAX) for _, node in named])
+        responses = await gather_all([node.damaged(LISTED_SHARDS_MAX) for _, node in named])
         return [
             [
                 (ShardLocation(name, drive), shard)
@@ -109,12 +111,12 @@ class QuarantineRepair:
             for (name, _), response in zip(named, responses, strict=True)
         ]
 
-    async def _attempt(
+    async def _try_repair(
         self, term: RangeTerm, nodes: Mapping[str, NodeInterface], entry: _Entry
     ) -> None:
         location, shard = entry
         try:
-            async with self._repairs.exclusive(shard.blob):
+            async with self._repairs.lock_blob(shard.blob):
                 if location.node in nodes:
                     await self._repair(term, nodes, location, shard)
         except DeletionHeld:

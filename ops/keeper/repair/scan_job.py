@@ -59,8 +59,8 @@ from placement.metastore.interface import Compare, Metastore
 from placement.runtime.clock import Clock
 from storage_node.interface import NodeInterface
 
-STEP_SECONDS = 1.0
-SAVE_SECONDS = 20.0
+STEP_TIME_LIMIT_SECONDS = 1.0
+SAVE_INTERVAL_SECONDS = 20.0
 REQUEST_POLL_SECONDS_MIN = 0.02
 REQUEST_POLL_SECONDS_MAX = 0.5
 RETRY_SECONDS = 20.0
@@ -70,10 +70,10 @@ RETRY_FACTOR = 10.0
 A scan is incomplete if, for example, a node did not respond or a drive was full.
 """
 NODE_RETRY_SECONDS = 1.0
-NODE_SECONDS_MAX = 20.0
+NODE_WAIT_SECONDS_MAX = 20.0
 """How long a registered node may fail to respond before that is reported as a failure of the job."""
-OWN_REBUILDS_MAX = 16
-"""Once a drive lacks this many shards, the shard scan has all keepers rebuild them instead."""
+REBUILDS_BEFORE_DELEGATING = 16
+"""The number of missing shards per drive at which the scan hands their rebuild to all keepers."""
 
 log = logging.getLogger("ostraka.keeper.repair")
 
@@ -109,7 +109,7 @@ class ScanProgress(msgspec.Struct):
     """The number of blobs in the last complete scan."""
 
     @property
-    def unwalked(self) -> int | None:
+    def blobs_left_to_scan(self) -> int | None:
         """The number of blobs that the scan has yet to examine, or None if unknown."""
         if not self.due:
             return 0
@@ -219,7 +219,7 @@ class ShardScan:
 
     async def has_damage_marks(self) -> bool:
         """Return whether a write since the last scan skipped a drive that is not expected back."""
-        return await damage_marks.has_marks(self._metastore, _awaited_slots(self._view()))
+        return await damage_marks.has_marks(self._metastore, _awaited_drive_slots(self._view()))
 
     async def work(self) -> bool:
         """Run one step of a scan if one is due, and return whether there was anything to do."""
@@ -239,7 +239,7 @@ class ShardScan:
             scan = await self._begin(view)
             self._scan = scan if restarts == self._restarts else None
         elif scan.waiting_since is None:
-            await self._walk(scan)
+            await self._scan_next_records(scan)
         else:
             await self._wait_for_range_leaders(scan, scan.waiting_since)
         if scan is self._scan and self._clock.monotonic() >= scan.save_at:
@@ -260,7 +260,7 @@ class ShardScan:
             or self.redundancy.damaged > self.damaged_records.count
             or (self._needs_retry and self._clock.monotonic() >= self._retry_at)
             or await damage_marks.has_marks(
-                self._metastore, _awaited_slots(view) | self._unwritable_slots(view)
+                self._metastore, _awaited_drive_slots(view) | self._unwritable_slots(view)
             )
         )
 
@@ -287,15 +287,19 @@ class ShardScan:
     async def _begin(self, view: PlacementView) -> _RunningScan:
         """Ask all keepers to finish their repairs, and return a new or resumed shard scan."""
         now, moved = self._clock.monotonic(), (await self._read_totals()).moved
-        scan = _RunningScan(now + SAVE_SECONDS, moved, _drive_states(view), waiting_since=now)
+        scan = _RunningScan(
+            now + SAVE_INTERVAL_SECONDS, moved, _drive_states(view), waiting_since=now
+        )
         self.progress.examined, self.progress.expected = 0, self.progress.known or None
         self.damaged_records.begin()
         saved = await load_scan(self._metastore) if self._may_resume else None
         self._is_saved |= saved is not None
         if saved is not None and self._resume(scan, saved, view):
-            await self._request(scan, RangeRequest())
+            await self._request_range_repairs(scan, RangeRequest())
         else:
-            partitions, slots = await damage_marks.read_marks(self._metastore, _awaited_slots(view))
+            partitions, slots = await damage_marks.read_marks(
+                self._metastore, _awaited_drive_slots(view)
+            )
             # A drive that returns or drains may hold surplus shards of any partition.
             everything = bool(
                 view.live - self.progress.covered
@@ -307,7 +311,7 @@ class ShardScan:
                 partitions=() if everything else tuple(sorted(partitions)),
                 slots=tuple(sorted(slots)),
             )
-            await self._request(scan, request)
+            await self._request_range_repairs(scan, request)
         self._may_resume = False
         return scan
 
@@ -336,11 +340,11 @@ class ShardScan:
         )
         self._is_saved = True
         await save_scan(self._metastore, saved, self._led())
-        scan.save_at = self._clock.monotonic() + SAVE_SECONDS
+        scan.save_at = self._clock.monotonic() + SAVE_INTERVAL_SECONDS
 
     # -- Working with the range leaders --
 
-    async def _request(self, scan: _RunningScan, request: RangeRequest) -> None:
+    async def _request_range_repairs(self, scan: _RunningScan, request: RangeRequest) -> None:
         view = self._view()
         layout = RangeLayout(view.placement.map.partition_count)
         await post_requests(self._metastore, layout, request)
@@ -368,11 +372,15 @@ class ShardScan:
                 )
         slots = missing.keys() - scan.requested_slots
         misplaced = [blob.ref for blob in blobs if needs_moves(view, blob)]
-        if any(missing[slot] >= OWN_REBUILDS_MAX for slot in slots):
-            await self._request(scan, RangeRequest(everything=True, slots=tuple(sorted(slots))))
+        if any(missing[slot] >= REBUILDS_BEFORE_DELEGATING for slot in slots):
+            await self._request_range_repairs(
+                scan, RangeRequest(everything=True, slots=tuple(sorted(slots)))
+            )
             scan.requested_slots |= slots
         elif misplaced and not scan.is_page_handed_over:
-            await self._request(scan, RangeRequest(blobs=tuple(misplaced[:PAGE_BLOBS])))
+            await self._request_range_repairs(
+                scan, RangeRequest(blobs=tuple(misplaced[:PAGE_BLOBS]))
+            )
             scan.is_page_handed_over = True
         else:
             scan.missing_by_slot, scan.is_page_handed_over = missing, False
@@ -380,10 +388,10 @@ class ShardScan:
 
     # -- Reading the records --
 
-    async def _walk(self, scan: _RunningScan) -> None:
+    async def _scan_next_records(self, scan: _RunningScan) -> None:
         """Examine the next records, and finish the scan after the last one."""
         if _drive_states(self._view()) != scan.view:
-            await self._request(scan, RangeRequest())
+            await self._request_range_repairs(scan, RangeRequest())
             return
         began = self._clock.monotonic()
         if scan.findings is None:
@@ -391,14 +399,16 @@ class ShardScan:
             scan.findings, scan.began = ScanFindings.starting_from(self._view()), began
             scan.node_runs = self._node_runs().by_node
         try:
-            is_complete = await self._examine_pages(scan, scan.findings, began + STEP_SECONDS)
+            is_complete = await self._examine_pages(
+                scan, scan.findings, began + STEP_TIME_LIMIT_SECONDS
+            )
             scan.unreachable_since = None
         except PeerUnavailable as error:
             # The scan continues from the same page. Starting over could starve the last blobs.
             if scan.unreachable_since is None:
                 scan.unreachable_since = began
                 log.info("the shard scan is waiting for a node: %s", error)
-            if self._clock.monotonic() - scan.unreachable_since >= NODE_SECONDS_MAX:
+            if self._clock.monotonic() - scan.unreachable_since >= NODE_WAIT_SECONDS_MAX:
                 raise
             await self._clock.sleep(NODE_RETRY_SECONDS)
             return
@@ -407,7 +417,7 @@ class ShardScan:
             await self._finish(scan, scan.findings)
 
     async def _delete_damage_marks(self) -> None:
-        await damage_marks.delete_marks(self._metastore, _awaited_slots(self._view()))
+        await damage_marks.delete_marks(self._metastore, _awaited_drive_slots(self._view()))
 
     async def _examine_pages(
         self, scan: _RunningScan, findings: ScanFindings, until: float
@@ -445,7 +455,7 @@ class ShardScan:
         for manifest, error in page.unlisted:
             log.info("part table %s cannot be read: %s", manifest.blob.hex(), error)
         for kv in page.damaged:
-            self.damaged_records.note(kv)
+            self.damaged_records.add_damaged_record(kv)
         findings.unlisted += len(page.unlisted)
         findings.damaged_records += len(page.damaged)
         findings.position = page.next
@@ -461,7 +471,7 @@ class ShardScan:
         blobs: Sequence[LocatedBlob],
     ) -> None:
         async def rebuild(blob: LocatedBlob) -> None:
-            async with self._repairs.exclusive(BlobId(blob.ref.blob)):
+            async with self._repairs.lock_blob(BlobId(blob.ref.blob)):
                 await BlobRepair(self._repairs, nodes, view, blob).rebuild_missing()
             order = drive_order(view, blob)
             findings.needs_retry |= any(
@@ -485,7 +495,7 @@ class ShardScan:
         if scan is not self._scan:
             return
         self._scan = None
-        self.redundancy.take(scan.counter, scan.began)
+        self.redundancy.store_scan_result(scan.counter, scan.began)
         now, progress, live = self._view(), self.progress, frozenset(findings.live)
         # A drive that was offline during the scan, however briefly, may hold missing shards: scan
         # again.
@@ -509,7 +519,7 @@ class ShardScan:
         self._retry_at = self._clock.monotonic() + pause
 
 
-def _awaited_slots(view: PlacementView) -> frozenset[bytes]:
+def _awaited_drive_slots(view: PlacementView) -> frozenset[bytes]:
     """Return the encoded map slots of the offline drives that are expected to come back."""
     return encode_slots(view, view.awaited)
 

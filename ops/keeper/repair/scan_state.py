@@ -13,7 +13,7 @@ from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
 from placement.metastore.interface import Compare, DeleteRange, Metastore, Operation, Put, Txn
 
-_KEY = keys.REPAIR + b"scan"
+_SAVED_SCAN_KEY = keys.REPAIR + b"scan"
 log = logging.getLogger("ostraka.keeper.repair")
 
 
@@ -72,7 +72,7 @@ class SavedScan(Record, frozen=True, kw_only=True):
 
 
 async def load_scan(metastore: Metastore) -> SavedScan | None:
-    (found,) = await metastore.get_many([_KEY])
+    (found,) = await metastore.get_many([_SAVED_SCAN_KEY])
     if found is None:
         return None
     try:
@@ -84,6 +84,8 @@ async def load_scan(metastore: Metastore) -> SavedScan | None:
 
 async def save_scan(metastore: Metastore, scan: SavedScan | None, led: Sequence[Compare]) -> None:
     """Save a scan, or delete the saved one, unless another keeper has become the leader."""
-    write: Operation = DeleteRange(_KEY) if scan is None else Put(_KEY, encode(scan))
+    write: Operation = (
+        DeleteRange(_SAVED_SCAN_KEY) if scan is None else Put(_SAVED_SCAN_KEY, encode(scan))
+    )
     if not (await metastore.txn(Txn(tuple(led), (write,)))).succeeded:
         raise MetastoreUnavailable("another keeper has taken over the shard scan")

@@ -48,18 +48,18 @@ from placement.runtime.clock import Clock, Randomness
 from placement.schemes import Scheme
 
 LEASE_SECONDS = 600
-RENEW_SECONDS = 60.0
+LEASE_RENEW_INTERVAL_SECONDS = 60.0
 """How often the lease is renewed during a copy. The time that is left suffices for the largest
 blob.
 """
 
-MARKS_COMPARED_MAX = 64
+DAMAGE_MARK_COMPARES_MAX = 64
 """The most damage marks that a transaction checks one by one. Beyond that, it checks one per
 drive.
 """
 
 
-class _GroupCopy(msgspec.Struct):
+class _ReencodedCopy(msgspec.Struct):
     """The new copy of an object being re-encoded: the blobs written so far, and their lease."""
 
     group: GroupId
@@ -134,7 +134,7 @@ class ObjectReencoder:
         others: Sequence[Operation] = (),
     ) -> bool:
         """Replace an object's record like `swap`, but always re-encode its data."""
-        copy = _GroupCopy(GroupId(self._randomness.token(16)), self.scheme_of(wanted))
+        copy = _ReencodedCopy(GroupId(self._randomness.token(16)), self.scheme_of(wanted))
         try:
             renewed = await self._copy_blobs(copy, found, wanted)
         except BaseException:
@@ -144,7 +144,7 @@ class ObjectReencoder:
             await self._discard(copy)
             return False  # drives went offline during the copy
         now_ms = self._clock.now_ms()
-        reference = keys.reference(copy.group, found.record_key)
+        reference = keys.group_reference_key(copy.group, found.record_key)
         txn = Txn(
             compares=(
                 *compares,
@@ -172,7 +172,7 @@ class ObjectReencoder:
             await self._revoke_reference_lease(copy)
         return done
 
-    def _preconditions(self, copy: _GroupCopy, found: ObjectEntry) -> Sequence[Compare]:
+    def _preconditions(self, copy: _ReencodedCopy, found: ObjectEntry) -> Sequence[Compare]:
         """Return the compares that keep a re-encoded copy from being committed after it was
         collected.
 
@@ -182,7 +182,7 @@ class ObjectReencoder:
         preconditions = _limit_compares(compare for one in copy.stored for compare in one.compares)
         if not copy.lease:
             return tuple(preconditions)
-        reference = exists(keys.reference(copy.group, found.record_key))
+        reference = exists(keys.group_reference_key(copy.group, found.record_key))
         return (reference, *(c for c in preconditions if not is_window_compare(c)))
 
     async def _run_transaction(self, txn: Txn, wanted: ObjectRecord) -> bool:
@@ -206,7 +206,7 @@ class ObjectReencoder:
         return already_has_scheme(kept, record.scheme, blobs, self._objects.schemes)
 
     async def _copy_blobs(
-        self, copy: _GroupCopy, found: ObjectEntry, wanted: ObjectRecord
+        self, copy: _ReencodedCopy, found: ObjectEntry, wanted: ObjectRecord
     ) -> ObjectRecord:
         """Copy the object's blobs into the new group, and return the new record.
 
@@ -238,7 +238,7 @@ class ObjectReencoder:
             copy, staged, record_key, lambda ref: replace(renewed, manifest=ref)
         )
 
-    async def _stage_copy(self, copy: _GroupCopy, ref: BlobRef) -> StagedWrite:
+    async def _stage_copy(self, copy: _ReencodedCopy, ref: BlobRef) -> StagedWrite:
         """Read a blob and stage its bytes in the new group."""
         group, scheme = copy.group, copy.scheme
         if not ref.size_bytes:
@@ -250,7 +250,7 @@ class ObjectReencoder:
 
     async def _commit(
         self,
-        copy: _GroupCopy,
+        copy: _ReencodedCopy,
         staged: StagedWrite,
         record_key: bytes,
         build: Callable[[BlobRef], ObjectRecord],
@@ -260,30 +260,30 @@ class ObjectReencoder:
         copy.stored.append(await self._objects.commit(staged, record_key, encode(record)))
         return record
 
-    async def _create_leased_reference(self, copy: _GroupCopy, record_key: bytes) -> None:
+    async def _create_leased_reference(self, copy: _ReencodedCopy, record_key: bytes) -> None:
         copy.lease = await self._metastore.lease_grant(LEASE_SECONDS)
         copy.renewed_at = self._clock.monotonic()
-        reference = keys.reference(copy.group, record_key)
+        reference = keys.group_reference_key(copy.group, record_key)
         await self._metastore.txn(Txn((), (Put(reference, b"", copy.lease),)))
 
-    async def _keep_alive(self, copy: _GroupCopy) -> None:
+    async def _keep_alive(self, copy: _ReencodedCopy) -> None:
         """Renew the lease that protects the new blobs from the sweep, if that is due.
 
         An expired lease is ignored here: the transaction that replaces the record then fails.
         """
         now = self._clock.monotonic()
-        if copy.lease and now - copy.renewed_at >= RENEW_SECONDS:
+        if copy.lease and now - copy.renewed_at >= LEASE_RENEW_INTERVAL_SECONDS:
             with contextlib.suppress(LeaseNotFound):
                 await self._metastore.lease_keep_alive(copy.lease)
             copy.renewed_at = now
 
-    async def _revoke_reference_lease(self, copy: _GroupCopy) -> None:
+    async def _revoke_reference_lease(self, copy: _ReencodedCopy) -> None:
         """Revoke the lease that protects the new blobs from the sweep. On failure, it expires."""
         if copy.lease:
             with contextlib.suppress(LeaseNotFound, MetastoreUnavailable):
                 await self._metastore.lease_revoke(copy.lease)
 
-    async def _discard(self, copy: _GroupCopy) -> None:
+    async def _discard(self, copy: _ReencodedCopy) -> None:
         for one in copy.staged:
             await self._objects.discard(one)
         await self._revoke_reference_lease(copy)
@@ -302,7 +302,7 @@ def _limit_compares(compares: Iterable[Compare]) -> list[Compare]:
     """
     each = list(dict.fromkeys(compares))
     marks = {compare: keys.slot_of_damage_mark(compare.key) for compare in each}
-    if sum(map(bool, marks.values())) <= MARKS_COMPARED_MAX:
+    if sum(map(bool, marks.values())) <= DAMAGE_MARK_COMPARES_MAX:
         return each
     kept: dict[Compare | bytes, Compare] = {}
     for compare, slot in marks.items():

@@ -36,7 +36,7 @@ PAGE_BLOBS = 2000
 """The most parts in one page of objects. This bounds memory: a part's locations take 2 KB, and an
 object has up to 10,000 parts.
 """
-_PART_SIZE_BYTES = 32
+_PART_ENTRY_BYTES_MIN = 32
 """The minimum size of an entry in a part table."""
 BLOBS_PER_CALL = 128
 """The number of blobs per request to a node. It is small, so that client requests are not
@@ -45,7 +45,7 @@ delayed.
 BLOBS_PER_NODE = 64
 LOOKUPS_PER_CALL = 256
 """The number of lookups of one blob on one drive per request to a node."""
-_SHARING = (keys.OBJECTS, *keys.RETAINED)
+_BLOB_SHARING_PREFIXES = (keys.OBJECTS, *keys.HISTORY_RECORD_PREFIXES)
 
 
 class ShardLocation(msgspec.Struct, frozen=True):
@@ -254,7 +254,7 @@ def _part_count(kv: KeyValue) -> int:
         return 0
     if record.manifest is None:
         return len(record.parts)
-    return record.manifest.size_bytes // _PART_SIZE_BYTES
+    return record.manifest.size_bytes // _PART_ENTRY_BYTES_MIN
 
 
 async def _objects_sharing_blobs(metastore: Metastore, start: bytes) -> _RecordPages:
@@ -263,9 +263,13 @@ async def _objects_sharing_blobs(metastore: Metastore, start: bytes) -> _RecordP
     This finds an object that was copied or renamed to a key that the scan had already passed, and
     whose source was deleted. It also finds one that moved into its bucket's history in between.
     """
-    async for kvs, end in _pages_with_prefix(metastore, keys.REFERENCES, PAGE_REFERENCES, start):
+    async for kvs, end in _pages_with_prefix(
+        metastore, keys.BLOB_GROUP_REFERENCES, PAGE_REFERENCES, start
+    ):
         named = [(kv.key, keys.record_key_of_reference(kv.key)) for kv in kvs]
-        left = [(reference, key) for reference, key in named if key.startswith(_SHARING)]
+        left = [
+            (reference, key) for reference, key in named if key.startswith(_BLOB_SHARING_PREFIXES)
+        ]
         while True:
             records = await metastore.get_many([key for _, key in left]) if left else ()
             found = [(pair, kv) for pair, kv in zip(left, records, strict=True) if kv is not None]

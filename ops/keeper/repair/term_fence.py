@@ -9,7 +9,7 @@ from gateway.metadata import keys
 from placement.membership.leadership import leader_key
 from placement.metastore.interface import Compare, Metastore, Put, Txn, key_unchanged_condition
 
-KEY = keys.REPAIR + b"leader"
+LEADER_TERM_KEY = keys.REPAIR + b"leader"
 
 
 class TermFence:
@@ -34,28 +34,30 @@ class TermFence:
         """
         value = f"{term} {self._owner}".encode()
         while True:
-            (stored,) = await self._metastore.get_many([KEY])
+            (stored,) = await self._metastore.get_many([LEADER_TERM_KEY])
             if stored is not None and stored.value == value:
                 self._term, self._revision = term, stored.mod_revision
                 return True
             (leader,) = await self._membership.get_many([self._leader_key])
             if leader is None or leader.mod_revision != term:
                 return False
-            unchanged = key_unchanged_condition(KEY, stored.mod_revision if stored else 0)
-            await self._metastore.txn(Txn((unchanged,), (Put(KEY, value),)))
+            unchanged = key_unchanged_condition(
+                LEADER_TERM_KEY, stored.mod_revision if stored else 0
+            )
+            await self._metastore.txn(Txn((unchanged,), (Put(LEADER_TERM_KEY, value),)))
 
     async def is_intact(self) -> bool:
         """Return whether this keeper's term is still stored. A rebuild or a restore removes it."""
-        (stored,) = await self._metastore.get_many([KEY])
+        (stored,) = await self._metastore.get_many([LEADER_TERM_KEY])
         return stored is not None and stored.mod_revision == self._revision
 
-    def conditions(self, *, shares_store: bool) -> tuple[Compare, ...]:
+    def conditions(self, *, uses_single_metastore: bool) -> tuple[Compare, ...]:
         """Return comparisons that fail if another keeper has worked as the leader since `begin`.
 
         Keepers of earlier releases write no term. They run only while the records and the
         membership share a store, where the leader's own key can be compared too.
         """
-        own = key_unchanged_condition(KEY, self._revision)
-        if shares_store:
+        own = key_unchanged_condition(LEADER_TERM_KEY, self._revision)
+        if uses_single_metastore:
             return own, key_unchanged_condition(self._leader_key, self._term)
         return (own,)

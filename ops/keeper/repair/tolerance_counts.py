@@ -34,8 +34,8 @@ LOST = -1
 """The tolerance of an unreadable blob, however many shards it lacks."""
 PAUSE_FACTOR = 9.0
 """The pause after each page, as a multiple of the time that the page took."""
-RECOUNT_SECONDS = 60.0
-RECOUNT_FACTOR = 10.0
+RECOUNT_INTERVAL_SECONDS = 60.0
+RECOUNT_DELAY_FACTOR = 10.0
 """The minimum delay before the next count, as a multiple of the last count's duration.
 
 Together with the pauses, this limits counting to about 1% of a keeper's time.
@@ -52,7 +52,7 @@ class BlobTotal(msgspec.Struct, frozen=True):
         return BlobTotal(self.blobs + other.blobs, self.size_bytes + other.size_bytes)
 
 
-NOTHING = BlobTotal()
+EMPTY_TOTAL = BlobTotal()
 
 
 class DriveMasks(NamedTuple):
@@ -102,10 +102,10 @@ class RedundancyCounter:
         one = BlobTotal(1, blob.ref.size_bytes)
         places = self._drive_bitmasks_of(blob)
         if places in self.held or len(self.held) < self._sets_max:
-            self.held[places] = self.held.get(places, NOTHING).plus(one)
+            self.held[places] = self.held.get(places, EMPTY_TOTAL).plus(one)
         else:
             left = max(blob.tolerance, LOST)
-            self.coarse[left] = self.coarse.get(left, NOTHING).plus(one)
+            self.coarse[left] = self.coarse.get(left, EMPTY_TOTAL).plus(one)
 
     def totals_by_tolerance(self, live: frozenset[DriveId]) -> dict[int, BlobTotal]:
         """Return the totals for each tolerance from `LOST` to m, given the readable drives.
@@ -115,7 +115,7 @@ class RedundancyCounter:
         """
         mask = sum(1 << bit for drive, bit in self._bits.items() if drive in live)
         offline = len(self._bits) - mask.bit_count()
-        totals = dict.fromkeys(range(LOST, self._m + 1), NOTHING)
+        totals = dict.fromkeys(range(LOST, self._m + 1), EMPTY_TOTAL)
         for places, amount in self.held.items():
             left = places.tolerance(mask)
             totals[left] = totals[left].plus(amount)
@@ -176,12 +176,12 @@ class ToleranceCounts:
         self._recount_at = 0.0
         self._cached_totals: tuple[frozenset[DriveId], dict[int, BlobTotal]] | None = None
 
-    def take(self, counter: RedundancyCounter, began: float) -> None:
+    def store_scan_result(self, counter: RedundancyCounter, began: float) -> None:
         """Store the result of a complete scan that started at the monotonic time `began`."""
         now = self._clock.monotonic()
         self._newest, self._cached_totals = counter, None
         self._began_at = round(self._clock.now_ns() / 1e9 - (now - began), 3)
-        self._recount_at = now + max(RECOUNT_SECONDS, RECOUNT_FACTOR * (now - began))
+        self._recount_at = now + max(RECOUNT_INTERVAL_SECONDS, RECOUNT_DELAY_FACTOR * (now - began))
 
     async def work(self) -> None:
         """Count again if that is due. The first count always comes from repair's shard scan.
@@ -207,7 +207,7 @@ class ToleranceCounts:
         self.damaged = len(damaged)
         # A count that a shard scan has stored since is newer than the start of this one.
         if not self._view().awaited and self._newest is replaced:
-            self.take(counter, began)
+            self.store_scan_result(counter, began)
 
     def status(self, live: frozenset[DriveId]) -> RedundancyCount | None:
         """Return the latest count, or None if there is none yet."""

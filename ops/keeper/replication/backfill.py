@@ -39,7 +39,11 @@ async def queue_existing_objects(
     objects = keys.current_objects_prefix(entry.bucket_id)
     families = [objects]
     if keeps_ids:
-        families += [keys.marker(objects), keys.noncurrent_versions_prefix(objects), objects]
+        families += [
+            keys.delete_marker_key(objects),
+            keys.noncurrent_versions_prefix(objects),
+            objects,
+        ]
     position = decode(BackfillRecord, cursor.value)
     for number in range(position.family, len(families)):
         family = families[number]
@@ -50,7 +54,7 @@ async def queue_existing_objects(
             advanced = BackfillRecord(bucket=position.bucket, family=number, after=page.kvs[-1].key)
             behind = (
                 await _versions_behind_delete_markers(metastore, page.kvs)
-                if family.startswith(keys.MARKERS)
+                if family.startswith(keys.DELETE_MARKERS)
                 else ()
             )
             tasks = _task_writes(entry, destination, (*behind, *page.kvs))

@@ -33,7 +33,7 @@ from placement.metastore.writes import write_all
 
 _PAGE_BUCKETS: Final = 500
 _PAGE_TASKS: Final = 1000
-_FEW_TASKS: Final = 32
+_FIRST_TASK_READ_LIMIT: Final = 32
 """The keys read to find a queue's first task. On a long queue, etcd is slower with a limit of 1."""
 _DISCARD_DESTINATION: Final = destination_id("")
 """A placeholder destination for old tasks that must be discarded."""
@@ -78,7 +78,10 @@ async def read_cursor_and_bucket(metastore: Metastore, queue: bytes) -> tuple[Ke
     The name is "" if the queue is empty.
     """
     cursors, first = await metastore.read(
-        (Range(keys.backfill(queue)), Range(queue, prefix_end(queue), limit=_FEW_TASKS))
+        (
+            Range(keys.backfill_progress_key(queue)),
+            Range(queue, prefix_end(queue), limit=_FIRST_TASK_READ_LIMIT),
+        )
     )
     if cursors.kvs:
         return cursors.kvs[0], decode(BackfillRecord, cursors.kvs[0].value).bucket
@@ -87,7 +90,7 @@ async def read_cursor_and_bucket(metastore: Metastore, queue: bytes) -> tuple[Ke
 
 async def repair_queue(metastore: Metastore, queue: bytes) -> None:
     """Delete a queue's damaged tasks, and start a backfill to find their objects again."""
-    existing = keys.backfill(queue)
+    existing = keys.backfill_progress_key(queue)
     bucket = await _bucket_name(metastore, keys.bucket_of_queue(queue))
     backfill = (
         Put(existing, encode(BackfillRecord(bucket=bucket))) if bucket else DeleteRange(existing)
@@ -113,7 +116,7 @@ async def migrate_legacy_tasks(
     limit = OPERATIONS_MAX // (1 + len(destinations))
     cursors, waiting, rejected = await metastore.read(
         (
-            Range(keys.backfill(bucket)),
+            Range(keys.backfill_progress_key(bucket)),
             Range(bucket, keys.replication_queues_prefix(bucket), limit=limit),
             Range(keys.failed_replications_prefix(bucket), prefix_end(bucket), limit=limit),
         )

@@ -22,7 +22,7 @@ import msgspec
 
 from gateway.context import Context
 from gateway.domain.encryption import EncryptionError
-from gateway.domain.notifications import SERVICE, EventCause
+from gateway.domain.notifications import SERVICE_PRINCIPAL, EventCause
 from gateway.domain.replication import DESTINATIONS_MAX, ReplicationRule, ReplicationStatus
 from gateway.http_client.s3_client import RemoteRequestError, S3Client
 from gateway.kms.interface import KeyServiceError
@@ -55,7 +55,7 @@ from ops.keeper.replication.queues import (
 )
 from ops.keeper.replication.requests import has_long_tags
 from ops.keeper.replication.sender import RemoteStoreClient, ReplicaRejected, ReplicaSender
-from ops.keeper.target_workers import WAIT_SECONDS, TargetWorkers
+from ops.keeper.target_workers import ROUND_WAIT_SECONDS, TargetWorkers
 from placement.errors import PlacementError
 from placement.metastore.interface import (
     DeleteRange,
@@ -70,30 +70,32 @@ from placement.metastore.interface import (
 from placement.metastore.writes import delete_first_keys, write_all, write_if_unchanged
 from placement.runtime.clock import Clock
 
-ROUND_VERSIONS: Final = 64
+TASKS_PER_ROUND: Final = 64
 """The number of tasks that are read from a queue in one request."""
 CONCURRENT_KEYS: Final = 4
 """The number of keys that a round sends concurrently."""
 SLOW_ROUND_SECONDS: Final = 10.0
 """After this long, a batch of transfers starts no more keys and lets the next batch begin."""
-SLOW_KEYS_MAX: Final = 4
+SLOW_TRANSFERS_MAX: Final = 4
 """The most slow transfers of a queue that may keep running after their round has ended."""
-ROUNDS_PER_STORE: Final = 64
+CONCURRENT_ROUNDS_PER_STORE: Final = 64
 """The most concurrent rounds per remote store. After an outage, thousands of buckets may wait."""
 REJECTED_RETRY_SECONDS: Final = 900.0
 """The delay before a rejected version is retried."""
-WAITING_MAX: Final = 1_000_000
+QUEUED_VERSIONS_MAX: Final = 1_000_000
 """The most versions queued for one bucket and destination, which take about 200 MB of metadata."""
 _FAILED_KEYS_MAX: Final = 4096
 """The most failing keys that are remembered per queue, so that rounds can skip past them."""
-_DEFERRED_AT_ONCE: Final = 10_000
+_DEFER_BATCH_TASKS: Final = 10_000
 _LARGE_QUEUE_TASKS: Final = 10_000
-_COUNT_SECONDS: Final = 10.0
+_QUEUE_COUNT_INTERVAL_SECONDS: Final = 10.0
 """How often a large queue is counted, because counting costs more than sending a page."""
 _ATTEMPTS_MAX: Final = 8 + DESTINATIONS_MAX
 """The attempts to update a version's status, which other destinations update concurrently."""
-_FAILED: Final = EventCause("Replication:OperationFailedReplication", SERVICE, SERVICE)
-_REASONS: Final = {
+_FAILURE_EVENT_CAUSE: Final = EventCause(
+    "Replication:OperationFailedReplication", SERVICE_PRINCIPAL, SERVICE_PRINCIPAL
+)
+_FAILURE_REASON_BY_CODE: Final = {
     "AccessDenied": "DstPutObjectNotPermitted",
     "KMS.NotFoundException": "DstKmsKeyNotFound",
     "KMS.DisabledException": "DstKmsKeyInvalidState",
@@ -102,7 +104,7 @@ _REASONS: Final = {
 
 Source: S3 User Guide, "Amazon S3 replication failure reasons".
 """
-_UNREADABLE: Final = (
+_SOURCE_READ_ERRORS: Final = (
     *(S3Error, ObjectsError, EncryptionError, KeyServiceError, RecordError, MetadataError),
 )
 
@@ -134,7 +136,7 @@ class Replicator:
         self._rounds = TargetWorkers(context.clock)
         self._stores: dict[str, tuple[RemoteRecord, RemoteStoreClient]] = {}
         self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(
-            lambda: asyncio.Semaphore(ROUNDS_PER_STORE)
+            lambda: asyncio.Semaphore(CONCURRENT_ROUNDS_PER_STORE)
         )
         """Limits the concurrent rounds of each remote store."""
         self._in_flight: dict[bytes, set[bytes]] = {}
@@ -227,7 +229,7 @@ class Replicator:
         if not tasks and cursor is None and queue in self._in_flight:
             turn.close()
             await self._update_queue_counts(entry, queue, counts, is_more=is_more)
-            await self._context.clock.sleep(WAIT_SECONDS)
+            await self._context.clock.sleep(ROUND_WAIT_SECONDS)
             return False
         sent_before, failure = counts.sent, None
         try:
@@ -240,7 +242,7 @@ class Replicator:
                 await queue_existing_objects(self._metastore, entry, cursor, keeps_ids=keeps_ids)
         except NoSuchBucket:
             return True  # the next round discards the queue
-        except (RemoteRequestError, *_UNREADABLE) as error:
+        except (RemoteRequestError, *_SOURCE_READ_ERRORS) as error:
             failure = str(error)
         await self._update_queue_counts(entry, queue, counts, is_more=is_more)
         name = queue.hex()
@@ -248,7 +250,7 @@ class Replicator:
             self._rounds.reset_backoff(name)
             return is_more or cursor is not None
         counts.failed += 1
-        if self._rounds.pause(name, progressed=counts.sent > sent_before):
+        if self._rounds.back_off(name, progressed=counts.sent > sent_before):
             log.warning(
                 "replication of bucket %s to %s failed and will be retried: %s", *names, failure
             )
@@ -281,9 +283,9 @@ class Replicator:
         ahead = rejected + (now_ms + pause_ms).to_bytes(8, "big")
         waiting, again, early = await self._metastore.read(
             (
-                Range(queue, rejected, limit=ROUND_VERSIONS),
-                Range(rejected, due, limit=ROUND_VERSIONS),
-                Range(ahead, prefix_end(rejected), limit=ROUND_VERSIONS),
+                Range(queue, rejected, limit=TASKS_PER_ROUND),
+                Range(rejected, due, limit=TASKS_PER_ROUND),
+                Range(ahead, prefix_end(rejected), limit=TASKS_PER_ROUND),
             )
         )
 
@@ -294,7 +296,7 @@ class Replicator:
         failed_keys = self._failed_keys[queue]
         while waiting.more and all(each.task.object_key in failed_keys for each in page):
             after = waiting.kvs[-1].key + b"\x00"
-            waiting = await self._metastore.range(Range(after, rejected, limit=ROUND_VERSIONS))
+            waiting = await self._metastore.range(Range(after, rejected, limit=TASKS_PER_ROUND))
             page = left(waiting.kvs)
             tasks += page
         if not waiting.more:
@@ -305,7 +307,7 @@ class Replicator:
         self, entry: BucketEntry, queue: bytes, counts: ReplicationCounts, *, is_more: bool
     ) -> None:
         now = self._context.clock.monotonic()
-        if is_more and now - self._counted_at.get(queue, -math.inf) < _COUNT_SECONDS:
+        if is_more and now - self._counted_at.get(queue, -math.inf) < _QUEUE_COUNT_INTERVAL_SECONDS:
             return
         rejected = keys.failed_replications_prefix(queue)
         waiting, failed = await self._metastore.read(
@@ -320,13 +322,13 @@ class Replicator:
         else:
             self._counted_at.pop(queue, None)
         # Loop, because more than one batch can accumulate during the longest back-off.
-        for _ in range(WAITING_MAX, waiting.count, _DEFERRED_AT_ONCE):
+        for _ in range(QUEUED_VERSIONS_MAX, waiting.count, _DEFER_BATCH_TASKS):
             await self._defer_oldest_tasks(entry, queue)
 
     async def _defer_oldest_tasks(self, entry: BucketEntry, queue: bytes) -> None:
         """Drop the oldest tasks of a full queue, and start a backfill to requeue them later."""
-        backfill = Put(keys.backfill(queue), encode(BackfillRecord(bucket=entry.name)))
-        await delete_first_keys(self._metastore, queue, _DEFERRED_AT_ONCE, backfill)
+        backfill = Put(keys.backfill_progress_key(queue), encode(BackfillRecord(bucket=entry.name)))
+        await delete_first_keys(self._metastore, queue, _DEFER_BATCH_TASKS, backfill)
 
     async def _bucket(self, name: str, queue: bytes) -> BucketEntry | None:
         """Return the queue's bucket, or None if it was deleted or recreated."""
@@ -372,7 +374,7 @@ class Replicator:
 
         def step_aside() -> None:
             nonlocal timer
-            is_few = len(self._in_flight.get(queue, ())) <= SLOW_KEYS_MAX
+            is_few = len(self._in_flight.get(queue, ())) <= SLOW_TRANSFERS_MAX
             if is_few and self._rounds.detach(queue.hex()):
                 lines.clear()
                 turn.close()
@@ -387,7 +389,7 @@ class Replicator:
                         for each in line:
                             await self._send(entry, sender, each, counts)
                     failed_keys.discard(key)
-                except (RemoteRequestError, PlacementError, *_UNREADABLE) as error:
+                except (RemoteRequestError, PlacementError, *_SOURCE_READ_ERRORS) as error:
                     if len(failed_keys) < _FAILED_KEYS_MAX:
                         failed_keys.add(key)
                     failures.append(error)
@@ -452,7 +454,7 @@ class Replicator:
             # A new replica already has these attributes, except tags that are too long for a
             # header.
             if not is_made or has_long_tags(version.record):
-                await sender.amend(
+                await sender.update_tags_and_lock(
                     version,
                     is_current=is_current or task.is_new,
                     may_end_retention=entry.record.object_lock and not is_made,
@@ -531,7 +533,12 @@ class Replicator:
             done = (*done, Put(key, waiting.kv.value))
             if not keys.is_failed_replication(waiting.kv.key):
                 events = queue_event(
-                    entry, _FAILED, sent.record_key, sent.record, now_ms, replication=failure
+                    entry,
+                    _FAILURE_EVENT_CAUSE,
+                    sent.record_key,
+                    sent.record,
+                    now_ms,
+                    replication=failure,
                 )
                 done = (*done, *events)
         for _ in range(_ATTEMPTS_MAX):
@@ -569,7 +576,7 @@ def _store_name(destination: str) -> str:
 def _failure_reason(reason: Exception) -> str:
     """Return an event's failure reason: S3's documented one, the error code, or the message."""
     code = reason.code if isinstance(reason, ReplicaRejected) else ""
-    return _REASONS.get(code) or code or str(reason)
+    return _FAILURE_REASON_BY_CODE.get(code) or code or str(reason)
 
 
 def _is_redundant(waiting: QueuedTask, status: str) -> bool:

@@ -24,7 +24,12 @@ from gateway.http_client.documents import SentPart
 from gateway.http_client.object_writer import combine_etags
 from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.operations.objects.encryption import decode_envelope
-from gateway.operations.objects.lock_headers import HOLD, MODE, UNTIL, format_legal_hold
+from gateway.operations.objects.lock_headers import (
+    LEGAL_HOLD_HEADER,
+    LOCK_MODE_HEADER,
+    RETAIN_UNTIL_HEADER,
+    format_legal_hold,
+)
 from gateway.s3.headers import format_iso8601, parse_iso8601
 from gateway.s3.unsupported_headers import SNOWBALL_HEADER
 from gateway.s3.xml import element
@@ -77,10 +82,10 @@ def headers_of_object(record: ObjectRecord, rule: ReplicationRule) -> dict[str, 
     if storage_class := rule.storage_class or record.storage_class:
         headers["x-amz-storage-class"] = storage_class
     if record.retention is not None:
-        headers[MODE] = record.retention[0]
-        headers[UNTIL] = format_iso8601(record.retention[1])
+        headers[LOCK_MODE_HEADER] = record.retention[0]
+        headers[RETAIN_UNTIL_HEADER] = format_iso8601(record.retention[1])
     if record.legal_hold:
-        headers[HOLD] = format_legal_hold(hold=True)
+        headers[LEGAL_HOLD_HEADER] = format_legal_hold(hold=True)
     envelope = decode_envelope(record.encryption)
     if envelope is not None and envelope.kind == EncryptionKind.SSE_S3.value:
         headers["x-amz-server-side-encryption"] = EncryptionKind.SSE_S3.value
@@ -163,7 +168,7 @@ def needs_governance_bypass(
 
     `remote_headers` are the response headers of the remote version.
     """
-    until_ms = parse_iso8601(remote_headers.get(UNTIL, ""))
-    if remote_headers.get(MODE) != GOVERNANCE or until_ms is None:
+    until_ms = parse_iso8601(remote_headers.get(RETAIN_UNTIL_HEADER, ""))
+    if remote_headers.get(LOCK_MODE_HEADER) != GOVERNANCE or until_ms is None:
         return False
     return not may_change_retention((GOVERNANCE, until_ms), wanted, now_ms=now_ms, bypass=False)

@@ -26,7 +26,7 @@ from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import ObjectRecord
 from gateway.objects.manifest import parts_of
 from gateway.operations.objects.encryption import data_key_for_copy_source
-from gateway.operations.objects.lock_headers import BYPASS, format_legal_hold
+from gateway.operations.objects.lock_headers import BYPASS_GOVERNANCE_HEADER, format_legal_hold
 from gateway.operations.objects.ranges import stream_range
 from gateway.s3.elements import name_of, parse_document
 from gateway.s3.errors import S3Error
@@ -52,7 +52,7 @@ Any other response without a code probably comes from a proxy, a login page or a
 """
 _DELETED_ERROR_CODES: Final = frozenset({"NoSuchKey", "NoSuchVersion", "MethodNotAllowed"})
 """Error codes for modifying a remote version that was deleted or is behind a delete marker."""
-_PART_PAUSES_SECONDS: Final = (1.0, 4.0, 16.0)
+_PART_RETRY_DELAYS_SECONDS: Final = (1.0, 4.0, 16.0)
 """The delays before each retry of a part, so that one failure does not restart the upload."""
 OnUploadStarted = Callable[[str], Awaitable[None]]
 
@@ -145,7 +145,7 @@ class ReplicaSender:
         # Check both headers, because many proxies replace the Server header.
         return REPLICA_HEADER in response.headers or response.headers.get("server") == SERVER_NAME
 
-    async def amend(
+    async def update_tags_and_lock(
         self, version: ObjectEntry, *, is_current: bool, may_end_retention: bool
     ) -> None:
         """Send the tags, retention and legal hold of a version that is already replicated.
@@ -189,7 +189,7 @@ class ReplicaSender:
         else:
             await writer.delete((("tagging", ""), *query), {})
         if record.retention is not None or bypass_governance:
-            headers = {BYPASS: "true"} if bypass_governance else {}
+            headers = {BYPASS_GOVERNANCE_HEADER: "true"} if bypass_governance else {}
             mode, until_ms = record.retention or ("", 0)
             body = retention_body(mode, format_iso8601(until_ms))
             await writer.put_attribute("retention", query, body, headers)
@@ -262,7 +262,7 @@ class ReplicaSender:
             raise
 
     async def _retry_part(self, send: Callable[[], Awaitable[RemoteResponse]]) -> RemoteResponse:
-        for seconds in _PART_PAUSES_SECONDS:
+        for seconds in _PART_RETRY_DELAYS_SECONDS:
             with contextlib.suppress(RemoteRequestError):
                 return await send()
             await self._context.clock.sleep(seconds)

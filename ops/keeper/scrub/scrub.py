@@ -31,11 +31,11 @@ from storage_node.formats.shard import decode_envelope
 from storage_node.interface import NodeInterface
 from storage_node.scrub_step import ScrubRequest, ScrubResult
 
-DECODE_EVERY = 100
+DECODE_ONE_BLOB_IN = 100
 """Each pass decodes one in this many blobs, and picks a different sample."""
-SAMPLES_MAX = 256
+QUEUED_SAMPLES_MAX = 256
 """The most blobs that wait to be decoded. Further ones are left out of the sample."""
-EVERY_SECONDS_MAX = 20.0
+STEP_INTERVAL_SECONDS_MAX = 20.0
 """The interval between the steps of a drive that is on schedule, and between saves."""
 
 log = logging.getLogger("ostraka.keeper.scrub")
@@ -57,7 +57,7 @@ class Scrub:
         clock: Clock,
         randomness: Randomness,
         *,
-        decode_every: int = DECODE_EVERY,
+        decode_every: int = DECODE_ONE_BLOB_IN,
     ) -> None:
         self._metastore = metastore
         self._nodes = nodes
@@ -75,7 +75,7 @@ class Scrub:
         self._samples: deque[bytes] = deque()
         self._tasks: dict[DriveId | None, asyncio.Task[None]] = {}
         """The task of each drive that is being scrubbed, and under None the task that decodes."""
-        self.every_seconds = min(self._pass_seconds / 25, EVERY_SECONDS_MAX)
+        self.every_seconds = min(self._pass_seconds / 25, STEP_INTERVAL_SECONDS_MAX)
         self.progress = ScrubStatus()
 
     def status(self) -> ScrubStatus:
@@ -186,10 +186,10 @@ class Scrub:
         progress.skipped += result.skipped
         for key in result.damaged:
             log.warning("the scrub found shard %s.%d damaged", key[:-1].hex(), key[-1])
-        self._samples += result.samples[: SAMPLES_MAX - len(self._samples)]
+        self._samples += result.samples[: QUEUED_SAMPLES_MAX - len(self._samples)]
         # Only the last step of a pass needs the number, which takes a look at every drive.
         number = scrub_plan.pass_number(self._passes.values()) if result.done >= 1 else 0
-        self._passes[drive] = scrub_plan.after_step(
+        self._passes[drive] = scrub_plan.progress_after_step(
             current, result, number, self._clock.now_ms(), self._pass_seconds
         )
 

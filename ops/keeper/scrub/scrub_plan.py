@@ -96,7 +96,7 @@ def due_fraction(current: DrivePass, now_ms: int, pass_seconds: float) -> float:
     return min(max(now_ms - current.began_ms, 0) / 1000 / pass_seconds, 1.0)
 
 
-def after_step(
+def progress_after_step(
     current: DrivePass, result: ScrubResult, store_number: int, now_ms: int, pass_seconds: float
 ) -> DrivePass:
     """Return a drive's scrub progress after a step. After the last step, a new pass begins."""

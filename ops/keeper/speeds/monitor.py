@@ -30,14 +30,14 @@ from storage_node.rpc.client import NodeClient
 NAME = "speeds"
 EVERY_SECONDS = 5.0
 """The interval between rounds of probes while a node or drive may be turning slow or recovering."""
-ROUTINE_SECONDS = 14.0
+ROUTINE_PROBE_INTERVAL_SECONDS = 14.0
 """The minimum interval between routine rounds of probes, which makes it every third job step."""
 STEP_ASIDE_SECONDS = 30.0
 """How long a keeper whose own link may be slow leaves this job to the other keepers."""
 NODES_PER_ROUND = 8
 NEW_SUSPECTS_MAX = 8
 ECHO_SIZE_BYTES = 256 << 10
-ATTEMPTS = 3
+PROBE_ATTEMPTS = 3
 TIMEOUT_SECONDS = 2.0
 
 log = logging.getLogger("ostraka.keeper.speeds")
@@ -75,7 +75,9 @@ class SpeedMonitor:
         """Probe nodes and drives if due, and store which are slow. Raises MetastoreUnavailable."""
         now, topology = self._clock.monotonic(), self._topology
         if not (
-            self._node_streaks or self._drive_streaks or now >= self._round_at + ROUTINE_SECONDS
+            self._node_streaks
+            or self._drive_streaks
+            or now >= self._round_at + ROUTINE_PROBE_INTERVAL_SECONDS
         ):
             return
         self._round_at = now
@@ -117,7 +119,9 @@ class SpeedMonitor:
         }
         chosen = _choose_drives(activity, drives)
         results = await gather_all(
-            _time_best(partial(clients[node_of[drive]].time_flush, drive), DRIVE_LIMITS, ATTEMPTS)
+            _shortest_probe_seconds(
+                partial(clients[node_of[drive]].time_flush, drive), DRIVE_LIMITS, PROBE_ATTEMPTS
+            )
             for drive in chosen
         )
         flushes = {d: best for d, best in zip(chosen, results, strict=True) if best is not None}
@@ -163,8 +167,12 @@ class SpeedMonitor:
             return seconds
         for name, node in clients.items():
             # Probes delay the other traffic on a link that is known to be slow.
-            attempts = 1 if name in verdicts.slow and name not in verdicts.streaks else ATTEMPTS
-            best = await _time_best(partial(self._time_echo, node), NODE_LIMITS, attempts)
+            attempts = (
+                1 if name in verdicts.slow and name not in verdicts.streaks else PROBE_ATTEMPTS
+            )
+            best = await _shortest_probe_seconds(
+                partial(self._time_echo, node), NODE_LIMITS, attempts
+            )
             if best is not None:
                 seconds[name] = best
         return seconds
@@ -191,7 +199,7 @@ def _choose_drives(
     return suspects + peers[: len(suspects) + PEERS_MIN]
 
 
-async def _time_best(
+async def _shortest_probe_seconds(
     probe: Callable[[], Awaitable[float]], limits: ProbeLimits, attempts: int
 ) -> float | None:
     """Return the shortest duration of a probe, at most `TIMEOUT_SECONDS`, or None if it fails.

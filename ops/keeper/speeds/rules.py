@@ -13,11 +13,11 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 SLOW_FACTOR = 10.0
 RECOVERED_FACTOR = 3.0
-SLOW_ROUNDS = 5
-RECOVERED_ROUNDS = 12
+ROUNDS_UNTIL_SLOW = 5
+ROUNDS_UNTIL_RECOVERED = 12
 """The normal probes in a row that end a slow state. It is high, as recovery costs a shard scan."""
 PEERS_MIN = 2
-"""A single peer is not enough for a comparison, because it may be the keeper's own node."""
+"""The fewest peers to compare a probe with. A single one might be the keeper's own node."""
 SEEK_SECONDS = 0.015
 DISK_BYTES_PER_SECOND = 50e6
 BUSY_FRACTION = 0.25
@@ -57,10 +57,10 @@ def evaluate_round(
         peers = [value for other, value in seconds.items() if other != subject]
         usual = median_high(peers) if len(peers) >= PEERS_MIN else None
         if subject in before.slow:
-            needed = RECOVERED_ROUNDS
+            needed = ROUNDS_UNTIL_RECOVERED
             contradicts = own < max(limits.normal_seconds, RECOVERED_FACTOR * (usual or 0))
         else:
-            needed = SLOW_ROUNDS
+            needed = ROUNDS_UNTIL_SLOW
             contradicts = usual is not None and own >= max(limits.slow_seconds, SLOW_FACTOR * usual)
         if not contradicts:
             continue

@@ -43,11 +43,13 @@ def decide_by_majority(hashes: Mapping[int, KeyValueHash], voter_count: int) -> 
         return MemberComparison(disputed=len(set(scopes)) < len(scopes))
     return MemberComparison(
         majority=frozenset(member for member, one in hashes.items() if one == common),
-        outliers=frozenset(member for member, one in hashes.items() if _contradicts(one, common)),
+        outliers=frozenset(
+            member for member, one in hashes.items() if _contradicts_majority_hash(one, common)
+        ),
     )
 
 
-def _contradicts(one: KeyValueHash, common: KeyValueHash) -> bool:
+def _contradicts_majority_hash(one: KeyValueHash, common: KeyValueHash) -> bool:
     if one.compact_revision == common.compact_revision:
         return one.revision == common.revision and one.hash != common.hash
     # A member may lag behind the majority's compaction, but it cannot stay ahead of it.
@@ -63,14 +65,14 @@ async def compare_members(
 ) -> MemberComparison:
     """Compare the voting etcd members' data hashes at one revision, given their recent status."""
     voter_count = len(voting_members(members))
-    before = _revisions(members)
+    before = _revisions_by_voter(members)
     if len(before) <= voter_count // 2:
         return MemberComparison()
     # Members apply a write at slightly different times. Choose a revision that a majority has reached after the
     # first status, then wait for the rest.
     await asyncio.sleep(_POLL_SECONDS)
     members = await maintenance.statuses()
-    current = _revisions(members)
+    current = _revisions_by_voter(members)
     if len(current) <= voter_count // 2 or len(voting_members(members)) != voter_count:
         return MemberComparison()
     target = sorted(current.values(), reverse=True)[voter_count // 2]
@@ -78,7 +80,7 @@ async def compare_members(
         if min(current.values(), default=target) >= target:
             break
         await asyncio.sleep(_POLL_SECONDS)
-        current = _revisions(await maintenance.statuses())
+        current = _revisions_by_voter(await maintenance.statuses())
     addresses = {member.id: member.address for member in members if member.id in current}
     caught_up = {member: at for member, at in addresses.items() if current[member] >= target}
     # If the cluster is idle, `target` may be its compaction revision, which etcd hashes only as revision 0.
@@ -96,7 +98,7 @@ async def compare_members(
     return result._replace(verified=result.majority & covered)
 
 
-def _revisions(members: Sequence[MemberStatus]) -> dict[int, int]:
+def _revisions_by_voter(members: Sequence[MemberStatus]) -> dict[int, int]:
     return {member.id: member.revision for member in voting_members(members) if member.has_leader}
 
 

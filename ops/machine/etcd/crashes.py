@@ -15,9 +15,9 @@ from ops.machine.directory import MachineDirectory
 from ops.store.directory import write_durably
 
 _REASON_CHARACTERS_MAX: Final = 300
-_GO_CRASH: Final = ("panic: ", "fatal error: ", "unexpected fault address")
-_MISMATCH: Final = "found data inconsistency with peers"
-_ENVIRONMENT: Final = re.compile(
+_GO_CRASH_PREFIXES: Final = ("panic: ", "fatal error: ", "unexpected fault address")
+_DATA_MISMATCH_MESSAGE: Final = "found data inconsistency with peers"
+_ENVIRONMENT_ERROR_PATTERN: Final = re.compile(
     r"address already in use|cannot assign requested address|no such host|no space left|disk quota exceeded"
     r"|file too large|permission denied|operation not permitted|read-only file system|too many open files"
     r"|out of memory|cannot allocate memory|resource temporarily unavailable|already locked|tls: |x509: |/tls/",
@@ -47,7 +47,7 @@ class CrashRecord(msgspec.Struct, frozen=True):
 
 def fatal_reason(line: str) -> str:
     """Return the error in a line of etcd's output that announces a crash, or "" for any other line."""
-    if line.startswith(_GO_CRASH):
+    if line.startswith(_GO_CRASH_PREFIXES):
         return line.strip()
     if not line.startswith(('{"level":"fatal"', '{"level":"panic"')):
         return ""
@@ -61,9 +61,9 @@ def fatal_reason(line: str) -> str:
 def record_exit(previous: CrashRecord, reason: str) -> CrashRecord:
     """Return the crash record after an exit. `reason` is etcd's first fatal error, or ""."""
     short = reason[:_REASON_CHARACTERS_MAX]
-    if _MISMATCH in reason:
+    if _DATA_MISMATCH_MESSAGE in reason:
         return CrashRecord(ExitCause.MISMATCH, short, previous.count)
-    if not reason or _ENVIRONMENT.search(reason):
+    if not reason or _ENVIRONMENT_ERROR_PATTERN.search(reason):
         return CrashRecord(ExitCause.OTHER, short)
     return CrashRecord(ExitCause.DATA, short, previous.count + 1)
 

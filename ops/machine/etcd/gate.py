@@ -62,7 +62,7 @@ class ClientGate:
         except (FileNotFoundError, ValueError):
             self.close(now_ns)
 
-    def closure(self) -> bytes | None:
+    def blocking_token(self) -> bytes | None:
         """Return a value unique to the current blocking of clients, or None if they are not
         blocked.
         """

@@ -22,14 +22,14 @@ from placement.errors import PlacementError
 from placement.metastore.etcd import EtcdMetastore, MemberStatus
 from placement.runtime.clock import SystemClock, SystemRandomness, pause_until_tick
 
-CHECK_SECONDS = 2.0
-LEADER_CHECK_SECONDS = 10.0
-_VERIFYING_SECONDS: Final = 0.3
+CHECK_INTERVAL_SECONDS = 2.0
+LEADER_CHECK_INTERVAL_SECONDS = 10.0
+_URGENT_CHECK_INTERVAL_SECONDS: Final = 0.3
 REPORT_AFTER_SECONDS = 10.0
 """A problem is logged only if it occurs again after this long. Most are transient."""
 _REPORT_AGAIN_SECONDS: Final = 600.0
 _IDLE_REVISIONS_MAX: Final = 100
-_PROBLEMS_MAX: Final = 100
+_TRACKED_PROBLEMS_MAX: Final = 100
 _log = logging.getLogger("ostraka.machine")
 
 
@@ -55,7 +55,11 @@ async def maintain_etcd(
         if (
             own is None
             or repair.is_verifying
-            or (own.leader and round(clock.monotonic()) % LEADER_CHECK_SECONDS < CHECK_SECONDS)
+            or (
+                own.leader
+                and round(clock.monotonic()) % LEADER_CHECK_INTERVAL_SECONDS
+                < CHECK_INTERVAL_SECONDS
+            )
             or not is_member_idle(own, await etcd.maintenance.probe(own.address), members)
         ):
             members = await etcd.maintenance.statuses()
@@ -71,7 +75,7 @@ async def maintain_etcd(
     async def repeat(
         check: Callable[[Sequence[MemberStatus]], Awaitable[None]],
         is_urgent: Callable[[], bool],
-        seconds: float = CHECK_SECONDS,
+        seconds: float = CHECK_INTERVAL_SECONDS,
     ) -> None:
         problems = _ProblemLog(clock)
         while True:
@@ -79,22 +83,22 @@ async def maintain_etcd(
                 if state.current.etcd is not None:
                     await check(await (query_members() if is_urgent() else read_statuses()))
             except (OperationFailed, PlacementError, ConfigError, ValueError, OSError) as error:
-                problems.note(str(error))
+                problems.record_problem(str(error))
             pause = pause_until_tick(clock.monotonic(), seconds)
-            await asyncio.sleep(_VERIFYING_SECONDS if is_urgent() else pause)
+            await asyncio.sleep(_URGENT_CHECK_INTERVAL_SECONDS if is_urgent() else pause)
 
     try:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(repeat(repair.check, lambda: repair.is_verifying))
             tasks.create_task(repeat(space.check, lambda: False))
             hand_over = partial(hand_over_if_slow, settings.name, etcd)
-            tasks.create_task(repeat(hand_over, lambda: False, LEADER_CHECK_SECONDS))
+            tasks.create_task(repeat(hand_over, lambda: False, LEADER_CHECK_INTERVAL_SECONDS))
     finally:
         await etcd.close()
 
 
 def is_member_idle(before: MemberStatus, now: MemberStatus, members: list[MemberStatus]) -> bool:
-    """Return whether a member still follows, or still leads healthy members that hardly grow."""
+    """Return whether an etcd member is still a follower, or leads a healthy, idle cluster."""
     if (now.id, now.leader) != (before.id, before.leader) or not now.is_healthy:
         return False
     return not now.leader or (
@@ -111,9 +115,9 @@ class _ProblemLog:
         self._clock = clock
         self._report_at: dict[str, float] = {}
 
-    def note(self, problem: str) -> None:
+    def record_problem(self, problem: str) -> None:
         now = self._clock.monotonic()
-        if len(self._report_at) > _PROBLEMS_MAX:
+        if len(self._report_at) > _TRACKED_PROBLEMS_MAX:
             self._report_at.clear()
         if now >= self._report_at.setdefault(problem, now + REPORT_AFTER_SECONDS):
             self._report_at[problem] = now + _REPORT_AGAIN_SECONDS

@@ -32,7 +32,7 @@ class MembershipStep(NamedTuple):
     remove: int = 0
 
 
-_NOTHING = MembershipStep(MemberAction.NOTHING)
+_NO_CHANGE = MembershipStep(MemberAction.NOTHING)
 
 
 def plan_membership_step(
@@ -54,21 +54,21 @@ def plan_membership_step(
         if mine is None:
             return MembershipStep(MemberAction.FORGET)
         if mine.learner:
-            return MembershipStep(MemberAction.PROMOTE) if mine.name else _NOTHING
+            return MembershipStep(MemberAction.PROMOTE) if mine.name else _NO_CHANGE
         return _plan_lost_member_removal(members, machines, lost)
     if mine is not None:
         if not mine.name:
             return MembershipStep(MemberAction.START)
         if not any(member.name and not member.learner for member in members if member != mine):
-            return _NOTHING  # the member is still running, and has the only copy of the data
+            return _NO_CHANGE  # the member is still running, and has the only copy of the data
         # A member with a name has run before. It has lost its data, so it needs a new identity.
         return MembershipStep(MemberAction.ADD, mine.id)
     available_urls = {m.etcd_peer_url for m in machines if not m.leaving and m.name not in lost}
     staying = [member for member in members if available_urls.intersection(member.peer_urls)]
     if own.leaving or any(member.learner for member in staying):
-        return _NOTHING  # only one member joins at a time
+        return _NO_CHANGE  # only one member joins at a time
     if len(staying) >= target_member_count(len(available_urls), members_max):
-        return _NOTHING
+        return _NO_CHANGE
     # etcd allows only one learner, so a lost learner would block all additions. Remove it first.
     leaving = {m.etcd_peer_url for m in machines if m.leaving and m.name not in lost}
     removable = [m for m in members if m not in staying and m.learner]
@@ -88,7 +88,7 @@ def _plan_lost_member_removal(
     voting = [member for member in members if not member.learner]
     if removable and len(members) == len(voting) and len(voting) % 2 == 0:
         return MembershipStep(MemberAction.REMOVE, removable[0].id)
-    return _NOTHING
+    return _NO_CHANGE
 
 
 def next_member_to_remove(

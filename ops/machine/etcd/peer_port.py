@@ -16,7 +16,7 @@ from ops.config.cluster_ports import ETCD_PEER_PORT_OFFSET
 from ops.machine.directory import MachineDirectory, MachineSettings
 from placement.runtime.tls import TlsFiles, client_context
 
-CONNECT_SECONDS: Final = 3.0
+CONNECT_TIMEOUT_SECONDS: Final = 3.0
 PEER_ERRORS: Final = (OSError, ValueError, HTTPException)
 
 
@@ -58,7 +58,7 @@ def find_duplicate_member(directory: MachineDirectory, settings: MachineSettings
         return max(threads.map(query, other_peer_addresses(directory, settings)), default="")
 
 
-def accepts_connections(url: str, timeout_seconds: float = CONNECT_SECONDS) -> bool:
+def accepts_connections(url: str, timeout_seconds: float = CONNECT_TIMEOUT_SECONDS) -> bool:
     where = urlsplit(url)
     with contextlib.suppress(OSError):
         socket.create_connection((where.hostname, where.port or 0), timeout_seconds).close()
@@ -69,7 +69,7 @@ def accepts_connections(url: str, timeout_seconds: float = CONNECT_SECONDS) -> b
 def identify_machine(directory: MachineDirectory, host: str, port: int) -> str:
     """Return the name of the cluster machine at `host` and `port`. Raises OSError, ValueError."""
     with (
-        socket.create_connection((host, port), CONNECT_SECONDS) as connection,
+        socket.create_connection((host, port), CONNECT_TIMEOUT_SECONDS) as connection,
         _tls_context(directory).wrap_socket(connection, server_hostname=host) as secured,
     ):
         certificate = x509.load_der_x509_certificate(secured.getpeercert(binary_form=True) or b"")
@@ -77,7 +77,10 @@ def identify_machine(directory: MachineDirectory, host: str, port: int) -> str:
 
 
 def connect(
-    directory: MachineDirectory, host: str, port: int, timeout_seconds: float = CONNECT_SECONDS
+    directory: MachineDirectory,
+    host: str,
+    port: int,
+    timeout_seconds: float = CONNECT_TIMEOUT_SECONDS,
 ) -> contextlib.closing[HTTPSConnection]:
     context = _tls_context(directory)
     return contextlib.closing(HTTPSConnection(host, port, timeout=timeout_seconds, context=context))

@@ -25,7 +25,7 @@ from ops.machine.etcd.peer_port import (
 )
 from placement.rpc.handshake import format_address
 
-_READ_SECONDS: Final = 10.0
+_READ_TIMEOUT_SECONDS: Final = 10.0
 """Timeout of a relay's connections. etcd sends a heartbeat on an idle stream every two seconds."""
 _RETRY_SECONDS: Final = 1.0
 _LENGTH_SIZE_BYTES: Final = 8
@@ -73,9 +73,9 @@ class _Relay:
         peer_name = identify_machine(directory, self._host, self._port)
         with (
             connect(
-                directory, own.address, own.internal_port("etcd peers"), _READ_SECONDS
+                directory, own.address, own.internal_port("etcd peers"), _READ_TIMEOUT_SECONDS
             ) as local,
-            connect(directory, self._host, self._port, _READ_SECONDS) as remote,
+            connect(directory, self._host, self._port, _READ_TIMEOUT_SECONDS) as remote,
         ):
             listing = get(local, "/members", {})
             members = parse_members(listing)

@@ -27,10 +27,10 @@ from placement.metastore.etcd.versions import (
 )
 
 RELEASES_URL: Final = "https://github.com/etcd-io/etcd/releases/download"
-_RECOMMENDED: Final = "3.6.18"
-_RECOMMENDED_3_5: Final = "3.5.28"
-_VERSION: Final = re.compile(r"etcd Version: (\d+\.\d+\.\S+)")
-_STOP_SECONDS: Final = 20.0
+_RECOMMENDED_VERSION: Final = "3.6.18"
+_RECOMMENDED_3_5_VERSION: Final = "3.5.28"
+_VERSION_PATTERN: Final = re.compile(r"etcd Version: (\d+\.\d+\.\S+)")
+_STOP_TIMEOUT_SECONDS: Final = 20.0
 
 
 def find_etcd(given: str, *, accept_faulty: bool) -> str:
@@ -48,7 +48,9 @@ def find_etcd(given: str, *, accept_faulty: bool) -> str:
     if fault and (not accept_faulty or parse_major_minor(version) < OLDEST_MINOR):
         # Existing data can only be upgraded by one minor version.
         advice = _how_to_install(
-            _RECOMMENDED_3_5 if parse_major_minor(version) == (3, 4) else _RECOMMENDED
+            _RECOMMENDED_3_5_VERSION
+            if parse_major_minor(version) == (3, 4)
+            else _RECOMMENDED_VERSION
         )
         raise ConfigError(f"{program} is etcd {version}, which {fault}: {advice}")
     return os.path.abspath(program)
@@ -67,7 +69,7 @@ def read_etcd_version(program: str) -> str:
         ).stdout
     except (OSError, subprocess.SubprocessError) as error:
         raise ConfigError(f"{program} cannot be run: {_how_to_install()}") from error
-    match = _VERSION.search(output)
+    match = _VERSION_PATTERN.search(output)
     if match is None:
         raise ConfigError(f"{program} is not etcd: {_how_to_install()}")
     return match[1]
@@ -86,7 +88,11 @@ def describe_version_mismatch(version: str, of_cluster: str) -> str:
         return ""
     wanted = of_cluster
     if worst_known_bug(of_cluster):
-        wanted = _RECOMMENDED_3_5 if parse_major_minor(of_cluster) <= (3, 5) else _RECOMMENDED
+        wanted = (
+            _RECOMMENDED_3_5_VERSION
+            if parse_major_minor(of_cluster) <= (3, 5)
+            else _RECOMMENDED_VERSION
+        )
     return (
         f"this machine has etcd {version}, which cannot join a cluster that runs etcd {of_cluster}. Install etcd"
         f" {wanted} with\n{install_steps(wanted)}"
@@ -140,7 +146,7 @@ def run_with_temporary_etcd(command: list[str], work: Callable[[], None]) -> Non
         os.close(write)
         with open(read) as pipe:
             message = pipe.read()
-        if not worker.wait(_STOP_SECONDS) or worker.returncode:
+        if not worker.wait(_STOP_TIMEOUT_SECONDS) or worker.returncode:
             raise OperationFailed(
                 message
                 or f"the process that writes to etcd ended with status {worker.returncode}. Run the "
@@ -149,9 +155,9 @@ def run_with_temporary_etcd(command: list[str], work: Callable[[], None]) -> Non
     finally:
         for child in children:
             child.send_signal(signal.SIGTERM)
-            if not child.wait(_STOP_SECONDS):
+            if not child.wait(_STOP_TIMEOUT_SECONDS):
                 child.send_signal(signal.SIGKILL)
-                child.wait(_STOP_SECONDS)
+                child.wait(_STOP_TIMEOUT_SECONDS)
 
 
 def _run_and_report_error(work: Callable[[], None], write: int) -> int:
@@ -164,7 +170,7 @@ def _run_and_report_error(work: Callable[[], None], write: int) -> int:
     return 0
 
 
-def _how_to_install(version: str = _RECOMMENDED) -> str:
+def _how_to_install(version: str = _RECOMMENDED_VERSION) -> str:
     return f"install {RECOMMENDED_VERSIONS}, for example with\n{install_steps(version)}"
 
 

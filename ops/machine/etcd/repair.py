@@ -23,16 +23,16 @@ from placement.metastore.etcd import AlarmKind, EtcdMetastore, MemberStatus
 from placement.runtime.clock import Clock
 
 CRASHES_BEFORE_REPLACEMENT: Final = 3
-_STUCK_SECONDS: Final = 300.0
+_UNRESPONSIVE_SECONDS_MAX: Final = 300.0
 """How long a started member may fail to respond while the other members have a leader."""
 _STUCK_AFTER_MISMATCH_SECONDS: Final = 20.0
-"""The shorter limit for a member whose data differed from a peer's at its previous start."""
-_CONFIRMATIONS: Final = 3
+"""How long a started etcd member may fail to respond if its last start found differing data."""
+_MISMATCHES_BEFORE_REMOVAL: Final = 3
 """The number of consecutive comparisons that a member must fail before it is removed."""
 _RETRY_SECONDS_MAX: Final = 30.0
 _SPARE_DISK_BYTES: Final = 256 << 20
 """Disk space that a new member needs besides its database. etcd preallocates two 64 MB log files."""
-_DISPUTED: Final = (
+_NO_MAJORITY_MESSAGE: Final = (
     "etcd's members hold different data and no majority agrees, so the damaged member cannot be identified. Start"
     ' all machines that are offline. If that is impossible, see "No majority" in'
     f" {page_path('etcd.md')}"
@@ -81,7 +81,7 @@ class MemberRepair:
         )
         if self._directory.has_etcd_data():
             self._gate.close_if_damaged(self._clock.now_ns())
-        closure = self._gate.closure()
+        closure = self._gate.blocking_token()
         is_stale = closure != self._closure  # the status may describe the previous etcd process
         if is_stale:
             self._closure, self._compare_at, self._retry_seconds = closure, 0.0, 0.0
@@ -106,17 +106,21 @@ class MemberRepair:
     async def _verify(
         self, own: MemberStatus, members: Sequence[MemberStatus], *, has_alarm: bool
     ) -> None:
-        if not own.has_leader or (result := await self._compare(members)) is None:
+        if not own.has_leader or (result := await self._compare_members_if_due(members)) is None:
             return
-        if own.id in result.verified and self._closure and self._gate.closure() == self._closure:
+        if (
+            own.id in result.verified
+            and self._closure
+            and self._gate.blocking_token() == self._closure
+        ):
             self._gate.open()
         for member in members:
-            is_confirmed = self._differences.get(member.id, 0) >= _CONFIRMATIONS
+            is_confirmed = self._differences.get(member.id, 0) >= _MISMATCHES_BEFORE_REMOVAL
             if is_confirmed and (member is own or has_alarm):
                 await self._remove(member, members, "its data differs from the other members' data")
                 return
         if result.disputed:
-            raise OperationFailed(_DISPUTED)
+            raise OperationFailed(_NO_MAJORITY_MESSAGE)
         # A member that is offline is verified when it starts again.
         if has_alarm and all(
             m.id in result.verified for m in voting_members(members) if m.reachable
@@ -134,7 +138,7 @@ class MemberRepair:
         # If the other members were restored, this member's committed log contradicts the leader's.
         # It then rejects all entries, and neither exits nor serves the requests for a comparison.
         differs = crashes.cause is ExitCause.MISMATCH
-        limit_seconds = _STUCK_AFTER_MISMATCH_SECONDS if differs else _STUCK_SECONDS
+        limit_seconds = _STUCK_AFTER_MISMATCH_SECONDS if differs else _UNRESPONSIVE_SECONDS_MAX
         is_stuck = self._clock.monotonic() - self._stuck_since > limit_seconds
         return "does not catch up with the other members" if is_stuck else ""
 
@@ -156,7 +160,7 @@ class MemberRepair:
         problem = f"etcd {failure}"
         if obstacle := self._find_replacement_obstacle(own, members):
             raise OperationFailed(f"{problem}. It is not replaced, because {obstacle}")
-        result = await self._compare(members)
+        result = await self._compare_members_if_due(members)
         if (
             result is not None
             and len(result.majority - {own.id}) > len(voting_members(members)) // 2
@@ -182,7 +186,9 @@ class MemberRepair:
             )
         return ""
 
-    async def _compare(self, members: Sequence[MemberStatus]) -> MemberComparison | None:
+    async def _compare_members_if_due(
+        self, members: Sequence[MemberStatus]
+    ) -> MemberComparison | None:
         """Compare the members' data, or return None if that was done recently. It delays writes."""
         online = {member.id for member in voting_members(members) if member.has_leader}
         if online != self._online:

@@ -32,13 +32,13 @@ from placement.rpc.handshake import format_address
 from placement.runtime.clock import SystemClock
 
 CORRUPTION_CHECK_SECONDS = 1800.0
-"""Interval of etcd's periodic check. Each check reads the whole database and delays writes in the meantime."""
-_STABLE_SECONDS: Final = 600.0
-"""A member that ran this long was not in a crash loop."""
-_EXIT_SECONDS: Final = 20.0
-_REJECTED: Final = "its data belongs to a member that was removed from the cluster"
+"""Interval of etcd's corruption check, which reads the whole database and delays writes."""
+_STABLE_UPTIME_SECONDS: Final = 600.0
+"""The uptime after which an etcd member's exit no longer counts as part of a crash loop."""
+_EXIT_TIMEOUT_SECONDS: Final = 20.0
+_CLEAN_EXIT_REASON: Final = "its data belongs to a member that was removed from the cluster"
 """The reason to report when etcd exits with status 0, as it does after a restore of old data."""
-_HARMLESS: Final = re.compile(
+_HARMLESS_LOG_ERRORS: Final = re.compile(
     r"failed to update storage version.*missing (term|confstate) information"
     r"|Validation on configuration change failed.*too many learner members"
     r"|rejecting promote learner: learner is not ready"
@@ -63,10 +63,10 @@ def run_member(directory: MachineDirectory, settings: MachineSettings, state: Ma
     with open(read, errors="replace") as output:
         reason = _forward_log(output)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    etcd.wait(_EXIT_SECONDS)
+    etcd.wait(_EXIT_TIMEOUT_SECONDS)
     if etcd.returncode == 0:  # after SIGTERM etcd dies of that signal instead
-        reason = _REJECTED
-    if clock.monotonic() - started > _STABLE_SECONDS:
+        reason = _CLEAN_EXIT_REASON
+    if clock.monotonic() - started > _STABLE_UPTIME_SECONDS:
         crashes = CrashRecord()
     if directory.has_etcd_data():
         try:
@@ -149,7 +149,7 @@ def _forward_log(lines: Iterable[str]) -> str:
     reason = ""
     for line in lines:
         reason = reason or fatal_reason(line)
-        if _HARMLESS.search(line):
+        if _HARMLESS_LOG_ERRORS.search(line):
             continue
         if is_json_log():
             print_error(line.rstrip())

@@ -15,16 +15,16 @@ from placement.metastore.etcd import AlarmKind, EtcdMetastore, MemberStatus
 from placement.metastore.etcd.write_limit import bytes_reserved_for_deletes, write_limit_bytes
 from placement.runtime.clock import Clock
 
-REPACK_SECONDS = 60.0
+REPACK_INTERVAL_SECONDS = 60.0
 """Minimum interval between defragmentations of a full member that reports few free pages."""
-_REPACK_DURATIONS: Final = 100
+_REPACK_INTERVAL_FACTOR: Final = 100
 """Minimum interval between defragmentations of a full member with few free pages, as a multiple of
 the last one's duration.
 """
 _DEFRAGMENT_SECONDS_MIN: Final = 10.0
 _FAILED_DEFRAGMENT_SECONDS: Final = 300.0
-_COMPACT_SECONDS: Final = 10.0
-_FULL: Final = (
+_COMPACT_INTERVAL_SECONDS: Final = 10.0
+_ETCD_FULL_MESSAGE: Final = (
     "etcd is at its quota, and compaction has not made enough room. Restart each machine with a larger"
     " `ostraka up --etcd-quota SIZE`"
 )
@@ -99,7 +99,7 @@ class SpaceMaintenance:
         if (is_full or len(online) == len(members)) and await self._defragment_one(online):
             return
         if is_full:
-            raise OperationFailed(_FULL)
+            raise OperationFailed(_ETCD_FULL_MESSAGE)
 
     async def _compact(self, revision: int) -> bool:
         """Compact etcd's revisions up to a `revision` from a few seconds ago. Return whether that
@@ -107,7 +107,7 @@ class SpaceMaintenance:
         """
         if self._clock.monotonic() < self._compact_at:
             return False
-        self._compact_at = self._clock.monotonic() + _COMPACT_SECONDS
+        self._compact_at = self._clock.monotonic() + _COMPACT_INTERVAL_SECONDS
         with contextlib.suppress(RevisionCompacted):
             await self._etcd.compact(revision)
             return True
@@ -129,7 +129,7 @@ class SpaceMaintenance:
             now = self._clock.monotonic()
             self._schedules[member.id] = _DefragmentationSchedule(
                 now + _DEFRAGMENT_SECONDS_MIN,
-                now + max(REPACK_SECONDS, (now - started) * _REPACK_DURATIONS),
+                now + max(REPACK_INTERVAL_SECONDS, (now - started) * _REPACK_INTERVAL_FACTOR),
             )
             return True
         return False

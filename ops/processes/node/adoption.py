@@ -20,7 +20,7 @@ from storage_node.node import Node
 from storage_node.rpc import wire
 from storage_node.rpc.wire import MessageDecoder
 
-_read: MessageDecoder[tuple[bytes, bool]] = MessageDecoder(tuple[bytes, bool])
+_decode_adopt_request: MessageDecoder[tuple[bytes, bool]] = MessageDecoder(tuple[bytes, bool])
 
 
 def build_adopt_drive_handler(
@@ -56,7 +56,7 @@ def build_adopt_drive_handler(
         )
 
     async def handle(request: Request) -> None:
-        drive, no_mount = _read(request.header)
+        drive, no_mount = _decode_adopt_request(request.header)
         try:
             await adopt(DriveId(drive), no_mount=no_mount)
         except DriveReplacementError as error:

@@ -65,12 +65,12 @@ from storage_node.node import Node
 from storage_node.rpc.server import build_node_rpc_handlers
 from storage_node.rpc.wire import PLAIN_VERBS, NodeVerb
 
-REPORT_SECONDS = 1.0
+DRIVE_REPORT_INTERVAL_SECONDS = 1.0
 FREE_SPACE_CHANGE_MIN = 0.02
 """A drive's record is updated when its free space has changed by this fraction of its capacity."""
-LEAVE_SECONDS = 0.5
+PORT_CLOSE_DELAY_SECONDS = 0.5
 """The delay between unregistering the node and closing its port, so that gateways can notice."""
-UPLOAD_SECONDS = 25.0
+UPLOAD_DRAIN_SECONDS = 25.0
 """How long a stopping node waits at least for running uploads, which might fail without it."""
 
 log = logging.getLogger("ostraka.node")
@@ -127,7 +127,7 @@ async def _serve_node(
         before = await wait_for_metadata(
             partial(read_previous_drives, membership, metastore, name, options.drives)
         )
-        cluster = await wait_for_metadata(partial(_read_current_record, metastore, cluster))
+        cluster = await wait_for_metadata(partial(_read_current_cluster_record, metastore, cluster))
         drives = await configure_drives(options.drives, before)
         replacer = DriveReplacer(metastore, name, options.host, options.zone)
         node = await _open_node(drives, cluster, clock, randomness, replacer.replace_drive)
@@ -139,7 +139,7 @@ async def _serve_node(
         verbs: dict[int, Handler] = {
             **build_node_rpc_handlers(node),
             NodeVerb.ADOPT: build_adopt_drive_handler(node, membership, name, cluster.cluster_id),
-            NodeVerb.WAIT_FOR_TROUBLE: partial(_beat_until_trouble, node),
+            NodeVerb.WAIT_FOR_TROUBLE: partial(_send_heartbeats_while_healthy, node),
             NodeVerb.STATS: build_stats_handler(node, options.advertise_host, run, clock),
         }
         server = RpcServer(verbs, name=node_server_name(name))
@@ -161,8 +161,10 @@ async def _serve_node(
         )
         await wait_for_metadata(lambda: registrar.start(_drive_records(record, node.reports(), {})))
         health.node, health.name = node, record.name
-        upload_seconds = UPLOAD_SECONDS
-        stack.push_async_callback(lambda: _leave(registrar, node, clock, upload_seconds))
+        upload_seconds = UPLOAD_DRAIN_SECONDS
+        stack.push_async_callback(
+            lambda: _unregister_and_drain(registrar, node, clock, upload_seconds)
+        )
         stack.push_async_callback(age.close)
         gate = RestartGate(
             record.name, node, registrar, membership, metastore, options.cluster, clock
@@ -178,11 +180,11 @@ async def _serve_node(
         stopping = asyncio.create_task(_wait_to_stop(stop, gate, server, options.stop_wait_seconds))
         stack.push_async_callback(cancel_and_wait, stopping)
         await _publish_drives_until(stopping, registrar, record, node)
-        upload_seconds = max(stopping.result(), UPLOAD_SECONDS)
+        upload_seconds = max(stopping.result(), UPLOAD_DRAIN_SECONDS)
 
 
-async def _beat_until_trouble(node: Node, request: Request) -> None:
-    """Send heartbeats to a client that waits for trouble, so that it need not poll."""
+async def _send_heartbeats_while_healthy(node: Node, request: Request) -> None:
+    """Stream heartbeats to a client until a drive is not up or has a shard to repair."""
     timer: asyncio.TimerHandle
 
     def beat() -> None:
@@ -248,15 +250,15 @@ async def _wait_to_stop(
     return deadline - loop.time()
 
 
-async def _leave(
+async def _unregister_and_drain(
     registrar: NodeRegistrar, node: Node, clock: SystemClock, upload_seconds: float
 ) -> None:
     """Unregister the node, so that no new writes come, and let the running uploads finish."""
     await registrar.close()
-    await clock.sleep(LEAVE_SECONDS)
+    await clock.sleep(PORT_CLOSE_DELAY_SECONDS)
     deadline = clock.monotonic() + upload_seconds
     while node.stats()["staged"] and clock.monotonic() < deadline:
-        await clock.sleep(LEAVE_SECONDS)
+        await clock.sleep(PORT_CLOSE_DELAY_SECONDS)
 
 
 async def _listen_locally(server: RpcServer, cluster: ClusterSettings, address: str) -> None:
@@ -269,8 +271,10 @@ async def _listen_locally(server: RpcServer, cluster: ClusterSettings, address: 
             log.warning("cannot open the local socket, so this machine uses TCP: %s", error)
 
 
-async def _read_current_record(metastore: Metastore, joined: ClusterRecord) -> ClusterRecord:
-    """Return the records' copy of the cluster record, which has the current incarnation."""
+async def _read_current_cluster_record(
+    metastore: Metastore, joined: ClusterRecord
+) -> ClusterRecord:
+    """Read the cluster record from the metadata store, because etcd's copy may be outdated."""
     state = await read_metadata_state(metastore)
     return state.record if state and state.record.cluster_id == joined.cluster_id else joined
 
@@ -309,7 +313,7 @@ async def _record_drive_paths(
 
 
 def _pause_until_report() -> float:
-    return pause_until_tick(asyncio.get_running_loop().time(), REPORT_SECONDS)
+    return pause_until_tick(asyncio.get_running_loop().time(), DRIVE_REPORT_INTERVAL_SECONDS)
 
 
 def _drive_records(

@@ -37,20 +37,20 @@ from storage_node.interface import LOST
 from storage_node.node import Node
 from storage_node.rpc.client import RemoteNodeClient
 
-CONFIRM_SECONDS = 4.0
+SETTLED_SECONDS_MIN = 4.0
 """How long a cluster must look settled. The keeper's published state lags by up to two seconds, and
 the gateways poll the nodes every second.
 """
 POLL_SECONDS = 1.0
-PEER_SECONDS = 2.0
-_CONFIRMING = "confirming that the cluster has settled"
+PEER_CONNECT_TIMEOUT_SECONDS = 2.0
+_CONFIRMING_MESSAGE = "confirming that the cluster has settled"
 
-_Rule = Callable[[RestartInputs, str], str]
+_RestartRule = Callable[[RestartInputs, str], str]
 log = logging.getLogger("ostraka.node")
 
 
-class _Confirmation:
-    """Passes on a rule's approval only after it has lasted for `CONFIRM_SECONDS`."""
+class _SustainedApproval:
+    """Reports a restart step as safe only once its check has passed for `SETTLED_SECONDS_MIN`."""
 
     def __init__(self, evaluate: Callable[[], Awaitable[str]], clock: Clock, purpose: str) -> None:
         """Each new reason to wait is logged, with `purpose` after the word "waiting"."""
@@ -60,7 +60,7 @@ class _Confirmation:
         self._logged = ""
         self._approved_at = math.inf
 
-    async def why_not(self) -> str:
+    async def reason_to_wait(self) -> str:
         began = self._clock.monotonic()
         if reason := await self._evaluate():
             if reason != self._logged:
@@ -68,7 +68,7 @@ class _Confirmation:
             self._approved_at, self._logged = math.inf, reason
             return reason
         self._approved_at = min(self._approved_at, self._clock.monotonic())
-        return "" if began - self._approved_at >= CONFIRM_SECONDS else _CONFIRMING
+        return "" if began - self._approved_at >= SETTLED_SECONDS_MIN else _CONFIRMING_MESSAGE
 
 
 class RestartGate:
@@ -92,7 +92,7 @@ class RestartGate:
         self._settings = settings
         self._clock = clock
         self._maps = MapStore(metastore)
-        self._settling = _Confirmation(
+        self._settling = _SustainedApproval(
             lambda: self._evaluate(why_node_is_unsettled), clock, "to become ready"
         )
         self._settled_without: frozenset[str] | None = None
@@ -111,7 +111,7 @@ class RestartGate:
                 return ""
             # Anyone can ask, without a signature.
             if self._clock.monotonic() >= self._evaluated_at + POLL_SECONDS:
-                self._reason = await self._settling.why_not()
+                self._reason = await self._settling.reason_to_wait()
                 self._settled_without = None if self._reason else lost
                 self._evaluated_at = self._clock.monotonic()
             return self._reason
@@ -121,11 +121,11 @@ class RestartGate:
 
         The node then holds the turn to stop, which ends together with its registration.
         """
-        stopping = _Confirmation(self._take_turn_if_safe, self._clock, "to stop")
-        while has_gateways() and await stopping.why_not():
+        stopping = _SustainedApproval(self._take_turn_to_stop_if_safe, self._clock, "to stop")
+        while has_gateways() and await stopping.reason_to_wait():
             await self._clock.sleep(POLL_SECONDS)
 
-    async def _take_turn_if_safe(self) -> str:
+    async def _take_turn_to_stop_if_safe(self) -> str:
         """Take or keep the turn to stop, and give it up if stopping is not safe.
 
         Another node may have stopped between the check and the taking of the turn. The checks that
@@ -139,7 +139,7 @@ class RestartGate:
         except MetastoreUnavailable:
             return "etcd does not respond"
 
-    async def _evaluate(self, rule: _Rule) -> str:
+    async def _evaluate(self, rule: _RestartRule) -> str:
         try:
             inputs = await self._read_cluster_state()
             if inputs is None:
@@ -155,7 +155,7 @@ class RestartGate:
             return str(error)
 
     async def _read_cluster_state(self) -> RestartInputs | None:
-        """Return None if the cluster has no map yet."""
+        """Read the cluster state for the restart checks, or None if there is no map yet."""
         cluster_map, _ = await self._maps.current()
         if cluster_map is None:
             return None
@@ -172,7 +172,7 @@ class RestartGate:
         )
 
     async def _survey_traffic(self, inputs: RestartInputs) -> dict[str, NodeTraffic]:
-        """Ask the nodes that hold data. Raises PeerUnavailable."""
+        """Query the traffic of the nodes that hold data. Raises PeerUnavailable."""
         if inputs.drives_of(self._name) <= inputs.offline:
             return {}
         names = sorted({inputs.node_of(drive) for drive in inputs.in_use})
@@ -181,9 +181,11 @@ class RestartGate:
         return {name: one for name, one in zip(names, reports, strict=True) if one is not None}
 
     async def _query_traffic(self, record: NodeRecord, tls: ssl.SSLContext) -> NodeTraffic | None:
-        """Return None for a node of an earlier release, which does not report its traffic."""
+        """Query a node's traffic. Return None if its release is too old to report that."""
         endpoint = node_endpoint(record, self._settings.cluster_key, tls)
-        rpc = await RpcClient.connect(endpoint, name=COMMAND_ROLE, timeout_seconds=PEER_SECONDS)
+        rpc = await RpcClient.connect(
+            endpoint, name=COMMAND_ROLE, timeout_seconds=PEER_CONNECT_TIMEOUT_SECONDS
+        )
         try:
             stats = await RemoteNodeClient(rpc).stats()
         finally:

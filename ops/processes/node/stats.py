@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ops.build import COMMAND_ROLE, WITH_DATABASE, build_id, parse_process_name
+from ops.build import COMMAND_ROLE, DATABASE_ROLE_SUFFIX, build_id, parse_process_name
 from ops.health.restarts import NodeTraffic
 from ops.store.empty_directories import EmptyDirectoryFinder
 from placement.rpc.server import Request, RpcServer
@@ -13,7 +13,7 @@ from placement.runtime.clock import Clock
 from storage_node.node import Node
 from storage_node.rpc import wire
 
-_GATEWAY = "gateway"
+_GATEWAY_CLIENT_KIND = "gateway"
 
 
 class _Client(NamedTuple):
@@ -54,7 +54,7 @@ def build_stats_handler(
 
 
 def count_gateway_connections(server: RpcServer) -> int:
-    return sum(client.kind == _GATEWAY for client in _clients(server))
+    return sum(client.kind == _GATEWAY_CLIENT_KIND for client in _clients(server))
 
 
 def _clients(server: RpcServer) -> Iterator[_Client]:
@@ -62,5 +62,7 @@ def _clients(server: RpcServer) -> Iterator[_Client]:
     for connection in server.connections:
         role, build = parse_process_name(connection.peer_name)
         if role and role != COMMAND_ROLE:
-            kind = "keeper" if role.startswith("keeper") else _GATEWAY
-            yield _Client(kind, connection.protocol.peer_host, build, role.endswith(WITH_DATABASE))
+            kind = "keeper" if role.startswith("keeper") else _GATEWAY_CLIENT_KIND
+            yield _Client(
+                kind, connection.protocol.peer_host, build, role.endswith(DATABASE_ROLE_SUFFIX)
+            )

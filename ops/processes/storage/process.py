@@ -172,7 +172,7 @@ async def _request_repair(
     """Mark the blobs' partitions as damaged, so that the keeper checks them for missing shards."""
     partitions = sorted({partition_of(BlobId(blob), cluster_map.partition_count) for blob in blobs})
     marks = [
-        Put(keys.damage(p, drive.slot), keys.DAMAGE_MARK_VALUE)
+        Put(keys.damage_mark_key(p, drive.slot), keys.DAMAGE_MARK_VALUE)
         for p in partitions
         for drive in cluster_map.drives
     ]

@@ -11,22 +11,22 @@ from typing import Final
 
 from placement.errors import LeaseNotFound, MetastoreUnavailable, RevisionCompacted
 from placement.membership.leadership import NO_TERM, Leadership, leader_key
-from placement.membership.records import WRITER
+from placement.membership.records import WRITER_ADDRESS_KEY
 from placement.metastore.interface import Metastore, Range
 from placement.runtime.clock import Clock
 
-JOB: Final = "writer"
+WRITER_JOB_NAME: Final = "writer"
 LEASE_SECONDS: Final = 4
 """How long a failed machine's writer stays elected. Clients wait ten seconds for a writer."""
-CHECK_SECONDS: Final = 0.25
-RELEASE_SECONDS: Final = 2.0
+CHECK_INTERVAL_SECONDS: Final = 0.25
+LEASE_RELEASE_TIMEOUT_SECONDS: Final = 2.0
 """How long to wait for etcd when giving up a lease, which otherwise expires."""
 
 
 async def release(leadership: Leadership) -> None:
     """Give up a lease and its keys, without waiting long for etcd."""
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(RELEASE_SECONDS):
+        async with asyncio.timeout(LEASE_RELEASE_TIMEOUT_SECONDS):
             await leadership.close()
 
 
@@ -43,24 +43,24 @@ class WriterTerm:
     @property
     def is_confirmed(self) -> bool:
         """Whether etcd has renewed the lease so recently that no other writer can be elected."""
-        return self._leadership.term(JOB) != NO_TERM
+        return self._leadership.term(WRITER_JOB_NAME) != NO_TERM
 
     def announce(self, address: bytes) -> None:
-        """Have `hold` tell the clients where the writer listens."""
+        """Set the writer's address, which `hold` then publishes in etcd for the clients."""
         self._address = address
         self._has_news.set()
 
     async def hold(self) -> None:
-        """Keep the term, and return when etcd says that another process was elected."""
+        """Remain the active writer, and return when etcd shows that another one was elected."""
         while True:
             # After `end`, asking again would win a new election.
             if not self._has_ended:
                 with contextlib.suppress(MetastoreUnavailable):
-                    if not await self._leadership.leads(JOB):
+                    if not await self._leadership.leads(WRITER_JOB_NAME):
                         return
-                    await self._publish_if_needed()
+                    await self._publish_address_if_needed()
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_SECONDS):
+                async with asyncio.timeout(CHECK_INTERVAL_SECONDS):
                     await self._has_news.wait()
             self._has_news.clear()
 
@@ -70,11 +70,11 @@ class WriterTerm:
             self._has_ended = True
             await release(self._leadership)
 
-    async def _publish_if_needed(self) -> None:
+    async def _publish_address_if_needed(self) -> None:
         # The address is lost with the lease, even if this process wins the next election.
-        term = self._leadership.term(JOB)
+        term = self._leadership.term(WRITER_JOB_NAME)
         if self._address and term not in (NO_TERM, self._published_in):
-            await self._leadership.put_leased(WRITER, self._address)
+            await self._leadership.put_leased(WRITER_ADDRESS_KEY, self._address)
             self._published_in = term
 
 
@@ -99,7 +99,7 @@ class WriterElection:
         leadership.start()
         has_won = False
         try:
-            has_won = await leadership.leads(JOB)
+            has_won = await leadership.leads(WRITER_JOB_NAME)
         finally:
             if not has_won:
                 await release(leadership)
@@ -110,17 +110,19 @@ class WriterElection:
 
         Raises MetastoreUnavailable.
         """
-        (stored,) = await self._membership.get_many([leader_key(JOB)])
+        (stored,) = await self._membership.get_many([leader_key(WRITER_JOB_NAME)])
         if stored is not None and stored.value == self._name.encode():
             with contextlib.suppress(LeaseNotFound):
                 await self._membership.lease_revoke(stored.lease)
 
     async def _wait_for_vacancy(self, seconds: float) -> bool:
         """Return whether no writer is elected, or the elected one changes within `seconds`."""
-        found = await self._membership.range(Range(leader_key(JOB)))
+        found = await self._membership.range(Range(leader_key(WRITER_JOB_NAME)))
         if not found.kvs:
             return True
-        changes = self._membership.watch(leader_key(JOB), start_revision=found.revision + 1)
+        changes = self._membership.watch(
+            leader_key(WRITER_JOB_NAME), start_revision=found.revision + 1
+        )
         with contextlib.suppress(TimeoutError, RevisionCompacted):
             async with asyncio.timeout(seconds), contextlib.aclosing(changes):  # type: ignore[type-var]
                 async for batch in changes:

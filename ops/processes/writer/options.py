@@ -19,7 +19,7 @@ from placement.rpc.handshake import format_address, parse_address
 
 PORT_DEFAULT: Final = 9107
 _LOOPBACK: Final = "127.0.0.1"
-_WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104 - only compared, not bound
+_WILDCARD_ADDRESSES: Final = ("0.0.0.0", "::")  # noqa: S104 - only compared, not bound
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,7 +37,7 @@ class WriterSettings:
     def find_hosts(self, etcd_urls: Iterable[str]) -> tuple[str, str]:
         """Return the host to listen on and the host to advertise. This may block on DNS."""
         listen = self.listen_host or find_address_toward(etcd_urls)
-        reachable = find_address_toward(etcd_urls) if listen in _WILDCARDS else listen
+        reachable = find_address_toward(etcd_urls) if listen in _WILDCARD_ADDRESSES else listen
         return listen, self.advertise_host or reachable
 
 
@@ -116,7 +116,7 @@ def _require_free_port(host: str, port: int) -> None:
     """Raise ConfigError if the writer could not listen. It does so only while it is elected."""
     from ops.processes.sockets import listening_socket
 
-    host = host or _WILDCARDS[0]
+    host = host or _WILDCARD_ADDRESSES[0]
     try:
         listening_socket(host, port).close()
     except OSError as error:

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from ops.admin.records_move.etcd_marks import tend_etcd
+from ops.admin.records_move.etcd_marks import maintain_etcd_after_move
 from ops.admin.records_move.takeover import take_over_records
 from ops.config.process_settings import ClusterSettings
 from ops.errors import OperationFailed
@@ -36,12 +36,12 @@ from placement.rpc.server import RpcServer
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.supervised_tasks import run_until_first_ends
 
-CHECK_SECONDS: Final = 0.25
+CHECK_INTERVAL_SECONDS: Final = 0.25
 DATABASE_CHECK_SECONDS: Final = 15.0
 """How often a process that is not elected checks that it could use the database."""
 RETRY_SECONDS: Final = 1.0
-REPORT_SECONDS: Final = 2.0
-STATISTICS_SECONDS: Final = 5.0
+REPORT_INTERVAL_SECONDS: Final = 2.0
+DATABASE_STATS_INTERVAL_SECONDS: Final = 5.0
 FAILING_SECONDS_MAX: Final = 8.0
 """How long the active writer may fail before it resigns. It includes the wait for a new primary."""
 FOREIGN_COMMITS_MAX: Final = 3
@@ -118,13 +118,13 @@ class WriterProcess:
                 wait_seconds = 0.0 if self._problem else DATABASE_CHECK_SECONDS
                 if term := await self._election.try_to_win(wait_seconds):
                     await self._run_term(term)
-                self._note_problem("")
+                self._set_and_log_problem("")
             except DatabaseInUse as error:
-                self._note_problem(str(error))
+                self._set_and_log_problem(str(error))
                 # Never retry, because that would succeed during the other cluster's next outage.
                 await asyncio.Future()
             except (PlacementError, OperationFailed) as error:
-                self._note_problem(str(error))
+                self._set_and_log_problem(str(error))
                 await self._clock.sleep(RETRY_SECONDS)  # lets the other writers go first
 
     async def _run_term(self, term: WriterTerm) -> None:
@@ -137,7 +137,7 @@ class WriterProcess:
             await term.end()
 
     async def _serve(self, term: WriterTerm) -> None:
-        """Take over the records and serve them. Raises an error when this process should resign."""
+        """Serve metadata as the active writer. Raises an error if this process should resign."""
         await self._database.prepare()
         if await self._database.is_started():
             await require_no_other_writer(
@@ -148,14 +148,16 @@ class WriterProcess:
                 read_witness=Witness(self._etcd).read,
             )
         # The takeover either fails at once, perhaps as it did before, or may wait for hours.
-        waiting = asyncio.get_running_loop().call_later(REPORT_SECONDS, self._note_problem, "")
+        waiting = asyncio.get_running_loop().call_later(
+            REPORT_INTERVAL_SECONDS, self._set_and_log_problem, ""
+        )
         try:
             await take_over_records(
                 self._cluster, self._etcd, self._database, self._clock, self._randomness
             )
         finally:
             waiting.cancel()
-        self._note_problem("")
+        self._set_and_log_problem("")
         writer = MetadataWriter(
             self._database,
             Witness(self._etcd),
@@ -175,7 +177,7 @@ class WriterProcess:
             await run_until_first_ends(
                 self._resign_if_failing(writer, term),
                 self._resign_if_replaced(writer, term),
-                tend_etcd(self._etcd, self._clock),
+                maintain_etcd_after_move(self._etcd, self._clock),
             )
         finally:
             await writer.close()
@@ -211,12 +213,12 @@ class WriterProcess:
         """Raise MetastoreUnavailable when the writer keeps failing and another one could try."""
         worked_at = self._clock.monotonic()
         while True:
-            await self._clock.sleep(CHECK_SECONDS)
+            await self._clock.sleep(CHECK_INTERVAL_SECONDS)
             problem, now = writer.status().problem, self._clock.monotonic()
             if not problem:
                 worked_at = now
             elif now - worked_at > FAILING_SECONDS_MAX and term.is_confirmed:
-                self._note_problem(problem)  # for the reports while it resigns
+                self._set_and_log_problem(problem)  # for the reports while it resigns
                 raise MetastoreUnavailable(problem)
 
     async def _resign_if_replaced(self, writer: MetadataWriter, term: WriterTerm) -> None:
@@ -226,7 +228,7 @@ class WriterProcess:
         """
         baseline: int | None = None
         while True:
-            await self._clock.sleep(CHECK_SECONDS)
+            await self._clock.sleep(CHECK_INTERVAL_SECONDS)
             if term.is_confirmed or writer.status().problem:
                 baseline = None  # a failing writer cannot count its own commits
                 continue
@@ -250,11 +252,11 @@ class WriterProcess:
         deadline = self._clock.monotonic() + HANDOVER_SECONDS
         try:
             while server.connections and self._clock.monotonic() < deadline:
-                await self._clock.sleep(CHECK_SECONDS / 5)
+                await self._clock.sleep(CHECK_INTERVAL_SECONDS / 5)
         finally:
             await server.close(drain_seconds=HANDOVER_SECONDS)
 
-    def _note_problem(self, problem: str) -> None:
+    def _set_and_log_problem(self, problem: str) -> None:
         if problem and problem != self._problem:
             _log.error("this keeper cannot write the metadata: %s", problem)
         elif self._problem and not problem:
@@ -289,7 +291,7 @@ class WriterProcess:
             except MetastoreUnavailable as error:
                 _log.debug("the database's statistics cannot be read: %s", error)
                 self._statistics = None
-            await self._clock.sleep(STATISTICS_SECONDS)
+            await self._clock.sleep(DATABASE_STATS_INTERVAL_SECONDS)
 
     async def _publish_reports(self) -> None:
         key, lease = writer_report_key(self._name), Leadership(self._etcd, self._name, self._clock)
@@ -301,6 +303,6 @@ class WriterProcess:
                     report = msgspec.json.encode(self._build_report())
                     if stored is None or stored.value != report:
                         await lease.put_leased(key, report)
-                await self._clock.sleep(REPORT_SECONDS)
+                await self._clock.sleep(REPORT_INTERVAL_SECONDS)
         finally:
             await release(lease)

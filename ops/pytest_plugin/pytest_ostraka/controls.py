@@ -30,7 +30,7 @@ class ControlClient:
         self._region = region
 
     def call(self, control: str, **arguments: object) -> Any:
-        """Run a control and return its result. Raises SandboxError."""
+        """Return the result of a sandbox command such as "list-faults". Raises SandboxError."""
         return json.loads(self.put("/", f"sandbox={control}", json.dumps(arguments).encode()))
 
     def put(self, path: str, query: str = "", body: bytes = b"") -> bytes:

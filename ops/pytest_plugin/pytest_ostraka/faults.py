@@ -10,12 +10,12 @@ class Fault:
     """An injected fault."""
 
     def __init__(self, count: Callable[[], int]) -> None:
-        self._count = count
+        self._fetch_fired_count = count
 
     @property
     def fired(self) -> int:
         """The number of requests that the fault has affected. It stays readable after `clear`."""
-        return self._count()
+        return self._fetch_fired_count()
 
 
 class Faults:
@@ -59,14 +59,14 @@ class Faults:
             after=after,
         )
         self._has_faults = True
-        return Fault(partial(self._count, added["id"]))
+        return Fault(partial(self._fetch_fired_count, added["id"]))
 
     def clear(self) -> None:
         """Remove all faults. Requests that they are still delaying lose their connections."""
         self._update_counts("clear-faults")
         self._has_faults = False
 
-    def _count(self, fault_id: int) -> int:
+    def _fetch_fired_count(self, fault_id: int) -> int:
         self._update_counts("list-faults")
         return self._counts[fault_id]
 

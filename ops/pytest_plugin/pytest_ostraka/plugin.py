@@ -14,8 +14,8 @@ from pytest_ostraka.variables import Variables
 
 _PROGRAM_VARIABLE = "PYTEST_OSTRAKA_PROGRAM"
 """The name does not start with OSTRAKA_, because the program rejects such unknown variables."""
-_RUNNING = pytest.StashKey[Sandbox]()
-_VARIABLES = pytest.StashKey[Variables]()
+_SANDBOX_STASH_KEY = pytest.StashKey[Sandbox]()
+_VARIABLES_STASH_KEY = pytest.StashKey[Variables]()
 _INITIAL_VARIABLES = pytest.StashKey[dict[str, str]]()
 
 
@@ -28,7 +28,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.stash[_VARIABLES] = Variables()
+    config.stash[_VARIABLES_STASH_KEY] = Variables()
     config.stash[_INITIAL_VARIABLES] = {k: v for k, v in os.environ.items() if k.startswith("AWS_")}
 
 
@@ -51,15 +51,15 @@ def ostraka(pytestconfig: pytest.Config) -> Iterator[Sandbox]:
     environ = pytestconfig.stash[_INITIAL_VARIABLES] | dict(os.environ)
     with (
         run_sandbox(_find_program(pytestconfig), environ) as sandbox,
-        pytestconfig.stash[_VARIABLES].point_at(sandbox.environment),
+        pytestconfig.stash[_VARIABLES_STASH_KEY].point_at(sandbox.environment),
     ):
         # The session behind `boto3.client` remembers the profile and keys that it first found.
         earlier_session = _replace_boto3_session(None)
-        pytestconfig.stash[_RUNNING] = sandbox
+        pytestconfig.stash[_SANDBOX_STASH_KEY] = sandbox
         try:
             yield sandbox
         finally:
-            del pytestconfig.stash[_RUNNING]
+            del pytestconfig.stash[_SANDBOX_STASH_KEY]
             _replace_boto3_session(earlier_session)
 
 
@@ -107,14 +107,14 @@ def pytest_fixture_setup(
     """Let a fixture that outlives a test override the variables for as long as it is active."""
     if fixturedef.scope == "function":
         return (yield)
-    with request.config.stash[_VARIABLES].record_overrides(fixturedef):
+    with request.config.stash[_VARIABLES_STASH_KEY].record_overrides(fixturedef):
         return (yield)
 
 
 def pytest_fixture_post_finalizer(
     fixturedef: "pytest.FixtureDef[Any]", request: pytest.FixtureRequest
 ) -> None:
-    request.config.stash[_VARIABLES].drop_overrides(fixturedef)
+    request.config.stash[_VARIABLES_STASH_KEY].drop_overrides(fixturedef)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -122,13 +122,13 @@ def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, None, None]:
     """Clear the faults before the fixtures are torn down, and undo the test's changes afterward."""
     stash = item.config.stash
     try:
-        if _RUNNING in stash:
-            stash[_RUNNING].faults.clear()
+        if _SANDBOX_STASH_KEY in stash:
+            stash[_SANDBOX_STASH_KEY].faults.clear()
     finally:
         try:
             yield  # pytest must tear the fixtures down even if the store has died
         finally:
-            if _RUNNING in stash:
-                stash[_VARIABLES].apply()
-                stash[_RUNNING].faults.clear()  # a teardown may have injected more
-                stash[_RUNNING].reset()
+            if _SANDBOX_STASH_KEY in stash:
+                stash[_VARIABLES_STASH_KEY].apply()
+                stash[_SANDBOX_STASH_KEY].faults.clear()  # a teardown may have injected more
+                stash[_SANDBOX_STASH_KEY].reset()

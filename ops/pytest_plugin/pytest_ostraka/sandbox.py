@@ -14,8 +14,8 @@ from urllib.parse import quote
 from pytest_ostraka.controls import ControlClient, SandboxError
 from pytest_ostraka.faults import Faults
 
-_START_SECONDS = 120.0
-_STOP_SECONDS = 60.0
+_START_TIMEOUT_SECONDS = 120.0
+_STOP_TIMEOUT_SECONDS = 60.0
 
 
 class Sandbox:
@@ -97,7 +97,7 @@ def run_sandbox(program: str, environ: Mapping[str, str] = os.environ) -> Iterat
         try:
             poller = select.poll()
             poller.register(process.stdout, select.POLLIN)
-            line = process.stdout.readline() if poller.poll(_START_SECONDS * 1000) else b""
+            line = process.stdout.readline() if poller.poll(_START_TIMEOUT_SECONDS * 1000) else b""
             if not line.startswith(b"{"):
                 log.seek(0)
                 output = (line + log.read()).decode(errors="replace")
@@ -106,4 +106,4 @@ def run_sandbox(program: str, environ: Mapping[str, str] = os.environ) -> Iterat
         finally:
             process.terminate()
             process.stdout.close()
-            process.wait(_STOP_SECONDS)
+            process.wait(_STOP_TIMEOUT_SECONDS)

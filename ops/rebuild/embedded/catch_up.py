@@ -34,4 +34,4 @@ async def recover_newer_objects(clients: Clients, report: Reporter) -> None:
     state = await read_metadata_state(clients.metastore)
     if state is not None and state.rebuilt is not None:
         settled_record = msgspec.structs.replace(state.rebuilt, behind=False)
-        await clients.metastore.txn(Txn((), (Put(keys.REBUILT, encode(settled_record)),)))
+        await clients.metastore.txn(Txn((), (Put(keys.METADATA_REBUILT, encode(settled_record)),)))

@@ -64,7 +64,7 @@ def read_choice(directory: Path) -> str | None:
 
 
 def remove_choice(directory: Path) -> None:
-    """Remove the choice, so that it cannot settle a later dispute. Raises OSError."""
+    """Delete the operator's choice of metadata copy, so that it applies once. Raises OSError."""
     file = directory / "run" / CHOICE_NAME
     if file.exists():
         file.unlink()

@@ -63,7 +63,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("ostraka.metadata")
 
-VERIFY_SECONDS = 1.0
+VERIFY_BUDGET_SECONDS = 1.0
 """The time that a start may spend verifying the metadata. It is enough for about 500,000 keys."""
 REVISIONS_SKIPPED = 1_000_000
 """Restored metadata starts this many revisions above the highest known one, so none is reused."""
@@ -174,7 +174,7 @@ async def _open(
     owner.is_starting = True
     try:
         with contextlib.suppress(TimeoutError):  # the rest is verified in the background
-            async with asyncio.timeout(VERIFY_SECONDS):
+            async with asyncio.timeout(VERIFY_BUDGET_SECONDS):
                 await owner.verify(share=1.0)
         await repair_vital_records(settings, owner, files)
         record = await join_cluster(
@@ -342,7 +342,9 @@ def _start_new_incarnation(
     held = replace(plan.describe_rebuild(later), behind=True)
     record = cluster_record(settings.cluster_id, later, settings.cluster_key)
     revision = highest_revision + REVISIONS_SKIPPED
-    draft.apply([(CLUSTER, encode_membership(record)), (keys.REBUILT, encode(held))], revision)
+    draft.apply(
+        [(CLUSTER, encode_membership(record)), (keys.METADATA_REBUILT, encode(held))], revision
+    )
 
 
 def are_drives_unused(drives: Sequence[DriveEntry], reports: Mapping[str, DriveReport]) -> bool:

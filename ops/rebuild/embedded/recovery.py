@@ -14,7 +14,7 @@ from gateway.metadata import keys
 from gateway.metadata.errors import MetadataError
 from gateway.metadata.records import RecordError, decode
 from gateway.metadata.snapshots import SnapshotState
-from ops.config.process_settings import BUSY, NODE, ProcessSettings
+from ops.config.process_settings import NODE, STARTUP_PROGRESS_PREFIX, ProcessSettings
 from ops.errors import OperationFailed, convert_errors
 from ops.store.directory import StoreDirectory
 from placement.errors import MetastoreUnavailable, PlacementError
@@ -44,7 +44,7 @@ from storage_node.metadata_log.log import derive_log_secret
 from storage_node.metadata_log.recovery import LogTail, read_log, read_log_incarnation
 from storage_node.node import Node
 
-MARK_SECONDS = 1.0
+RECORD_REVISION_INTERVAL_SECONDS = 1.0
 
 log = logging.getLogger("ostraka.metadata")
 
@@ -118,7 +118,10 @@ def progress_reporter(settings: ProcessSettings) -> Callable[[str], None]:
     """Return a function that reports progress to the supervisor, extending the start timeout."""
 
     def report(message: str) -> None:
-        os.write(settings.status_fd, BUSY + message.replace("\n", " ").encode() + b"\n")
+        os.write(
+            settings.status_fd,
+            STARTUP_PROGRESS_PREFIX + message.replace("\n", " ").encode() + b"\n",
+        )
 
     return report
 
@@ -230,7 +233,11 @@ class MetadataRevisionRecorder:
             self._writer.write(
                 self._current_metadata_mark(), usable_drives_by_path(self._node.reports())
             )
-            await asyncio.sleep(pause_until_tick(asyncio.get_running_loop().time(), MARK_SECONDS))
+            await asyncio.sleep(
+                pause_until_tick(
+                    asyncio.get_running_loop().time(), RECORD_REVISION_INTERVAL_SECONDS
+                )
+            )
 
     async def _advance_log_floor(self) -> None:
         """Allow the metadata log to discard the records that the snapshot on the drives covers."""

@@ -39,7 +39,7 @@ from storage_node.drive.lock import DriveLock, PrelockedFiles, in_use_message
 from storage_node.formats.identity import DriveIdentity, DriveRejected, read_identity
 from storage_node.io.files import OsFileLayer
 from storage_node.metadata_log.drive_lineage import (
-    LATEST,
+    REVISION_MAX,
     read_last_records,
     summarize_drive_lineage,
 )
@@ -71,7 +71,7 @@ class StoreSurvey(msgspec.Struct, frozen=True):
 
     @property
     def rejected(self) -> list[DriveEntry]:
-        """The drives that belong to another branch."""
+        """The drives whose metadata has diverged from the copy that the store continues from."""
         slots = {copy.slot for copy in self.agreement.rejected}
         return [drive for drive in self.drives if drive.slot in slots]
 
@@ -89,7 +89,7 @@ def survey_store(
     state = _read_metadata_log_position(directory, cluster_id, verifies=False)
     own = None if state is None else _build_metadata_copy(state, cluster_id)
     # Without a lineage, a fork shows only in the records around DIR's revision.
-    since = own.committed.revision if own is not None and not own.runs else LATEST
+    since = own.committed.revision if own is not None and not own.runs else REVISION_MAX
     inspector = _DriveInspector(cluster_id, derive_log_secret(cluster_key), since, drives)
     try:
         results = run_on_drives(inspector.inspect, [drive.path for drive in drives])
@@ -134,7 +134,7 @@ def survey_store(
         files,
         present,
         derive_log_secret(cluster_key),
-        LogPosition(LATEST, None if state is None else state.place),
+        LogPosition(REVISION_MAX, None if state is None else state.place),
         [record for path in present for record in found[path].records],
         offline=[drive.path for drive in drives if drive.path not in present],
         slots={drive.path: drive.slot for drive in drives},

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.transactions.space_reserve import USE_RESERVE
-from ops.store.drive_rest import is_rest_time
+from ops.store.drive_rest import should_let_drives_idle
 from ops.store.time import rules
 from ops.store.time.rules import SECOND_NS, TOLERANCE_NS, StoreTime
 from placement.errors import MetastoreUnavailable, PeerUnavailable, PlacementError
@@ -32,9 +32,9 @@ from storage_node.drive.recovery import read_boot_id
 from storage_node.interface import NodeInterface
 
 POLL_SECONDS = 2.0
-SAVE_NS: Final = 60 * SECOND_NS
+SAVE_INTERVAL_NS: Final = 60 * SECOND_NS
 NODE_TIMEOUT_SECONDS: Final = 1.0
-MACHINES_MAX: Final = 7
+COMPARED_CLOCKS_MAX: Final = 7
 """The number of machines whose clocks are compared."""
 
 log = logging.getLogger("ostraka.time")
@@ -128,7 +128,9 @@ class StoreClock(Clock):
         """Compare the time with the wall clock, and save what has changed. This is a keeper's job."""
         state = self.state
         # Under `serve`, every commit writes to the drives.
-        is_resting = self._machine_nodes is None and self._save_at_ns and is_rest_time(self)
+        is_resting = (
+            self._machine_nodes is None and self._save_at_ns and should_let_drives_idle(self)
+        )
         can_wait = is_resting or state.uptime_ns < self._save_at_ns
         if can_wait and rules.observe(state, self._wall_ns()) == state:
             return
@@ -145,11 +147,11 @@ class StoreClock(Clock):
         async with self._lock:
             while await attempts.next():
                 revision = await self._read()
-                jump_ns, old = await self.require_jump_ns(), self.state
+                jump_ns, old = await self.measure_wall_clock_lead_ns(), self.state
                 if await self._save(old, rules.confirm(old, old.time_ns + jump_ns), revision):
                     return
 
-    async def require_jump_ns(self) -> int:
+    async def measure_wall_clock_lead_ns(self) -> int:
         """Return how far the wall clock is ahead of the store's time. Raises PeerUnavailable."""
         if (jump_ns := await self._measure_jump_ns()) is None:
             raise PeerUnavailable("the clocks of most machines cannot be read: start their nodes")
@@ -159,7 +161,7 @@ class StoreClock(Clock):
         """Return how far the wall clock is ahead, or None unless most machines respond."""
         if self._machine_nodes is None:
             return self._wall_ns() - self.state.time_ns
-        nodes = self._machine_nodes()[:MACHINES_MAX]
+        nodes = self._machine_nodes()[:COMPARED_CLOCKS_MAX]
         offsets = await asyncio.gather(*map(self._measure_node_ns, nodes))
         known = [each for each in offsets if each is not None]
         return rules.majority_offset_ns(known, len(nodes), expected_ns)
@@ -188,19 +190,19 @@ class StoreClock(Clock):
                 log.debug("cannot read the store's time: %s", error)
 
     async def _read(self) -> int:
-        """Follow the record if it has changed, and return its revision."""
+        """Read the stored time record, adopt it if it has changed, and return its revision."""
         began_ns = self._uptime_ns()
         (found,) = await self._metastore.get_many([keys.STORE_TIME])
         if found is not None and found.value != self._stored:
             try:
-                self._state = await self._follow(decode(StoreTime, found.value))
+                self._state = await self._adopt_saved_time(decode(StoreTime, found.value))
             except RecordError as error:
                 log.warning("the keeper will replace the record of the store's time: %s", error)
             self._stored = found.value
         self._read_at_ns = began_ns
         return 0 if found is None else found.mod_revision
 
-    async def _follow(self, saved: StoreTime) -> StoreTime:
+    async def _adopt_saved_time(self, saved: StoreTime) -> StoreTime:
         own = self.state
         if saved.sequence <= own.sequence:  # restored from a backup
             return replace(own, sequence=saved.sequence)
@@ -218,7 +220,7 @@ class StoreClock(Clock):
         unchanged = key_unchanged_condition(keys.STORE_TIME, revision)
         if not (await self._metastore.txn(Txn((unchanged,), writes))).succeeded:
             return False
-        self._state, self._stored, self._save_at_ns = new, stored, new.uptime_ns + SAVE_NS
+        self._state, self._stored, self._save_at_ns = new, stored, new.uptime_ns + SAVE_INTERVAL_NS
         if step_ns := new.time_ns - old.time_ns:
             log.warning("the store's time follows the clock by %+.0f s", step_ns / SECOND_NS)
         elif new.jump_ns != old.jump_ns:

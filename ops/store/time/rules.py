@@ -13,16 +13,16 @@ from gateway.metadata.records import Record
 
 SECOND_NS: Final = 10**9
 TOLERANCE_NS: Final = 5 * SECOND_NS
-"""A smaller difference from the wall clock is not a jump."""
-TRANSIT_NS: Final = 30 * SECOND_NS
+"""The difference between the store's time and the wall clock that counts as a clock jump."""
+RECORD_PROPAGATION_NS: Final = 30 * SECOND_NS
 """The time allowed for a record to be committed and to reach another machine."""
-FORWARD_WAIT_NS: Final = 15 * 60 * SECOND_NS
-"""The longest wait before a step forward, which deletes nothing."""
+FORWARD_STEP_WAIT_NS: Final = 15 * 60 * SECOND_NS
+"""The longest wait before the store's time follows a forward clock jump. That deletes nothing."""
 CONFIRMATION_WAIT_NS: Final = 86400 * SECOND_NS
-"""The longest wait before skipped time is confirmed, and before a step back."""
+"""The longest wait before a forward clock jump may expire data, or a backward one is followed."""
 BOOT_GRACE_NS: Final = 5 * 60 * SECOND_NS
 """For this long after a reboot, a jump ahead is taken for the time service setting the clock."""
-STEPS_MAX: Final = 16
+RECORDED_CLOCK_STEPS_MAX: Final = 16
 
 
 class ForwardStep(NamedTuple):
@@ -40,7 +40,7 @@ class StoreTime(Record, frozen=True, kw_only=True):
     uptime_ns: int
     time_ns: int
     steady_since_ns: int
-    """The store's time after the last step or reboot."""
+    """The store's time when it last followed a clock jump or the machine rebooted."""
     sequence: int = 0
     """Rises with each write, so a record that was restored from a backup has a lower one."""
     unconfirmed_ns: int = 0
@@ -58,7 +58,7 @@ class StoreTime(Record, frozen=True, kw_only=True):
 
     @property
     def catch_up_ns(self) -> int:
-        """How long the store must run until no time is unconfirmed."""
+        """How long the store must run until time skipped by clock jumps counts toward expiry."""
         later_ns = self.unconfirmed_ns - self.confirming_ns
         return self.confirmation_wait_ns + min(later_ns, CONFIRMATION_WAIT_NS)
 
@@ -83,17 +83,17 @@ def resume(saved: StoreTime, own: StoreTime, wall_ns: int) -> StoreTime:
     """
     state = replace(saved, boot_id=own.boot_id, uptime_ns=own.uptime_ns)
     if wall_ns > saved.time_ns:
-        state = _step(state, wall_ns)
+        state = _step_to_wall_clock(state, wall_ns)
     if not saved.jump_ns:  # nothing suggests that the dates before the reboot were wrong
         state = replace(state, steps=saved.steps, steady_since_ns=state.time_ns)
     return replace(state, boot_grace_ns=BOOT_GRACE_NS)
 
 
 def adopt(saved: StoreTime, own: StoreTime, wall_ns: int, age_ns_max: int) -> StoreTime:
-    """Continue on the boot of `own` from a record that another machine has recently committed."""
-    if -TOLERANCE_NS <= wall_ns - saved.time_ns <= TRANSIT_NS:
+    """Carry the time that another machine recently `saved` over to this machine's `own` uptime."""
+    if -TOLERANCE_NS <= wall_ns - saved.time_ns <= RECORD_PROPAGATION_NS:
         time_ns = wall_ns
-    elif 0 <= own.time_ns - saved.time_ns <= age_ns_max + TRANSIT_NS:
+    elif 0 <= own.time_ns - saved.time_ns <= age_ns_max + RECORD_PROPAGATION_NS:
         time_ns = own.time_ns
     else:
         time_ns = saved.time_ns
@@ -109,15 +109,15 @@ def observe(state: StoreTime, wall_ns: int) -> StoreTime:
     if abs(jump_ns) <= TOLERANCE_NS:
         if state.jump_ns:
             state = replace(state, ended_jump_ns=state.jump_ns, jump_ended_at_ns=state.time_ns)
-        return _confirm_when_due(replace(state, jump_ns=0, jump_wait_ns=0))
+        return _confirm_skipped_time_if_due(replace(state, jump_ns=0, jump_wait_ns=0))
     is_same_jump = state.jump_ns != 0 and abs(jump_ns - state.jump_ns) <= TOLERANCE_NS
     if jump_ns > 0:
-        is_expected, wait_ns = state.boot_grace_ns > 0, FORWARD_WAIT_NS
+        is_expected, wait_ns = state.boot_grace_ns > 0, FORWARD_STEP_WAIT_NS
     else:
         is_expected = -jump_ns <= state.unconfirmed_ns + TOLERANCE_NS
         wait_ns = CONFIRMATION_WAIT_NS
     if is_expected or (is_same_jump and not state.jump_wait_ns):
-        return _confirm_when_due(_step(state, wall_ns))
+        return _confirm_skipped_time_if_due(_step_to_wall_clock(state, wall_ns))
     if is_same_jump:
         return state
     return replace(state, jump_ns=jump_ns, jump_wait_ns=min(abs(jump_ns), wait_ns))
@@ -126,13 +126,13 @@ def observe(state: StoreTime, wall_ns: int) -> StoreTime:
 def confirm(state: StoreTime, wall_ns: int) -> StoreTime:
     """Return the state after an administrator has declared the wall clock right."""
     if abs(wall_ns - state.time_ns) > TOLERANCE_NS:
-        state = _step(state, wall_ns)
+        state = _step_to_wall_clock(state, wall_ns)
     return replace(
         state, unconfirmed_ns=0, confirming_ns=0, confirmation_wait_ns=0, jump_ns=0, ended_jump_ns=0
     )
 
 
-def _confirm_when_due(state: StoreTime) -> StoreTime:
+def _confirm_skipped_time_if_due(state: StoreTime) -> StoreTime:
     """Confirm the skipped time whose wait is over, and start the wait for any that came later."""
     if state.confirming_ns and state.confirmation_wait_ns:
         return state
@@ -145,7 +145,7 @@ def _confirm_when_due(state: StoreTime) -> StoreTime:
     )
 
 
-def _step(state: StoreTime, wall_ns: int) -> StoreTime:
+def _step_to_wall_clock(state: StoreTime, wall_ns: int) -> StoreTime:
     size_ns = wall_ns - state.time_ns
     if size_ns > 0:
         steps = [*state.steps, ForwardStep(state.steady_since_ns - TOLERANCE_NS, wall_ns, size_ns)]
@@ -156,7 +156,7 @@ def _step(state: StoreTime, wall_ns: int) -> StoreTime:
             else ForwardStep(start, wall_ns, max(size + size_ns, 0))
             for start, end, size in state.steps
         ]
-    if len(steps) > STEPS_MAX:
+    if len(steps) > RECORDED_CLOCK_STEPS_MAX:
         starts, ends, sizes = zip(*steps[:2], strict=True)
         steps[:2] = [ForwardStep(min(starts), max(ends), max(sizes))]
     unconfirmed_ns = max(state.unconfirmed_ns + size_ns, 0)

@@ -19,24 +19,24 @@ from collections.abc import Callable
 from typing import cast
 
 from placement.metastore.etcd import frames
-from placement.metastore.etcd.errors import NOT_SENT, CallFailed, StatusCode, status_code
+from placement.metastore.etcd.errors import NOT_SENT_PREFIX, CallFailed, StatusCode, status_code
 from placement.metastore.etcd.frames import Frame, FrameError
 
 Metadata = tuple[tuple[str, str], ...]
 
 STREAM_WINDOW = 1 << 20
-PING_SECONDS = 10.0
+PING_INTERVAL_SECONDS = 10.0
 """The interval between pings on a connection with open streams. etcd allows one every 5 s."""
 PING_TIMEOUT_SECONDS = 3.0
-_WINDOW = 1 << 30
-_BLOCKS_MAX = 64
-_STREAM_MAX = (1 << 31) - 1
-_CONNECT_SECONDS = 2.0
+_RECEIVE_WINDOW_BYTES = 1 << 30
+_CACHED_HEADER_BLOCKS_MAX = 64
+_STREAM_ID_MAX = (1 << 31) - 1
+_CONNECT_TIMEOUT_SECONDS = 2.0
 _LINGER_SECONDS = 30.0
 """How long an unresponsive connection stays open, so that a stalled etcd can finish requests."""
-_CLOSE_SECONDS = 1.0
+_CLOSE_TIMEOUT_SECONDS = 1.0
 """How long closing waits for the responses to abandoned requests."""
-_PONG_SECONDS = 0.1
+_PING_ACK_DELAY_SECONDS = 0.1
 """The delay before a ping from etcd is acknowledged, which limits how often etcd sends them."""
 _BANDWIDTH_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 """The payload of the pings with which Go's gRPC decides whether to enlarge its windows."""
@@ -45,7 +45,7 @@ _BANDWIDTH_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 class _GrpcClient:
     """Connects to one etcd member on demand."""
 
-    _receive_window = _WINDOW
+    _receive_window = _RECEIVE_WINDOW_BYTES
     """The number of bytes that the peer may send on a stream before they are read."""
 
     def __init__(self, address: str, tls: ssl.SSLContext | None, server_name: str = "") -> None:
@@ -59,7 +59,7 @@ class _GrpcClient:
         self.connection_count = 0
         """The number of connections opened so far. It grows if the member has restarted."""
         self._connecting = asyncio.Lock()
-        self._header_block = functools.lru_cache(_BLOCKS_MAX)(
+        self._header_block = functools.lru_cache(_CACHED_HEADER_BLOCKS_MAX)(
             functools.partial(frames.encode_request_headers, authority=address, tls=tls is not None)
         )
 
@@ -72,7 +72,10 @@ class _GrpcClient:
     async def _connect(self, timeout_seconds: float) -> "_Connection":
         """Return a usable connection. Concurrent callers share one attempt to connect."""
         try:
-            async with asyncio.timeout(min(timeout_seconds, _CONNECT_SECONDS)), self._connecting:
+            async with (
+                asyncio.timeout(min(timeout_seconds, _CONNECT_TIMEOUT_SECONDS)),
+                self._connecting,
+            ):
                 if self._connection is None or not self._connection.usable:
                     self._connection = await self._open()
                     self._opened.add(self._connection)
@@ -82,7 +85,7 @@ class _GrpcClient:
                     raise CallFailed(StatusCode.UNAVAILABLE, "closed")
                 return self._connection
         except (OSError, TimeoutError, CallFailed) as error:
-            raise CallFailed(StatusCode.UNAVAILABLE, f"{NOT_SENT}; {error!r}") from error
+            raise CallFailed(StatusCode.UNAVAILABLE, f"{NOT_SENT_PREFIX}; {error!r}") from error
 
     async def _open(self) -> "_Connection":
         host, _, port = self.address.rpartition(":")
@@ -130,7 +133,7 @@ class StreamingGrpcClient(_GrpcClient):
 
     async def open(self, path: str, message: bytes, *, metadata: Metadata) -> "ResponseStream":
         """Send an encoded request, or raise CallFailed. The caller must cancel the stream."""
-        connection = await self._connect(_CONNECT_SECONDS)
+        connection = await self._connect(_CONNECT_TIMEOUT_SECONDS)
         stream = connection.open_stream(self._header_block(path, metadata=metadata), message)
         self._streams.add(stream)
         return stream
@@ -146,7 +149,7 @@ class _Call:
     """The state of one call's HTTP/2 stream."""
 
     __slots__ = ("body", "future", "headers", "reads_at_start", "stream_id", "unsent", "window")
-    last_flags = frames.END_STREAM
+    last_data_frame_flags = frames.END_STREAM
     """The flags of the request's last DATA frame."""
 
     def __init__(self, stream_id: int, future: asyncio.Future[bytes], window: int) -> None:
@@ -173,7 +176,7 @@ class _Call:
 class ResponseStream(_Call):
     """A gRPC call with one request and an endless series of responses. It ends only by failing."""
 
-    last_flags = 0
+    last_data_frame_flags = 0
 
     def __init__(self, connection: "_Connection", stream_id: int, window: int) -> None:
         super().__init__(stream_id, asyncio.get_running_loop().create_future(), window)
@@ -274,7 +277,7 @@ class _Connection(asyncio.Protocol):
         stream = ResponseStream(self, self._next_stream, self._stream_window)
         self._send_request(stream, block, message)
         if self._ping_timer is None:
-            self._ping_timer = self._loop.call_later(PING_SECONDS, self._ping)
+            self._ping_timer = self._loop.call_later(PING_INTERVAL_SECONDS, self._ping)
         return stream
 
     def reopen_window(self, call: _Call, size_bytes: int) -> None:
@@ -294,7 +297,7 @@ class _Connection(asyncio.Protocol):
     def _send_request(self, call: _Call, block: bytes, message: bytes) -> None:
         call.reads_at_start = self._read_count
         self._next_stream += 2
-        if self._next_stream >= _STREAM_MAX:
+        if self._next_stream >= _STREAM_ID_MAX:
             self.usable = False
         self._calls[call.stream_id] = call
         body = frames.encode_message(message)
@@ -303,18 +306,19 @@ class _Connection(asyncio.Protocol):
         self._bytes_until_pong -= size
         if self._bytes_until_pong <= 0:
             self._bytes_until_pong = math.inf
-            self._loop.call_later(_PONG_SECONDS, self._send_pong, _BANDWIDTH_PING)
+            self._loop.call_later(_PING_ACK_DELAY_SECONDS, self._send_pong, _BANDWIDTH_PING)
         if size <= self._frame_size and size <= min(call.window, self._window) and not self._unsent:
             self._window -= size
             call.window -= size
             self._write(
-                head + frames.encode_frame(frames.DATA, call.last_flags, call.stream_id, body)
+                head
+                + frames.encode_frame(frames.DATA, call.last_data_frame_flags, call.stream_id, body)
             )
         else:
             call.unsent = memoryview(body)
             self._unsent.append(call)
             self._write(head)
-            self._send_more()
+            self._send_pending_data()
 
     def _ping(self) -> None:
         """Check that the peer is alive. etcd rejects pings on a connection without streams."""
@@ -323,7 +327,7 @@ class _Connection(asyncio.Protocol):
             return
         self._write(frames.encode_frame(frames.PING, 0, 0, bytes(8)))
         self._loop.call_later(PING_TIMEOUT_SECONDS, self._abort_if_silent, self._read_count)
-        self._ping_timer = self._loop.call_later(PING_SECONDS, self._ping)
+        self._ping_timer = self._loop.call_later(PING_INTERVAL_SECONDS, self._ping)
 
     def _abort_if_silent(self, read_count: int) -> None:
         if self._read_count == read_count:
@@ -337,7 +341,7 @@ class _Connection(asyncio.Protocol):
 
     async def close(self) -> None:
         """Fail all pending calls, and close once etcd has finished them or after a timeout."""
-        self._fail_calls_and_close_later("closed", _CLOSE_SECONDS)
+        self._fail_calls_and_close_later("closed", _CLOSE_TIMEOUT_SECONDS)
         await asyncio.shield(self._closed)
 
     def _fail_calls_and_close_later(self, reason: str, seconds: float) -> None:
@@ -372,7 +376,7 @@ class _Connection(asyncio.Protocol):
         if call in self._unsent:
             self.reset_stream(call)
 
-    def _send_more(self) -> None:
+    def _send_pending_data(self) -> None:
         while self._unsent and self._window > 0:
             call = self._unsent[0]
             remaining = call.unsent
@@ -386,7 +390,7 @@ class _Connection(asyncio.Protocol):
             last = size == len(remaining)
             self._window -= size
             call.window -= size
-            flags = call.last_flags if last else 0
+            flags = call.last_data_frame_flags if last else 0
             self._write(
                 frames.encode_frame(frames.DATA, flags, call.stream_id, bytes(remaining[:size]))
             )
@@ -407,7 +411,7 @@ class _Connection(asyncio.Protocol):
             + frames.encode_settings(
                 {frames.ENABLE_PUSH: 0, frames.INITIAL_WINDOW_SIZE: self._receive_window}
             )
-            + frames.encode_window_update(0, _WINDOW)
+            + frames.encode_window_update(0, _RECEIVE_WINDOW_BYTES)
         )
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -432,7 +436,7 @@ class _Connection(asyncio.Protocol):
 
     def _on_data(self, frame: Frame) -> None:
         self._consumed += len(frame.payload)
-        if self._consumed >= _WINDOW // 2:
+        if self._consumed >= _RECEIVE_WINDOW_BYTES // 2:
             self._write(frames.encode_window_update(0, self._consumed))
             self._consumed = 0
         call = self._calls.get(frame.stream)
@@ -491,7 +495,9 @@ class _Connection(asyncio.Protocol):
         with contextlib.suppress(ValueError):
             self._unsent.remove(call)
         reason = frames.read_uint31(frame.payload)
-        details = f"{NOT_SENT}; refused" if reason == frames.REFUSED_STREAM else f"reset, {reason}"
+        details = (
+            f"{NOT_SENT_PREFIX}; refused" if reason == frames.REFUSED_STREAM else f"reset, {reason}"
+        )
         if not call.future.done():
             call.future.set_exception(CallFailed(StatusCode.UNAVAILABLE, details))
 
@@ -512,7 +518,7 @@ class _Connection(asyncio.Protocol):
         if not self.ready.done():
             self.usable = True
             self.ready.set_result(None)
-        self._send_more()
+        self._send_pending_data()
 
     def _on_ping(self, frame: Frame) -> None:
         """Acknowledge a ping, but one for bandwidth only once requests fill part of a window.
@@ -526,7 +532,7 @@ class _Connection(asyncio.Protocol):
         if frame.payload == _BANDWIDTH_PING:
             self._bytes_until_pong = frames.WINDOW_DEFAULT // 4
         else:
-            self._loop.call_later(_PONG_SECONDS, self._send_pong, frame.payload)
+            self._loop.call_later(_PING_ACK_DELAY_SECONDS, self._send_pong, frame.payload)
 
     def _send_pong(self, payload: bytes) -> None:
         self._write(frames.encode_frame(frames.PING, frames.ACK, 0, payload))
@@ -541,7 +547,7 @@ class _Connection(asyncio.Protocol):
                 call.future.set_exception(
                     CallFailed(
                         StatusCode.UNAVAILABLE,
-                        f"{NOT_SENT}; the member is closing the connection",
+                        f"{NOT_SENT_PREFIX}; the member is closing the connection",
                     )
                 )
         self._unsent = deque(call for call in self._unsent if call.stream_id <= last)
@@ -555,7 +561,7 @@ class _Connection(asyncio.Protocol):
                 raise FrameError("the flow control window exceeds the maximum")
         elif (call := self._calls.get(frame.stream)) is not None:
             call.window += increment
-        self._send_more()
+        self._send_pending_data()
 
     def _fail_all(self, error: CallFailed) -> None:
         self.usable = False

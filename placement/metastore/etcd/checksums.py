@@ -11,7 +11,9 @@ MAGIC = b"\xc1\x8f\xe5\x03"
 HEADER_SIZE_BYTES = 8
 
 _MAGIC_NUMBER = int.from_bytes(MAGIC, "big")
-_HEADERS = frozenset([MAGIC, *((_MAGIC_NUMBER ^ 1 << bit).to_bytes(4, "big") for bit in range(32))])
+_MAGIC_VARIANTS = frozenset(
+    [MAGIC, *((_MAGIC_NUMBER ^ 1 << bit).to_bytes(4, "big") for bit in range(32))]
+)
 """`MAGIC` and its single-bit errors, so that a damaged header is still recognized."""
 
 
@@ -28,12 +30,12 @@ def add_checksum(key: bytes, value: bytes) -> bytes:
 
 
 def has_checksum(stored: bytes) -> bool:
-    return stored[:4] in _HEADERS
+    return stored[:4] in _MAGIC_VARIANTS
 
 
 def verified_value(key: bytes, stored: bytes) -> bytes:
     """Verify a stored value and return it without its checksum, or raise ChecksumMismatch."""
-    if stored[:4] not in _HEADERS:
+    if stored[:4] not in _MAGIC_VARIANTS:
         return stored
     value = stored[HEADER_SIZE_BYTES:]
     if stored[4:HEADER_SIZE_BYTES] != crc32(value, crc32(key)).to_bytes(4, "big"):

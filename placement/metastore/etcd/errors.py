@@ -56,10 +56,10 @@ class StatusCode(Enum):
     UNAUTHENTICATED = 16
 
 
-NOT_SENT = "failed to connect to all addresses"
+NOT_SENT_PREFIX = "failed to connect to all addresses"
 """The start of the error details when a call failed before it was sent."""
 
-_STATUSES = {status.value: status for status in StatusCode}
+_STATUS_BY_NUMBER = {status.value: status for status in StatusCode}
 
 
 class CallFailed(Exception):
@@ -72,10 +72,10 @@ class CallFailed(Exception):
 
 
 def status_code(number: int) -> StatusCode:
-    return _STATUSES.get(number, StatusCode.UNKNOWN)
+    return _STATUS_BY_NUMBER.get(number, StatusCode.UNKNOWN)
 
 
-_BY_MESSAGE = {
+_FAILURE_KIND_BY_MESSAGE = {
     "etcdserver: no leader": FailureKind.NOT_APPLIED,
     "etcdserver: too many requests": FailureKind.NOT_APPLIED,
     "etcdserver: rpc not supported for learner": FailureKind.NOT_APPLIED,
@@ -86,7 +86,7 @@ _BY_MESSAGE = {
     "etcdserver: mvcc: database space exceeded": FailureKind.FULL,
 }
 
-_REJECTIONS: dict[str, type[PlacementError]] = {
+_ERROR_TYPE_BY_MESSAGE: dict[str, type[PlacementError]] = {
     "etcdserver: duplicate key given in txn request": DuplicateKey,
     "etcdserver: too many operations in txn request": RequestTooLarge,
     "etcdserver: request is too large": RequestTooLarge,
@@ -101,21 +101,21 @@ _REJECTIONS: dict[str, type[PlacementError]] = {
 
 def classify_failure(failure: CallFailed) -> FailureKind:
     code, details = failure.status, failure.details
-    known = _BY_MESSAGE.get(details)
+    known = _FAILURE_KIND_BY_MESSAGE.get(details)
     if known is not None:
         return known
-    if details in _REJECTIONS or code is StatusCode.INVALID_ARGUMENT:
+    if details in _ERROR_TYPE_BY_MESSAGE or code is StatusCode.INVALID_ARGUMENT:
         return FailureKind.REJECTED
     if code is StatusCode.RESOURCE_EXHAUSTED and "trying to send message larger" in details:
         return FailureKind.REJECTED
-    if code is StatusCode.UNAVAILABLE and details.startswith(NOT_SENT):
+    if code is StatusCode.UNAVAILABLE and details.startswith(NOT_SENT_PREFIX):
         return FailureKind.NOT_APPLIED
     return FailureKind.LOST
 
 
 def rejection_error(details: str) -> Exception:
     """Return the exception to raise for a request that etcd rejected with these details."""
-    kind = _REJECTIONS.get(details)
+    kind = _ERROR_TYPE_BY_MESSAGE.get(details)
     if kind is None and "larger than max" in details:
         kind = RequestTooLarge
     return ValueError(details) if kind is None else kind(details)

@@ -30,10 +30,10 @@ _CONNECT_RETRIES: Final = 2
 _METRICS_SIZE_BYTES_MAX: Final = 4 << 20
 _QUOTA_METRIC: Final = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)\n", re.MULTILINE)
 _ALARM_TEXT: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(NOSPACE|CORRUPT)")
-_HASH_KV: Final = "/etcdserverpb.Maintenance/HashKV"
-_MOVE_LEADER: Final = "/etcdserverpb.Maintenance/MoveLeader"
-_MOVE_LEADER_SECONDS: Final = 10.0
-_DEFRAGMENT: Final = "/etcdserverpb.Maintenance/Defragment"
+_HASH_KV_PATH: Final = "/etcdserverpb.Maintenance/HashKV"
+_MOVE_LEADER_PATH: Final = "/etcdserverpb.Maintenance/MoveLeader"
+_MOVE_LEADER_TIMEOUT_SECONDS: Final = 10.0
+_DEFRAGMENT_PATH: Final = "/etcdserverpb.Maintenance/Defragment"
 
 
 class AlarmKind(StrEnum):
@@ -179,7 +179,7 @@ class Maintenance:
         """Return one member's hash at a revision, or at its newest for 0. Learners do not support
         this. Raises MemberCallFailed."""
         request = pb.HashKVRequest(revision=revision).SerializeToString()
-        raw = await self._call_on_new_connection(address, _HASH_KV, request, timeout_seconds)
+        raw = await self._call_on_new_connection(address, _HASH_KV_PATH, request, timeout_seconds)
         response = pb.HashKVResponse.FromString(raw)
         return KeyValueHash(
             response.hash, revision or response.header.revision, response.compact_revision
@@ -191,12 +191,14 @@ class Maintenance:
         The member serves no requests in the meantime, and needs free disk space for a second copy
         of its data.
         """
-        await self._call_on_new_connection(address, _DEFRAGMENT, b"", timeout_seconds)
+        await self._call_on_new_connection(address, _DEFRAGMENT_PATH, b"", timeout_seconds)
 
     async def move_leader(self, address: str, successor_id: int) -> None:
         """Ask the leader at `address` to transfer its leadership. Raises MemberCallFailed."""
         request = pb.MoveLeaderRequest(targetID=successor_id).SerializeToString()
-        await self._call_on_new_connection(address, _MOVE_LEADER, request, _MOVE_LEADER_SECONDS)
+        await self._call_on_new_connection(
+            address, _MOVE_LEADER_PATH, request, _MOVE_LEADER_TIMEOUT_SECONDS
+        )
 
     async def close(self) -> None:
         await self._close_connections_except(set())

@@ -26,10 +26,10 @@ from placement.runtime.tls import (
     client_context,
 )
 
-_LEADER: Metadata = (("hasleader", "true"),)
-_PAUSE_SECONDS = 0.05
-_PAUSE_SECONDS_MAX = 0.5
-_TOKENS_PER_CALL = 2
+_REQUIRE_LEADER_METADATA: Metadata = (("hasleader", "true"),)
+_RETRY_DELAY_SECONDS = 0.05
+_RETRY_DELAY_SECONDS_MAX = 0.5
+_AUTH_TOKENS_PER_CALL = 2
 
 
 class RevisionUnavailable(Exception):
@@ -169,10 +169,10 @@ class EtcdConnections:
         """Return the gRPC metadata for a call, logging in if necessary. Raise MetastoreDenied or
         MetastoreUnavailable if that fails."""
         if self._options.user is None:
-            return _LEADER
+            return _REQUIRE_LEADER_METADATA
         if self._token is None:
             await self._renew_token()
-        return (*_LEADER, ("token", self._token or ""))
+        return (*_REQUIRE_LEADER_METADATA, ("token", self._token or ""))
 
     def invalidate_auth_token(self, metadata: Metadata) -> None:
         if ("token", self._token) in metadata:
@@ -211,13 +211,13 @@ class EtcdConnections:
         deadline = self._clock.monotonic() + self._options.timeout_seconds
         tokens = tries = 0
         while True:
-            metadata = _LEADER if anonymous else await self.metadata()
+            metadata = _REQUIRE_LEADER_METADATA if anonymous else await self.metadata()
             member = self.preferred
             try:
                 return await self._attempt_once(call, request, member, metadata, deadline)
             except CallFailed as error:
                 kind = classify_failure(error)
-                if kind is FailureKind.INVALID_TOKEN and tokens < _TOKENS_PER_CALL:
+                if kind is FailureKind.INVALID_TOKEN and tokens < _AUTH_TOKENS_PER_CALL:
                     tokens += 1
                     self.invalidate_auth_token(metadata)
                     continue
@@ -238,7 +238,7 @@ class EtcdConnections:
         rounds, remainder = divmod(tries, len(self._members))
         if remainder:
             return 0.0
-        longest = min(_PAUSE_SECONDS * (1 << min(rounds - 1, 8)), _PAUSE_SECONDS_MAX)
+        longest = min(_RETRY_DELAY_SECONDS * (1 << min(rounds - 1, 8)), _RETRY_DELAY_SECONDS_MAX)
         return longest * (0.5 + self._randomness.uniform() / 2)
 
     async def _attempt_once(

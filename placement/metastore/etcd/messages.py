@@ -28,16 +28,16 @@ from placement.metastore.interface import (
 )
 
 _PUT_RESULT = PutResult()
-_DELETED = 1  # Event.EventType.DELETE
+_DELETE_EVENT_TYPE = 1  # Event.EventType.DELETE
 
 # Tags: field number × 8 + wire type (0 for a varint, 2 for bytes).
 _COMPARE, _SUCCESS, _FAILURE = b"\x0a", b"\x12", b"\x1a"  # TxnRequest
 _RANGE, _PUT, _DELETE, _TXN = b"\x0a", b"\x12", b"\x1a", b"\x22"  # RequestOp
 _KEY, _RANGE_END = b"\x0a", b"\x12"  # RangeRequest, DeleteRangeRequest; PutRequest: key, value
 _LIMIT, _REVISION, _KEYS_ONLY, _COUNT_ONLY = b"\x18", b"\x20", b"\x40\x01", b"\x48\x01"
-_LEASE = b"\x18"  # PutRequest
+_LEASE_FIELD_TAG = b"\x18"  # PutRequest
 _COMPARE_KEY, _COMPARE_RANGE_END = b"\x1a", b"\x82\x04"
-_OPERAND = {  # Compare: tag of the operand
+_OPERAND_FIELD_TAGS = {  # Compare: tag of the operand
     ComparedKeyProperty.VERSION: b"\x20",
     ComparedKeyProperty.CREATE_REVISION: b"\x28",
     ComparedKeyProperty.MOD_REVISION: b"\x30",
@@ -86,7 +86,9 @@ def encode_txn(txn: Txn, *, checksums: bool = False) -> bytes:
     """Encode a TxnRequest. With `checksums`, every value that it puts gets a checksum."""
     if checksums and any(compare.target is _VALUE for compare in txn.compares):
         raise ValueError("values cannot be compared once they have checksums: compare revisions")
-    fields = [_encode_protobuf_field(_COMPARE, _compare(compare)) for compare in txn.compares]
+    fields = [
+        _encode_protobuf_field(_COMPARE, _encode_compare(compare)) for compare in txn.compares
+    ]
     fields += [
         _encode_protobuf_field(_SUCCESS, _encode_operation(operation, checksums))
         for operation in txn.success
@@ -138,16 +140,16 @@ def _varint(value: int) -> bytes:
     return bytes(digits)
 
 
-def _compare(compare: Compare) -> bytes:
+def _encode_compare(compare: Compare) -> bytes:
     key, operand = compare.key, compare.operand
     if isinstance(operand, bytes):
-        tail = _encode_protobuf_field(_OPERAND[compare.target], operand)
+        tail = _encode_protobuf_field(_OPERAND_FIELD_TAGS[compare.target], operand)
     elif compare.target is _MOD_REVISION:
         tail = b"\x30" + _varint(operand)
         if compare.relation is _EQUAL and compare.range_end is None:  # the common case
             return b"\x10\x02" + _encode_protobuf_field(_COMPARE_KEY, key) + tail
     else:
-        tail = _OPERAND[compare.target] + _varint(operand)
+        tail = _OPERAND_FIELD_TAGS[compare.target] + _varint(operand)
     if compare.range_end:
         tail += _encode_protobuf_field(_COMPARE_RANGE_END, compare.range_end)
     head = b"\x08%c\x10%c" % (compare.relation.value, compare.target.value)
@@ -161,7 +163,7 @@ def _encode_operation(operation: Operation, checksums: bool) -> bytes:
             _RANGE_END, add_checksum(key, value) if checksums else value
         )
         if operation.lease:
-            message += _LEASE + _varint(operation.lease)
+            message += _LEASE_FIELD_TAG + _varint(operation.lease)
         return _encode_protobuf_field(_PUT, message)
     if isinstance(operation, Range):
         return _encode_protobuf_field(_RANGE, encode_range(operation))
@@ -209,7 +211,7 @@ def decode_txn(txn: Txn, response: Any, revision: int) -> TxnResult:
 
 def decode_event(event: Any) -> Event:
     previous = decode_key_value(event.prev_kv) if event.HasField("prev_kv") else None
-    return Event(decode_key_value(event.kv), event.type == _DELETED, previous)
+    return Event(decode_key_value(event.kv), event.type == _DELETE_EVENT_TYPE, previous)
 
 
 def _decode_operation_results(

@@ -46,13 +46,13 @@ class SpaceAlarm:
         now = self._clock.monotonic()
         if now - self._checked_at >= CHECK_INTERVAL_SECONDS:
             self._checked_at = now
-            if not await self._is_on():
+            if not await self._is_alarm_active():
                 self.active = False
                 _log.warning("etcd accepts writes again")
                 return
         raise MetastoreFull("etcd is out of space")
 
-    async def _is_on(self) -> bool:
+    async def _is_alarm_active(self) -> bool:
         try:
             alarms = await self._maintenance.alarms()
         except (MetastoreDenied, NoSpace):

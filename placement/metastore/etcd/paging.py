@@ -23,14 +23,14 @@ from placement.metastore.transactions import EVERYTHING_AFTER
 
 REQUEST_COST_KEYS = 2000
 """The number of keys that etcd counts in about the time that one more request takes."""
-PARTS_MAX = 64
+REQUESTS_PER_PAGE_MAX = 64
 """The maximum number of requests for one page. The last one reads to the end of the range."""
-INTERVALS_MAX = 32_768
+HISTOGRAM_INTERVALS_MAX = 32_768
 """The size at which the histogram is discarded, to be learned again."""
-_GUESSES_MAX = 48
-_STEP_SCALE = 3
+_PAGE_END_GUESSES_MAX = 48
+_GUESS_GROWTH_LOG2 = 3
 """When guessing where a page ends, each guess is at least 2 ** this times as far as the last."""
-_GAP_SCALE = 9
+_WIDE_GAP_FACTOR_LOG2 = 9
 """A page has a wide gap if it spans 2 ** this times the distance that its key density suggests."""
 _SPARE_KEYS = 64
 """How many extra keys a request's range may span, in case some expected keys were deleted."""
@@ -54,7 +54,7 @@ class _Interval(NamedTuple):
     jump_scales: tuple[int, ...] = ()
 
 
-_EMPTY = _Interval(0)
+_EMPTY_INTERVAL = _Interval(0)
 
 
 class KeyHistogram:
@@ -62,26 +62,26 @@ class KeyHistogram:
 
     def __init__(self) -> None:
         self._starts = [b""]
-        self._intervals = [_EMPTY]
+        self._intervals = [_EMPTY_INTERVAL]
 
     def __len__(self) -> int:
         return len(self._starts)
 
-    def plan_ends(self, begin: bytes, end: bytes, wanted: int) -> Iterator[bytes]:
+    def plan_range_ends(self, begin: bytes, end: bytes, wanted: int) -> Iterator[bytes]:
         """Yield ever larger range ends to try until `wanted` keys are found. The last is `end`."""
         parts = 0
         skips = self._starts[bisect_right(self._starts, begin) - 1] < begin
         while begin < end:
             # The more requests a page has taken, the more counting is worth saving another one.
             affordable = 2 * wanted + _SPARE_KEYS + REQUEST_COST_KEYS * parts
-            for stop in self._next_ends(begin, end, wanted, affordable, skips=skips):
+            for stop in self._next_range_ends(begin, end, wanted, affordable, skips=skips):
                 parts += 1
-                begin = stop if parts < PARTS_MAX else end
+                begin = stop if parts < REQUESTS_PER_PAGE_MAX else end
                 yield begin
                 if begin == end:
                     return
 
-    def _next_ends(
+    def _next_range_ends(
         self, begin: bytes, end: bytes, wanted: int, affordable: int, *, skips: bool
     ) -> Iterator[bytes]:
         """Return the next range ends to try: one known to span few keys, or else guesses."""
@@ -94,7 +94,7 @@ class KeyHistogram:
             if expected >= wanted and expected + interval.size > affordable:
                 return iter((start,))
             if interval.size > affordable + REQUEST_COST_KEYS:
-                return _guess_ends(max(begin, start), stop, interval, wanted, skips=skips)
+                return _guess_page_ends(max(begin, start), stop, interval, wanted, skips=skips)
             if start >= begin:
                 expected += interval.size
             index += 1
@@ -108,17 +108,17 @@ class KeyHistogram:
         is_page_of_large_range = count > len(kvs) and intervals[first].size > REQUEST_COST_KEYS
         if is_new_range and count <= REQUEST_COST_KEYS and not is_page_of_large_range:
             return  # Small ranges are not worth remembering.
-        if len(starts) >= INTERVALS_MAX:
-            starts[1:], intervals[:] = [], [_EMPTY]
+        if len(starts) >= HISTOGRAM_INTERVALS_MAX:
+            starts[1:], intervals[:] = [], [_EMPTY_INTERVAL]
             first = last = 0
         head, tail = intervals[first], intervals[last]
         if first == last:  # The other keys of the interval may be on either side.
             head = tail = head._replace(size=max(head.size - count, 0))
         learned = {begin: _Interval(count)}
         if len(kvs) > 1 and (after := kvs[-1].key + b"\x00") <= end:
-            key_scale, width = _key_scale(kvs), _scale_between(begin, after)
+            key_scale, width = _log2_key_spacing(kvs), _log2_key_distance(begin, after)
             jump_scales = head.jump_scales or tail.jump_scales
-            is_wide = width > key_scale + len(kvs).bit_length() + _GAP_SCALE
+            is_wide = width > key_scale + len(kvs).bit_length() + _WIDE_GAP_FACTOR_LOG2
             if is_wide and (head.key_scale or tail.key_scale):
                 jump_scales = (*jump_scales[-1:], width)
             rest = _Interval(count - len(kvs), key_scale, jump_scales)
@@ -131,7 +131,7 @@ class KeyHistogram:
         starts[replaced], intervals[replaced] = learned.keys(), learned.values()
 
 
-def _guess_ends(
+def _guess_page_ends(
     begin: bytes, end: bytes, interval: _Interval, wanted: int, *, skips: bool
 ) -> Iterator[bytes]:
     """Yield guesses for where a page of `wanted` keys from `begin` ends, ascending up to `end`.
@@ -141,24 +141,26 @@ def _guess_ends(
     requests for all guesses cost no more than counting the interval would.
     """
     scale = interval.key_scale + wanted.bit_length() + 1
-    scales = [] if skips else list(range(scale, scale + _GAP_SCALE + 1, _STEP_SCALE))
+    scales = (
+        [] if skips else list(range(scale, scale + _WIDE_GAP_FACTOR_LOG2 + 1, _GUESS_GROWTH_LOG2))
+    )
     jump = min(interval.jump_scales, default=-8 * len(begin))
-    scale = max(scales[-1] + _STEP_SCALE if scales else scale, jump)
-    scales += range(scale, scale + _GAP_SCALE, _STEP_SCALE)
+    scale = max(scales[-1] + _GUESS_GROWTH_LOG2 if scales else scale, jump)
+    scales += range(scale, scale + _WIDE_GAP_FACTOR_LOG2, _GUESS_GROWTH_LOG2)
     # Spread the remaining guesses evenly over the scales up to the width of the interval.
-    guesses = min(interval.size // REQUEST_COST_KEYS, _GUESSES_MAX)
-    widest = _scale_between(begin, end)
-    step = max((widest - scales[-1]) // max(guesses - len(scales), 1), _STEP_SCALE)
+    guesses = min(interval.size // REQUEST_COST_KEYS, _PAGE_END_GUESSES_MAX)
+    widest = _log2_key_distance(begin, end)
+    step = max((widest - scales[-1]) // max(guesses - len(scales), 1), _GUESS_GROWTH_LOG2)
     scales += range(scales[-1] + step, widest, step)
     for scale in scales[:guesses]:
-        guess = _advance(begin, scale)
+        guess = _key_at_distance(begin, scale)
         if guess >= end:
             break
         yield guess
     yield end
 
 
-def _key_scale(kvs: Sequence[KeyValue]) -> int:
+def _log2_key_spacing(kvs: Sequence[KeyValue]) -> int:
     """Estimate the base-2 logarithm of the average distance between neighboring keys.
 
     `kvs` must be sorted and hold at least two keys. Each key is read as a fraction between 0 and 1.
@@ -166,17 +168,17 @@ def _key_scale(kvs: Sequence[KeyValue]) -> int:
     other gaps.
     """
     half = len(kvs) // 2
-    lower = _scale_between(kvs[0].key, kvs[half].key)
-    upper = _scale_between(kvs[-1 - half].key, kvs[-1].key)
+    lower = _log2_key_distance(kvs[0].key, kvs[half].key)
+    upper = _log2_key_distance(kvs[-1 - half].key, kvs[-1].key)
     return min(lower, upper) - half.bit_length() + 1
 
 
-def _scale_between(low: bytes, high: bytes) -> int:
+def _log2_key_distance(low: bytes, high: bytes) -> int:
     size = max(len(low), len(high))
     return (_to_number(high, size) - _to_number(low, size)).bit_length() - 8 * size
 
 
-def _advance(key: bytes, scale: int) -> bytes:
+def _key_at_distance(key: bytes, scale: int) -> bytes:
     """Return the key at the distance 2 ** `scale` after `key`, or `_LAST_KEY` if there is none."""
     size = max(len(key), -(scale // 8))
     number = _to_number(key, size) + (1 << 8 * size + scale)
@@ -197,7 +199,7 @@ class _PageRead:
         self._request = request
         self._histogram = histogram
         self._end = _end_of(request)
-        self._ends = histogram.plan_ends(request.key, self._end, request.limit + 1)
+        self._ends = histogram.plan_range_ends(request.key, self._end, request.limit + 1)
         self._kvs: list[KeyValue] = []
         self._position = request.key
         self.part: Range | None = self._next_part(request.revision)

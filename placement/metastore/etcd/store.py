@@ -63,7 +63,7 @@ from placement.runtime.clock import Clock, Randomness, SystemClock, SystemRandom
 from placement.runtime.cpu_pressure import CpuPressureMeter
 from placement.runtime.stages import require_task
 
-SHARED_READ_KEYS_MAX = 17
+BATCHED_READ_KEYS_MAX = 17
 """Reads that may return more keys than this are not batched, so that they do not delay small reads.
 It allows for a page of 16 keys, plus one that shows whether more follow.
 """
@@ -338,7 +338,7 @@ class EtcdMetastore:
 def _can_batch_read(request: Range) -> bool:
     if request.revision:
         return False
-    return request.range_end is None or 0 < request.limit <= SHARED_READ_KEYS_MAX
+    return request.range_end is None or 0 < request.limit <= BATCHED_READ_KEYS_MAX
 
 
 async def open_etcd(

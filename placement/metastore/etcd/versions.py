@@ -16,7 +16,7 @@ class _KnownBug(NamedTuple):
 
 
 # Ordered by severity, worst first. Source: etcd's CHANGELOG-3.5 and CHANGELOG-3.6.
-_FAULTS: Final = (
+_KNOWN_BUGS: Final = (
     _KnownBug(((3, 5, 3),), "may lose acknowledged writes when a member is killed"),
     _KnownBug(((3, 5, 7),), "may panic when one of its clients is killed"),
     _KnownBug(((3, 5, 13),), "may fail to deliver changes to watches"),
@@ -37,7 +37,7 @@ def worst_known_bug(version: str) -> str:
     major, minor, patch = map(int, numbers)
     if (major, minor) < OLDEST_MINOR:
         return "is too old to be supported"
-    for fault in _FAULTS:
+    for fault in _KNOWN_BUGS:
         for fixed_in in fault.fixed_in:
             if fixed_in[:2] == (major, minor) and patch < fixed_in[2]:
                 return fault.description

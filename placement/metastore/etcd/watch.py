@@ -31,8 +31,8 @@ from placement.runtime.clock import Clock
 
 _log = logging.getLogger("ostraka.etcd")
 
-_PAUSE_SECONDS = 0.05
-_PAUSE_SECONDS_MAX = 1.0
+_RETRY_DELAY_SECONDS = 0.05
+_RETRY_DELAY_SECONDS_MAX = 1.0
 _SOME_KEY = b"\x00"
 _WATCH_PATH = "/etcdserverpb.Watch/Watch"
 
@@ -61,12 +61,12 @@ async def watch(
     position = start_revision
     first = True
     lost_at: float | None = None
-    pause = _PAUSE_SECONDS
+    pause = _RETRY_DELAY_SECONDS
     while True:
         stream = _stream_watch_batches(members, options, changes, position)
         try:
             async for batch in stream:
-                lost_at, pause = None, _PAUSE_SECONDS
+                lost_at, pause = None, _RETRY_DELAY_SECONDS
                 if batch.events or first or batch.revision >= position:
                     first = False
                     position = batch.revision + 1
@@ -80,7 +80,7 @@ async def watch(
         finally:
             await stream.aclose()
         await clock.sleep(pause)
-        pause = min(pause * 2, _PAUSE_SECONDS_MAX)
+        pause = min(pause * 2, _RETRY_DELAY_SECONDS_MAX)
 
 
 async def compacted_error(

@@ -9,9 +9,9 @@ SSL_MODES = ("disable", "prefer", "require", "verify-ca", "verify-full")
 TLS_FILE_PARAMETERS = ("sslrootcert", "sslcert", "sslkey")
 SYSTEM_CAS = "system"
 """The value of `sslrootcert` that stands for the operating system's CAs."""
-_EXAMPLE = "postgresql://USER@HOST:5432/DATABASE"
-_SERVERS = r"(?:\[[^]]*]|:\d|[^@/?:[])*"
-_QUERY_START = re.compile(rf"@{_SERVERS}/[^@?]*\?(?=[a-z_]+=)|\?(?=ssl[a-z]+=)")
+_EXAMPLE_URL = "postgresql://USER@HOST:5432/DATABASE"
+_SERVER_LIST_PATTERN = r"(?:\[[^]]*]|:\d|[^@/?:[])*"
+_QUERY_START = re.compile(rf"@{_SERVER_LIST_PATTERN}/[^@?]*\?(?=[a-z_]+=)|\?(?=ssl[a-z]+=)")
 """Matches up to the "?" before a URL's parameters. A password may contain "@", "/" or "?" too."""
 
 
@@ -71,15 +71,15 @@ def parse_database_url(url: str, password: str = "") -> DatabaseAddress:
     """
     scheme, _, rest = url.strip().partition("://")
     if scheme.lower() not in ("postgresql", "postgres"):
-        raise ValueError(f"the database's URL must have the form {_EXAMPLE}")
+        raise ValueError(f"the database's URL must have the form {_EXAMPLE_URL}")
     login, location = _split_login(rest)
     user, _, url_password = login.partition(":")
     if not user:
-        raise ValueError(f"the database's URL names no user: use the form {_EXAMPLE}")
+        raise ValueError(f"the database's URL names no user: use the form {_EXAMPLE_URL}")
     location, _, query = location.partition("?")
     servers, _, database = location.partition("/")
     if not database:
-        raise ValueError(f"the database's URL names no database: use the form {_EXAMPLE}")
+        raise ValueError(f"the database's URL names no database: use the form {_EXAMPLE_URL}")
     return DatabaseAddress(
         servers=tuple(_parse_server(server) for server in servers.split(",")),
         user=unquote(user),

@@ -41,7 +41,7 @@ from placement.metastore.transactions import check_revision, delete_lease_keys, 
 
 RANGE_ROWS_MAX = 100_000
 """The most keys that one operation of a transaction may delete or read."""
-_COUNTERS = (
+_PROPERTIES_ZERO_IF_ABSENT = (
     ComparedKeyProperty.VERSION,
     ComparedKeyProperty.CREATE_REVISION,
     ComparedKeyProperty.MOD_REVISION,
@@ -138,7 +138,7 @@ class BatchPlan:
             isinstance(operation, DeleteRange)
             or operation.count_only
             or not operation.limit
-            or any(_deletes(txn))
+            or any(_iter_deletes(txn))
         ):
             return RANGE_ROWS_MAX + 1
         rows = operation.limit + 1
@@ -152,18 +152,18 @@ class BatchPlan:
 
 def _requires_empty_range(compare: Compare) -> bool:
     return (
-        compare.target in _COUNTERS
+        compare.target in _PROPERTIES_ZERO_IF_ABSENT
         and compare.relation is CompareOperator.EQUAL
         and compare.operand == 0
     )
 
 
-def _deletes(txn: Txn) -> Iterator[DeleteRange]:
+def _iter_deletes(txn: Txn) -> Iterator[DeleteRange]:
     for operation in txn.success + txn.failure:
         if isinstance(operation, DeleteRange):
             yield operation
         elif isinstance(operation, Txn):
-            yield from _deletes(operation)
+            yield from _iter_deletes(operation)
 
 
 class Batch:
@@ -212,7 +212,7 @@ class Batch:
             if scans and any(len(self._scanned[index]) > RANGE_ROWS_MAX for index in scans):
                 raise RequestTooLarge(f"a range in a transaction exceeds {RANGE_ROWS_MAX} keys")
             result, changes = execute_txn(self._space, self._recent, request, self._revision)
-            self._record(changes)
+            self._record_revision(changes)
             return result
         if isinstance(request, GrantLease):
             return self._grant(request.ttl_seconds)
@@ -247,7 +247,7 @@ class Batch:
             revoked=self._revoked,
         )
 
-    def _record(self, changes: Sequence[KeyChangeStates]) -> None:
+    def _record_revision(self, changes: Sequence[KeyChangeStates]) -> None:
         if not changes:
             return
         self._revision += 1
@@ -273,7 +273,7 @@ class Batch:
         if not self._leases.remove(request.lease):
             raise LeaseNotFound(f"lease {request.lease} has expired or does not exist")
         self._revoked.append(request.lease)
-        self._record(delete_lease_keys(self._space, request.lease, self._revision))
+        self._record_revision(delete_lease_keys(self._space, request.lease, self._revision))
 
     def _compact(self, revision: int) -> None:
         check_revision(RecentRevisions(self._compacted_revision), revision, self._revision)

@@ -12,11 +12,11 @@ from placement.errors import MetastoreDenied, MetastoreFull, MetastoreUnavailabl
 from placement.metastore.postgres.address import DatabaseAddress, format_server
 from placement.metastore.postgres.driver import open_connection
 
-STATEMENT_SECONDS = 5.0
-TIMELINE = "CASE WHEN pg_is_in_recovery() THEN '' ELSE left(pg_walfile_name('0/1'), 8) END"
+STATEMENT_TIMEOUT_SECONDS = 5.0
+TIMELINE_SQL = "CASE WHEN pg_is_in_recovery() THEN '' ELSE left(pg_walfile_name('0/1'), 8) END"
 """An SQL expression for the server's timeline in hexadecimal, or '' on a standby."""
 _VERSION_MIN = 14
-_OTHER_SERVERS_SECONDS = 0.3
+_NEWER_PRIMARY_WAIT_SECONDS = 0.3
 """After finding one primary, how long to wait for other servers, in case one was promoted later."""
 _RECONNECT_SECONDS_MIN = 2.0
 
@@ -29,8 +29,13 @@ _SESSION_SETTINGS = """
     SET statement_timeout = 0; SET lock_timeout = '2s'; SET client_min_messages = warning;
     SET client_connection_check_interval = '1s'
 """
-_FAILURES = (asyncpg.PostgresError, asyncpg.InterfaceError, asyncpg.InternalClientError, OSError)
-_DENIALS = (
+_DRIVER_ERRORS = (
+    asyncpg.PostgresError,
+    asyncpg.InterfaceError,
+    asyncpg.InternalClientError,
+    OSError,
+)
+_ACCESS_DENIED_ERRORS = (
     asyncpg.InvalidAuthorizationSpecificationError,
     asyncpg.InsufficientPrivilegeError,
     asyncpg.InvalidCatalogNameError,
@@ -63,14 +68,17 @@ class Connection:
         raw.add_log_listener(lambda _, message: self.warnings.append(str(message)))
 
     def fetch(
-        self, statement: str, arguments: Sequence[object] = (), seconds: float = STATEMENT_SECONDS
+        self,
+        statement: str,
+        arguments: Sequence[object] = (),
+        seconds: float = STATEMENT_TIMEOUT_SECONDS,
     ) -> Awaitable[list[Any]]:
         return self.run(self.raw.fetch(statement, *arguments), seconds)
 
-    async def execute(self, statements: str, seconds: float = STATEMENT_SECONDS) -> None:
+    async def execute(self, statements: str, seconds: float = STATEMENT_TIMEOUT_SECONDS) -> None:
         await self.run(self.raw.execute(statements), seconds)
 
-    async def run(self, call: Awaitable[T], seconds: float = STATEMENT_SECONDS) -> T:
+    async def run(self, call: Awaitable[T], seconds: float = STATEMENT_TIMEOUT_SECONDS) -> T:
         """Await a call on the asyncpg connection. Close the connection if it exceeds `seconds`."""
         self.warnings.clear()
         loop = asyncio.get_running_loop()
@@ -78,7 +86,7 @@ class Connection:
         timer = loop.call_at(deadline, self.close)
         try:
             return await call
-        except _FAILURES as error:
+        except _DRIVER_ERRORS as error:
             is_late = loop.time() >= deadline - 0.01
             raise _translate(TimeoutError() if is_late else error, self.server) from error
         finally:
@@ -103,7 +111,7 @@ class ConnectionPool:
 
     @asynccontextmanager
     async def connection(self) -> AsyncIterator[Connection]:
-        """Lend a connection. After an error, the pool looks for the primary again."""
+        """Provide a pooled connection. After an error, the pool looks for the primary again."""
         async with self._slots:
             connection = await self._acquire()
             is_reusable = False
@@ -121,7 +129,10 @@ class ConnectionPool:
                     connection.close()
 
     async def fetch(
-        self, statement: str, arguments: Sequence[object] = (), seconds: float = STATEMENT_SECONDS
+        self,
+        statement: str,
+        arguments: Sequence[object] = (),
+        seconds: float = STATEMENT_TIMEOUT_SECONDS,
     ) -> list[Any]:
         async with self.connection() as connection:
             return await connection.fetch(statement, arguments, seconds)
@@ -173,13 +184,15 @@ async def _connect_to_primary(
     attempts = [asyncio.create_task(_connect(address, server)) for server in servers]
     pending, chosen = set(attempts), None
     try:
-        while pending and not _connected(attempts):
+        while pending and not _successful_connections(attempts):
             _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
         if pending:
-            await asyncio.wait(pending, timeout=_OTHER_SERVERS_SECONDS)
-        chosen = max(_connected(attempts), key=lambda each: each.timeline, default=None)
+            await asyncio.wait(pending, timeout=_NEWER_PRIMARY_WAIT_SECONDS)
+        chosen = max(
+            _successful_connections(attempts), key=lambda each: each.timeline, default=None
+        )
     finally:
-        for connection in _connected(attempts):
+        for connection in _successful_connections(attempts):
             if connection is not chosen:
                 connection.close()
         for attempt in attempts:
@@ -191,7 +204,7 @@ async def _connect_to_primary(
     raise (MetastoreDenied if is_denied else MetastoreUnavailable)("; ".join(map(str, errors)))
 
 
-def _connected(attempts: Sequence["asyncio.Task[Connection]"]) -> list[Connection]:
+def _successful_connections(attempts: Sequence["asyncio.Task[Connection]"]) -> list[Connection]:
     return [
         attempt.result()
         for attempt in attempts
@@ -203,7 +216,7 @@ async def _connect(address: DatabaseAddress, server: tuple[str, int]) -> Connect
     """Connect to a server. Raises MetastoreUnavailable unless it considers itself the primary."""
     try:
         raw = await open_connection(address, server)
-    except _FAILURES as error:
+    except _DRIVER_ERRORS as error:
         raise _translate(error, server) from error
     connection = Connection(raw, server)
     try:
@@ -213,7 +226,7 @@ async def _connect(address: DatabaseAddress, server: tuple[str, int]) -> Connect
                 f"PostgreSQL at {name} has version {version}, but {_VERSION_MIN} or newer is needed"
             )
         await _configure_session(connection)
-        ((connection.timeline,),) = await connection.fetch(f"SELECT {TIMELINE}")
+        ((connection.timeline,),) = await connection.fetch(f"SELECT {TIMELINE_SQL}")
         if not connection.timeline:
             raise MetastoreUnavailable(f"PostgreSQL at {name} is a standby")
     except BaseException:
@@ -225,7 +238,7 @@ async def _connect(address: DatabaseAddress, server: tuple[str, int]) -> Connect
 async def _configure_session(connection: Connection) -> None:
     """Apply the session settings. A timeout here suggests that PgBouncer's pool is exhausted."""
     try:
-        await connection.execute(_SESSION_SETTINGS, STATEMENT_SECONDS)
+        await connection.execute(_SESSION_SETTINGS, STATEMENT_TIMEOUT_SECONDS)
     except _NoResponse as error:
         raise MetastoreUnavailable(
             f"{error} after the login: if it is behind PgBouncer, raise default_pool_size"
@@ -241,7 +254,7 @@ def _translate(error: Exception, server: tuple[str, int]) -> MetastoreUnavailabl
         return WaitingForLock(f"{name} has not finished an earlier commit: check its standbys")
     if isinstance(error, asyncpg.UndefinedTableError | asyncpg.InvalidSchemaNameError):
         return MetastoreUnavailable(f"{name} holds no metadata")
-    if isinstance(error, _DENIALS):
+    if isinstance(error, _ACCESS_DENIED_ERRORS):
         return MetastoreDenied(f"{name} refused access: {reason}")
     if isinstance(error, asyncpg.DiskFullError) and getattr(error, "severity_en", "") == "ERROR":
         return MetastoreFull(f"the disk of {name} is full")

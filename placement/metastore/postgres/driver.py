@@ -16,7 +16,7 @@ import asyncpg
 from placement.metastore.postgres.address import SYSTEM_CAS, TLS_FILE_PARAMETERS, DatabaseAddress
 from placement.runtime.tls import TlsFiles, client_context
 
-_CONNECT_SECONDS = 4.0
+_CONNECT_TIMEOUT_SECONDS = 4.0
 _ALPN = ("postgresql",)
 
 
@@ -31,7 +31,7 @@ async def open_connection(
         user=address.user,
         database=address.database,
         password=address.password,
-        timeout=_CONNECT_SECONDS,
+        timeout=_CONNECT_TIMEOUT_SECONDS,
         max_cached_statement_lifetime=0,
         server_settings={"application_name": "ostraka"},
     )

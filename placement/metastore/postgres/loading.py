@@ -9,13 +9,13 @@ from placement.metastore.postgres.schema import ensure_replica_identity
 from placement.metastore.postgres.server import PostgresDatabase
 from placement.metastore.postgres.statements import INSERT_ROWS
 
-_SECONDS = 30.0
-_CREATE = "CREATE TABLE IF NOT EXISTS ostraka.loading AS SELECT ''::bytea AS progress"
-_ADVANCE = """
+_LOAD_TIMEOUT_SECONDS = 30.0
+_CREATE_PROGRESS_SQL = "CREATE TABLE IF NOT EXISTS ostraka.loading AS SELECT ''::bytea AS progress"
+_UPDATE_PROGRESS_SQL = """
     UPDATE ostraka.loading SET progress = $2
     WHERE progress = $1 AND NOT EXISTS (SELECT FROM ostraka.log) RETURNING true"""
-_WRITE = f"""
-    WITH advanced AS ({_ADVANCE}), stored AS (
+_WRITE_KEYS_SQL = f"""
+    WITH advanced AS ({_UPDATE_PROGRESS_SQL}), stored AS (
         {INSERT_ROWS.format("$3", "$4", "$5", "$6", "$7", "$8")}
         WHERE EXISTS (SELECT FROM advanced)
         ON CONFLICT (key) DO UPDATE SET
@@ -29,7 +29,7 @@ _WRITE = f"""
 _GRANT_LEASES = """
     INSERT INTO ostraka.lease (id, ttl_seconds)
     SELECT DISTINCT lease, $1::bigint FROM ostraka.kv WHERE lease <> 0 ON CONFLICT DO NOTHING"""
-_READ = """
+_READ_KEYS_SQL = """
     SELECT key, coalesce(value, long_value), create_revision, mod_revision, version, lease
     FROM ostraka.kv WHERE key >= $1 ORDER BY key LIMIT $2"""
 
@@ -56,7 +56,7 @@ class DatabaseLoader:
     async def open(self) -> bytes:
         """Return the stored progress, which is empty at first."""
         async with self._database.connection() as connection:
-            await connection.execute(_CREATE)
+            await connection.execute(_CREATE_PROGRESS_SQL)
             await ensure_replica_identity(connection, "ostraka.loading")
             ((self._progress,),) = await connection.fetch("SELECT progress FROM ostraka.loading")
         return self._progress
@@ -64,7 +64,7 @@ class DatabaseLoader:
     async def read(self, start: bytes, limit: int) -> list[KeyValue]:
         """Return the first `limit` keys from `start` on."""
         async with self._database.connection() as connection:
-            rows = await connection.fetch(_READ, (start, limit), _SECONDS)
+            rows = await connection.fetch(_READ_KEYS_SQL, (start, limit), _LOAD_TIMEOUT_SECONDS)
         return [KeyValue(*row) for row in rows]
 
     async def write(
@@ -73,22 +73,26 @@ class DatabaseLoader:
         """Store and delete distinct keys in one transaction."""
         columns = [[getattr(kv, name) for kv in stored] for name in KeyValue.__struct_fields__]
         async with self._database.connection() as connection:
-            await self._advance(connection, _WRITE, progress, *columns, deleted)
+            await self._execute_and_save_progress(
+                connection, _WRITE_KEYS_SQL, progress, *columns, deleted
+            )
 
     async def clear(self, progress: bytes) -> None:
         """Delete all keys and leases."""
         async with self._database.connection() as connection:
             await connection.execute("BEGIN")
-            await self._advance(connection, _ADVANCE, progress)
-            await connection.execute("TRUNCATE ostraka.kv, ostraka.lease; COMMIT", _SECONDS)
+            await self._execute_and_save_progress(connection, _UPDATE_PROGRESS_SQL, progress)
+            await connection.execute(
+                "TRUNCATE ostraka.kv, ostraka.lease; COMMIT", _LOAD_TIMEOUT_SECONDS
+            )
 
     async def finish(self, progress: bytes, lease_seconds: int) -> None:
         """Create the leases that the keys are attached to."""
         async with self._database.connection() as connection:
             await connection.execute("BEGIN")
-            await self._advance(connection, _ADVANCE, progress)
-            await connection.fetch(_GRANT_LEASES, (lease_seconds,), _SECONDS)
-            await connection.execute("COMMIT", _SECONDS)
+            await self._execute_and_save_progress(connection, _UPDATE_PROGRESS_SQL, progress)
+            await connection.fetch(_GRANT_LEASES, (lease_seconds,), _LOAD_TIMEOUT_SECONDS)
+            await connection.execute("COMMIT", _LOAD_TIMEOUT_SECONDS)
 
     async def wait_for_standbys(self) -> None:
         """Wait until the synchronous standbys have all keys and the commit log's first row."""
@@ -100,10 +104,12 @@ class DatabaseLoader:
             if connection.warnings or not rows:
                 raise OutcomeUnknown("PostgreSQL did not confirm the end of the move")
 
-    async def _advance(
+    async def _execute_and_save_progress(
         self, connection: Connection, statement: str, progress: bytes, *arguments: object
     ) -> None:
-        if not await connection.fetch(statement, (self._progress, progress, *arguments), _SECONDS):
+        if not await connection.fetch(
+            statement, (self._progress, progress, *arguments), _LOAD_TIMEOUT_SECONDS
+        ):
             raise MetastoreUnavailable(
                 "another keeper has taken over the move, or PostgreSQL has failed over"
             )

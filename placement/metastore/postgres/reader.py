@@ -59,10 +59,10 @@ class DatabaseReader:
     def __init__(self, database: Database) -> None:
         self._database = database
         self._lookups = RequestCoalescer(
-            _take, self._read_keys, in_flight_max=_STATEMENTS_IN_FLIGHT
+            _take_read_batch, self._read_keys, in_flight_max=_STATEMENTS_IN_FLIGHT
         )
         self._ranges = RequestCoalescer(
-            _take, self._read_ranges, in_flight_max=_STATEMENTS_IN_FLIGHT
+            _take_read_batch, self._read_ranges, in_flight_max=_STATEMENTS_IN_FLIGHT
         )
 
     def get_many(self, keys: Sequence[bytes]) -> "asyncio.Future[tuple[KeyValue | None, ...]]":
@@ -71,7 +71,7 @@ class DatabaseReader:
 
     def read(self, requests: Sequence[Range]) -> "asyncio.Future[tuple[RangeResult, ...]]":
         _require_within_limit(requests)
-        return self._ranges.submit(_QueuedRead(requests, sum(map(_most_rows, requests))))
+        return self._ranges.submit(_QueuedRead(requests, sum(map(_max_rows_returned, requests))))
 
     def close(self) -> None:
         self._lookups.close()
@@ -119,13 +119,13 @@ def _require_within_limit(requests: Sequence[object]) -> None:
         raise RequestTooLarge(f"{len(requests)} reads exceed the limit of {OPERATIONS_MAX}")
 
 
-def _most_rows(request: Range) -> int:
+def _max_rows_returned(request: Range) -> int:
     if request.range_end is None:
         return 1
     return request.limit if request.limit and not request.count_only else _ROWS_PER_STATEMENT
 
 
-def _take(waiting: deque[_QueuedRead]) -> list[_QueuedRead]:
+def _take_read_batch(waiting: deque[_QueuedRead]) -> list[_QueuedRead]:
     taken = [waiting.popleft()]
     rows = taken[0].rows
     while waiting and rows + waiting[0].rows <= _ROWS_PER_STATEMENT:

@@ -6,7 +6,7 @@ from placement.metastore.postgres.connections import Connection
 INDEXED_SIZE_BYTES_MAX = 1024
 """A value is stored in the index if it is at most this long together with its key."""
 _MIGRATION_LOCK = 0x6F737472616B61
-_SECONDS = 30.0
+_MIGRATION_TIMEOUT_SECONDS = 30.0
 
 # Rows are not in key order, so a page of keys would touch as many blocks as it has keys. The
 # primary key therefore includes everything that a read needs, except long values. PostgreSQL uses
@@ -55,7 +55,9 @@ _MIGRATIONS = (
 
 async def migrate_schema(connection: Connection) -> None:
     """Bring the schema up to date in one transaction. Raises MetadataFormatTooNew."""
-    await connection.execute(f"BEGIN; SELECT pg_advisory_xact_lock({_MIGRATION_LOCK})", _SECONDS)
+    await connection.execute(
+        f"BEGIN; SELECT pg_advisory_xact_lock({_MIGRATION_LOCK})", _MIGRATION_TIMEOUT_SECONDS
+    )
     version = await _read_version(connection)
     if version > len(_MIGRATIONS):
         raise MetadataFormatTooNew(
@@ -65,9 +67,10 @@ async def migrate_schema(connection: Connection) -> None:
         await ensure_replica_identity(connection, "ostraka.schema_version")
     for number, statements in enumerate(_MIGRATIONS[version:], start=version + 1):
         await connection.execute(
-            f"{statements}; UPDATE ostraka.schema_version SET version = {number}", _SECONDS
+            f"{statements}; UPDATE ostraka.schema_version SET version = {number}",
+            _MIGRATION_TIMEOUT_SECONDS,
         )
-    await connection.execute("COMMIT", _SECONDS)
+    await connection.execute("COMMIT", _MIGRATION_TIMEOUT_SECONDS)
 
 
 async def ensure_replica_identity(connection: Connection, table: str) -> None:

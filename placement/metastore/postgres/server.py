@@ -8,8 +8,8 @@ from typing import Any
 from placement.errors import MetastoreFull, MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.postgres.address import DatabaseAddress
 from placement.metastore.postgres.connections import (
-    STATEMENT_SECONDS,
-    TIMELINE,
+    STATEMENT_TIMEOUT_SECONDS,
+    TIMELINE_SQL,
     Connection,
     ConnectionPool,
     WaitingForLock,
@@ -18,7 +18,7 @@ from placement.metastore.postgres.database import Commit, LogPage, Query, Snapsh
 from placement.metastore.postgres.safety import ServerSettings
 from placement.metastore.postgres.schema import migrate_schema
 from placement.metastore.postgres.statements import (
-    SETTINGS,
+    SETTINGS_COLUMNS,
     commit_statement,
     decode_settings,
     decode_snapshot,
@@ -27,18 +27,18 @@ from placement.metastore.postgres.statements import (
 from placement.metastore.postgres.statistics import READ_STATISTICS, DatabaseStatistics
 from placement.runtime.supervised_tasks import gather_all
 
-_CONNECTIONS = 4
+_POOL_SIZE = 4
 _WRITER_CONNECTIONS = 8
-_COUNT_SECONDS = 60.0
+_COUNT_QUERY_TIMEOUT_SECONDS = 60.0
 _COLD_SECONDS_PER_KEY = 50e-6
 """Lookups that take longer than this per key are assumed to be waiting for the disk."""
 _KEYS_PER_CONNECTION_MIN = 32
 """The fewest lookups per connection. With fewer, statement overhead would look like disk time."""
 
-_START = f"""
+_INSERT_FIRST_LOG_ROW = f"""
     INSERT INTO ostraka.log
         (number, token, revision, compacted_revision, committed_at, last_confirmed_at, timeline)
-    SELECT 1, (random() * 2 ^ 62)::bigint, $1, $1, now(), to_timestamp(0), {TIMELINE}
+    SELECT 1, (random() * 2 ^ 62)::bigint, $1, $1, now(), to_timestamp(0), {TIMELINE_SQL}
     WHERE NOT EXISTS (SELECT FROM ostraka.log) ON CONFLICT DO NOTHING"""
 _READ_CLIENT_HOSTS = """
     SELECT DISTINCT host(client_addr) FROM pg_stat_activity
@@ -67,7 +67,7 @@ class PostgresDatabase:
 
     def __init__(self, address: DatabaseAddress) -> None:
         self.address = address
-        self._pool = ConnectionPool(address, _CONNECTIONS)
+        self._pool = ConnectionPool(address, _POOL_SIZE)
         self._writer_pool = ConnectionPool(address, _WRITER_CONNECTIONS)
         self._seconds_per_key = 0.0
         """The estimated time per key of the writer's lookups. It rises slowly and falls at once,
@@ -84,7 +84,7 @@ class PostgresDatabase:
 
     async def read_settings(self) -> ServerSettings:
         """Return the primary's settings, even if it has no schema yet."""
-        (row,) = await self._pool.fetch(f"SELECT {SETTINGS}")
+        (row,) = await self._pool.fetch(f"SELECT {SETTINGS_COLUMNS}")
         return decode_settings(row)
 
     async def read_statistics(self) -> DatabaseStatistics:
@@ -108,7 +108,7 @@ class PostgresDatabase:
 
     async def start(self, revision: int) -> None:
         """Write the commit log's first row, at `revision`, unless the log already has one."""
-        await self._pool.fetch(_START, (revision,))
+        await self._pool.fetch(_INSERT_FIRST_LOG_ROW, (revision,))
 
     # The Database interface
 
@@ -184,7 +184,7 @@ class PostgresDatabase:
 
 async def _read_row(pool: ConnectionPool, query: Query, *, with_settings: bool) -> Sequence[Any]:
     statement, arguments = read_statement(query, with_settings=with_settings)
-    seconds = _COUNT_SECONDS if query.counts else STATEMENT_SECONDS
+    seconds = _COUNT_QUERY_TIMEOUT_SECONDS if query.counts else STATEMENT_TIMEOUT_SECONDS
     rows: list[Sequence[Any]] = await pool.fetch(statement, arguments, seconds)
     if not rows:
         raise MetastoreUnavailable(

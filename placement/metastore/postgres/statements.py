@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from placement.metastore.interface import KeyValue
-from placement.metastore.postgres.connections import TIMELINE
+from placement.metastore.postgres.connections import TIMELINE_SQL
 from placement.metastore.postgres.database import (
     Commit,
     LogHead,
@@ -26,7 +26,7 @@ from placement.metastore.postgres.database import (
 from placement.metastore.postgres.safety import ServerSettings
 from placement.metastore.postgres.schema import INDEXED_SIZE_BYTES_MAX
 
-SETTINGS = ", ".join(f"current_setting('{name}')" for name in ServerSettings._fields)
+SETTINGS_COLUMNS = ", ".join(f"current_setting('{name}')" for name in ServerSettings._fields)
 
 # When one of its processes crashes, PostgreSQL recovers under the same postmaster, but resets its
 # statistics. No server process outlives that, so each keeps the time in a setting: PostgreSQL 14 is
@@ -36,11 +36,15 @@ _RECOVERED_AT = """to_timestamp(coalesce(
     nullif(current_setting('ostraka.recovered_at', true), ''),
     set_config('ostraka.recovered_at', extract(epoch FROM
         least(pg_stat_get_bgwriter_stat_reset_time(), clock_timestamp()))::text, false))::float8)"""
-_HEAD = f"""number, token, revision, compacted_revision, timeline, {TIMELINE},
+_LOG_HEAD_COLUMNS = f"""number, token, revision, compacted_revision, timeline, {TIMELINE_SQL},
     date_part('epoch', clock_timestamp() - last_confirmed_at),
     committed_at < greatest(pg_postmaster_start_time(), {_RECOVERED_AT})"""
-_VALUE = "coalesce(kv.value, (SELECT long_value FROM ostraka.kv whole WHERE whole.key = kv.key))"
-_ENTRY = f"kv.key, {_VALUE} AS value, kv.create_revision, kv.mod_revision, kv.version, kv.lease"
+_VALUE_SQL = (
+    "coalesce(kv.value, (SELECT long_value FROM ostraka.kv whole WHERE whole.key = kv.key))"
+)
+_KV_COLUMNS = (
+    f"kv.key, {_VALUE_SQL} AS value, kv.create_revision, kv.mod_revision, kv.version, kv.lease"
+)
 # The type bytes are 0xdd for a long array, 0x96 for an array of six, 0xc6 for bytes and 0xd3 for an
 # integer. The parentheses keep the value from being copied for every part. E'' literals mean the
 # same whatever standard_conforming_strings is.
@@ -50,9 +54,9 @@ _ENCODED_ENTRIES = r"""E'\\xdd' || int4send(count(*)::int) || coalesce(string_ag
         || E'\\xd3' || int8send(version) || E'\\xd3' || int8send(lease)), ''), '')"""
 _IN_RANGE = "FROM ostraka.kv WHERE kv.key >= r.first AND kv.key < r.stop"
 
-_READ_KEYS = f"SELECT {_ENTRY} FROM ostraka.kv WHERE kv.key = ANY({{}}::bytea[])"
+_READ_KEYS = f"SELECT {_KV_COLUMNS} FROM ostraka.kv WHERE kv.key = ANY({{}}::bytea[])"
 _READ_LEASED = (
-    f"SELECT {_ENTRY} FROM ostraka.kv WHERE kv.lease <> 0 AND kv.lease = ANY({{}}::bigint[])"
+    f"SELECT {_KV_COLUMNS} FROM ostraka.kv WHERE kv.lease <> 0 AND kv.lease = ANY({{}}::bigint[])"
 )
 # `target` and `relation` are the values of ComparedKeyProperty and CompareOperator.
 _READ_COUNTEREXAMPLES = f"""
@@ -60,20 +64,20 @@ _READ_COUNTEREXAMPLES = f"""
     FROM unnest({{}}::bytea[], {{}}::bytea[], {{}}::int[], {{}}::int[], {{}}::bigint[], {{}}::bytea[])
         AS r(first, stop, target, relation, number, bytes),
     LATERAL (
-        SELECT {_ENTRY} {_IN_RANGE} AND (
+        SELECT {_KV_COLUMNS} {_IN_RANGE} AND (
             SELECT NOT CASE r.relation
                 WHEN 0 THEN sign = 0 WHEN 1 THEN sign > 0 WHEN 2 THEN sign < 0 ELSE sign <> 0 END
             FROM (SELECT CASE r.target
                 WHEN 0 THEN btint8cmp(kv.version, r.number)
                 WHEN 1 THEN btint8cmp(kv.create_revision, r.number)
                 WHEN 2 THEN btint8cmp(kv.mod_revision, r.number)
-                WHEN 3 THEN byteacmp({_VALUE}, r.bytes)
+                WHEN 3 THEN byteacmp({_VALUE_SQL}, r.bytes)
                 ELSE btint8cmp(kv.lease, r.number) END AS sign) AS compared)
         LIMIT 1) AS found"""
 _READ_SCANS = f"""
     SELECT (
         SELECT {_ENCODED_ENTRIES} FROM (
-            SELECT kv.key, CASE WHEN r.keys_only THEN '' ELSE {_VALUE} END AS value,
+            SELECT kv.key, CASE WHEN r.keys_only THEN '' ELSE {_VALUE_SQL} END AS value,
                 kv.create_revision, kv.mod_revision, kv.version, kv.lease
             {_IN_RANGE} ORDER BY kv.key LIMIT nullif(r.most, 0)) AS page)
     FROM unnest({{}}::bytea[], {{}}::bytea[], {{}}::bigint[], {{}}::boolean[])
@@ -88,29 +92,29 @@ _APPEND_TO_LOG = f"""
     INSERT INTO ostraka.log
         (number, token, revision, compacted_revision, changes, committed_at, timeline,
         last_confirmed_at)
-    SELECT number + 1, {{}}, {{}}, {{}}, {{}}, clock_timestamp(), {TIMELINE},
+    SELECT number + 1, {{}}, {{}}, {{}}, {{}}, clock_timestamp(), {TIMELINE_SQL},
         CASE WHEN {{}} THEN committed_at ELSE last_confirmed_at END
-    FROM ostraka.log WHERE number = {{}} AND token = {{}} AND {TIMELINE} = {{}}
+    FROM ostraka.log WHERE number = {{}} AND token = {{}} AND {TIMELINE_SQL} = {{}}
     ON CONFLICT (number) DO NOTHING RETURNING number"""
 _IS_APPENDED = "EXISTS (SELECT FROM appended)"
 _NEW_ROWS = """unnest({}::bytea[], {}::bytea[], {}::bigint[], {}::bigint[], {}::bigint[], {}::bigint[])
     AS new(key, value, create_revision, mod_revision, version, lease)"""
-_IS_SHORT = f"length(new.key) + length(new.value) <= {INDEXED_SIZE_BYTES_MAX}"
+_FITS_INDEX = f"length(new.key) + length(new.value) <= {INDEXED_SIZE_BYTES_MAX}"
 _COLUMNS = "create_revision, mod_revision, version, lease, value, long_value"
 _NEW_VALUES = f"""new.create_revision, new.mod_revision, new.version, new.lease,
-    CASE WHEN {_IS_SHORT} THEN new.value END, CASE WHEN NOT {_IS_SHORT} THEN new.value END"""
+    CASE WHEN {_FITS_INDEX} THEN new.value END, CASE WHEN NOT {_FITS_INDEX} THEN new.value END"""
 INSERT_ROWS = f"""
     INSERT INTO ostraka.kv (key, {_COLUMNS}) SELECT new.key, {_NEW_VALUES} FROM {_NEW_ROWS}"""
 """Inserts keys. It has a `{}` for the array of each field of `KeyValue`."""
-_CREATE = f"{INSERT_ROWS} WHERE {_IS_APPENDED}"
-_UPDATE = f"""
+_INSERT_KEYS = f"{INSERT_ROWS} WHERE {_IS_APPENDED}"
+_UPDATE_KEYS = f"""
     UPDATE ostraka.kv SET ({_COLUMNS}) = ({_NEW_VALUES})
     FROM {_NEW_ROWS} WHERE kv.key = new.key AND {_IS_APPENDED}"""
-_DELETE = f"DELETE FROM ostraka.kv WHERE key = ANY({{}}::bytea[]) AND {_IS_APPENDED}"
-_GRANT = f"""
+_DELETE_KEYS = f"DELETE FROM ostraka.kv WHERE key = ANY({{}}::bytea[]) AND {_IS_APPENDED}"
+_GRANT_LEASES = f"""
     INSERT INTO ostraka.lease (id, ttl_seconds)
     SELECT * FROM unnest({{}}::bigint[], {{}}::bigint[]) WHERE {_IS_APPENDED}"""
-_REVOKE = f"DELETE FROM ostraka.lease WHERE id = ANY({{}}::bigint[]) AND {_IS_APPENDED}"
+_REVOKE_LEASES = f"DELETE FROM ostraka.lease WHERE id = ANY({{}}::bigint[]) AND {_IS_APPENDED}"
 
 _fields_of = attrgetter(*KeyValue.__struct_fields__)
 _key_of = attrgetter("key")
@@ -157,10 +161,10 @@ def read_statement(query: Query, *, with_settings: bool) -> tuple[str, list[obje
     )
     # OFFSET keeps the planner from evaluating the value's expression once for each of its uses.
     entries = f"(SELECT {_ENCODED_ENTRIES} FROM ({' UNION ALL '.join(found)} OFFSET 0) AS entries)"
-    columns = [_HEAD, entries if found else "NULL"]
+    columns = [_LOG_HEAD_COLUMNS, entries if found else "NULL"]
     columns += [f"ARRAY({select})" if select else "NULL" for select in selects]
     if with_settings:
-        columns.append(SETTINGS)
+        columns.append(SETTINGS_COLUMNS)
     newest = "(SELECT * FROM ostraka.log ORDER BY number DESC LIMIT 1) AS newest"
     return f"SELECT {', '.join(columns)} FROM {newest}", parameters
 
@@ -193,14 +197,18 @@ def commit_statement(commit: Commit) -> tuple[str, list[object]]:
     )
     steps = {"appended": append}
     if commit.created:
-        steps["created"] = parameters.bind_columns(_CREATE, list(map(_fields_of, commit.created)))
+        steps["created"] = parameters.bind_columns(
+            _INSERT_KEYS, list(map(_fields_of, commit.created))
+        )
     if commit.updated:
-        steps["updated"] = parameters.bind_columns(_UPDATE, list(map(_fields_of, commit.updated)))
+        steps["updated"] = parameters.bind_columns(
+            _UPDATE_KEYS, list(map(_fields_of, commit.updated))
+        )
     if commit.deleted:
-        steps["deleted"] = parameters.bind(_DELETE, commit.deleted)
+        steps["deleted"] = parameters.bind(_DELETE_KEYS, commit.deleted)
     if commit.granted:
-        steps["granted"] = parameters.bind_columns(_GRANT, commit.granted)
+        steps["granted"] = parameters.bind_columns(_GRANT_LEASES, commit.granted)
     if commit.revoked:
-        steps["revoked"] = parameters.bind(_REVOKE, commit.revoked)
+        steps["revoked"] = parameters.bind(_REVOKE_LEASES, commit.revoked)
     listed = ", ".join(f"{name} AS ({step})" for name, step in steps.items())
     return f"WITH {listed} SELECT number FROM appended", parameters

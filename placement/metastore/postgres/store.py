@@ -12,7 +12,7 @@ from placement.rpc.client import RpcClient
 from placement.runtime.clock import Clock
 from placement.runtime.stages import require_task
 
-WAIT_SECONDS = 10.0
+RETRY_TIMEOUT_SECONDS = 10.0
 """How long a request is retried, which is enough for another writer to take over."""
 _PAUSE_SECONDS_MIN = 0.02
 _PAUSE_SECONDS_MAX = 0.5
@@ -77,8 +77,8 @@ class PostgresMetastore(RemoteMetastore):
         return self._writer
 
     async def _retry(self, call: Callable[[A], Awaitable[T]], argument: A) -> T:
-        """Repeat a call for `WAIT_SECONDS` while it fails without any effect."""
-        deadline, pause = self._clock.monotonic() + WAIT_SECONDS, _PAUSE_SECONDS_MIN
+        """Repeat a call for `RETRY_TIMEOUT_SECONDS` while it fails without any effect."""
+        deadline, pause = self._clock.monotonic() + RETRY_TIMEOUT_SECONDS, _PAUSE_SECONDS_MIN
         while True:
             try:
                 return await call(argument)

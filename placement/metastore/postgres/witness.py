@@ -7,7 +7,7 @@ import msgspec
 from placement.metastore.interface import Metastore, Put, Txn
 from placement.metastore.postgres.database import LogPosition
 
-WITNESS = b"m/witness"
+LOG_POSITION_KEY = b"m/witness"
 _log = logging.getLogger("ostraka.metadata")
 
 
@@ -19,7 +19,7 @@ class Witness:
 
     async def read(self) -> LogPosition | None:
         """Return the saved commit log position, or None. Raises MetastoreUnavailable."""
-        (stored,) = await self._membership.get_many([WITNESS])
+        (stored,) = await self._membership.get_many([LOG_POSITION_KEY])
         if stored is None:
             return None
         try:
@@ -28,7 +28,7 @@ class Witness:
             _log.warning("the last known position of the database cannot be read: %s", error)
             return None
 
-    async def note(self, position: LogPosition) -> None:
+    async def save_position(self, position: LogPosition) -> None:
         """Save a commit log position that a standby has confirmed. Raises MetastoreUnavailable."""
         value = msgspec.msgpack.encode(list(position))
-        await self._membership.txn(Txn((), (Put(WITNESS, value),)))
+        await self._membership.txn(Txn((), (Put(LOG_POSITION_KEY, value),)))

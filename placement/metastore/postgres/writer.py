@@ -59,16 +59,16 @@ HEARTBEAT_SECONDS = 0.5
 NEW_PRIMARY_WAIT_SECONDS = TRUSTED_AGE_SECONDS + 2.0
 LOG_KEPT_SECONDS = 6 * 3600.0
 NOT_COMMITTED_YET = "the metadata writer has not committed yet"
-_WITNESS_SECONDS = 1.0
+_POSITION_SAVE_INTERVAL_SECONDS = 1.0
 _FINAL_POSITION_SAVE_SECONDS = 2.0
 """How long a closing writer tries to save its last commit log position in etcd."""
-_PRUNE_SECONDS = 2.0
+_LOG_PRUNE_INTERVAL_SECONDS = 2.0
 _RETRY_SECONDS = 0.25
 _SLOW_COMMIT_SECONDS = 0.1
-_FOREIGN_ROWS_MIN = 3
+_OTHER_CLUSTER_COMMITS_MIN = 3
 """This many commits by another elected writer prove a second cluster. One may be a handover."""
-_FOREIGN_ROWS_SECONDS = 60.0
-_REVISION_GAP = 1 << 24
+_OTHER_CLUSTER_WINDOW_SECONDS = 60.0
+_REVISIONS_SKIPPED_AFTER_LOSS = 1 << 24
 """The revisions skipped after the database has lost commits, so that none is used twice."""
 _BATCH_REQUESTS_MAX = 512
 _BATCH_SIZE_BYTES_MAX = 2 << 20
@@ -76,7 +76,7 @@ _BATCH_UNLIMITED_SCANS_MAX = 16
 _EXPIRED_LEASES_PER_BATCH = 64
 
 GetMany = Callable[[Sequence[bytes]], Awaitable[tuple[KeyValue | None, ...]]]
-_Planned = range | Exception
+_ScanIndexesOrError = range | Exception
 """The indexes of a request's scans in its batch's query, or the request's rejection."""
 _log = logging.getLogger("ostraka.metadata")
 
@@ -93,7 +93,7 @@ class WriterStatus(msgspec.Struct, kw_only=True):
     """The total time that the batches took to commit."""
 
 
-class _Queued(NamedTuple):
+class _QueuedRequest(NamedTuple):
     request: WriterRequest
     promise: TxnPromise | None
     """Receives the request's outcome. It is None for the writer's own lease revocations."""
@@ -123,7 +123,9 @@ class MetadataWriter:
         self._allow_single_server = allow_single_server
         self._is_elected = is_elected
         self._attempted: LogPosition | None = None
-        self._foreign_rows: deque[tuple[float, LogPosition]] = deque(maxlen=_FOREIGN_ROWS_MIN)
+        self._foreign_rows: deque[tuple[float, LogPosition]] = deque(
+            maxlen=_OTHER_CLUSTER_COMMITS_MIN
+        )
         self._reader = DatabaseReader(database)
         self._leases = Leases(clock, randomness)
         self._watches: LogWatches | None = None
@@ -131,7 +133,7 @@ class MetadataWriter:
         self._confirmed: LogPosition | None = None
         self._noted: LogPosition | None = None
         self._awaited_timeline = ""
-        self._queue: deque[_Queued] = deque()
+        self._queue: deque[_QueuedRequest] = deque()
         self._has_requests = asyncio.Event()
         self._expiry_checked_at = -math.inf
         self._status = WriterStatus(problem=NOT_COMMITTED_YET)
@@ -153,8 +155,10 @@ class MetadataWriter:
 
     def has_foreign_commits(self) -> bool:
         """Return whether a writer that another etcd elected has committed in the last minute."""
-        since = self._clock.monotonic() - _FOREIGN_ROWS_SECONDS
-        return sum(seen_at > since for seen_at, _ in self._foreign_rows) == _FOREIGN_ROWS_MIN
+        since = self._clock.monotonic() - _OTHER_CLUSTER_WINDOW_SECONDS
+        return (
+            sum(seen_at > since for seen_at, _ in self._foreign_rows) == _OTHER_CLUSTER_COMMITS_MIN
+        )
 
     async def close(self) -> None:
         """Finish the commit in progress. Requests that are still queued fail without effect.
@@ -240,7 +244,7 @@ class MetadataWriter:
             raise MetastoreUnavailable("the metadata writer has stopped")
         if len(self._queue) >= WAITING_MAX:
             raise MetastoreUnavailable("too many requests are waiting for the metadata writer")
-        self._queue.append(_Queued(request, promise))
+        self._queue.append(_QueuedRequest(request, promise))
         self._has_requests.set()
 
     # Batches
@@ -303,14 +307,16 @@ class MetadataWriter:
             await self._pause_after_conflict()
         return is_committed
 
-    def _plan_batch(self, recent: RecentRevisions, revision: int) -> tuple[Query, list[_Planned]]:
+    def _plan_batch(
+        self, recent: RecentRevisions, revision: int
+    ) -> tuple[Query, list[_ScanIndexesOrError]]:
         """Build the query for the next batch. Also return each request's scan indexes or error."""
         self._queue = deque(
             queued for queued in self._queue if queued.promise is None or not queued.promise.done()
         )
         self._queue_expired_leases()
         plan = BatchPlan(recent, revision)
-        scans: list[_Planned] = []
+        scans: list[_ScanIndexesOrError] = []
         for queued in self._queue:
             try:
                 scans.append(plan.add(queued.request))
@@ -329,7 +335,7 @@ class MetadataWriter:
         if now - self._expiry_checked_at >= HEARTBEAT_SECONDS / 2:
             self._expiry_checked_at = now
             for lease in self._leases.expired_ids()[:_EXPIRED_LEASES_PER_BATCH]:
-                self._queue.append(_Queued(RevokeLease(lease, only_if_expired=True), None))
+                self._queue.append(_QueuedRequest(RevokeLease(lease, only_if_expired=True), None))
 
     def _send_outcomes(self, outcomes: dict[int, Any], planned: int) -> None:
         """Answer the queued requests at these indexes, and keep the batch's others in front."""
@@ -388,7 +394,7 @@ class MetadataWriter:
         has_lost_commits = await self._has_lost_commits(known, head.position)
         if known is not None and has_lost_commits:
             first = await self._hold_deletion(self._read_keys_without_confirmation)
-            revision = max(known.revision, head.position.revision) + _REVISION_GAP
+            revision = max(known.revision, head.position.revision) + _REVISIONS_SKIPPED_AFTER_LOSS
             head = with_revision_raised(head, revision)
         watches = LogWatches(self._database, head.position.revision, head.compacted_revision)
         plan = BatchPlan(watches.recent, head.position.revision)
@@ -457,20 +463,20 @@ class MetadataWriter:
 
     async def _save_log_positions(self) -> None:
         while True:
-            await self._clock.sleep(_WITNESS_SECONDS)
+            await self._clock.sleep(_POSITION_SAVE_INTERVAL_SECONDS)
             await self._save_log_position()
 
     async def _save_log_position(self) -> None:
         if (position := self._confirmed) is not None and position != self._noted:
             try:
-                await self._witness.note(position)
+                await self._witness.save_position(position)
                 self._noted = position
             except MetastoreUnavailable as error:
                 _log.debug("the database's position was not noted: %s", error)
 
     async def _prune_log(self) -> None:
         while True:
-            await self._clock.sleep(_PRUNE_SECONDS)
+            await self._clock.sleep(_LOG_PRUNE_INTERVAL_SECONDS)
             if self._watches is not None:
                 try:
                     await self._database.prune_log(LOG_KEPT_SECONDS)

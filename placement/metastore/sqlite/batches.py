@@ -10,7 +10,7 @@ from placement.metastore.recent_revisions import KeyChangeStates
 from placement.metastore.sqlite.commit_log import AttachedShards
 from placement.metastore.sqlite.reserve import may_free_space
 
-BATCH_MAX = 512
+TXNS_PER_BATCH_MAX = 512
 BACKGROUND_TXNS_MIN = 16
 """The number of background transactions that a batch may always include.
 
@@ -26,12 +26,16 @@ class QueuedTxn(NamedTuple):
 
     work: Txn | BatchWork
     promise: Any
-    cargo: AttachedShards | None = None
+    attached_shards: AttachedShards | None = None
     is_background: bool = False
 
     @property
     def is_delete(self) -> bool:
-        return self.cargo is None and isinstance(self.work, Txn) and may_free_space(self.work)
+        return (
+            self.attached_shards is None
+            and isinstance(self.work, Txn)
+            and may_free_space(self.work)
+        )
 
 
 class AppliedTxn(NamedTuple):
@@ -55,7 +59,11 @@ class CommitBatch(msgspec.Struct):
 
     def required_shards(self) -> list[AttachedShards]:
         """Return the attached shards that the batch's changes refer to."""
-        return [txn.cargo for txn, _, changed in self.applied if changed and txn.cargo is not None]
+        return [
+            txn.attached_shards
+            for txn, _, changed in self.applied
+            if changed and txn.attached_shards is not None
+        ]
 
 
 def count_client_txns(waiting: list[QueuedTxn]) -> int:
@@ -72,8 +80,8 @@ class TxnQueue:
 
     def add(self, txn: QueuedTxn) -> None:
         self.waiting.append(txn)
-        if txn.cargo is not None:
-            self.attached_shard_bytes += txn.cargo.size_bytes
+        if txn.attached_shards is not None:
+            self.attached_shard_bytes += txn.attached_shards.size_bytes
 
     def take_batch(self) -> list[QueuedTxn]:
         """Remove and return the next batch, limiting its share of background transactions."""
@@ -81,11 +89,11 @@ class TxnQueue:
         background = [txn for txn in waiting if txn.is_background]
         allowed = max(BACKGROUND_TXNS_MIN, 2 * (len(waiting) - len(background)))
         if len(background) <= allowed:
-            self.waiting = waiting[BATCH_MAX:]
-            return waiting[:BATCH_MAX]
+            self.waiting = waiting[TXNS_PER_BATCH_MAX:]
+            return waiting[:TXNS_PER_BATCH_MAX]
         clients = [txn for txn in waiting if not txn.is_background]
-        self.waiting = clients[BATCH_MAX:] + background[allowed:]
-        return clients[:BATCH_MAX] + background[:allowed]
+        self.waiting = clients[TXNS_PER_BATCH_MAX:] + background[allowed:]
+        return clients[:TXNS_PER_BATCH_MAX] + background[:allowed]
 
     def put_back(self, txns: list[QueuedTxn]) -> None:
         self.waiting[:0] = txns
@@ -100,5 +108,5 @@ class TxnQueue:
     def release_attached_shards(self, txns: list[QueuedTxn]) -> None:
         """Subtract the shards attached to finished transactions from the queue's memory use."""
         self.attached_shard_bytes -= sum(
-            [txn.cargo.size_bytes for txn in txns if txn.cargo is not None]
+            [txn.attached_shards.size_bytes for txn in txns if txn.attached_shards is not None]
         )

@@ -32,9 +32,9 @@ CHECK_BATCH_ROWS = 256
 """The number of rows verified between two yields to the event loop, which takes about 0.2 ms."""
 CHECK_TIME_SHARE = 0.1
 """The fraction of the event loop's time that a verification may use."""
-VALID_SECONDS = 60.0
-VALID_FACTOR = 10.0
-"""A verification stays valid for this multiple of its duration, and at least `VALID_SECONDS`. That
+VERIFICATION_TTL_SECONDS = 60.0
+VERIFICATION_TTL_FACTOR = 10.0
+"""A verification stays valid for this multiple of its duration, and at least `VERIFICATION_TTL_SECONDS`. That
 limits its cost to 1% of a CPU.
 """
 _OFFLINE_BATCH_ROWS = 4096
@@ -138,7 +138,9 @@ class RowVerifier:
             finally:
                 self._running = None
             now = loop.time()
-            self._valid_until = now + max(VALID_SECONDS, VALID_FACTOR * (now - began))
+            self._valid_until = now + max(
+                VERIFICATION_TTL_SECONDS, VERIFICATION_TTL_FACTOR * (now - began)
+            )
 
     def _check_next(self, check: IncrementalRowScan, connection: sqlite3.Connection) -> bool | None:
         """Verify the next rows, and return whether more may follow.

@@ -134,7 +134,7 @@ class CommitLog(Protocol):
     def append(
         self,
         record: LogRecord | None,
-        cargo: Sequence[AttachedShards],
+        attached_shards: Sequence[AttachedShards],
         done: Callable[[bool], None],
         *,
         everywhere: bool = False,

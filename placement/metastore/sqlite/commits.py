@@ -75,7 +75,7 @@ from placement.runtime.sqlite_errors import is_out_of_space
 
 _logger = logging.getLogger("ostraka.metadata")
 
-WAITING_MAX = 16_384
+QUEUED_TXNS_MAX = 16_384
 OBSOLETE_LOG_RECORDS_MIN = 100
 """The fewest obsolete records that are worth deleting from the backlog of unsent log records."""
 _SHARD_NOT_STORED = "a shard was not stored"
@@ -139,15 +139,15 @@ class GroupCommit:
         self,
         work: Txn | BatchWork,
         promise: Any,
-        cargo: AttachedShards | None = None,
+        attached_shards: AttachedShards | None = None,
         *,
         is_background: bool = False,
     ) -> None:
-        if self._stop_reason is not None or len(self._queue.waiting) >= WAITING_MAX:
+        if self._stop_reason is not None or len(self._queue.waiting) >= QUEUED_TXNS_MAX:
             reason = self._stop_reason or "too many transactions are queued"
             promise.set_exception(MetastoreUnavailable(reason))
             return
-        self._queue.add(QueuedTxn(work, promise, cargo, is_background))
+        self._queue.add(QueuedTxn(work, promise, attached_shards, is_background))
         if self._stage is _IDLE:
             self._schedule_batch()
 
@@ -187,10 +187,12 @@ class GroupCommit:
             self._reject(batch, error)
             return
         batch.has_record, batch.started_at = record is not None, self._loop.time()
-        cargo = [txn.cargo for txn in batch.txns if txn.cargo is not None]
-        if writer.log is not None and (cargo or record is not None):
+        attached_shards = [
+            txn.attached_shards for txn in batch.txns if txn.attached_shards is not None
+        ]
+        if writer.log is not None and (attached_shards or record is not None):
             self._stage = CommitStage.LOGGING
-            writer.log.append(record, cargo, partial(self._on_logged, batch))
+            writer.log.append(record, attached_shards, partial(self._on_logged, batch))
             self._loop.call_soon(self._write_rows, batch)
         else:
             self._commit(batch)
@@ -264,10 +266,10 @@ class GroupCommit:
         self.commit_seconds += self._loop.time() - batch.started_at
         state.publish(batch)
         self._queue.release_attached_shards(batch.txns)
-        for (_, promise, cargo, _), result, _ in batch.applied:
+        for (_, promise, attached_shards, _), result, _ in batch.applied:
             if promise.done():
                 continue
-            if cargo is not None and not cargo.is_stored:
+            if attached_shards is not None and not attached_shards.is_stored:
                 promise.set_exception(AttachedShardsLost(_SHARD_NOT_STORED))
             elif isinstance(result, PlacementError):
                 promise.set_exception(result)
@@ -312,8 +314,8 @@ class GroupCommit:
         self._queue.release_attached_shards(batch.txns)
         retries: list[QueuedTxn] = []
         for txn in batch.txns:
-            if txn.cargo is None or txn.cargo.is_stored:
-                retries.append(txn._replace(cargo=None))
+            if txn.attached_shards is None or txn.attached_shards.is_stored:
+                retries.append(txn._replace(attached_shards=None))
             else:
                 fail_promise(txn.promise, AttachedShardsLost(_SHARD_NOT_STORED))
         self._stage = _IDLE

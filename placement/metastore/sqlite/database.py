@@ -18,8 +18,8 @@ from placement.metastore.sqlite.file import (
 from placement.metastore.sqlite.log_state import LogState
 from placement.metastore.sqlite.reading import CommittedReader
 from placement.metastore.sqlite.reserve import (
+    LOW_FREE_SPACE_BYTES,
     RESERVE_SIZE_BYTES,
-    SCARCE_SIZE_BYTES,
     SpaceMonitor,
     SpaceReserve,
 )
@@ -74,5 +74,5 @@ class OwnedDatabase:
         self.reader.close()
         self.connection.close()
         # Reserve even when space is low: other programs may fill the disk before the next start.
-        self.disk_space.reserve.make(room_bytes=RESERVE_SIZE_BYTES + SCARCE_SIZE_BYTES)
+        self.disk_space.reserve.make(room_bytes=RESERVE_SIZE_BYTES + LOW_FREE_SPACE_BYTES)
         os.close(self.lock)

@@ -18,7 +18,7 @@ import xxhash
 from placement.metastore.ancestry import lineage_contains
 from placement.metastore.sqlite.commit_log import TermId
 
-RUNS_MAX = 128
+REMEMBERED_STARTS_MAX = 128
 """The number of recent starts of the store that each copy of the metadata records."""
 _VERSION = b"\x01"
 _CHECKSUM_SIZE_BYTES = 8
@@ -31,7 +31,7 @@ class LineagePosition(NamedTuple):
     revision: int
 
 
-BEGINNING = LineagePosition(0, 0)
+INITIAL_POSITION = LineagePosition(0, 0)
 
 
 class StorageProcessRun(msgspec.Struct, array_like=True, frozen=True):
@@ -124,7 +124,7 @@ class LineageAgreement(msgspec.Struct, frozen=True):
         others = [copy.runs[-1] for copy in self.rejected if merges and copy.runs]
         number = 1 + max((run.number for run in (*parent[-1:], *others)), default=0)
         merged = tuple(sorted({run.id for run in others}))
-        return (*parent, StorageProcessRun(run_id, number, start, merged))[-RUNS_MAX:]
+        return (*parent, StorageProcessRun(run_id, number, start, merged))[-REMEMBERED_STARTS_MAX:]
 
 
 class DisputeReason(Enum):
@@ -302,7 +302,10 @@ def _is_directory_ahead(branch: Sequence[MetadataCopy]) -> bool:
 
 
 def _shows_drive_lost_records(witness: MetadataCopy, drive: MetadataCopy) -> bool:
-    return drive.slot is not None and witness.witnessed.get(drive.slot, BEGINNING) > drive.logged
+    return (
+        drive.slot is not None
+        and witness.witnessed.get(drive.slot, INITIAL_POSITION) > drive.logged
+    )
 
 
 def _pick_representative_copy(

@@ -54,8 +54,13 @@ _SELECT_BACKLOG = (
     "SELECT before, record, checksum FROM unlogged WHERE before > ? ORDER BY before LIMIT ?"
 )
 # Each record ends at the revision where the next one starts.
-_COVERED = "FROM unlogged WHERE before < (SELECT max(before) FROM unlogged WHERE before <= ?)"
-_COUNT_COVERED, _DROP_COVERED = f"SELECT count(*) {_COVERED}", f"DELETE {_COVERED}"
+_OBSOLETE_BACKLOG_SQL = (
+    "FROM unlogged WHERE before < (SELECT max(before) FROM unlogged WHERE before <= ?)"
+)
+_COUNT_OBSOLETE_BACKLOG, _DELETE_OBSOLETE_BACKLOG = (
+    f"SELECT count(*) {_OBSOLETE_BACKLOG_SQL}",
+    f"DELETE {_OBSOLETE_BACKLOG_SQL}",
+)
 
 
 class LogPosition(NamedTuple):
@@ -309,12 +314,12 @@ class LogState:
             yield msgspec.structs.replace(record, copies=max(copies, 1), is_short=not copies)
 
     def count_backlog_up_to(self, revision: int) -> int:
-        (count,) = self._connection.execute(_COUNT_COVERED, (revision,)).fetchone()
+        (count,) = self._connection.execute(_COUNT_OBSOLETE_BACKLOG, (revision,)).fetchone()
         return int(count)
 
     def delete_backlog_up_to(self, revision: int) -> None:
         """Delete backlog records that end at or before `revision`, in the open transaction."""
-        self._connection.execute(_DROP_COVERED, (revision,))
+        self._connection.execute(_DELETE_OBSOLETE_BACKLOG, (revision,))
 
     def add_initial_record(self, revision: int) -> None:
         """Add a record of all keys to the backlog, if this is the store's first term and there are

@@ -16,8 +16,8 @@ from time import monotonic
 
 from placement.errors import MetastoreUnavailable, RequestTooLarge
 from placement.metastore.interface import (
+    GUARD_ABSENT_RESULT,
     OPERATIONS_MAX,
-    UNGUARDED,
     GuardedValue,
     KeyValue,
     PageWithGuardKey,
@@ -135,7 +135,7 @@ class CommittedReader:
             rows = self._execute(SELECT_GUARDED, names).fetchall()
             if not rows:
                 self._reader.verify_neighboring_rows(guard)
-                return UNGUARDED
+                return GUARD_ABSENT_RESULT
             guard_revision, value, revision, seed, checksum = rows[0]
             if revision is None:
                 self._reader.verify_neighboring_rows(key)

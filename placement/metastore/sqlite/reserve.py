@@ -18,11 +18,11 @@ from placement.runtime.system_calls import allocate_space
 _log = logging.getLogger("ostraka.metadata")
 
 RESERVE_SIZE_BYTES = 4 << 20
-SCARCE_SIZE_BYTES = 1 << 20
+LOW_FREE_SPACE_BYTES = 1 << 20
 """The reserve is released when less than this is free."""
 RECOVERED_FREE_BYTES = 32 << 20
 """With this much free space, the reserve is recreated and all transactions are accepted again."""
-MEASURE_SECONDS = 1.0
+SPACE_CHECK_INTERVAL_SECONDS = 1.0
 """The minimum interval between free space checks on a full disk. Writes trigger the checks."""
 PROBE_INTERVAL_SECONDS = 5.0
 """The extra delay before the next check if a disk with free space fails a test allocation."""
@@ -53,7 +53,7 @@ class SpaceReserve:
 
     def is_disk_full(self) -> bool:
         """Return whether allocating a small file fails, which also detects an exhausted quota."""
-        error = self._try_allocate(SCARCE_SIZE_BYTES)
+        error = self._try_allocate(LOW_FREE_SPACE_BYTES)
         return error is not None and error.errno in NO_SPACE_ERRNOS
 
     def _try_allocate(self, size_bytes: int) -> OSError | None:
@@ -107,7 +107,7 @@ class SpaceMonitor:
         self._measured_at = self._now()
         self.is_full = False
         """Whether SQLite ran out of space and has not committed anything since."""
-        self.is_scarce = reserve.free_bytes() < SCARCE_SIZE_BYTES or reserve.is_disk_full()
+        self.is_scarce = reserve.free_bytes() < LOW_FREE_SPACE_BYTES or reserve.is_disk_full()
         if self.is_scarce:
             reserve.release()
 
@@ -120,13 +120,13 @@ class SpaceMonitor:
         if not self.is_full:
             _log.error("cannot write metadata: %s", error)
         self.is_scarce = self.is_full = True
-        self._measured_at = -MEASURE_SECONDS  # check at once: the cause may be a quota
+        self._measured_at = -SPACE_CHECK_INTERVAL_SECONDS  # check at once: the cause may be a quota
         self.reserve.release()
 
     def _is_space_still_low(self) -> bool:
-        """Return whether space is still low, measuring at most once per `MEASURE_SECONDS`."""
+        """Return whether space is still low, as measured once per `SPACE_CHECK_INTERVAL_SECONDS`."""
         now = self._now()
-        if now - self._measured_at < MEASURE_SECONDS:
+        if now - self._measured_at < SPACE_CHECK_INTERVAL_SECONDS:
             return True
         self._measured_at = now
         try:

@@ -25,7 +25,7 @@ Any flipped bit changes the seed; lease ids have 63 bits. `min` is needed becaus
 turn the number 0 into an empty blob, which SQLite adds as 0 but sorts above all numbers.
 """
 PUT_ROW: Final = f"INSERT OR REPLACE INTO kv({COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?)"  # noqa: S608
-KIND_SIZE_BYTES: Final = 2
+KEY_PREFIX_SIZE_BYTES: Final = 2
 _SUM_MASK = (1 << 64) - 1
 
 Row = tuple[bytes, bytes, int, int, int, int, bytes]
@@ -149,13 +149,13 @@ def add_change_to_sums(sums: Sums, change: KeyChangeStates) -> None:
     step = 0 if after is None else _checksum_to_int(checksum_of(after))
     if before is not None:
         step -= _checksum_to_int(checksum_of(before))
-    kind = key[:KIND_SIZE_BYTES]
+    kind = key[:KEY_PREFIX_SIZE_BYTES]
     sums[kind] = (sums.get(kind, 0) + step) & _SUM_MASK
 
 
 def add_rows_to_sums(sums: Sums, keys: Iterable[bytes], checksums: Iterable[bytes]) -> None:
     for key, checksum in zip(keys, checksums, strict=True):
-        kind = key[:KIND_SIZE_BYTES]
+        kind = key[:KEY_PREFIX_SIZE_BYTES]
         sums[kind] = (sums.get(kind, 0) + _checksum_to_int(checksum)) & _SUM_MASK
 
 
@@ -171,7 +171,7 @@ def decode_sums(encoded: bytes) -> Sums:
         raise RowDamaged(f"the stored totals of the row checksums are damaged: {error}") from error
 
 
-NO_SUMS: Final = encode_sums({})
+EMPTY_CHECKSUM_SUMS: Final = encode_sums({})
 
 
 def _checksum_to_int(checksum: bytes) -> int:

@@ -92,13 +92,13 @@ class SqliteOwner(GroupCommit):
         self,
         txn: Txn,
         promise: TxnPromise,
-        cargo: AttachedShards | None = None,
+        attached_shards: AttachedShards | None = None,
         *,
         is_background: bool = False,
     ) -> None:
         """Queue a transaction and deliver its result or rejection to `promise`.
 
-        `cargo` holds shards to flush together with the transaction, and is allowed if `accepts_attached_shards`
+        `attached_shards` holds shards to flush together with the transaction, and is allowed if `accepts_attached_shards`
         is true. If they are not stored, the promise gets AttachedShardsLost. `is_background` means
         that no client waits for the result, so the next batch does not wait for another write from
         this caller.
@@ -114,7 +114,7 @@ class SqliteOwner(GroupCommit):
                 MetastoreFull("the metadata disk is full: only deletes are accepted")
             )
             return
-        self._enqueue(txn, promise, cargo, is_background=is_background)
+        self._enqueue(txn, promise, attached_shards, is_background=is_background)
 
     @property
     def uses_drive_log(self) -> bool:

@@ -15,7 +15,7 @@ from placement.metastore.interface import OPERATIONS_MAX, KeyValue
 from placement.metastore.leases import Leases
 from placement.metastore.sqlite.rows import (
     COLUMNS,
-    NO_SUMS,
+    EMPTY_CHECKSUM_SUMS,
     PUT_ROW,
     SEED,
     RowDamaged,
@@ -136,7 +136,7 @@ def create_tables(connection: sqlite3.Connection, cluster_id: bytes) -> None:
     connection.executescript(f"BEGIN IMMEDIATE; {_SCHEMA}")
     if connection.execute("SELECT 1 FROM meta").fetchone() is None:
         connection.execute("INSERT INTO meta VALUES (0, 0, 0, 0, x'', x'', x'')")
-        new = StoreHeader(FORMAT_VERSION, MIN_READER_VERSION, 1, cluster_id, NO_SUMS)
+        new = StoreHeader(FORMAT_VERSION, MIN_READER_VERSION, 1, cluster_id, EMPTY_CHECKSUM_SUMS)
         write_header(connection, new)
     connection.execute("COMMIT")
 
@@ -390,9 +390,9 @@ class SqliteKeySpace:
     def trim(self) -> None:
         """Clear the cache if it exceeds its limits. Call this only between batches."""
         if len(self._cache) > _CACHED_KEYS_MAX or self._cached_size_bytes > _CACHED_SIZE_BYTES_MAX:
-            self.forget()
+            self.clear_cache_and_writes()
 
-    def forget(self) -> None:
+    def clear_cache_and_writes(self) -> None:
         self._cache.clear()
         self._dirty.clear()
         self._empty_ranges.clear()

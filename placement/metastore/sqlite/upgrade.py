@@ -33,7 +33,7 @@ _ADDED_COLUMNS = {
     "log_place": ["checksum"],
     "unlogged": ["checksum"],
 }
-_ROWS = (
+_SELECT_ROW_PAGE = (
     "SELECT key, value, create_revision, mod_revision, version, lease FROM kv"
     " WHERE key > ? ORDER BY key LIMIT ?"
 )
@@ -93,7 +93,7 @@ def _add_checksums(
 ) -> RowChecksumTotals:
     sums = RowChecksumTotals()
     last, done = b"", 0
-    while page := connection.execute(_ROWS, (last, UPGRADE_BATCH_ROWS)).fetchall():
+    while page := connection.execute(_SELECT_ROW_PAGE, (last, UPGRADE_BATCH_ROWS)).fetchall():
         rows = [KeyValue(*row) for row in page]
         connection.execute("BEGIN IMMEDIATE")
         connection.executemany(

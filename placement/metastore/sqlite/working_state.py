@@ -93,7 +93,7 @@ class TentativeBatchState:
     def discard(self, batch: CommitBatch) -> None:
         """Undo a batch in memory and in SQLite. Raises sqlite3.Error."""
         batch.needs_write = False
-        self.keys.forget()
+        self.keys.clear_cache_and_writes()
         self.rows.undo()
         self.recent.drop_after(self.watches.revision)
         self.revision = self.watches.revision

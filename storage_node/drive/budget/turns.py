@@ -28,7 +28,7 @@ from storage_node.io.blocking_calls import CALLS_MAX
 
 IN_USE_SECONDS = 1.0
 RECENTLY_USED_SECONDS = 10.0
-STEP_SECONDS = 0.005
+STEP_SECONDS_MAX = 0.005
 """A step that consists of many small accesses ends after this time."""
 ACCESS_SECONDS_MAX = 0.025
 """The longest time that one disk access counts against background work's share of a drive. Any more
@@ -36,13 +36,13 @@ was spent waiting behind clients, and counting it would stop recovery on a satur
 """
 STEP_CPU_SECONDS = 0.001
 """The approximate CPU time that one short step costs the node, including its RPC."""
-LOOKUP_REST_SECONDS_MAX = 0.25
-REST_CHECK_SECONDS = 0.5
+LOOKUP_PAUSE_SECONDS_MAX = 0.25
+PAUSE_CHECK_INTERVAL_SECONDS = 0.5
 """How often paused background work checks whether clients have left or its speed has changed."""
 
 
 class Step:
-    """One short period of background work on a drive. Small writes that share a flush share one."""
+    """One short period of background work on a drive. Writes flushed together are one step."""
 
     __slots__ = ("accesses", "began", "holders")
 
@@ -54,7 +54,7 @@ class Step:
     @property
     def is_over(self) -> bool:
         """Whether a loop of small accesses should end this turn and wait for another."""
-        return _now() - self.began >= STEP_SECONDS
+        return _now() - self.began >= STEP_SECONDS_MAX
 
 
 class _Waiter(msgspec.Struct):
@@ -80,11 +80,13 @@ class NodeBudget:
         self._client_seen_at = _now()
 
     def record_client_access(self, drive: DriveId) -> None:
-        self._of(drive).client_seen_at = self._client_seen_at = _now()
+        self._budget_for_drive(drive).client_seen_at = self._client_seen_at = _now()
 
     def step_bytes(self, drive: DriveId) -> int:
         """Return the most bytes that one step should read or write on a drive at present."""
-        return (self.speed if self._of(drive).is_shared() else RecoverySpeed.MAX).step_bytes
+        return (
+            self.speed if self._budget_for_drive(drive).has_recent_clients() else RecoverySpeed.MAX
+        ).step_bytes
 
     @asynccontextmanager
     async def turn(
@@ -102,7 +104,7 @@ class NodeBudget:
         segment gives its size as `flush_bytes`. Such writes get their turn together, so that they
         share one flush.
         """
-        budget = self._of(drive)
+        budget = self._budget_for_drive(drive)
         waiter = _Waiter(asyncio.get_running_loop().create_future(), accesses, flush_bytes)
         budget.enqueue(waiter, priority, position)
         try:
@@ -116,8 +118,8 @@ class NodeBudget:
         Lookups do not queue for the drive, because the index is normally in the page cache.
         """
         rest = 0.0
-        if self._of(drive).is_in_use():
-            rest = min(seconds * (1 / self.speed.share - 1), LOOKUP_REST_SECONDS_MAX)
+        if self._budget_for_drive(drive).is_in_use():
+            rest = min(seconds * (1 / self.speed.share - 1), LOOKUP_PAUSE_SECONDS_MAX)
         await asyncio.sleep(max(rest, self.reserve_cpu() - _now()))
 
     def drop_drive(self, drive: DriveId) -> None:
@@ -140,7 +142,7 @@ class NodeBudget:
         self._cpu_free_at = start + STEP_CPU_SECONDS / self.speed.share
         return start
 
-    def _of(self, drive: DriveId) -> "_DriveBudget":
+    def _budget_for_drive(self, drive: DriveId) -> "_DriveBudget":
         budget = self._drives.get(drive)
         if budget is None:
             budget = self._drives[drive] = _DriveBudget(self)
@@ -164,7 +166,7 @@ class _DriveBudget:
     def is_in_use(self) -> bool:
         return _now() - self.client_seen_at < IN_USE_SECONDS or self._node.is_pacing_cpu()
 
-    def is_shared(self) -> bool:
+    def has_recent_clients(self) -> bool:
         """Return whether clients were active recently, so that background steps must be short."""
         if self._node.speed is RecoverySpeed.MAX:
             return False
@@ -186,7 +188,7 @@ class _DriveBudget:
         if step.holders:
             return
         self._running -= 1
-        if self._must_rest():
+        if self._must_pause_for_clients():
             self._rest_speed = self._node.speed
             charged = min(_now() - step.began, step.accesses * ACCESS_SECONDS_MAX)
             self._rests_until = (
@@ -198,24 +200,24 @@ class _DriveBudget:
         while self._queue:
             self._start_step()
 
-    def _must_rest(self) -> bool:
-        return self.is_in_use() and self.is_shared()
+    def _must_pause_for_clients(self) -> bool:
+        return self.is_in_use() and self.has_recent_clients()
 
-    def _has_room(self) -> bool:
-        return bool(self._queue) and self._running < (1 if self.is_shared() else CALLS_MAX)
+    def _can_start_step(self) -> bool:
+        return bool(self._queue) and self._running < (1 if self.has_recent_clients() else CALLS_MAX)
 
     def _start_steps(self) -> None:
         loop = asyncio.get_running_loop()
-        while self._timer is None and self._has_room():
-            if self._rests_until > _now() and self._must_rest():
-                until = min(self._rests_until, _now() + REST_CHECK_SECONDS)
-                self._timer = loop.call_at(until, self._check_rest, until)
+        while self._timer is None and self._can_start_step():
+            if self._rests_until > _now() and self._must_pause_for_clients():
+                until = min(self._rests_until, _now() + PAUSE_CHECK_INTERVAL_SECONDS)
+                self._timer = loop.call_at(until, self._on_pause_timer, until)
             elif (start := self._node.reserve_cpu()) > _now():
                 self._timer = loop.call_at(start, self._use_reserved_cpu)
             else:
                 self._start_step()
 
-    def _check_rest(self, rested_until: float) -> None:
+    def _on_pause_timer(self, rested_until: float) -> None:
         self._timer = None
         if rested_until >= self._rests_until or self._node.speed is not self._rest_speed:
             self._rests_until = -math.inf
@@ -223,14 +225,14 @@ class _DriveBudget:
 
     def _use_reserved_cpu(self) -> None:
         self._timer = None
-        if self._has_room():
+        if self._can_start_step():
             self._start_step()
         self._start_steps()
 
     def _start_step(self) -> None:
         waiters = [first := self._queue.pop()]
         if self._flushing.pop(first.ticket, None) is not None:
-            speed = self._node.speed if self.is_shared() else RecoverySpeed.MAX
+            speed = self._node.speed if self.has_recent_clients() else RecoverySpeed.MAX
             room = speed.step_bytes - first.flush_bytes
             for other in self._flushing.values():
                 if (room := room - other.flush_bytes) < 0:

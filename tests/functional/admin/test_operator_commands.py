@@ -73,7 +73,7 @@ def test_backup_restores_a_store_whose_directory_is_lost(tmp_path: Path) -> None
     for mount in mounts:
         mount.mkdir()
     options = ("--workers", "1", *(word for mount in mounts for word in ("--drive", str(mount))))
-    soon = {"ops.keeper.metadata_snapshots.FIRST_SECONDS_MAX": 0.1}
+    soon = {"ops.keeper.metadata_snapshots.FIRST_RUN_DELAY_SECONDS_MAX": 0.1}
     store = StoreProcess(tmp_path / "data", options, constants=soon)
     backup = tmp_path / "backup.tar"
     try:

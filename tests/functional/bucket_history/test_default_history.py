@@ -17,8 +17,8 @@ from tests.support.waiting import eventually
 
 OPTIONS = ("--drives", "1", "--workers", "1")
 CONSTANTS = QUICK | {
-    "ops.keeper.bucket_history.account_limits.EVERY_SECONDS": 0.1,
-    "ops.keeper.bucket_history.sequencer.WAIT_SECONDS": 0.1,
+    "ops.keeper.bucket_history.account_limits.MEASURE_INTERVAL_SECONDS": 0.1,
+    "ops.keeper.bucket_history.sequencer.PARTIAL_PAGE_WAIT_SECONDS": 0.1,
     "ops.keeper.bucket_history.expiry.PASS_SECONDS_MIN": 0.1,
     "ops.admin.bucket_history.deleted_buckets.BUCKETS_PER_PAGE": 1,
 }

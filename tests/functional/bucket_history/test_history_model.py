@@ -21,13 +21,18 @@ from tests.support.stored_shards import shard_keys
 from tests.support.waiting import eventually
 
 FAST_KEEPER = {
-    "ops.keeper.bucket_history.sequencer.WAIT_SECONDS": 0.0,
+    "ops.keeper.bucket_history.sequencer.PARTIAL_PAGE_WAIT_SECONDS": 0.0,
     "ops.keeper.bucket_history.expiry.PASS_SECONDS_MIN": 0.1,
     "ops.keeper.bucket_history.rewind.POLL_SECONDS": 0.05,
     "ops.keeper.gc.garbage.GRACE_SECONDS": 0.2,
 }
 SHORT_DAYS = {"OSTRAKA_LIFECYCLE_DAY_SECONDS": "0.1"}
-HISTORY_FAMILIES = (*keys.RETAINED, keys.PENDING_CHANGES, keys.CHANGE_PAGES, keys.REFERENCES)
+HISTORY_FAMILIES = (
+    *keys.HISTORY_RECORD_PREFIXES,
+    keys.PENDING_CHANGES,
+    keys.CHANGE_PAGES,
+    keys.BLOB_GROUP_REFERENCES,
+)
 
 
 @contextmanager

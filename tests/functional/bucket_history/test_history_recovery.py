@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.faults, pytest.mark.timeout(600)]
 
 FAST_COLLECTION = {
     "ops.keeper.gc.garbage.GRACE_SECONDS": 0.0,
-    "ops.keeper.bucket_history.sequencer.WAIT_SECONDS": 0.0,
+    "ops.keeper.bucket_history.sequencer.PARTIAL_PAGE_WAIT_SECONDS": 0.0,
 }
 
 

@@ -237,7 +237,7 @@ def test_only_the_root_of_the_store_can_destroy_history(store, s3, bucket, monke
 
 @pytest.mark.soak
 def test_a_rewind_resumes_after_the_store_is_killed(tmp_path, monkeypatch):
-    slow: dict[str, float] = {"ops.keeper.bucket_history.rewind_walk.STEP_ITEMS": 1}
+    slow: dict[str, float] = {"ops.keeper.bucket_history.rewind_walk.ITEMS_PER_STEP": 1}
     store = StoreProcess(tmp_path / "data", ("--drives", "3", "--workers", "1"), constants=slow)
     try:
         s3, names = store.start().client(), [f"{number:04}" for number in range(300)]

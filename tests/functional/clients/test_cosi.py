@@ -314,7 +314,7 @@ def test_simultaneous_grants_return_one_key(cosi, iam, name):
 
 
 def test_a_call_is_aborted_while_a_slow_call_holds_its_bucket(cosi, name, intercept, monkeypatch):
-    monkeypatch.setattr(driver_module, "_BUCKET_WAIT_SECONDS", 0.01)
+    monkeypatch.setattr(driver_module, "_BUCKET_LOCK_TIMEOUT_SECONDS", 0.01)
     started, released = threading.Event(), threading.Event()
 
     def hold():

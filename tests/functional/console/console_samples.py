@@ -144,13 +144,13 @@ async def write_history(store: StoreProcess) -> None:
             sent_bytes=int(requests * 260_000 * (1.4 + math.cos(number / 13))),
             latencies=(0, requests // 3, requests // 2, 2 * late, late, late // 9),
         )
-        puts.append(Put(keys.traffic(HOUR.letter, number), encode(slot)))
+        puts.append(Put(keys.traffic_slot_key(HOUR.letter, number), encode(slot)))
     samples = tuple(
         SizeSample(
             at_seconds=now - day * 86_400, size_bytes=(64 - day) * 10**9, capacity_bytes=10**11
         )
         for day in range(30, -1, -1)
     )
-    puts.append(Put(keys.SPACE, encode(SizeTrend(samples=samples))))
+    puts.append(Put(keys.SPACE_TREND, encode(SizeTrend(samples=samples))))
     async with metadata_of(store) as metastore:
         await metastore.txn(Txn((), tuple(puts)))

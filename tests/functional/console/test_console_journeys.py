@@ -197,7 +197,7 @@ def test_files_are_sorted_and_found_however_many_there_are(
 ) -> None:
     """The page scans one name per request, and its script continues the scan."""
     monkeypatch.setattr(search, "SCAN_PAGE_SIZE", 1)
-    monkeypatch.setattr(search, "SCAN_SECONDS", 0)
+    monkeypatch.setattr(search, "SCAN_TIME_LIMIT_SECONDS", 0)
     for key, size in (("a", 20), ("plans/Report", 30), ("x" * 300, 10), ("y", 40)):
         s3.put_object(Bucket=bucket, Key=key, Body=bytes(size))
     names = "return [...document.querySelectorAll('tbody a')].map((each) => each.innerText[0])"

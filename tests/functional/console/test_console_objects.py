@@ -73,7 +73,7 @@ def test_grid_draws_thumbnails_and_adds_up_folders(
 ) -> None:
     monkeypatch.setattr(previews, "THUMBNAIL_SIZE_BYTES_MAX", len(SVG))
     monkeypatch.setattr(search, "SCAN_PAGE_SIZE", 1)
-    monkeypatch.setattr(search, "SCAN_SECONDS", 0)
+    monkeypatch.setattr(search, "SCAN_TIME_LIMIT_SECONDS", 0)
     objects = {"a broken.png": b"<script>", "b large.svg": SVG + b" ", f"c {TAG}.svg": SVG}
     objects |= {"f/": b"", "f/1": bytes(1024), "f/deep/2": bytes(2048)}
     for key, body in objects.items():

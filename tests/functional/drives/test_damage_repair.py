@@ -55,8 +55,8 @@ def store(tmp_path: Path) -> Iterator[StoreProcess]:
     made.constants = FAST_REOPEN | {
         "ops.keeper.repair.scan_job.RETRY_SECONDS": 1.0,
         "storage_node.drive.supervisor.IDENTITY_CHECK_SECONDS": 1.0,
-        "placement.metastore.sqlite.check.VALID_SECONDS": 1.0,
-        "ops.keeper.repair.tolerance_counts.RECOUNT_SECONDS": 1.0,
+        "placement.metastore.sqlite.check.VERIFICATION_TTL_SECONDS": 1.0,
+        "ops.keeper.repair.tolerance_counts.RECOUNT_INTERVAL_SECONDS": 1.0,
     }
     yield made
     made.kill()

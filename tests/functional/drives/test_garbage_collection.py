@@ -29,9 +29,9 @@ ENVIRONMENT = {CANARY_SECONDS: "0", HUNG_SECONDS: "600"}
 """The canary would add blobs, and a keeper that a test has paused must not be replaced."""
 FAST_COLLECTION = {
     "ops.keeper.gc.garbage.GRACE_SECONDS": 0.0,
-    "ops.keeper.gc.garbage_counts.COUNT_SECONDS": 0.2,
+    "ops.keeper.gc.garbage_counts.COUNT_INTERVAL_SECONDS": 0.2,
     "gateway.metadata.objects.read_leases.REGISTER_AFTER_SECONDS": 0.0,
-    "gateway.metadata.objects.read_leases.ROUND_SECONDS": 0.1,
+    "gateway.metadata.objects.read_leases.UPDATE_INTERVAL_SECONDS": 0.1,
 }
 BACKLOG_MAX = 6
 SIZES = (40_000, 2 * MIB)

@@ -62,7 +62,7 @@ def test_a_drive_that_is_out_does_not_count_as_missing_at_a_restart(tmp_path, lo
             eventually(lambda: '"tolerance": 1' in store.run_admin("status", "--json").stdout, 30)
             store.stop()
             store.constants = {
-                "ops.keeper.metadata_snapshots.FIRST_SECONDS_MAX": 3600.0,
+                "ops.keeper.metadata_snapshots.FIRST_RUN_DELAY_SECONDS_MAX": 3600.0,
                 "ops.keeper.metadata_snapshots.FIRST_RUN_INTERVAL_DIVISOR": 0.001,
             }
             store.start()

@@ -175,7 +175,7 @@ async def test_the_object_of_a_killed_canary_is_deleted_by_another(quiet_store, 
         assert await count_under(clients.metastore, keys.CANARY) == leftovers + 1
     assert quiet_store.admin("object", "lost")["examined"] == 0
 
-    monkeypatch.setattr(canary_module, "LEFTOVER_SECONDS", 0.1)
+    monkeypatch.setattr(canary_module, "LEFTOVER_AGE_SECONDS", 0.1)
     monkeypatch.setenv(INTERVAL, "0.1")
     async with canary_of(quiet_store) as (canary, clients):
         canary.start()
@@ -198,12 +198,12 @@ async def test_missing_drives_fail_the_write_and_cause_no_repairs(tmp_path):
             for lost, failures in ((1, []), (2, ["write"])):
                 os.rename(store.directory / f"drive{lost}", tmp_path / f"lost{lost}")
                 await eventually_async(functools.partial(has_lost, lost))
-                marks = await count_under(clients.metastore, keys.DAMAGE)
+                marks = await count_under(clients.metastore, keys.DAMAGE_MARKS)
                 for _ in range(10):
                     await canary.run_round()
                     assert list(canary.result().failures) == failures
                 # The keeper's copy of the metadata may add a mark or two.
-                assert await count_under(clients.metastore, keys.DAMAGE) <= marks + 2
+                assert await count_under(clients.metastore, keys.DAMAGE_MARKS) <= marks + 2
             assert canary.result().write.error.startswith("ServiceUnavailable: ")
     finally:
         store.kill()

@@ -182,7 +182,10 @@ def test_the_tolerance_and_the_advice_of_up(tmp_path):
 def test_each_machine_can_stop_once_the_previous_one_is_back_from_a_snapshot(tmp_path):
     with killed_at_the_end(new_machines(tmp_path, 3)) as machines:
         for machine in machines:  # restores on the same day would add up, and hold deletion
-            machine.constants = {**machine.constants, "ops.store.drive_age.RESTORED_SECONDS": 0}
+            machine.constants = {
+                **machine.constants,
+                "ops.store.drive_age.RESTORE_REPORT_TTL_SECONDS": 0,
+            }
         start_cluster(machines)
         credentials = machines[0].state / "credentials.json"
         oracles = [HealthOracle.of_machine(machine, credentials) for machine in machines]

@@ -5,7 +5,7 @@ from typing import Any
 
 from tests.support.store_process import StoreProcess
 
-SHOW_CURRENT_SLOT = {"ops.trends.traffic.WRITTEN_WITHIN_SECONDS": -30.0}
+SHOW_CURRENT_SLOT = {"ops.trends.traffic.SLOT_WRITE_DELAY_SECONDS": -30.0}
 """A constant that makes the current time slot visible immediately."""
 
 

@@ -25,7 +25,7 @@ from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(400)
 faults, soak = pytest.mark.faults, pytest.mark.soak
-PATIENT_REQUESTS = {"placement.metastore.postgres.store.WAIT_SECONDS": 45.0}
+PATIENT_REQUESTS = {"placement.metastore.postgres.store.RETRY_TIMEOUT_SECONDS": 45.0}
 """Requests outlast a change of the writer even on a busy machine."""
 ENDLESS_LEASE = {"ops.processes.writer.election.LEASE_SECONDS": 3600}
 """No writer is replaced merely because its lease expires, so a handover must be deliberate."""

@@ -39,7 +39,7 @@ CONSTANTS = {
     "ops.keeper.gc.sweep.EVERY_SECONDS": 2.0,
     "ops.keeper.gc.sweep.POLL_SECONDS": 1.0,
     "ops.keeper.gc.sweep.GRACE_SECONDS": 2.0,
-    "ops.machine.etcd.repair._STUCK_SECONDS": 20.0,
+    "ops.machine.etcd.repair._UNRESPONSIVE_SECONDS_MAX": 20.0,
     "placement.membership.registrar.CONFLICT_REPORT_SECONDS": 2.0,
 }
 UNSETTLED = (

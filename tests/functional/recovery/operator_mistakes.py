@@ -36,7 +36,7 @@ from tests.support.waiting import eventually
 DATA_SHARDS = 4
 SOURCES = ("old", "hot", "idle clone", "hot clone", "ahead")
 FAST_SWEEP = {
-    "ops.keeper.gc.sweep.FIRST_AFTER_SECONDS": 0.0,
+    "ops.keeper.gc.sweep.FIRST_PASS_DELAY_SECONDS": 0.0,
     "ops.keeper.gc.sweep.EVERY_SECONDS": 0.2,
     "ops.keeper.gc.sweep.GRACE_SECONDS": 0.0,
     "ops.keeper.gc.garbage.GRACE_SECONDS": 0.0,

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.timeout(900)
 DRIVES = 6
 OBJECTS = 8
 """The number of objects per writer. Each writer also has a tagged bucket and a user."""
-WHOLE_VERIFICATION = {"ops.rebuild.embedded.opening.VERIFY_SECONDS": 60.0}
+WHOLE_VERIFICATION = {"ops.rebuild.embedded.opening.VERIFY_BUDGET_SECONDS": 60.0}
 """On a busy machine, a start would otherwise serve before it has verified even small metadata."""
 
 Known = dict[str, set[str]]

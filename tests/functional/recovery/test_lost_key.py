@@ -28,7 +28,7 @@ DAMAGES: dict[str, Callable[[Path], object]] = {
 def store(tmp_path):
     """A store with three drives outside DIR, which has not started yet."""
     created, _ = new_store(tmp_path, 3)
-    created.constants = {"ops.keeper.metadata_snapshots.FIRST_SECONDS_MAX": 0.1}
+    created.constants = {"ops.keeper.metadata_snapshots.FIRST_RUN_DELAY_SECONDS_MAX": 0.1}
     yield created
     created.kill()
 

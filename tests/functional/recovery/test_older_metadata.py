@@ -13,7 +13,7 @@ from botocore.exceptions import ClientError
 
 from ops.config.environment import SNAPSHOT_SECONDS
 from placement.metastore.interface import Range
-from storage_node.formats.metadata_mark import MARK_NAME, decode_marks
+from storage_node.formats.metadata_mark import MARK_FILE_NAME, decode_marks
 from tests.functional.damaged_store import status_of
 from tests.support.store_metadata import metadata_of
 from tests.support.store_process import StoreProcess, served_until_killed
@@ -38,7 +38,7 @@ async def current_revision(store: StoreProcess) -> int:
 
 def marked_revision(store: StoreProcess) -> int:
     """Return the newest revision of the metadata that a drive remembers."""
-    files = store.directory.glob(f"drive*/{MARK_NAME}")
+    files = store.directory.glob(f"drive*/{MARK_FILE_NAME}")
     return max(mark.revision for path in files for mark in decode_marks(path.read_bytes()))
 
 

@@ -15,7 +15,7 @@ from tests.support.stored_shards import shard_keys
 from tests.support.waiting import eventually
 
 FAST_SWEEP = {
-    "ops.keeper.gc.sweep.FIRST_AFTER_SECONDS": 0.2,
+    "ops.keeper.gc.sweep.FIRST_PASS_DELAY_SECONDS": 0.2,
     "ops.keeper.gc.sweep.EVERY_SECONDS": 0.3,
     "ops.keeper.gc.sweep.GRACE_SECONDS": 0.0,
 }

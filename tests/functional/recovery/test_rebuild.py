@@ -213,7 +213,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
         node_options=("--wire-only",),
         environment=RARE_SNAPSHOTS,
         # The tests need the snapshot that a stopping keeper writes, even on a busy machine.
-        constants={"ops.keeper.metadata_snapshots.FINISH_SECONDS": 30.0},
+        constants={"ops.keeper.metadata_snapshots.SHUTDOWN_TIMEOUT_SECONDS": 30.0},
     ) as running:
         yield running
 

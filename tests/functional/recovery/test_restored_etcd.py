@@ -12,7 +12,7 @@ from ops.health.problems import Code
 from ops.health.result import State
 from placement.metastore.ancestry import DriveLineage
 from storage_node.formats.metadata_mark import (
-    MARK_NAME,
+    MARK_FILE_NAME,
     MetadataMark,
     decode_drive_lineage,
     decode_marks,
@@ -126,16 +126,22 @@ def test_fork_is_noticed_when_the_only_node_that_saw_the_other_history_returns(
     restored = ("etcd1", "node2", "node3")
 
     def newest_mark(node: str) -> MetadataMark:
-        return max(decode_marks((cluster.directory / node / "drive1" / MARK_NAME).read_bytes()))
+        return max(
+            decode_marks((cluster.directory / node / "drive1" / MARK_FILE_NAME).read_bytes())
+        )
 
     def stamps() -> DriveLineage:
-        data = (cluster.directory / "node1" / "drive1" / MARK_NAME).read_bytes()
+        data = (cluster.directory / "node1" / "drive1" / MARK_FILE_NAME).read_bytes()
         return decode_drive_lineage(data, newest_mark("node1").cluster_id)
 
     eventually(
         lambda: (
             len(
-                [p for p in cluster.directory.glob(f"node*/drive*/{MARK_NAME}") if p.stat().st_size]
+                [
+                    p
+                    for p in cluster.directory.glob(f"node*/drive*/{MARK_FILE_NAME}")
+                    if p.stat().st_size
+                ]
             )
             == 6
         ),

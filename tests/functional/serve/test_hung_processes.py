@@ -25,7 +25,7 @@ SHORT_HUNG_TIMEOUT = {HUNG_SECONDS: "3"}
 """Shortens the default of 30 seconds. The storage process gets twice this time."""
 FAST_SUPERVISOR = {
     "ops.processes.supervisor.HUNG_SECONDS_MIN": 1.0,
-    "ops.processes.supervisor.CHECK_SECONDS": 0.5,
+    "ops.processes.supervisor.CHECK_INTERVAL_SECONDS": 0.5,
 }
 
 

@@ -28,7 +28,7 @@ KILLS = int(os.environ.get("KILLS", len(sample_cases(range(10), 4))))
 SIZES = (0, 1, 1000, 16_384, 16_385, 65_536, 300_000, 1_048_576, 3_000_001)
 ROUNDS = [pytest.param(1, marks=pytest.mark.faults), pytest.param(KILLS, marks=pytest.mark.soak)]
 FAST_SWEEP = {
-    "ops.keeper.gc.sweep.FIRST_AFTER_SECONDS": 0.2,
+    "ops.keeper.gc.sweep.FIRST_PASS_DELAY_SECONDS": 0.2,
     "ops.keeper.gc.sweep.EVERY_SECONDS": 0.5,
     "ops.keeper.gc.sweep.GRACE_SECONDS": 0.0,
     "ops.keeper.gc.orphan_rules.RETENTION_HOURS": 0.0,

@@ -402,7 +402,7 @@ def test_tls_serves_both_addressing_styles(tmp_path: Path) -> None:
             "--workers",
             "1",
         ),
-        constants={"ops.admin.backend.serve.FIRST_SCAN_SECONDS": 25.0},  # for a busy machine
+        constants={"ops.admin.backend.serve.FIRST_SCAN_WAIT_SECONDS": 25.0},  # for a busy machine
     )
     try:
         store.start()

@@ -35,7 +35,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 PAGE = Path(__file__).parents[3] / "ops" / "docs" / "etcd.md"
 ONE_OR_THREE = [pytest.param(1, marks=pytest.mark.faults), pytest.param(3, marks=pytest.mark.soak)]
 SHORT_HISTORY = {
-    "ops.keeper.gc.revision_compaction.KEPT_SECONDS": 10,
+    "ops.keeper.gc.revision_compaction.REVISION_RETENTION_SECONDS": 10,
     "ops.keeper.gc.revision_compaction.EVERY_SECONDS": 2,
 }
 PADDING = {"padding": "x" * 1900}
@@ -168,7 +168,7 @@ def test_the_space_alarm_is_cleared_even_after_all_machines_restart(machines, si
     machines = machines[:size]
     first = machines[0]
     # No maintenance runs until the restart.
-    start_with_small_quota(machines, {"ops.machine.etcd.maintenance.CHECK_SECONDS": 3600})
+    start_with_small_quota(machines, {"ops.machine.etcd.maintenance.CHECK_INTERVAL_SECONDS": 3600})
     await_success(client(machines).create_bucket, 60, Bucket="kept")
     # Another client fills etcd with history, past the write limit.
     while etcdctl(first, "put", "filler", "x" * 120_000) or not alarms(first):

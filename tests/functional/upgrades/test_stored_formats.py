@@ -30,7 +30,7 @@ from tests.support.waiting import eventually
 pytestmark = pytest.mark.timeout(400)
 
 FAST_SWEEP = {
-    "ops.keeper.gc.sweep.FIRST_AFTER_SECONDS": 0.2,
+    "ops.keeper.gc.sweep.FIRST_PASS_DELAY_SECONDS": 0.2,
     "ops.keeper.gc.sweep.EVERY_SECONDS": 1.0,
     "ops.keeper.gc.sweep.GRACE_SECONDS": 0.0,
     "ops.keeper.gc.orphan_rules.RETENTION_HOURS": 0.0,

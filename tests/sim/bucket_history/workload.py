@@ -41,7 +41,12 @@ if TYPE_CHECKING:
 KEEP_SECONDS = 15
 SNAPSHOTS_MAX = 3
 SKEW_SECONDS_MAX = 4.0
-_FAMILIES = (*keys.RETAINED, keys.PENDING_CHANGES, keys.CHANGE_PAGES, keys.BUCKET_SNAPSHOTS)
+_FAMILIES = (
+    *keys.HISTORY_RECORD_PREFIXES,
+    keys.PENDING_CHANGES,
+    keys.CHANGE_PAGES,
+    keys.BUCKET_SNAPSHOTS,
+)
 _LISTED = re.compile(r"<Key>([^<]*)</Key>.*?<ETag>(?:&quot;|\")?([0-9a-f-]+)", re.DOTALL)
 
 

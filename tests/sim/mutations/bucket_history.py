@@ -30,19 +30,21 @@ def changes_are_numbered_by_the_clock(world: World) -> None:
 
 @mutation("a recorded commit requires that no snapshot was created since", "late commits")
 def recorded_commits_ignore_snapshots(world: World) -> None:
-    build = derivation.recording_txn
+    build = derivation.build_txn_with_history
 
     def without_bucket(compares: tuple[Compare, ...], *others: Any) -> Txn:
         kept = tuple(each for each in compares if type(each) is not RecordedBucketCondition)
         return build(kept, *others)
 
-    derivation.recording_txn = without_bucket
+    derivation.build_txn_with_history = without_bucket
 
 
 @mutation("a retained record holds its blobs through a reference", "copies")
 def retained_records_leave_no_references(world: World) -> None:
-    retain = derivation._retain
-    derivation._retain = lambda key, version, requester: retain(key, version, requester)[:1]
+    retain = derivation._retain_version_writes
+    derivation._retain_version_writes = lambda key, version, requester: retain(
+        key, version, requester
+    )[:1]
 
 
 @mutation("every read of the past checks that its point has not expired", "fair")
@@ -57,7 +59,7 @@ def expiry_ignores_snapshots(world: World) -> None:
 
 @mutation("expiry releases the blobs of the records that it deletes", "fair")
 def expiry_releases_no_blobs(world: World) -> None:
-    ops.keeper.bucket_history.bucket_expiry.release_writes = lambda *ignored: []
+    ops.keeper.bucket_history.bucket_expiry.blob_release_writes = lambda *ignored: []
 
 
 @mutation("a rewind leaves alone what was written after it began", "fair")

@@ -108,7 +108,7 @@ def absent_buckets_are_cached(world: World) -> None:
 @mutation("a commit requires that its bucket is unchanged", "buckets")
 def commits_ignore_the_bucket(world: World) -> None:
     """Commit objects to a bucket that may have been deleted."""
-    BucketEntry.unchanged_for = always
+    BucketEntry.unchanged_condition_for = always
 
 
 # -- replaced records ----------------------------------------------------------------------------
@@ -132,7 +132,7 @@ def copies_leave_no_references(world: World) -> None:
         return tuple(
             write
             for write in replace(*arguments)
-            if not (isinstance(write, Put) and write.key.startswith(keys.REFERENCES))
+            if not (isinstance(write, Put) and write.key.startswith(keys.BLOB_GROUP_REFERENCES))
         )
 
     gateway.metadata.transactions.blob_groups.replace_record_writes = unreferenced
@@ -248,7 +248,7 @@ def claims_ignore_references(world: World) -> None:
             found = await self._metastore.read(requests)
             return [
                 RangeResult(result.revision, (), more=False, count=0)
-                if request.key.startswith(keys.REFERENCES)
+                if request.key.startswith(keys.BLOB_GROUP_REFERENCES)
                 else result
                 for request, result in zip(requests, found, strict=True)
             ]
@@ -259,7 +259,7 @@ def claims_ignore_references(world: World) -> None:
         txn = await claim(Unreferenced(metastore), group, owner_key, now_ms=now_ms)
         if txn is None:
             return None
-        compares = [c for c in txn.compares if not c.key.startswith(keys.REFERENCES)]
+        compares = [c for c in txn.compares if not c.key.startswith(keys.BLOB_GROUP_REFERENCES)]
         return Txn(tuple(compares), txn.success)
 
     _replace_claim(claim_without_references)
@@ -306,7 +306,7 @@ def metadata_rollback_is_ignored(world: World) -> None:
 @mutation("nothing is deleted if the metadata lacks a stamp that a drive has", "power")
 def metadata_fork_is_ignored(world: World) -> None:
     """Trust restored metadata as soon as its counters have passed those on the drives."""
-    DriveLineages._needs_hold = lambda self, drive, recorded, state: False
+    DriveLineages._needs_deletion_hold = lambda self, drive, recorded, state: False
 
 
 # -- unknown outcomes ----------------------------------------------------------------------------
@@ -316,7 +316,7 @@ def metadata_fork_is_ignored(world: World) -> None:
 def shards_are_discarded_after_unknown_outcomes(world: World) -> None:
     """Delete the shards of a write that may have been committed."""
     gateway.objects.commit.OutcomeUnknown = NeverRaised
-    gateway.metadata.transactions.retry.UNKNOWN_TRIES = 2
+    gateway.metadata.transactions.retry.UNKNOWN_OUTCOME_ATTEMPTS_MAX = 2
 
 
 @mutation("a retry that fails after a lost response leaves the outcome unknown", "lost responses")

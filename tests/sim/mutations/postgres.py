@@ -99,7 +99,7 @@ def positions_are_not_noted(_: None) -> None:
     async def forget(self: Witness, position: Any) -> None:
         return None
 
-    Witness.note = forget
+    Witness.save_position = forget
 
 
 @mutation("a database that has gone back does not repeat revisions", POSTGRES)

@@ -120,7 +120,7 @@ def one_shard_decides(world: World) -> None:
 
     async def by_one_shard(self: OrphanSearch, found: Any, min_age_seconds: float) -> Any:
         for envelope in [held.envelope for held in found.shards]:
-            if await self._usage(envelope) is BlobUsage.ORPHAN:
+            if await self._look_up_usage(envelope) is BlobUsage.ORPHAN:
                 shards = [
                     msgspec.structs.replace(
                         held, envelope=msgspec.structs.replace(envelope, index=held.shard.index)
@@ -238,7 +238,7 @@ def deletes_ignore_the_roster(world: World) -> None:
     async def no_refusal(self: RangeTerm) -> None:
         return None
 
-    RangeTerm._refusal = no_refusal
+    RangeTerm._why_deletion_is_refused = no_refusal
 
 
 @mutation("a range leader deletes a shard only if its map is still current", "moves")
@@ -295,7 +295,7 @@ def retried_commits_ignore_placement(world: World) -> None:
     async def renew(self: ObjectStore, staged: Any) -> Any:
         partition = self._topology.partition(BlobId(staged.ref.blob))
         self._topology.evict_cached_damage_marks(
-            [keys.damage(partition, drive.slot) for drive in self._topology.map.drives]
+            [keys.damage_mark_key(partition, drive.slot) for drive in self._topology.map.drives]
         )
         await self._topology.refresh()
         staged.map_compare = self._topology.map_compare

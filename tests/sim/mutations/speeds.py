@@ -17,7 +17,7 @@ def writes_use_slow_drives(world):
 
 @mutation("new blobs get partitions without slow drives", "fair")
 def blob_ids_ignore_slow_drives(world):
-    store.ID_DRAWS_MAX = 1
+    store.BLOB_ID_ATTEMPTS_MAX = 1
 
 
 @mutation("repair leaves shards on spares while their preferred drives are slow", "fair")

@@ -60,7 +60,7 @@ def copies_keep_whole_uploads(world: World) -> None:
     async def named(*ignored: Any) -> bool:
         return True
 
-    gateway.metadata.multipart.uploads._any_copy_uses = named
+    gateway.metadata.multipart.uploads._any_copy_uses_blob = named
 
 
 @mutation("a completion requires that the parts it read are unchanged", "uploads")

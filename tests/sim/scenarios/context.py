@@ -193,12 +193,14 @@ class ScenarioContext:
         """Simulate an unconfirmed restore of the metadata from before the first object."""
         record = MetadataRebuiltRecord(running=False, incarnation=1)
         objects = DeleteRange(keys.OBJECTS, prefix_end(keys.OBJECTS))
-        await self.world.etcd.store.txn(Txn((), (objects, Put(keys.REBUILT, encode(record)))))
+        await self.world.etcd.store.txn(
+            Txn((), (objects, Put(keys.METADATA_REBUILT, encode(record))))
+        )
         self.world.history.operations.clear()
 
     async def confirm(self) -> None:
         """Confirm the restored metadata, as an operator would."""
-        await self.world.etcd.store.txn(Txn((), (DeleteRange(keys.REBUILT),)))
+        await self.world.etcd.store.txn(Txn((), (DeleteRange(keys.METADATA_REBUILT),)))
 
     # -- drives ----------------------------------------------------------------------------------
 

@@ -65,10 +65,10 @@ async def work_arrives_while_jobs_sleep(context: ScenarioContext) -> None:
     client.sizes = (90_000,)
     await client.put(key="k0")
     (ref,) = await context.blobs_of()
-    mark = keys.damage(Partition(0), Slot(0))
+    mark = keys.damage_mark_key(Partition(0), Slot(0))
     with mock.patch.object(runner, "SAFETY_POLL_SECONDS", math.inf):
         for queue, key in (
-            (keys.DAMAGE, mark),
+            (keys.DAMAGE_MARKS, mark),
             (keys.REDUCED_WIDTH, keys.reencode_marker_key(keys.OBJECTS + b"deleted")),
             (keys.RUNNING_REWINDS, keys.RUNNING_REWINDS + bytes(8)),
         ):

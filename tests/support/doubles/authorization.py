@@ -46,7 +46,7 @@ class UnreadableBody:
         self.touched = True
         return b""
 
-    def take_now(self) -> bytes | None:
+    def take_if_received(self) -> bytes | None:
         self.touched = True
         return b""
 

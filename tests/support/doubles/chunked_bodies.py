@@ -86,7 +86,7 @@ class PendingBody:
     async def read_into(self, buffer: memoryview) -> int:
         return await self._body.read_into(buffer)
 
-    def take_now(self) -> bytes | None:
+    def take_if_received(self) -> bytes | None:
         return None
 
 

@@ -32,7 +32,9 @@ class CollectorHarness:
 
     async def numbers(self) -> list[int]:
         """Return the numbers of the open write windows."""
-        result = await self.metastore.range(Range(keys.WINDOWS, prefix_end(keys.WINDOWS)))
+        result = await self.metastore.range(
+            Range(keys.WRITE_WINDOWS, prefix_end(keys.WRITE_WINDOWS))
+        )
         return [keys.window_number(kv.key) for kv in result.kvs]
 
     async def entry(self) -> GarbageRecord | None:

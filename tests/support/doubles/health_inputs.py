@@ -6,7 +6,13 @@ import msgspec
 
 from ops.admin.status import Status, status_response
 from ops.health.assess import assess
-from ops.health.inputs import NODE_AWAY, EtcdMember, HealthInputs, LocalMetadata, ObservedEtcdState
+from ops.health.inputs import (
+    NODE_OFFLINE_REASON,
+    EtcdMember,
+    HealthInputs,
+    LocalMetadata,
+    ObservedEtcdState,
+)
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.schemes import Scheme
@@ -50,7 +56,7 @@ def _inputs(machines, prefix, *, scheme=(4, 2), moving=False, zones=1, partition
             slot, drive = Slot(len(places)), drive_id(len(places))
             places.append(MapDrive(slot, drive, node, host, f"z{number % zones}", state=state))
             path, shards = f"{prefix(node)}/mnt/d{position}", 0 if letter == "e" else 1200
-            reason = NODE_AWAY if letter == "n" else ""
+            reason = NODE_OFFLINE_REASON if letter == "n" else ""
             reports.append(DriveReport(drive, path, condition, 100, 50, shards, 0, 0, reason))
     open_epochs = (Epoch(1),) if moving else ()
     now = ClusterMap(Epoch(2), tuple(places), Scheme(*scheme), partitions, open_epochs)

@@ -7,7 +7,7 @@ from gateway.metadata.history_format.history_records import Change, HistoryHead,
 from gateway.metadata.history_format.instants import PointInTime
 from gateway.metadata.store import Metadata
 from ops.keeper.bucket_history.job import BucketHistoryJob
-from ops.keeper.bucket_history.sequencer import WAIT_SECONDS
+from ops.keeper.bucket_history.sequencer import PARTIAL_PAGE_WAIT_SECONDS
 from placement.metastore.interface import KeyValue, Range
 from tests.support.doubles import versioned_bucket
 from tests.support.doubles.fake_clock import FakeClock
@@ -16,7 +16,7 @@ from tests.support.doubles.versioned_bucket import past_object
 
 KEEP_SECONDS = 600
 HISTORY_FAMILIES = (
-    *keys.RETAINED,
+    *keys.HISTORY_RECORD_PREFIXES,
     keys.PAST_SETTINGS,
     keys.PENDING_CHANGES,
     keys.CHANGE_PAGES,
@@ -65,7 +65,14 @@ class HistoryRig(Rig):
 
     async def settle(self, seconds: float = 0.0) -> None:
         """Let the job number everything, let `seconds` pass, and let it do what is due then."""
-        for pause in (0.0, WAIT_SECONDS, WAIT_SECONDS, seconds, WAIT_SECONDS, WAIT_SECONDS):
+        for pause in (
+            0.0,
+            PARTIAL_PAGE_WAIT_SECONDS,
+            PARTIAL_PAGE_WAIT_SECONDS,
+            seconds,
+            PARTIAL_PAGE_WAIT_SECONDS,
+            PARTIAL_PAGE_WAIT_SECONDS,
+        ):
             self.advance(pause)
             for _ in range(1000):
                 if not await self.job.work():

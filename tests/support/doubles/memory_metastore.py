@@ -4,8 +4,8 @@ from collections.abc import AsyncIterator, Sequence
 
 from placement.errors import LeaseNotFound, MetastoreUnavailable, RequestTooLarge
 from placement.metastore.interface import (
+    GUARD_ABSENT_RESULT,
     OPERATIONS_MAX,
-    UNGUARDED,
     GuardedValue,
     KeyValue,
     PageWithGuardKey,
@@ -55,7 +55,7 @@ class MemoryMetastore:
         self._check_open()
         guard_entry, entry = self._space.get(guard), self._space.get(key)
         if guard_entry is None:
-            return UNGUARDED
+            return GUARD_ABSENT_RESULT
         if entry is None:
             return guard_entry.mod_revision, None, None
         return guard_entry.mod_revision, entry.value, entry.mod_revision

@@ -44,7 +44,7 @@ async def queue_garbage(metastore: Metastore, refs: Sequence[BlobRef]) -> None:
     for some in chunks(refs, 100):
         puts = []
         for ref in some:
-            owner = keys.OBJECTS + ref.blob.hex().encode() + keys.END
+            owner = keys.OBJECTS + ref.blob.hex().encode() + keys.KEY_TERMINATOR
             record = GarbageRecord(
                 commit_id=b"commit01", queued_ms=0, blobs=(ref,), group=ref.blob, owner_key=owner
             )

@@ -166,7 +166,7 @@ class ReplicatedBucket:
         """Start a backfill, as a rule that replicates existing objects does."""
         entry = await self.rig.metadata.bucket("bucket", OWNER)
         queue = keys.replication_queue_prefix(entry.bucket_id, destination_id(rule.destination))
-        begun = Put(keys.backfill(queue), encode(BackfillRecord(bucket="bucket")))
+        begun = Put(keys.backfill_progress_key(queue), encode(BackfillRecord(bucket="bucket")))
         await self.rig.memory.txn(Txn((), (begun,)))
 
     def progress(self, rule: ReplicationRule = RULE) -> ReplicationCounts:

@@ -118,7 +118,7 @@ class Store:
 async def content(metastore: MemoryMetastore) -> dict[bytes, bytes]:
     """Return all keys and values except those that a rebuild creates itself."""
     found = await metastore.range(Range(b"\x00", EVERYTHING_AFTER))
-    own = (CLUSTER, keys.REBUILT)
+    own = (CLUSTER, keys.METADATA_REBUILT)
     return {
         kv.key: kv.value
         for kv in found.kvs

@@ -141,7 +141,9 @@ async def reencode(rig: Rig, record_key: bytes) -> tuple[ObjectRecord, ObjectRec
 async def damage_current(rig: Rig, key: str = "k") -> None:
     """Truncate the record of a key's current version or delete marker."""
     object_key = (await rig.metadata.bucket("bucket", OWNER)).object_key(key)
-    (found,) = filter(None, await rig.memory.get_many([object_key, keys.marker(object_key)]))
+    (found,) = filter(
+        None, await rig.memory.get_many([object_key, keys.delete_marker_key(object_key)])
+    )
     await rig.memory.txn(Txn((), (Put(found.key, found.value[:-9]),)))
 
 
@@ -163,14 +165,14 @@ async def versions_of(rig: Rig, key: str = "k") -> list[ObjectRecord]:
     entry = await rig.metadata.bucket("bucket", OWNER)
     object_key = entry.object_key(key)
     others = keys.noncurrent_versions_prefix(object_key)
-    first = await rig.memory.get_many([object_key, keys.marker(object_key)])
+    first = await rig.memory.get_many([object_key, keys.delete_marker_key(object_key)])
     rest = await rig.memory.range(Range(others, prefix_end(others)))
     return [decode(ObjectRecord, kv.value) for kv in (*first, *rest.kvs) if kv is not None]
 
 
 def records(space: dict[bytes, KeyValue]) -> Iterator[tuple[bytes, ObjectRecord]]:
     for key, kv in space.items():
-        if key.startswith((keys.OBJECTS, keys.MARKERS, keys.VERSIONS)):
+        if key.startswith((keys.OBJECTS, keys.DELETE_MARKERS, keys.VERSIONS)):
             yield key, decode(ObjectRecord, kv.value)
 
 
@@ -186,7 +188,7 @@ async def check_invariants(rig: Rig) -> None:
         present = [(k, r) for k, r in several if not k.startswith(keys.VERSIONS)]
         others = [(k, r) for k, r in several if k.startswith(keys.VERSIONS)]
         assert len(present) == 1, "a key with any versions has a current one"
-        assert present[0][1].delete_marker == present[0][0].startswith(keys.MARKERS)
+        assert present[0][1].delete_marker == present[0][0].startswith(keys.DELETE_MARKERS)
         assert all(record.order < present[0][1].order for _, record in others)
         assert all(key == keys.version(object_key, record.order) for key, record in others)
         assert sum(not record.version_id for _, record in several) <= 1
@@ -197,7 +199,9 @@ async def check_invariants(rig: Rig) -> None:
         pointers.discard(pointer)
     assert not pointers
     expected = {
-        keys.reference(record.group, key) for key, record in found.items() if record.group_owner
+        keys.group_reference_key(record.group, key)
+        for key, record in found.items()
+        if record.group_owner
     }
     assert await references(rig) == expected
     used = {record.group: record.group_owner or key for key, record in found.items()}

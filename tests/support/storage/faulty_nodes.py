@@ -21,7 +21,9 @@ from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.node_calls import put_shards
 from tests.support.storage.nodes import body_of, copies, envelope_of, node_config, write
 
-QUICK = DiskTimeouts(minority_seconds=0.3, some_seconds=5.0, all_seconds=5.0, call_seconds=1.0)
+QUICK = DiskTimeouts(
+    minority_seconds=0.3, some_finished_seconds=5.0, none_finished_seconds=5.0, call_seconds=1.0
+)
 FAILED, STORED, FULL = ShardOutcome.DRIVE_FAILED, ShardOutcome.STORED, ShardOutcome.DRIVE_FULL
 
 

@@ -72,7 +72,9 @@ def test_installed_pages_have_no_dead_links(prefix: Path) -> None:
 def test_every_page_that_a_message_names_is_found_in_an_installation(
     prefix: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(documentation, "_PACKAGE", prefix / "lib/python3/site-packages/ops")
+    monkeypatch.setattr(
+        documentation, "_PACKAGE_DIRECTORY", prefix / "lib/python3/site-packages/ops"
+    )
     names = {kind.runbook for kind in KINDS.values()}
     for directory in ("ops/admin", "ops/cli", "ops/machine", "ops/processes"):
         for source in (ROOT / directory).rglob("*.py"):

@@ -14,7 +14,7 @@ from placement import partition_tables
 from placement.balance import balance_map, measure_imbalance, rebalance_with_drives
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.fair_shares import fair_shares
-from placement.hashing import BULK_DRIVES, DriveRanking, Placement
+from placement.hashing import NUMPY_DRIVES_MIN, DriveRanking, Placement
 from placement.ids import BlobId, DriveId, Epoch, Partition, Slot
 from placement.map_changes import (
     LINEAGE_MAX,
@@ -225,7 +225,7 @@ def test_shares_add_up_and_balancing_never_worsens_the_largest_deviation(
 
 @st.composite
 def large_topologies(draw: st.DrawFn) -> tuple[MapDrive, ...]:
-    count = draw(st.integers(BULK_DRIVES, 150))
+    count = draw(st.integers(NUMPY_DRIVES_MIN, 150))
     hosts, zones = draw(st.integers(1, count)), draw(st.integers(1, 9))
     chance = Random(draw(st.integers(0, 1 << 20)))
     return tuple(
@@ -270,7 +270,7 @@ def test_near_ties_fall_back_to_the_reference_rule(
     drives = tuple(
         MapDrive(Slot(i), DriveId(i.to_bytes(16)), "n", f"h{i % 9}", f"z{i % 4}") for i in range(70)
     )
-    monkeypatch.setattr(partition_tables, "NEAR_TIE", 1e-3)
+    monkeypatch.setattr(partition_tables, "NEAR_TIE_TOLERANCE", 1e-3)
     placement = Placement(ClusterMap(Epoch(1), drives, Scheme(4, 2)))
     for partition in map(Partition, range(200)):
         slots = tuple(drive.slot for drive in placement.write_order_for_width(partition))

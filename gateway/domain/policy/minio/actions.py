@@ -14,11 +14,11 @@ from gateway.domain.policy.history_actions import HISTORY_ACTIONS, ORDINARY_READ
 from gateway.domain.policy.wildcards import Pattern, PatternSet, resolve_no_variables
 
 
-def _s3(names: str) -> tuple[str, ...]:
+def _with_s3_prefix(names: str) -> tuple[str, ...]:
     return tuple(f"s3:{name}" for name in names.split())
 
 
-_SAME_ACTIONS: Final = _s3(
+_ACTIONS_IDENTICAL_IN_MINIO: Final = _with_s3_prefix(
     """AbortMultipartUpload BypassGovernanceRetention CreateBucket DeleteBucket DeleteBucketPolicy
     DeleteObject DeleteObjectTagging GetBucketLocation GetBucketNotification
     GetBucketObjectLockConfiguration GetBucketPolicy GetBucketPolicyStatus GetBucketTagging
@@ -31,27 +31,27 @@ _SAME_ACTIONS: Final = _s3(
     PutObject PutObjectLegalHold PutObjectRetention PutObjectTagging PutReplicationConfiguration
     ReplicateDelete ReplicateObject ReplicateTags RestoreObject"""
 )
-_MINIO_CHECKS: Final = {
-    **{action: (action,) for action in _SAME_ACTIONS},
-    "s3:GetObjectVersion": _s3("GetObject"),
-    "s3:GetObjectVersionAttributes": _s3("GetObjectVersionAttributes GetObjectVersion"),
-    "s3:DeleteObjectVersion": _s3("DeleteObject"),
-    "s3:GetObjectVersionTagging": _s3("GetObjectTagging"),
-    "s3:PutObjectVersionTagging": _s3("PutObjectTagging"),
-    "s3:DeleteObjectVersionTagging": _s3("DeleteObjectTagging"),
-    "s3:GetBucketCORS": _s3("GetBucketCors"),
-    "s3:PutBucketCORS": _s3("PutBucketCors"),
+_MINIO_ACTIONS_BY_SHARED_ACTION: Final = {
+    **{action: (action,) for action in _ACTIONS_IDENTICAL_IN_MINIO},
+    "s3:GetObjectVersion": _with_s3_prefix("GetObject"),
+    "s3:GetObjectVersionAttributes": _with_s3_prefix("GetObjectVersionAttributes GetObjectVersion"),
+    "s3:DeleteObjectVersion": _with_s3_prefix("DeleteObject"),
+    "s3:GetObjectVersionTagging": _with_s3_prefix("GetObjectTagging"),
+    "s3:PutObjectVersionTagging": _with_s3_prefix("PutObjectTagging"),
+    "s3:DeleteObjectVersionTagging": _with_s3_prefix("DeleteObjectTagging"),
+    "s3:GetBucketCORS": _with_s3_prefix("GetBucketCors"),
+    "s3:PutBucketCORS": _with_s3_prefix("PutBucketCors"),
 }
-"""The actions that both stores have, each with the MinIO actions that its requests need."""
-_MINIO_S3_ACTIONS: Final = (_MINIO_CHECKS.keys() - _s3("GetBucketCORS PutBucketCORS")) | (
-    MINIO_ONLY_ACTIONS | {"s3:GetBucketCors", "s3:PutBucketCors"}
-)
+"""Maps each action that Ostraka and MinIO share to the permissions that MinIO requires for it."""
+_MINIO_S3_ACTIONS: Final = (
+    _MINIO_ACTIONS_BY_SHARED_ACTION.keys() - _with_s3_prefix("GetBucketCORS PutBucketCORS")
+) | (MINIO_ONLY_ACTIONS | {"s3:GetBucketCors", "s3:PutBucketCors"})
 OBJECT_ACL_ACTIONS: Final = frozenset(
-    _s3("GetObjectAcl GetObjectVersionAcl PutObjectAcl PutObjectVersionAcl")
+    _with_s3_prefix("GetObjectAcl GetObjectVersionAcl PutObjectAcl PutObjectVersionAcl")
 )
 """Object actions that MinIO checks on the bucket."""
 _POLICY_GOVERNED_ACTIONS: Final = OBJECT_ACL_ACTIONS.union(
-    _s3(
+    _with_s3_prefix(
         """GetAccelerateConfiguration GetBucketAcl GetBucketLogging GetBucketRequestPayment
         GetBucketWebsite PutBucketAcl"""
     )
@@ -71,8 +71,8 @@ def _required_minio_actions(action: str) -> tuple[str, ...]:
     An action that MinIO lacks requires a wildcard that matches its name. It also requires the
     MinIO action that gives the same power, so that a wildcard never grants anything new.
     """
-    if action in _MINIO_CHECKS:
-        return _MINIO_CHECKS[action]
+    if action in _MINIO_ACTIONS_BY_SHARED_ACTION:
+        return _MINIO_ACTIONS_BY_SHARED_ACTION[action]
     if action in HISTORY_ACTIONS:
         return action, "s3:GetObject" if is_object_action(action) else "s3:ListBucket"
     verb = "Get" if action.startswith(("s3:Get", "s3:List")) else "Put"
@@ -81,10 +81,12 @@ def _required_minio_actions(action: str) -> tuple[str, ...]:
     return action, f"s3:{verb}{'Object' if is_object_action(action) else 'BucketPolicy'}"
 
 
-_REQUIREMENTS: Final = {
+_REQUIRED_MINIO_ACTIONS: Final = {
     action: _required_minio_actions(action)
     for action in sorted(S3_ACTIONS)
-    if is_object_action(action) or is_bucket_action(action) or action in _MINIO_CHECKS
+    if is_object_action(action)
+    or is_bucket_action(action)
+    or action in _MINIO_ACTIONS_BY_SHARED_ACTION
 }
 
 
@@ -108,14 +110,14 @@ class MinioActions:
     def s3_actions(self) -> list[str]:
         """Ostraka's S3 actions that the statement allows or denies."""
         applies = self._allows_action if self._allows else self._denies_action
-        return [action for action in _REQUIREMENTS if applies(action)]
+        return [action for action in _REQUIRED_MINIO_ACTIONS if applies(action)]
 
     def shared_s3_actions(self) -> list[str]:
         """Return `s3_actions` without the actions that MinIO lacks."""
-        return [action for action in self.s3_actions if action in _MINIO_CHECKS]
+        return [action for action in self.s3_actions if action in _MINIO_ACTIONS_BY_SHARED_ACTION]
 
     def covers_all_s3_actions(self) -> bool:
-        return len(self.s3_actions) == len(_REQUIREMENTS)
+        return len(self.s3_actions) == len(_REQUIRED_MINIO_ACTIONS)
 
     def names(self, action: str) -> bool:
         """Return whether an Action element matches an action by AWS's rules."""
@@ -154,7 +156,7 @@ class MinioActions:
         if action in HISTORY_ACTIONS and not all(map(self._allows_action, ORDINARY_READ_ACTIONS)):
             return self.applies_by_name(action)
         return (
-            all(map(self._covers, _REQUIREMENTS[action]))
+            all(map(self._covers, _REQUIRED_MINIO_ACTIONS[action]))
             or (action in _ALSO_ALLOWED_BY and self._covers(_ALSO_ALLOWED_BY[action]))
             or self.applies_by_name(action)
         )
@@ -163,7 +165,7 @@ class MinioActions:
         if action == "s3:ListBucketVersions" and self.negated:
             return self._covers("s3:ListBucket")
         return (
-            any(map(self._covers, _REQUIREMENTS[action]))
+            any(map(self._covers, _REQUIRED_MINIO_ACTIONS[action]))
             or (action in _ALSO_DENIED_BY and self._covers(_ALSO_DENIED_BY[action]))
             or self.applies_by_name(action)
         )

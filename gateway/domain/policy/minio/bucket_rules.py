@@ -12,14 +12,14 @@ IMPLIED_ACTIONS: Final = {
     "s3:DeleteObject": "s3:DeleteObjectVersion",
     "s3:ListBucket": "s3:ListBucketVersions",
 }
-ONLY_ANONYMOUS: Final = ("ArnNotLike", "aws:PrincipalArn", "*")
+ONLY_ANONYMOUS_CONDITION: Final = ("ArnNotLike", "aws:PrincipalArn", "*")
 """The operator, key and value of a condition that holds only for anonymous requests. MinIO lacks
 the operator, so the condition cannot clash with one of the original policy.
 """
 
 
 def apply_minio_bucket_rules(policy: Policy) -> Policy:
-    """Extend actions to versions, and limit what "*" is allowed to anonymous requests."""
+    """Make object actions cover versions, and an Allow for "*" cover only anonymous callers."""
     return replace(policy, statements=tuple(map(_apply_to_statement, policy.statements)))
 
 
@@ -31,7 +31,7 @@ def _apply_to_statement(statement: Statement) -> Statement:
         for action, extra in IMPLIED_ACTIONS.items()
         if statement.actions.matches(action)
     )
-    operator, key, value = ONLY_ANONYMOUS
+    operator, key, value = ONLY_ANONYMOUS_CONDITION
     block = {operator: {key: value}} if statement.allows else {}
     return replace(
         statement,

@@ -4,7 +4,7 @@ import json
 from typing import Final
 
 
-def _allow(*statements: str) -> str:
+def _build_allow_policy(*statements: str) -> str:
     """Return a policy with one statement for each string of space-separated actions."""
     listed = [
         {"Effect": "Allow", "Action": actions.split(), "Resource": ["arn:aws:s3:::*"]}
@@ -14,13 +14,13 @@ def _allow(*statements: str) -> str:
 
 
 CANNED_POLICIES: Final = {
-    "consoleAdmin": _allow("admin:*", "s3:*"),
-    "diagnostics": _allow(
+    "consoleAdmin": _build_allow_policy("admin:*", "s3:*"),
+    "diagnostics": _build_allow_policy(
         """admin:BandwidthMonitor admin:ConsoleLog admin:OBDInfo admin:Profiling admin:Prometheus
         admin:ServerInfo admin:ServerTrace admin:TopLocksInfo"""
     ),
-    "readonly": _allow("s3:GetBucketLocation s3:GetObject"),
-    "readwrite": _allow("s3:*"),
-    "writeonly": _allow("s3:PutObject"),
+    "readonly": _build_allow_policy("s3:GetBucketLocation s3:GetObject"),
+    "readwrite": _build_allow_policy("s3:*"),
+    "writeonly": _build_allow_policy("s3:PutObject"),
 }
 """Documents by name. Each is created in an account when it is first attached there."""

@@ -14,14 +14,14 @@ ConditionBlock = dict[str, dict[str, list[str]]]
 
 _RENAMED_KEYS: Final = {"aws:userid": "aws:username", "ldap:username": "aws:username"}
 """Keys whose value in MinIO is the user's name."""
-_VARIABLES: Final = re.compile(
+_MINIO_VARIABLE_NAME_PATTERN: Final = re.compile(
     r"aws:(?:Referer|SourceIp|UserAgent|SecureTransport|CurrentTime|EpochTime|principaltype|userid"
     r"|username|groups)|s3:(?:signatureversion|authType|signatureAge|x-amz-content-sha256"
     r"|LocationConstraint)|(?:jwt|ldap):\w+"
 )
 """The variables that MinIO substitutes. It treats all others as text."""
 _VARIABLE: Final = re.compile(r"\$\{([^{}]*)\}")
-_EMPTY_IF_ABSENT: Final = frozenset(
+_KEYS_EMPTY_IF_ABSENT: Final = frozenset(
     {
         *("aws:referer", "aws:useragent", "aws:username"),
         *("s3:versionid", "s3:signatureversion", "s3:authtype"),
@@ -37,7 +37,7 @@ def translate_variables(text: str) -> str:
 
     def translate(found: re.Match[str]) -> str:
         name = found[1]
-        if _VARIABLES.fullmatch(name):
+        if _MINIO_VARIABLE_NAME_PATTERN.fullmatch(name):
             return f"${{{_RENAMED_KEYS.get(name, name)}}}"
         return f"${{$}}{{{name}}}"
 
@@ -52,7 +52,7 @@ def translate_conditions(block: object) -> ConditionBlock | None:
     for operator, keys in sorted(block.items()):
         for name, given in sorted(keys.items()):
             key, values = _RENAMED_KEYS.get(name, name), sorted(parse_condition_values(given))
-            if operator == "Null" and key.lower() in _EMPTY_IF_ABSENT:
+            if operator == "Null" and key.lower() in _KEYS_EMPTY_IF_ABSENT:
                 if [each.lower() for each in values] == ["true"]:
                     return None
                 if [each.lower() for each in values] == ["false"]:
@@ -87,7 +87,7 @@ def _translate_condition(
     if key == "s3:x-amz-copy-source":
         values = [each.lstrip("/") for each in values]
     is_negated = "Not" in name
-    if key.lower() in _EMPTY_IF_ABSENT:  # these keys have one value, so qualifiers do not matter
+    if key.lower() in _KEYS_EMPTY_IF_ABSENT:  # single-valued, so qualifiers do not matter
         matches_empty = any(
             Pattern(each, variables=True, wildcards="Like" in name).matches(
                 "", resolve_no_variables

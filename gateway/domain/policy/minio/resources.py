@@ -30,7 +30,7 @@ class ResourcePatterns(NamedTuple):
         ]
 
     def selects_whole_buckets(self) -> bool:
-        """Return whether one list of all patterns is exact for both buckets and objects."""
+        """Return whether bucket and object patterns can be merged without changing what matches."""
         return all(each.removesuffix("/*") in self.buckets for each in self.objects) and all(
             _NAME_OR_PREFIX.fullmatch(each)
             and (each in self.objects or f"{each}/*" in self.objects)
@@ -51,7 +51,7 @@ def translate_resources(patterns: Iterable[str], *, excludes: bool) -> ResourceP
     return ResourcePatterns(sorted(buckets), sorted(objects))
 
 
-def matches_service(pattern: str) -> bool:
+def matches_bucketless_requests(pattern: str) -> bool:
     """Return whether a pattern matches requests that name no bucket, such as admin requests."""
     return "*" in pattern and pattern.strip("*") in ("", "/", "?")
 

@@ -24,13 +24,13 @@ from gateway.domain.policy.document import (
 )
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.policy.minio.actions import OBJECT_ACL_ACTIONS, MinioActions
-from gateway.domain.policy.minio.bucket_rules import IMPLIED_ACTIONS, ONLY_ANONYMOUS
+from gateway.domain.policy.minio.bucket_rules import IMPLIED_ACTIONS, ONLY_ANONYMOUS_CONDITION
 from gateway.domain.policy.minio.conditions import (
     ConditionBlock,
     translate_conditions,
     translate_variables,
 )
-from gateway.domain.policy.minio.resources import matches_service, translate_resources
+from gateway.domain.policy.minio.resources import matches_bucketless_requests, translate_resources
 
 _ORIGINAL_SIZE_MAX: Final = 32 * 1024
 """Maximum number of characters other than whitespace. MinIO accepts 20 KiB."""
@@ -43,7 +43,7 @@ _STATEMENT_FIELDS: Final = (
     *("Sid", "Effect", "Principal", "Action", "NotAction"),
     *("Resource", "NotResource", "Condition"),
 )
-_NO_EFFECT: Final = {"Effect": "Allow", "Action": ["minio:Nothing"], "Resource": ["*"]}
+_NO_EFFECT_STATEMENT: Final = {"Effect": "Allow", "Action": ["minio:Nothing"], "Resource": ["*"]}
 """A placeholder for a policy without effect, because a document needs at least one statement."""
 
 _Json = dict[str, Any]
@@ -85,7 +85,7 @@ def translate_identity_policy(document: str) -> str:
         for each in _parse_statements(document)
         for translated in (*_s3_statements(each), *_admin_statements(each), *_iam_statements(each))
     ]
-    text = _format_document(statements or [_NO_EFFECT], _TRANSLATED_SIZE_BYTES_MAX)
+    text = _format_document(statements or [_NO_EFFECT_STATEMENT], _TRANSLATED_SIZE_BYTES_MAX)
     read_policy(text.encode(), with_principals=False)
     return text
 
@@ -103,7 +103,7 @@ def translate_bucket_policy(document: str) -> str:
         return ""
     if any(each["Effect"] == "Deny" for each in statements):
         # Earlier releases ignore the policy's Id, and would let signed requests evade the Deny.
-        operator, key, value = ONLY_ANONYMOUS
+        operator, key, value = ONLY_ANONYMOUS_CONDITION
         for each in statements:
             conditions = each.get("Condition", {})
             each["Condition"] = conditions | {
@@ -230,7 +230,10 @@ def _admin_statements(statement: _MinioStatement) -> Iterator[_Json]:
     ignores_resources = not actions.negated and any(
         each.lower().startswith("admin:") for each in actions.patterns
     )
-    is_matched = any(map(matches_service, statement.s3_patterns)) is not statement.negates_resources
+    is_matched = (
+        any(map(matches_bucketless_requests, statement.s3_patterns))
+        is not statement.negates_resources
+    )
     if selected and (ignores_resources or is_matched):
         covers_iam = not statement.allows or selected == ["admin:*"]
         yield statement.rewrite(

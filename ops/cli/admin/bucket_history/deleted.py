@@ -36,7 +36,7 @@ from ops.config.past_times import parse_past_time_us
 from ops.errors import OperationFailed, convert_errors
 from ops.text.units import size_text
 
-_DELETED: Final = "/api/v1/deleted-buckets"
+_DELETED_BUCKETS_PATH: Final = "/api/v1/deleted-buckets"
 _UNDELETE_TIMEOUT_SECONDS: Final = 3600.0
 
 DeletedId = Annotated[
@@ -80,7 +80,7 @@ def undelete_bucket(
     deleted, now_us = _find_one(options, bucket, bucket_id)
     with convert_errors(ValueError, to=ConfigError):
         time_us = None if to is None else parse_past_time_us(to, now_us)
-    path = f"{_DELETED}/{deleted.id}/undelete"
+    path = f"{_DELETED_BUCKETS_PATH}/{deleted.id}/undelete"
     body = {
         "name": escape_unprintable(new_name or ""),
         "time_us": time_us,
@@ -113,14 +113,16 @@ def discard_bucket(
             f"This erases the deleted bucket {deleted.name}, with its snapshots and at least"
             f" {size_text(deleted.size_bytes)} of objects. It can then no longer be undeleted."
         )
-    options.send("DELETE", f"{_DELETED}/{deleted.id}")
+    options.send("DELETE", f"{_DELETED_BUCKETS_PATH}/{deleted.id}")
     message = f"discarded bucket {deleted.name}; its space returns over the next minutes"
     print_outcome(deleted, message, as_json=options.as_json)
 
 
 def _read_all(options: AdminOptions) -> tuple[list[DeletedBucketView], int]:
     """Return all deleted buckets in the order of their deletion, and the store's time."""
-    pages = list(options.pages(DeletedBucketPage, _DELETED, {}, lambda page: page.next))
+    pages = list(
+        options.pages(DeletedBucketPage, _DELETED_BUCKETS_PATH, {}, lambda page: page.next)
+    )
     buckets = (bucket for page in pages for bucket in page.buckets)
     return sorted(buckets, key=lambda each: each.deleted_us), pages[-1].now_us
 
@@ -190,7 +192,7 @@ def _warn_of_earlier_deletes(options: AdminOptions, undeleted: UndeletedBucket) 
             f" `ostraka admin bucket changes {undeleted.bucket} --summary`, and run:",
             err=True,
         )
-        arguments = ("--to", "TIME", "--by", requesters.DELETES)
+        arguments = ("--to", "TIME", "--by", requesters.ANY_DELETER)
         typer.echo(f"  {rewind_command(options, undeleted.bucket, *arguments)}", err=True)
     if undeleted.may_be_incomplete:
         print_message("warning: any objects that were deleted earlier have expired", err=True)

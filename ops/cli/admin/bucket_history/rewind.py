@@ -38,17 +38,17 @@ from ops.text.units import count_text, size_text
 
 _POLL_SECONDS_FIRST: Final = 0.05
 _POLL_SECONDS_MAX: Final = 0.5
-_INTERRUPTED: Final = 130
-_FUTURE_DATES: Final = (
+_INTERRUPTED_EXIT_CODE: Final = 130
+_FUTURE_DATES_WARNING: Final = (
     "warning: a wrong clock has dated part of this history in the future, so this time may select"
     " the wrong state. Check the objects, or rewind to a snapshot"
 )
-_TARGET_MISSING: Final = "give the time or snapshot with --to, like --to '2h ago'"
+_TARGET_MISSING_MESSAGE: Final = "give the time or snapshot with --to, like --to '2h ago'"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _FollowingOptions(AdminOptions):
-    """Options whose errors explain that the rewind continues."""
+class _RewindPollingOptions(AdminOptions):
+    """Admin options for polling a rewind. Their errors add that the rewind continues."""
 
     def explain_error(self, error: AdminRequestError, body: Any) -> str:
         reason = str(error).removesuffix(".")
@@ -95,7 +95,7 @@ def rewind_bucket(
         if value and value != value.encode(errors="replace").decode():
             raise ConfigError(f"--{name} is not valid UTF-8")
     if to is None and (prefix or key or into or by or settings or dry_run):
-        raise ConfigError(_TARGET_MISSING)
+        raise ConfigError(_TARGET_MISSING_MESSAGE)
     if to is not None and cancel:
         raise ConfigError("--cancel stops the running rewind, and takes no --to")
     path = bucket_path(bucket, "rewinds")
@@ -116,7 +116,7 @@ def rewind_bucket(
         if dry_run:
             _print_preview(options, bucket, request)
             return
-        rewind = options.request(RewindView, "POST", path, _given_fields(request))
+        rewind = options.request(RewindView, "POST", path, _non_default_fields(request))
     if not options.as_json:
         print_message(f"rewind of {_describe(bucket, rewind, rewind.time_us)}")
     rewind = follow_rewind(options, rewind)
@@ -125,7 +125,7 @@ def rewind_bucket(
         raise typer.Exit(1)
 
 
-def _given_fields(request: RewindRequest) -> dict[str, object]:
+def _non_default_fields(request: RewindRequest) -> dict[str, object]:
     """Leave out the defaults, because an earlier release rejects fields that it does not know."""
     defaults = asdict(RewindRequest())
     return {name: value for name, value in asdict(request).items() if value != defaults[name]}
@@ -139,7 +139,7 @@ def _find_latest(options: AdminOptions, bucket: str, *, must_run: bool) -> Rewin
     if must_run:
         raise OperationFailed(f"no rewind of bucket {bucket} is running")
     if not rewinds:
-        raise ConfigError(_TARGET_MISSING)
+        raise ConfigError(_TARGET_MISSING_MESSAGE)
     return rewinds[0]
 
 
@@ -177,7 +177,7 @@ def _describe(bucket: str, request: RewindRequest | RewindView, time_us: int) ->
 
 def _print_preview(options: AdminOptions, bucket: str, request: RewindRequest) -> None:
     """Print the changes page by page, so that their number does not matter."""
-    query = {name: str(value) for name, value in _given_fields(request).items()}
+    query = {name: str(value) for name, value in _non_default_fields(request).items()}
     totals, separator, path = RewindTotals(), "", bucket_path(bucket, "rewind-preview")
     for index, page in enumerate(options.pages(RewindPreview, path, query, lambda page: page.next)):
         if index == 0 and options.as_json:
@@ -194,7 +194,7 @@ def _print_preview(options: AdminOptions, bucket: str, request: RewindRequest) -
                 typer.echo(f"{change.action:8} {escape_unprintable(change.key)}{version}")
         totals = RewindTotals(*map(sum, zip(astuple(totals), astuple(page.totals), strict=True)))
     if page.has_future_dates:
-        print_message(_FUTURE_DATES, err=True)
+        print_message(_FUTURE_DATES_WARNING, err=True)
     if options.as_json:
         settings = json.dumps(asdict(page.settings))
         typer.echo(f'], "totals": {json.dumps(asdict(totals))}, "settings": {settings}}}')
@@ -206,8 +206,8 @@ def _print_preview(options: AdminOptions, bucket: str, request: RewindRequest) -
 def follow_rewind(options: AdminOptions, rewind: RewindView) -> RewindView:
     """Wait for a rewind to end, and show its progress."""
     if rewind.has_future_dates:
-        print_message(_FUTURE_DATES, err=True)
-    following = _FollowingOptions(url=options.url, directory=options.directory)
+        print_message(_FUTURE_DATES_WARNING, err=True)
+    following = _RewindPollingOptions(url=options.url, directory=options.directory)
     path = f"{bucket_path(rewind.bucket, 'rewinds')}/{rewind.id}"
     pause = _POLL_SECONDS_FIRST
     try:
@@ -220,7 +220,7 @@ def follow_rewind(options: AdminOptions, rewind: RewindView) -> RewindView:
     except KeyboardInterrupt:
         typer.echo("\nthe rewind continues; follow it, or add --cancel to stop it:", err=True)
         typer.echo(f"  {rewind_command(options, rewind.bucket)}", err=True)
-        raise typer.Exit(_INTERRUPTED) from None
+        raise typer.Exit(_INTERRUPTED_EXIT_CODE) from None
     return rewind
 
 

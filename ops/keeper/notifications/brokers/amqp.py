@@ -8,7 +8,7 @@ from aiormq.abc import AbstractChannel, AbstractConnection
 from gateway.domain.broker_addresses import BrokerAddress
 from ops.keeper.notifications.brokers.interface import BrokerClient, BrokerLogin
 
-_PERSISTENT = 2
+_PERSISTENT_DELIVERY_MODE = 2
 
 
 class AmqpPublisher:
@@ -33,7 +33,7 @@ class AmqpPublisher:
             routing_key=self._routing_key,
             mandatory=True,
             properties=aiormq.spec.Basic.Properties(
-                content_type="application/json", delivery_mode=_PERSISTENT
+                content_type="application/json", delivery_mode=_PERSISTENT_DELIVERY_MODE
             ),
         )
 

@@ -18,8 +18,8 @@ from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import is_being_cancelled
 from placement.runtime.tls import client_context
 
-IDLE_SECONDS: Final = 60.0
-_CLOSE_SECONDS: Final = 5.0
+IDLE_TIMEOUT_SECONDS: Final = 60.0
+_CLOSE_TIMEOUT_SECONDS: Final = 5.0
 
 log = logging.getLogger("ostraka.keeper.notifications")
 
@@ -67,7 +67,7 @@ class _Connection:
         if publisher is None:
             return
         try:
-            async with asyncio.timeout(_CLOSE_SECONDS):
+            async with asyncio.timeout(_CLOSE_TIMEOUT_SECONDS):
                 await publisher.close()
         except self._failures as error:
             log.debug("a broker connection did not close cleanly: %r", error)
@@ -118,7 +118,7 @@ class BrokerConnections:
 
     async def close_idle(self) -> None:
         """Close the connections that were not used recently. Their destination may have changed."""
-        latest = self._clock.monotonic() - IDLE_SECONDS
+        latest = self._clock.monotonic() - IDLE_TIMEOUT_SECONDS
         for target, connection in tuple(self._connections.items()):
             if not connection.users and connection.used_at < latest:
                 del self._connections[target]

@@ -6,7 +6,7 @@ from typing import NamedTuple, Protocol
 
 from gateway.domain.broker_addresses import BrokerAddress
 
-CONNECT_SECONDS = 8.0
+CONNECT_TIMEOUT_SECONDS = 8.0
 """The connect timeout. It is shorter than the delivery timeout, so that its clearer error comes
 first.
 """

@@ -4,7 +4,11 @@ from aiokafka import AIOKafkaProducer
 from aiokafka.errors import KafkaError
 
 from gateway.domain.broker_addresses import BrokerAddress
-from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, BrokerClient, BrokerLogin
+from ops.keeper.notifications.brokers.interface import (
+    CONNECT_TIMEOUT_SECONDS,
+    BrokerClient,
+    BrokerLogin,
+)
 
 
 class KafkaPublisher:
@@ -30,7 +34,7 @@ async def connect(address: BrokerAddress, login: BrokerLogin) -> KafkaPublisher:
         bootstrap_servers=address.endpoints,
         client_id="ostraka",
         acks="all",
-        request_timeout_ms=int(CONNECT_SECONDS * 1000),
+        request_timeout_ms=int(CONNECT_TIMEOUT_SECONDS * 1000),
         security_protocol=f"SASL_{transport}" if login.user else transport,
         ssl_context=login.tls,
         sasl_mechanism=address.options.get("sasl", "PLAIN"),

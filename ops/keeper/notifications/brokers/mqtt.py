@@ -15,9 +15,13 @@ from paho.mqtt.enums import CallbackAPIVersion, MQTTErrorCode, MQTTProtocolVersi
 from paho.mqtt.reasoncodes import ReasonCode
 
 from gateway.domain.broker_addresses import BrokerAddress
-from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, BrokerClient, BrokerLogin
+from ops.keeper.notifications.brokers.interface import (
+    CONNECT_TIMEOUT_SECONDS,
+    BrokerClient,
+    BrokerLogin,
+)
 
-VERSION_5_SECONDS: Final = 3.0
+MQTT5_CONNECT_TIMEOUT_SECONDS: Final = 3.0
 """How long to wait for the response to an MQTT 5 CONNECT. Some older brokers never respond."""
 _AT_LEAST_ONCE: Final = 1
 _UNSUPPORTED_VERSION: Final = 0x84
@@ -157,13 +161,15 @@ async def _connect(
     connection = _Connection(
         CallbackAPIVersion.VERSION2, protocol=version, reconnect_on_failure=False
     )
-    connection.connect_timeout = CONNECT_SECONDS
+    connection.connect_timeout = CONNECT_TIMEOUT_SECONDS
     if login.user:
         connection.username_pw_set(login.user, login.password)
     if login.tls is not None:
         connection.tls_set_context(login.tls)
     publisher = MqttPublisher(connection, address.target)
-    timeout_seconds = VERSION_5_SECONDS if version == MQTTProtocolVersion.MQTTv5 else None
+    timeout_seconds = (
+        MQTT5_CONNECT_TIMEOUT_SECONDS if version == MQTTProtocolVersion.MQTTv5 else None
+    )
     try:
         await publisher.open(address.host, address.port, timeout_seconds)
     except BaseException:

@@ -13,7 +13,11 @@ from nats.js import JetStreamContext
 from nats.js.errors import Error as StreamError
 
 from gateway.domain.broker_addresses import BrokerAddress
-from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, BrokerClient, BrokerLogin
+from ops.keeper.notifications.brokers.interface import (
+    CONNECT_TIMEOUT_SECONDS,
+    BrokerClient,
+    BrokerLogin,
+)
 
 _ENFORCES_TLS_SINCE: Final = (2, 17)
 """Older versions of nats-py send the password in clear text unless the server requires TLS."""
@@ -37,7 +41,7 @@ class NatsPublisher:
         # the PONG of a later PING. nats-py buffers PUB and writes PING at once, so only the second
         # PING is certain to follow the message. Unlike `flush`, `rtt` always waits for the PONG.
         for _ in range(2):
-            await self._connection.rtt(int(CONNECT_SECONDS))
+            await self._connection.rtt(int(CONNECT_TIMEOUT_SECONDS))
         if self._errors:
             raise ConnectionError(str(self._errors[-1]))
 
@@ -50,7 +54,7 @@ class JetStreamPublisher:
 
     def __init__(self, connection: Connection, subject: str, errors: deque[Exception]) -> None:
         self._connection = connection
-        self._stream: JetStreamContext = connection.jetstream(timeout=CONNECT_SECONDS)
+        self._stream: JetStreamContext = connection.jetstream(timeout=CONNECT_TIMEOUT_SECONDS)
         self._subject = subject
         self._errors = errors
 
@@ -83,7 +87,7 @@ async def connect(address: BrokerAddress, login: BrokerLogin) -> NatsPublisher |
             allow_reconnect=False,
             max_reconnect_attempts=1,
             reconnect_time_wait=0,
-            connect_timeout=int(CONNECT_SECONDS),
+            connect_timeout=int(CONNECT_TIMEOUT_SECONDS),
             error_cb=record_error,
             tls=login.tls,
             user=login.user or None,

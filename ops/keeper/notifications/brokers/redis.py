@@ -8,7 +8,11 @@ from redis.backoff import NoBackoff
 from redis.exceptions import RedisError
 
 from gateway.domain.broker_addresses import BrokerAddress
-from ops.keeper.notifications.brokers.interface import CONNECT_SECONDS, BrokerClient, BrokerLogin
+from ops.keeper.notifications.brokers.interface import (
+    CONNECT_TIMEOUT_SECONDS,
+    BrokerClient,
+    BrokerLogin,
+)
 
 
 class RedisPublisher:
@@ -38,8 +42,8 @@ async def connect(address: BrokerAddress, login: BrokerLogin) -> RedisPublisher:
         password=login.password or None,
         ssl=login.tls is not None,
         ssl_exclude_verify_flags=[ssl.VerifyFlags.VERIFY_X509_STRICT],
-        socket_timeout=CONNECT_SECONDS,
-        socket_connect_timeout=CONNECT_SECONDS,
+        socket_timeout=CONNECT_TIMEOUT_SECONDS,
+        socket_connect_timeout=CONNECT_TIMEOUT_SECONDS,
         retry=Retry(NoBackoff(), 0),
         protocol=2,  # all servers support RESP2, and nothing here needs RESP3
         single_connection_client=True,

@@ -5,8 +5,8 @@ import msgspec
 from storage_node.interface import ALL_BLOB_ID_FIRST_BYTES, BLOB_IDS_END
 
 RANGES_MAX = 64
-"""The most partition ranges, and so of keepers that repair at once. All fit one transaction."""
-_ID_PREFIXES = 1 << 16
+"""The most partition ranges, which fit one transaction. It limits how many keepers can repair."""
+_ID_PREFIX_COUNT = 1 << 16
 """The number of two-byte prefixes of blob ids, which determine a blob's partition."""
 
 
@@ -24,7 +24,7 @@ class RangeLayout(msgspec.Struct, frozen=True):
         """The number of partitions in a range."""
         return self.partition_count // self.range_count
 
-    def share_of(self, keeper: int, keepers: int) -> range:
+    def ranges_led_by(self, keeper: int, keepers: int) -> range:
         """Return the ranges that keeper number `keeper` of `keepers` leads. There may be none."""
         count = self.range_count
         return range(keeper * count // keepers, (keeper + 1) * count // keepers)
@@ -44,7 +44,7 @@ class RangeLayout(msgspec.Struct, frozen=True):
         """Return a partition's lowest blob id, or the end of all ids for `partition_count`."""
         if partition == self.partition_count:
             return BLOB_IDS_END
-        return (partition * _ID_PREFIXES // self.partition_count).to_bytes(2, "big")
+        return (partition * _ID_PREFIX_COUNT // self.partition_count).to_bytes(2, "big")
 
 
 def id_fraction(bound: bytes) -> float:

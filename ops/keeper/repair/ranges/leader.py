@@ -16,7 +16,7 @@ from ops.keeper.repair.blob_repair import BlobRepairs
 from ops.keeper.repair.placement_view import PlacementView
 from ops.keeper.repair.ranges import records
 from ops.keeper.repair.ranges.layout import RangeLayout
-from ops.keeper.repair.ranges.passes import UNLISTED_PRIORITY, PartitionPass, repair_known_blobs
+from ops.keeper.repair.ranges.passes import INITIAL_PASS_PRIORITY, PartitionPass, repair_known_blobs
 from ops.keeper.repair.ranges.plan import RepairPlan, partitions_per_pass
 from ops.keeper.repair.ranges.roster import Assignment, KeeperReport, Roster
 from ops.keeper.repair.ranges.suspects import PartitionSignatures, RepairNeedEstimator
@@ -32,15 +32,15 @@ WORKERS = 24
 """The most repair passes that run at once. In a large store, each keeps one set of drives busy."""
 POLL_SECONDS = 0.5
 IDLE_POLL_SECONDS = 1.0
-PUBLISH_SECONDS = 1.0
-SAVE_SECONDS = 20.0
+PUBLISH_INTERVAL_SECONDS = 1.0
+SAVE_INTERVAL_SECONDS = 20.0
 """Repair saves its progress after this much work. Shorter work is simply redone after a restart."""
 RETRY_SECONDS = 300.0
 """The delay before a repair pass with failures is repeated, unless its drives change first."""
 NODE_RETRY_SECONDS = 1.0
-NODE_SECONDS_MAX = 20.0
+NODE_WAIT_SECONDS_MAX = 20.0
 """How long repair waits for an unresponsive registered node. A dead node's lease is shorter."""
-SIGNATURES_PER_YIELD = 256
+PARTITIONS_PER_YIELD = 256
 """How many partitions are checked for drive changes before yielding to the event loop."""
 
 log = logging.getLogger("ostraka.keeper.repair")
@@ -163,7 +163,7 @@ class RangeLeader:
             await (
                 self._refresh_map()
             )  # the request may follow from a map that is new to this keeper
-        await self._update_signatures(term)
+        await self._find_changed_partitions(term)
         for number, (revision, request) in new.items():
             self._plan.accept(number, revision, request)
         self._requests = requests
@@ -202,7 +202,9 @@ class RangeLeader:
         )
         await self._refresh_map()
         self._plan.forget(self._failed)
-        self._plan.lead(term.ranges, await records.read_progress(self._metastore, term.ranges))
+        self._plan.assign_ranges(
+            term.ranges, await records.read_progress(self._metastore, term.ranges)
+        )
         self.term, self._signed, self._requests, self._failed = term, None, {}, {}
         if assignment.count > 1 or not assignment.is_active:
             log.info(
@@ -212,7 +214,7 @@ class RangeLeader:
             )
         return term
 
-    async def _update_signatures(self, term: RangeTerm) -> None:
+    async def _find_changed_partitions(self, term: RangeTerm) -> None:
         """Work out which partitions need repair again after a drive or the cluster map has changed.
 
         In a small store, listing everything costs less than finding the affected partitions.
@@ -224,13 +226,13 @@ class RangeLeader:
         current = dict.fromkeys(self._layout.partitions_in(term.ranges), signatures.of_all_drives)
         for partition in () if is_small else current:
             current[partition] = signatures.of(Partition(partition))
-            if partition % SIGNATURES_PER_YIELD == 0:
+            if partition % PARTITIONS_PER_YIELD == 0:
                 await asyncio.sleep(0)
         self._plan.set_signatures(current)
         self._signed, self._needs_planning = (signatures.of_all_drives, is_small), True
         for one in self._passes:
             if self._plan.has_changed(one.signatures):
-                one.reconsider()
+                one.reset_priority()
         self._queue = sorted((one.priority, arrival, one) for _, arrival, one in self._queue)
 
     def _plan_passes(self, term: RangeTerm, *, has_new_requests: bool) -> None:
@@ -254,17 +256,17 @@ class RangeLeader:
     async def _run_steps(self, term: RangeTerm) -> None:
         while self._queue:
             _, _, one = heapq.heappop(self._queue)
-            is_survey = one.priority == UNLISTED_PRIORITY and not one.examined
+            is_survey = one.priority == INITIAL_PASS_PRIORITY and not one.examined
             try:
                 await self._step(one)
             except Exception:
-                self._finish(one, has_failed=True)
+                self._finish_pass(one, has_failed=True)
                 raise
             size = partitions_per_pass(one.blobs_per_partition, term.layout.partition_count)
             if one.is_done:
-                self._finish(one, has_failed=one.has_failures)
+                self._finish_pass(one, has_failed=one.has_failures)
             elif is_survey and one.last - one.first >= 4 * size:
-                self._split(one, size)
+                self._split_pass(one, size)
             else:
                 self._enqueue(one)
 
@@ -280,19 +282,22 @@ class RangeLeader:
             if self._unreachable_since is None:
                 self._unreachable_since = now
                 log.info("repair cannot list the shards of a node: %s", error)
-            if isinstance(error, NodeTooOld) or now - self._unreachable_since >= NODE_SECONDS_MAX:
+            if (
+                isinstance(error, NodeTooOld)
+                or now - self._unreachable_since >= NODE_WAIT_SECONDS_MAX
+            ):
                 one.is_done = one.has_failures = True
             else:
                 await self._clock.sleep(NODE_RETRY_SECONDS)
 
-    def _split(self, one: PartitionPass, size: int) -> None:
+    def _split_pass(self, one: PartitionPass, size: int) -> None:
         """Replace a pass that turned out to be long by shorter ones, which can run in parallel."""
         del self._passes[one]
         self._plan.split(one.signatures, size)
         self._needs_planning = True
         self.wake()
 
-    def _finish(self, one: PartitionPass, *, has_failed: bool) -> None:
+    def _finish_pass(self, one: PartitionPass, *, has_failed: bool) -> None:
         del self._passes[one]
         self._examined += one.examined
         self._needs_planning |= self._plan.finish(one.signatures)
@@ -313,10 +318,10 @@ class RangeLeader:
         if done or self._clock.monotonic() >= self._publish_at:
             await self._roster.publish(report := self._report())
             self._published = report
-            self._publish_at = self._clock.monotonic() + PUBLISH_SECONDS
+            self._publish_at = self._clock.monotonic() + PUBLISH_INTERVAL_SECONDS
         if done:
             await records.close_requests(self._metastore, done)
-        if self._unsaved_seconds >= SAVE_SECONDS:
+        if self._unsaved_seconds >= SAVE_INTERVAL_SECONDS:
             if progress := self._plan.unsaved_progress():
                 await records.save_progress(self._metastore, progress)
                 self._plan.mark_saved(progress)

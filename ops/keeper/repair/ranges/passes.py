@@ -20,13 +20,13 @@ from placement.ids import BlobId
 from placement.runtime.clock import Clock
 from storage_node.interface import MOVE_PRIORITY, NodeInterface
 
-UNLISTED_PRIORITY = -1
+INITIAL_PASS_PRIORITY = -1
 """The priority of a repair pass that has not listed any shards yet. It precedes all repairs."""
-STEP_SECONDS = 10.0
+STEP_TIME_LIMIT_SECONDS = 10.0
 """A step starts no further repair after this long, so that a more urgent pass can take over."""
-BLOBS_PER_PARTITION = 8
+CONCURRENT_BLOBS_PER_PARTITION = 8
 """The most blobs of one partition in repair at once. They all wait for the same few drives."""
-CLEAN_PAGE_KEYS = 4096
+HEALTHY_PARTITION_PAGE_KEYS = 4096
 """The shards listed per drive and page while a partition seems to need no repair."""
 
 log = logging.getLogger("ostraka.keeper.repair")
@@ -59,12 +59,12 @@ class PartitionPass:
         self._end = term.layout.first_id(self.last + 1)
         self._first_skipped: bytes | None = None
         self._skipped = 0
-        self._tried_up_to = UNLISTED_PRIORITY
+        self._tried_up_to = INITIAL_PASS_PRIORITY
         """The priority up to which all blobs have been tried, including those that failed."""
         self._page_keys = PAGE_KEYS
         self._suspects_in_page = 0
         self._suspects_after_page = 0.0
-        self.priority = UNLISTED_PRIORITY
+        self.priority = INITIAL_PASS_PRIORITY
         self.is_done = False
         self.has_failures = False
         self.misplaced = 0
@@ -79,9 +79,9 @@ class PartitionPass:
         """An estimate of the number of blobs that remain to be repaired."""
         return self._skipped + self._suspects_in_page + self._suspects_after_page
 
-    def reconsider(self) -> None:
+    def reset_priority(self) -> None:
         """Reset the pass's priority, because a drive change may have made its blobs more urgent."""
-        self.priority = self._tried_up_to = UNLISTED_PRIORITY
+        self.priority = self._tried_up_to = INITIAL_PASS_PRIORITY
 
     async def step(self, view: PlacementView, rules: RepairNeedEstimator) -> None:
         """List one page, and repair its blobs unless the pass's priority has to change first.
@@ -91,13 +91,13 @@ class PartitionPass:
         nodes = await self._term.fence()
         suspects, page_end = await self._list_suspects(nodes, view, rules)
         urgent = min((suspect.priority for suspect in suspects), default=MOVE_PRIORITY)
-        if self.priority == UNLISTED_PRIORITY or urgent < self.priority:
+        if self.priority == INITIAL_PASS_PRIORITY or urgent < self.priority:
             self.priority = urgent
             if suspects:
                 return
         is_clean = not suspects and self.first == self.last
-        self._page_keys = CLEAN_PAGE_KEYS if is_clean else PAGE_KEYS
-        priority = self.priority  # `reconsider` may reset it during the repairs
+        self._page_keys = HEALTHY_PARTITION_PAGE_KEYS if is_clean else PAGE_KEYS
+        priority = self.priority  # `reset_priority` may reset it during the repairs
         self._position = await self._repair_suspects(nodes, view, suspects, priority) or page_end
         if self._position < self._end:
             return
@@ -105,7 +105,7 @@ class PartitionPass:
             self.is_done = True
         else:
             self._position, self._tried_up_to = self._first_skipped, priority
-            self.priority = UNLISTED_PRIORITY
+            self.priority = INITIAL_PASS_PRIORITY
             self._suspects_after_page, self._first_skipped, self._skipped = self._skipped, None, 0
 
     async def _list_suspects(
@@ -135,8 +135,8 @@ class PartitionPass:
         priority: int,
     ) -> bytes | None:
         """Repair the blobs up to `priority`. If time runs out, return the next blob's id."""
-        deadline = self._clock.monotonic() + STEP_SECONDS
-        room = asyncio.Semaphore(BLOBS_PER_PARTITION * len(self.signatures))
+        deadline = self._clock.monotonic() + STEP_TIME_LIMIT_SECONDS
+        room = asyncio.Semaphore(CONCURRENT_BLOBS_PER_PARTITION * len(self.signatures))
 
         async def repair(suspect: Suspect) -> None:
             await self._repair(nodes, view, suspect)
@@ -160,8 +160,8 @@ class PartitionPass:
     ) -> None:
         repairs = self._repairs
         try:
-            async with repairs.exclusive(suspect.blob):
-                envelope = await repairs.identify(nodes, *suspect)
+            async with repairs.lock_blob(suspect.blob):
+                envelope = await repairs.identify_used_blob(nodes, *suspect)
                 if envelope is not None:
                     ref = blob_ref_from_envelope(envelope)
                     # A larger index comes from a damaged drive index.
@@ -190,7 +190,7 @@ async def repair_known_blobs(
         return
 
     async def repair(blob: LocatedBlob) -> None:
-        async with repairs.exclusive(BlobId(blob.ref.blob)):
+        async with repairs.lock_blob(BlobId(blob.ref.blob)):
             await BlobRepair(repairs, nodes, view, blob).repair(term.delete_surplus)
 
     async with asyncio.TaskGroup() as group:

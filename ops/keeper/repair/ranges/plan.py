@@ -42,7 +42,7 @@ class RepairPlan:
         self._request_revisions: dict[int, int] = {}
         self._saved: dict[int, RangeProgress] = {}
 
-    def lead(self, ranges: range, saved: Mapping[int, RangeProgress]) -> None:
+    def assign_ranges(self, ranges: range, saved: Mapping[int, RangeProgress]) -> None:
         """Reset the plan for a new set of ranges. Added ones start from their `saved` progress."""
         for number in ranges:
             progress = self.progress_of(number) if number in self._ranges else saved.get(number)
@@ -63,7 +63,7 @@ class RepairPlan:
         return any(self._current[partition] != one for partition, one in signatures.items())
 
     def accept(self, number: int, revision: int, request: RangeRequest) -> None:
-        """Take on the shard scan's request for range `number`, and for its partitions now due."""
+        """Record a repair request for range `number`, and which partitions it has to wait for."""
         partitions = self._layout.partitions_of(number)
         if self._request_revisions[number] != revision:  # otherwise an earlier leader has begun it
             self._request_revisions[number] = revision
@@ -102,16 +102,16 @@ class RepairPlan:
         """Cancel a repair pass, so that its partitions are planned again, `pass_size` at a time."""
         self.pass_size = min(self.pass_size, pass_size)
         self._requested |= self._requested_in_pass.intersection(signatures)
-        self._end(signatures)
+        self._remove_from_pass(signatures)
 
     def finish(self, signatures: Mapping[int, int]) -> bool:
         """Record the end of a repair pass. Return whether one of its partitions needs another."""
         for partition, signature in signatures.items():
             self._repaired[partition] = signature
-        self._end(signatures)
+        self._remove_from_pass(signatures)
         return self.has_changed(signatures) or not self._requested.isdisjoint(signatures)
 
-    def _end(self, partitions: Collection[int]) -> None:
+    def _remove_from_pass(self, partitions: Collection[int]) -> None:
         self._requested_in_pass.difference_update(partitions)
         for partition in partitions:
             del self._in_pass[partition]

@@ -30,8 +30,8 @@ from placement.metastore.interface import (
 )
 from placement.metastore.pages import has_keys
 
-REQUESTS = keys.REPAIR + b"request/"
-_PROGRESS = keys.REPAIR + b"range/"
+REQUEST_PREFIX = keys.REPAIR + b"request/"
+_PROGRESS_PREFIX = keys.REPAIR + b"range/"
 
 R = TypeVar("R", bound=Record)
 log = logging.getLogger("ostraka.keeper.repair")
@@ -73,32 +73,32 @@ async def post_requests(metastore: Metastore, layout: RangeLayout, request: Rang
         blobs[partition_of(BlobId(ref.blob), layout.range_count)].append(ref)
     puts = tuple(
         Put(
-            REQUESTS + bytes([number]),
+            REQUEST_PREFIX + bytes([number]),
             encode(
                 replace(request, partitions=tuple(partitions[number]), blobs=tuple(blobs[number]))
             ),
         )
         for number in range(layout.range_count)
     )
-    compares = () if request.everything else (prefix_empty_condition(REQUESTS),)
+    compares = () if request.everything else (prefix_empty_condition(REQUEST_PREFIX),)
     await metastore.txn(Txn(compares, puts))
 
 
 async def has_open_requests(metastore: Metastore) -> bool:
-    return await has_keys(metastore, REQUESTS)
+    return await has_keys(metastore, REQUEST_PREFIX)
 
 
 async def read_requests(metastore: Metastore, ranges: range) -> dict[int, tuple[int, RangeRequest]]:
     """Return the revision and the content of each open repair request, by range number."""
     return {
         kv.key[-1]: (kv.mod_revision, _decode_or(kv, RangeRequest(everything=True)))
-        for kv in await _read(metastore, REQUESTS, ranges)
+        for kv in await _read(metastore, REQUEST_PREFIX, ranges)
     }
 
 
 async def close_requests(metastore: Metastore, revisions: Mapping[int, int]) -> None:
     """Delete the requests of these ranges, unless one was replaced since its revision."""
-    found = {REQUESTS + bytes([number]): revision for number, revision in revisions.items()}
+    found = {REQUEST_PREFIX + bytes([number]): revision for number, revision in revisions.items()}
     compares = tuple(key_unchanged_condition(key, revision) for key, revision in found.items())
     await metastore.txn(Txn(compares, tuple(DeleteRange(key) for key in found)))
 
@@ -106,12 +106,14 @@ async def close_requests(metastore: Metastore, revisions: Mapping[int, int]) -> 
 async def read_progress(metastore: Metastore, ranges: range) -> dict[int, RangeProgress]:
     return {
         kv.key[-1]: _decode_or(kv, RangeProgress())
-        for kv in await _read(metastore, _PROGRESS, ranges)
+        for kv in await _read(metastore, _PROGRESS_PREFIX, ranges)
     }
 
 
 async def save_progress(metastore: Metastore, progress: Mapping[int, RangeProgress]) -> None:
-    puts = tuple(Put(_PROGRESS + bytes([number]), encode(one)) for number, one in progress.items())
+    puts = tuple(
+        Put(_PROGRESS_PREFIX + bytes([number]), encode(one)) for number, one in progress.items()
+    )
     await metastore.txn(Txn((), puts))
 
 

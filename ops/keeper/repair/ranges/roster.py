@@ -19,10 +19,10 @@ from placement.membership.leadership import Leadership, leader_key
 from placement.membership.records import LEADERS
 from placement.metastore.interface import Metastore, Range, prefix_end
 
-ROSTER = LEADERS + b"ranges/"
+ROSTER_PREFIX = LEADERS + b"ranges/"
 REPAIR = "repair"
 """The name of the job whose leader runs the shard scan."""
-ONLY_TERM = 1
+SOLE_KEEPER_TERM = 1
 """The leadership term of the only keeper of `serve`."""
 
 log = logging.getLogger("ostraka.keeper.repair")
@@ -98,7 +98,7 @@ class SoleKeeper:
         return {}
 
     async def refresh(self) -> Assignment:
-        return Assignment(ONLY_TERM)
+        return Assignment(SOLE_KEEPER_TERM)
 
     async def read_reports(self) -> None:
         """Do nothing, because there are no other keepers."""
@@ -119,7 +119,7 @@ class ClusterRoster:
     def __init__(self, membership: Metastore, leadership: Leadership, name: str) -> None:
         self._membership = membership
         self._leadership = leadership
-        self._key = ROSTER + name.encode()
+        self._key = ROSTER_PREFIX + name.encode()
         self._report = KeeperReport()
         self._assignment: Assignment | None = None
         self._members: _Members | None = None
@@ -162,7 +162,7 @@ class ClusterRoster:
 
     async def _read_members(self) -> _Members:
         found, leader = await self._membership.read(
-            [Range(ROSTER, prefix_end(ROSTER)), Range(leader_key(REPAIR))]
+            [Range(ROSTER_PREFIX, prefix_end(ROSTER_PREFIX)), Range(leader_key(REPAIR))]
         )
         self.others = {kv.key: _decode_report(kv.value) for kv in found.kvs if kv.key != self._key}
         leases = {kv.lease for kv in found.kvs}

@@ -31,7 +31,7 @@ from storage_node.interface import NodeInterface, ShardId, Superseded
 
 MayDelete = Callable[[], Awaitable[bool]]
 """Returns False while deletion is on hold, because the metadata may be older than the drives."""
-_ON_HOLD = "deletion is on hold"
+_DELETION_HELD_MESSAGE = "deletion is on hold"
 
 
 class DeletionHeld(ShardRebuildError):
@@ -61,7 +61,7 @@ class RangeTerm:
         self.assignment = assignment
         self.layout = layout
         self.ranges = (
-            layout.share_of(assignment.index, assignment.count)
+            layout.ranges_led_by(assignment.index, assignment.count)
             if assignment.is_active
             else range(0)
         )
@@ -100,12 +100,12 @@ class RangeTerm:
             if deletion in self._queued:
                 self._queued.remove(deletion)
         if deletion.refusal is not None:
-            kind = DeletionHeld if deletion.refusal == _ON_HOLD else ShardRebuildError
+            kind = DeletionHeld if deletion.refusal == _DELETION_HELD_MESSAGE else ShardRebuildError
             raise kind(f"a surplus shard was not deleted: {deletion.refusal}")
 
     async def _delete_batch(self, batch: list[_Deletion]) -> None:
         try:
-            refusal, epoch = await self._refusal(), await self._current_epoch()
+            refusal, epoch = await self._why_deletion_is_refused(), await self._current_epoch()
         except MetastoreUnavailable as error:
             refusal, epoch = str(error), None
         by_node: dict[str, list[_Deletion]] = {}
@@ -114,11 +114,11 @@ class RangeTerm:
                 deletion.refusal = refusal or "the cluster map has changed"
             else:
                 by_node.setdefault(deletion.location.node, []).append(deletion)
-        await gather_all([self._delete_on(name, some) for name, some in by_node.items()])
+        await gather_all([self._delete_on_node(name, some) for name, some in by_node.items()])
 
-    async def _refusal(self) -> str | None:
+    async def _why_deletion_is_refused(self) -> str | None:
         if not await self._may_delete():
-            return _ON_HOLD
+            return _DELETION_HELD_MESSAGE
         if not await self._roster.is_current(self.assignment):
             return "this keeper may no longer lead the range"
         return None
@@ -131,7 +131,7 @@ class RangeTerm:
     def _is_map_current(used: Epoch, current: Epoch | None) -> bool:
         return used == current
 
-    async def _delete_on(self, name: str, deletions: list[_Deletion]) -> None:
+    async def _delete_on_node(self, name: str, deletions: list[_Deletion]) -> None:
         refusal = None
         try:
             if (node := self._nodes.get(name)) is None:

@@ -6,14 +6,14 @@ import hashlib
 import pytest
 
 from gateway.domain.encryption import (
-    BUCKET_KEY,
-    CONTEXT,
-    CUSTOMER_ALGORITHM,
-    CUSTOMER_KEY,
-    CUSTOMER_KEY_MD5,
-    ENCRYPTION,
-    KEY_ID,
-    SOURCE,
+    BUCKET_KEY_HEADER,
+    CONTEXT_HEADER,
+    COPY_SOURCE_PREFIX,
+    CUSTOMER_ALGORITHM_HEADER,
+    CUSTOMER_KEY_HEADER,
+    CUSTOMER_KEY_MD5_HEADER,
+    ENCRYPTION_HEADER,
+    KEY_ID_HEADER,
     CustomerKey,
     DefaultEncryption,
     EncryptionError,
@@ -35,9 +35,9 @@ from gateway.domain.encryption import (
 KEY = b"k" * 32
 MD5 = base64.b64encode(hashlib.md5(KEY).digest()).decode()
 CUSTOMER = {
-    CUSTOMER_ALGORITHM: "AES256",
-    CUSTOMER_KEY: base64.b64encode(KEY).decode(),
-    CUSTOMER_KEY_MD5: MD5,
+    CUSTOMER_ALGORITHM_HEADER: "AES256",
+    CUSTOMER_KEY_HEADER: base64.b64encode(KEY).decode(),
+    CUSTOMER_KEY_MD5_HEADER: MD5,
 }
 BROUGHT = CustomerKey(KEY, MD5)
 MAP = base64.b64encode(b'{"b": "2", "a": "1"}').decode()
@@ -51,23 +51,28 @@ KMS_RULE = DefaultEncryption("aws:kms", "ruled", bucket_key=True)
         ({}, DefaultEncryption(""), None),
         ({}, DefaultEncryption("AES256"), EncryptionSpec(EncryptionKind.SSE_S3)),
         ({}, KMS_RULE, EncryptionSpec(EncryptionKind.SSE_KMS, "ruled", bucket_key=True)),
-        ({BUCKET_KEY: "false"}, KMS_RULE, EncryptionSpec(EncryptionKind.SSE_KMS, "ruled")),
+        ({BUCKET_KEY_HEADER: "false"}, KMS_RULE, EncryptionSpec(EncryptionKind.SSE_KMS, "ruled")),
         ({}, DefaultEncryption("aws:kms"), EncryptionSpec(EncryptionKind.SSE_KMS, "aws/s3")),
-        ({ENCRYPTION: "AES256"}, None, EncryptionSpec(EncryptionKind.SSE_S3)),
-        ({ENCRYPTION: "AES256"}, KMS_RULE, EncryptionSpec(EncryptionKind.SSE_S3)),
-        ({ENCRYPTION: "aws:kms"}, None, EncryptionSpec(EncryptionKind.SSE_KMS, "aws/s3")),
+        ({ENCRYPTION_HEADER: "AES256"}, None, EncryptionSpec(EncryptionKind.SSE_S3)),
+        ({ENCRYPTION_HEADER: "AES256"}, KMS_RULE, EncryptionSpec(EncryptionKind.SSE_S3)),
+        ({ENCRYPTION_HEADER: "aws:kms"}, None, EncryptionSpec(EncryptionKind.SSE_KMS, "aws/s3")),
         (
-            {ENCRYPTION: "aws:kms"},
+            {ENCRYPTION_HEADER: "aws:kms"},
             KMS_RULE,
             EncryptionSpec(EncryptionKind.SSE_KMS, "ruled", bucket_key=True),
         ),
         (
-            {ENCRYPTION: "aws:kms", KEY_ID: "own"},
+            {ENCRYPTION_HEADER: "aws:kms", KEY_ID_HEADER: "own"},
             None,
             EncryptionSpec(EncryptionKind.SSE_KMS, "own"),
         ),
         (
-            {ENCRYPTION: "aws:kms", KEY_ID: "own", CONTEXT: MAP, BUCKET_KEY: "True"},
+            {
+                ENCRYPTION_HEADER: "aws:kms",
+                KEY_ID_HEADER: "own",
+                CONTEXT_HEADER: MAP,
+                BUCKET_KEY_HEADER: "True",
+            },
             None,
             EncryptionSpec(EncryptionKind.SSE_KMS, "own", '{"a":"1","b":"2"}', bucket_key=True),
         ),
@@ -82,7 +87,11 @@ def test_write_encryption_headers_are_parsed(
 
 def customer_headers(**changes: str | None) -> dict[str, str]:
     """Return the SSE-C headers with some values changed. None removes a header."""
-    names = {"algorithm": CUSTOMER_ALGORITHM, "key": CUSTOMER_KEY, "md5": CUSTOMER_KEY_MD5}
+    names = {
+        "algorithm": CUSTOMER_ALGORITHM_HEADER,
+        "key": CUSTOMER_KEY_HEADER,
+        "md5": CUSTOMER_KEY_MD5_HEADER,
+    }
     changed = CUSTOMER | {names[name]: value for name, value in changes.items()}
     return {name: value for name, value in changed.items() if value is not None}
 
@@ -94,69 +103,93 @@ def in_base64(data: bytes) -> str:
 @pytest.mark.parametrize(
     ("headers", "error_code", "argument"),
     [
-        ({ENCRYPTION: "aes256"}, EncryptionErrorCode.INVALID_ARGUMENT, ENCRYPTION),
-        ({ENCRYPTION: ""}, EncryptionErrorCode.INVALID_ARGUMENT, ENCRYPTION),
-        ({ENCRYPTION: "aws:kms:dsse"}, EncryptionErrorCode.NOT_IMPLEMENTED, ENCRYPTION),
-        ({ENCRYPTION: "AES256", **CUSTOMER}, EncryptionErrorCode.INVALID_ARGUMENT, ENCRYPTION),
-        ({ENCRYPTION: "AES256", KEY_ID: "k"}, EncryptionErrorCode.INVALID_ARGUMENT, KEY_ID),
-        ({ENCRYPTION: "AES256", CONTEXT: MAP}, EncryptionErrorCode.INVALID_ARGUMENT, CONTEXT),
-        ({KEY_ID: "k"}, EncryptionErrorCode.INVALID_ARGUMENT, KEY_ID),
-        ({KEY_ID: "k", **CUSTOMER}, EncryptionErrorCode.INVALID_ARGUMENT, KEY_ID),
+        ({ENCRYPTION_HEADER: "aes256"}, EncryptionErrorCode.INVALID_ARGUMENT, ENCRYPTION_HEADER),
+        ({ENCRYPTION_HEADER: ""}, EncryptionErrorCode.INVALID_ARGUMENT, ENCRYPTION_HEADER),
         (
-            {ENCRYPTION: "aws:kms", KEY_ID: "no spaces"},
-            EncryptionErrorCode.INVALID_ARGUMENT,
-            KEY_ID,
+            {ENCRYPTION_HEADER: "aws:kms:dsse"},
+            EncryptionErrorCode.NOT_IMPLEMENTED,
+            ENCRYPTION_HEADER,
         ),
         (
-            {ENCRYPTION: "aws:kms", BUCKET_KEY: "yes"},
+            {ENCRYPTION_HEADER: "AES256", **CUSTOMER},
             EncryptionErrorCode.INVALID_ARGUMENT,
-            BUCKET_KEY,
-        ),
-        ({ENCRYPTION: "aws:kms", CONTEXT: "{}"}, EncryptionErrorCode.INVALID_ARGUMENT, CONTEXT),
-        (
-            {ENCRYPTION: "aws:kms", CONTEXT: in_base64(b"[1]")},
-            EncryptionErrorCode.INVALID_ARGUMENT,
-            CONTEXT,
+            ENCRYPTION_HEADER,
         ),
         (
-            {ENCRYPTION: "aws:kms", CONTEXT: in_base64(b'{"a": 1}')},
+            {ENCRYPTION_HEADER: "AES256", KEY_ID_HEADER: "k"},
             EncryptionErrorCode.INVALID_ARGUMENT,
-            CONTEXT,
+            KEY_ID_HEADER,
         ),
         (
-            {ENCRYPTION: "aws:kms", CONTEXT: in_base64(b"\xff")},
+            {ENCRYPTION_HEADER: "AES256", CONTEXT_HEADER: MAP},
             EncryptionErrorCode.INVALID_ARGUMENT,
-            CONTEXT,
+            CONTEXT_HEADER,
+        ),
+        ({KEY_ID_HEADER: "k"}, EncryptionErrorCode.INVALID_ARGUMENT, KEY_ID_HEADER),
+        ({KEY_ID_HEADER: "k", **CUSTOMER}, EncryptionErrorCode.INVALID_ARGUMENT, KEY_ID_HEADER),
+        (
+            {ENCRYPTION_HEADER: "aws:kms", KEY_ID_HEADER: "no spaces"},
+            EncryptionErrorCode.INVALID_ARGUMENT,
+            KEY_ID_HEADER,
         ),
         (
-            {ENCRYPTION: "aws:kms", CONTEXT: in_base64(b"[" * 6000)},
+            {ENCRYPTION_HEADER: "aws:kms", BUCKET_KEY_HEADER: "yes"},
             EncryptionErrorCode.INVALID_ARGUMENT,
-            CONTEXT,
+            BUCKET_KEY_HEADER,
+        ),
+        (
+            {ENCRYPTION_HEADER: "aws:kms", CONTEXT_HEADER: "{}"},
+            EncryptionErrorCode.INVALID_ARGUMENT,
+            CONTEXT_HEADER,
+        ),
+        (
+            {ENCRYPTION_HEADER: "aws:kms", CONTEXT_HEADER: in_base64(b"[1]")},
+            EncryptionErrorCode.INVALID_ARGUMENT,
+            CONTEXT_HEADER,
+        ),
+        (
+            {ENCRYPTION_HEADER: "aws:kms", CONTEXT_HEADER: in_base64(b'{"a": 1}')},
+            EncryptionErrorCode.INVALID_ARGUMENT,
+            CONTEXT_HEADER,
+        ),
+        (
+            {ENCRYPTION_HEADER: "aws:kms", CONTEXT_HEADER: in_base64(b"\xff")},
+            EncryptionErrorCode.INVALID_ARGUMENT,
+            CONTEXT_HEADER,
+        ),
+        (
+            {ENCRYPTION_HEADER: "aws:kms", CONTEXT_HEADER: in_base64(b"[" * 6000)},
+            EncryptionErrorCode.INVALID_ARGUMENT,
+            CONTEXT_HEADER,
         ),
         (
             customer_headers(algorithm=None),
             EncryptionErrorCode.INVALID_ARGUMENT,
-            CUSTOMER_ALGORITHM,
+            CUSTOMER_ALGORITHM_HEADER,
         ),
         (
             customer_headers(algorithm="AES192"),
             EncryptionErrorCode.INVALID_ALGORITHM,
-            CUSTOMER_ALGORITHM,
+            CUSTOMER_ALGORITHM_HEADER,
         ),
-        (customer_headers(key=None), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY),
-        (customer_headers(key="not base64!"), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY),
+        (customer_headers(key=None), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY_HEADER),
+        (
+            customer_headers(key="not base64!"),
+            EncryptionErrorCode.INVALID_ARGUMENT,
+            CUSTOMER_KEY_HEADER,
+        ),
         (
             customer_headers(key=in_base64(b"short")),
             EncryptionErrorCode.INVALID_ARGUMENT,
-            CUSTOMER_KEY,
+            CUSTOMER_KEY_HEADER,
         ),
-        (customer_headers(md5=None), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY_MD5),
+        (customer_headers(md5=None), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY_MD5_HEADER),
         (
             customer_headers(md5=in_base64(bytes(16))),
             EncryptionErrorCode.INVALID_ARGUMENT,
-            CUSTOMER_KEY_MD5,
+            CUSTOMER_KEY_MD5_HEADER,
         ),
-        (customer_headers(md5="é"), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY_MD5),
+        (customer_headers(md5="é"), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY_MD5_HEADER),
     ],
 )
 def test_invalid_write_encryption_headers_are_rejected(
@@ -174,7 +207,7 @@ def test_error_never_contains_the_customer_key() -> None:
     ):
         with pytest.raises(EncryptionError) as raised:
             requested_encryption(headers, None)
-        assert headers[CUSTOMER_KEY] not in (raised.value.value, raised.value.message)
+        assert headers[CUSTOMER_KEY_HEADER] not in (raised.value.value, raised.value.message)
     assert "kkkk" not in repr(BROUGHT)
 
 
@@ -187,10 +220,12 @@ def test_only_the_blocked_encryption_type_is_rejected() -> None:
 
 
 def test_copy_source_uses_its_own_headers() -> None:
-    renamed = {name.replace("x-amz-", SOURCE): value for name, value in CUSTOMER.items()}
-    assert parse_customer_key(renamed, SOURCE) == BROUGHT
+    renamed = {
+        name.replace("x-amz-", COPY_SOURCE_PREFIX): value for name, value in CUSTOMER.items()
+    }
+    assert parse_customer_key(renamed, COPY_SOURCE_PREFIX) == BROUGHT
     assert parse_customer_key(renamed) is None
-    assert parse_customer_key(CUSTOMER, SOURCE) is None
+    assert parse_customer_key(CUSTOMER, COPY_SOURCE_PREFIX) is None
 
 
 @pytest.mark.parametrize(
@@ -223,7 +258,7 @@ def test_a_master_key_may_be_named_by_id_or_arn(text: str, key_id: str) -> None:
 def test_customer_key_requires_a_secure_connection(
     secure: bool, remote: str, over_http: bool, allowed: bool
 ) -> None:
-    for headers in (CUSTOMER, {f"{SOURCE}server-side-encryption-customer-key": "x"}):
+    for headers in (CUSTOMER, {f"{COPY_SOURCE_PREFIX}server-side-encryption-customer-key": "x"}):
         if allowed:
             require_secure_transport(headers, secure=secure, remote=remote, over_http=over_http)
             continue
@@ -231,7 +266,7 @@ def test_customer_key_requires_a_secure_connection(
             require_secure_transport(headers, secure=secure, remote=remote, over_http=over_http)
         assert raised.value.code is EncryptionErrorCode.INVALID_REQUEST
     require_secure_transport(
-        {ENCRYPTION: "AES256"}, secure=False, remote="192.0.2.1", over_http=False
+        {ENCRYPTION_HEADER: "AES256"}, secure=False, remote="192.0.2.1", over_http=False
     )
 
 
@@ -270,7 +305,9 @@ def test_customer_key_must_match_for_reads_and_parts(
         assert raised.value.code is error_code
 
 
-@pytest.mark.parametrize("name", [ENCRYPTION, KEY_ID, CONTEXT, BUCKET_KEY])
+@pytest.mark.parametrize(
+    "name", [ENCRYPTION_HEADER, KEY_ID_HEADER, CONTEXT_HEADER, BUCKET_KEY_HEADER]
+)
 def test_read_rejects_write_only_encryption_headers(name: str) -> None:
     reject_write_only_headers(CUSTOMER)
     with pytest.raises(EncryptionError):

@@ -10,7 +10,7 @@ from gateway.domain.storage_classes import (
     choose_storage,
     reason_class_cannot_have_scheme,
 )
-from placement.cluster_map import CLASSES_MAX, ClusterMap, DriveState, MapDrive
+from placement.cluster_map import STORAGE_CLASSES_MAX, ClusterMap, DriveState, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.map_changes import (
     MapChangeError,
@@ -119,7 +119,7 @@ def test_class_needs_enough_drives_even_after_a_drain() -> None:
 
 def test_classes_are_bounded() -> None:
     now = _map(6)
-    for number in range(CLASSES_MAX):
+    for number in range(STORAGE_CLASSES_MAX):
         now = with_storage_class_scheme(now, f"C{number}", Scheme(2, 1))
     with pytest.raises(MapChangeError):
         with_storage_class_scheme(now, "ONE_MORE", Scheme(2, 1))

@@ -7,8 +7,8 @@ import pytest
 
 from gateway.domain.lifecycle import DAY_MS, LifecycleRule, Transition
 from gateway.domain.transitions import (
-    ALL_CLASSES,
-    BY_CLASS,
+    MINIMUM_SIZE_BY_CLASS,
+    MINIMUM_SIZE_FOR_ALL_CLASSES,
     current_transition_target,
     find_transition_error,
     noncurrent_transition_target,
@@ -76,11 +76,11 @@ def test_s3_classes_never_transition_to_a_warmer_class() -> None:
     [
         ("", "GLACIER_IR", {}, False),
         ("", "COLD", {}, True),
-        (ALL_CLASSES, "GLACIER_IR", {}, False),
-        (ALL_CLASSES, "COLD", {}, False),
-        (BY_CLASS, "GLACIER_IR", {}, False),
-        (BY_CLASS, "COLD", {}, True),
-        (ALL_CLASSES, "GLACIER_IR", {"size_above_bytes": 1}, True),
+        (MINIMUM_SIZE_FOR_ALL_CLASSES, "GLACIER_IR", {}, False),
+        (MINIMUM_SIZE_FOR_ALL_CLASSES, "COLD", {}, False),
+        (MINIMUM_SIZE_BY_CLASS, "GLACIER_IR", {}, False),
+        (MINIMUM_SIZE_BY_CLASS, "COLD", {}, True),
+        (MINIMUM_SIZE_FOR_ALL_CLASSES, "GLACIER_IR", {"size_above_bytes": 1}, True),
     ],
 )
 def test_small_objects_do_not_transition_by_default(

@@ -121,7 +121,7 @@ async def test_shutdown_retries_an_offline_webhook(monkeypatch: Any) -> None:
             raise DeliveryFailed("away")
         taken.extend(message.decode().splitlines())
 
-    monkeypatch.setattr(audit_log, "_GATHER_SECONDS", 0.01)
+    monkeypatch.setattr(audit_log, "_BATCH_DELAY_SECONDS", 0.01)
     pauses: list[float] = []
 
     async def sleep(seconds: float) -> None:

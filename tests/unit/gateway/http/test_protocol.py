@@ -159,7 +159,7 @@ async def test_take_now_takes_only_whole_bodies() -> None:
     seen: list[bytes | None] = []
 
     async def take(request: HttpRequest) -> S3Response:
-        seen.append(request.body.take_now())
+        seen.append(request.body.take_if_received())
         return S3Response(200, body=await request.body.read_all(100))
 
     connection = Connection(take)
@@ -395,7 +395,7 @@ async def test_an_exception_or_unsafe_header_of_the_application_is_an_internal_e
         assert b"a bug" not in connection.transport.sent
         assert b"Evil" not in connection.transport.sent
         assert connection.log[0].error_code == "InternalError"
-        assert connection.log[0].met_bug
+        assert connection.log[0].had_internal_error
         assert not connection.transport.closed
 
 

@@ -68,8 +68,8 @@ def test_malformed_header_lines_are_bad_requests(line: bytes) -> None:
 @pytest.mark.parametrize(
     ("start", "expected"),
     [
-        (b"GET / HTTP/2.0", error_responses.HTTP_VERSION),
-        (b"GET / HTTP/0.9", error_responses.HTTP_VERSION),
+        (b"GET / HTTP/2.0", error_responses.UNSUPPORTED_HTTP_VERSION),
+        (b"GET / HTTP/0.9", error_responses.UNSUPPORTED_HTTP_VERSION),
         (b"GET / ICE/1.0", error_responses.BAD_REQUEST),
         (b"GET / HTTP/1.1 ", error_responses.BAD_REQUEST),
         (b"GET  / HTTP/1.1", error_responses.BAD_REQUEST),
@@ -127,9 +127,9 @@ def test_host_is_required_once_and_checked() -> None:
         ([b"Content-Length: 00000000000000000000000001"], error_responses.BAD_CONTENT_LENGTH),
         ([b"Content-Length: 5", b"Transfer-Encoding: chunked"], error_responses.BAD_REQUEST),
         ([b"Transfer-Encoding: chunked", b"Content-Length: 5"], error_responses.BAD_REQUEST),
-        ([b"Transfer-Encoding: gzip"], error_responses.TRANSFER_ENCODING),
-        ([b"Transfer-Encoding: gzip, chunked"], error_responses.TRANSFER_ENCODING),
-        ([b"Transfer-Encoding: identity"], error_responses.TRANSFER_ENCODING),
+        ([b"Transfer-Encoding: gzip"], error_responses.UNSUPPORTED_TRANSFER_ENCODING),
+        ([b"Transfer-Encoding: gzip, chunked"], error_responses.UNSUPPORTED_TRANSFER_ENCODING),
+        ([b"Transfer-Encoding: identity"], error_responses.UNSUPPORTED_TRANSFER_ENCODING),
     ],
 )
 def test_invalid_body_framing_is_rejected(lines: list[bytes], expected: ErrorResponse) -> None:

@@ -27,10 +27,10 @@ def test_watcher_gets_matching_requests_once_without_secrets() -> None:
     for poll in (slow, every):
         assert watch.collect(poll).requests == []
     assert watch.is_on
-    watch.note(finished_request(key="a/1", status=503, total_seconds=0.2))
-    watch.note(finished_request(key="a/2", status=503, total_seconds=0.05))
-    watch.note(finished_request(key="b/3", status=503, total_seconds=0.2))
-    watch.note(finished_request(key="a/4", status=200, total_seconds=0.2))
+    watch.record_request(finished_request(key="a/1", status=503, total_seconds=0.2))
+    watch.record_request(finished_request(key="a/2", status=503, total_seconds=0.05))
+    watch.record_request(finished_request(key="b/3", status=503, total_seconds=0.2))
+    watch.record_request(finished_request(key="a/4", status=200, total_seconds=0.2))
     assert [seen.key for seen in watch.collect(slow).requests] == ["a/1"]
     seen = watch.collect(every).requests
     assert [one.key for one in seen] == ["a/1", "a/2", "b/3", "a/4"]
@@ -46,11 +46,11 @@ def test_watch_is_bounded_and_expires() -> None:
         watch.collect(TracePoll(str(number)))
     last = TracePoll(str(WATCHERS_MAX + 4))
     for _ in range(BUFFERED_REQUESTS_MAX + 3):
-        watch.note(finished_request())
+        watch.record_request(finished_request())
     sample = watch.collect(last)
     assert (len(sample.requests), sample.lost) == (BUFFERED_REQUESTS_MAX, 3)
     clock.seconds += WATCHER_TIMEOUT_SECONDS + 1
-    watch.note(finished_request())
+    watch.record_request(finished_request())
     assert not watch.is_on, "after polling stops, nothing is recorded"
 
 
@@ -59,10 +59,10 @@ def test_counts_are_by_operation_and_bucket_and_bounded() -> None:
     poll = TracePoll("top", counts=True)
     watch.collect(poll)
     for number in range(STATS_ENTRIES_MAX + 10):
-        watch.note(
+        watch.record_request(
             finished_request(bucket=f"b{number}", status=404 if number == 0 else 200, bytes_out=5)
         )
-    watch.note(finished_request(bucket="b0", total_seconds=2.0))
+    watch.record_request(finished_request(bucket="b0", total_seconds=2.0))
     stats_by_key = {
         (operation, bucket): stats for operation, bucket, stats in watch.collect(poll).stats
     }

@@ -72,7 +72,7 @@ def test_unreadable_stream_data_is_not_logged_as_a_bug(caplog: pytest.LogCapture
         await connection.feed(GET)
         assert connection.transport.aborted
         (request,) = connection.log
-        assert (request.error_code, request.met_unreadable) == ("ServiceUnavailable", True)
+        assert (request.error_code, request.had_unreadable_data) == ("ServiceUnavailable", True)
 
     asyncio.run(scenario())
     assert [(line.levelname, line.exc_info) for line in caplog.records] == [("WARNING", None)]

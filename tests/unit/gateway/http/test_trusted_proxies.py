@@ -5,7 +5,12 @@ import time
 import pytest
 
 from gateway.http.error_responses import InvalidHttpError
-from gateway.http.trusted_proxies import UNKNOWN, ClientInfo, TrustedProxies, parse_ip_address
+from gateway.http.trusted_proxies import (
+    UNKNOWN_ADDRESS,
+    ClientInfo,
+    TrustedProxies,
+    parse_ip_address,
+)
 
 PROXIES = TrustedProxies(["10.0.0.0/8", "192.0.2.7", "2001:db8::/32"])
 PEER = ClientInfo("10.0.0.1", False)
@@ -29,10 +34,10 @@ def origin(connection: ClientInfo = PEER, /, **headers: str) -> ClientInfo:
         (f"1.2.3.4, {CLIENT}, 10.0.0.2, 192.0.2.7", CLIENT),
         (f"<script>, {CLIENT}", CLIENT),
         ("10.0.0.3, 10.0.0.2", "10.0.0.3"),  # a proxy's own request
-        ("1.2.3.4, unknown", UNKNOWN),
-        ("1.2.3.4, ", UNKNOWN),
-        ("fe80::1%eth0", UNKNOWN),
-        ("1.2.3.4.5", UNKNOWN),
+        ("1.2.3.4, unknown", UNKNOWN_ADDRESS),
+        ("1.2.3.4, ", UNKNOWN_ADDRESS),
+        ("fe80::1%eth0", UNKNOWN_ADDRESS),
+        ("1.2.3.4.5", UNKNOWN_ADDRESS),
     ],
 )
 def test_client_is_the_peer_of_the_first_trusted_proxy(chain: str, remote: str) -> None:
@@ -43,7 +48,7 @@ def test_forwarded_header_is_equivalent_to_x_forwarded() -> None:
     chain = f'for=1.2.3.4;proto=http, For="{CLIENT}:80";proto=HTTPS;host="a.example", for=10.0.0.2;proto=http'
     assert origin(forwarded=chain) == ClientInfo(CLIENT, True, host="a.example")
     assert origin(forwarded='for="[2a00::1]"').remote == "2a00::1"
-    assert origin(forwarded="for=_hidden").remote == UNKNOWN
+    assert origin(forwarded="for=_hidden").remote == UNKNOWN_ADDRESS
     assert origin(forwarded="proto=https") == ClientInfo("10.0.0.1", True)
     for text in ('for="1.2.3.4', "for=1.2.3.4;for=1.2.3.5", "for", "for=a b", '"'):
         with pytest.raises(InvalidHttpError):

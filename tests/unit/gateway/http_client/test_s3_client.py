@@ -394,7 +394,7 @@ def test_error_response_is_read_after_a_reset_during_the_body(blocks: bool) -> N
 
 
 def test_body_is_sent_if_100_continue_never_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("gateway.http_client.client._CONTINUE_SECONDS", 0.1)
+    monkeypatch.setattr("gateway.http_client.client._EXPECT_CONTINUE_TIMEOUT_SECONDS", 0.1)
 
     async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         assert await body_of(reader, await head_of(reader)) == b"12345"

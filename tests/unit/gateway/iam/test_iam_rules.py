@@ -20,7 +20,7 @@ from gateway.domain.access import (
 )
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import USER, IamError, IamErrorCode
-from gateway.domain.identity.managed_policies import ALL, managed_policy
+from gateway.domain.identity.managed_policies import BUILT_IN_POLICIES, managed_policy
 from gateway.domain.policy.access_request import AccessRequest, PolicyCaller
 from gateway.domain.policy.document import Policy
 from gateway.iam.registry import ACTIONS
@@ -158,7 +158,7 @@ def test_role_arns_are_parsed(arn: str, expected: tuple[str, str] | None) -> Non
 
 
 def test_built_in_policies_are_found_by_arn() -> None:
-    for policy in ALL:
+    for policy in BUILT_IN_POLICIES:
         assert managed_policy(policy.arn) is policy
     assert managed_policy("arn:aws:iam::aws:policy/Nothing") is None
 

@@ -15,7 +15,7 @@ from gateway.iam import provider_keys
 from gateway.iam.provider_keys import (
     CACHE_SECONDS,
     DOCUMENT_SIZE_BYTES_MAX,
-    REFETCH_SECONDS,
+    REFETCH_INTERVAL_SECONDS_MIN,
     ProviderKeys,
     ProviderUnreachable,
 )
@@ -55,7 +55,7 @@ async def test_keys_are_cached_and_refetches_are_rate_limited(fetches: FakeFetch
     for token in (KNOWN, KNOWN, UNKNOWN):
         await keys.get(URL, token)
     assert fetches.count == 1
-    clock.seconds = REFETCH_SECONDS + 1
+    clock.seconds = REFETCH_INTERVAL_SECONDS_MIN + 1
     await keys.get(URL, KNOWN)
     assert fetches.count == 1
     await keys.get(URL, UNKNOWN)
@@ -74,14 +74,14 @@ async def test_offline_provider_is_not_contacted_for_every_request(fetches: Fake
             await keys.get(URL, KNOWN)
     assert fetches.count == 1
     fetches.works = True
-    clock.seconds = REFETCH_SECONDS + 1
+    clock.seconds = REFETCH_INTERVAL_SECONDS_MIN + 1
     assert await keys.get(URL, KNOWN)
 
 
 async def test_concurrent_requests_share_one_fetch_and_time_out(
     fetches: FakeFetcher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(provider_keys, "WAIT_SECONDS", 0.1)
+    monkeypatch.setattr(provider_keys, "FETCH_WAIT_TIMEOUT_SECONDS", 0.1)
     released = asyncio.Event()
 
     async def slowly(url: str) -> tuple[ProviderKey, ...]:

@@ -8,7 +8,7 @@ import pytest
 from gateway.domain.encryption import CustomerKey, EncryptionKind, EncryptionSpec
 from gateway.kms.customer import new_customer_data_key, unwrap_customer_data_key
 from gateway.kms.interface import KeyExists, KeyIdInvalid, KeyNotFound, KeyUnusable
-from gateway.kms.ring import STORE_KEY, KeyRing
+from gateway.kms.ring import STORE_MASTER_KEY_ID, KeyRing
 from gateway.metadata.errors import SecretDecryptionFailed
 from gateway.metadata.records import EncryptionEnvelope, KmsKeyRecord, decode
 from gateway.metadata.sealing import SealingKey
@@ -91,11 +91,13 @@ async def test_key_names_must_be_unique_and_valid() -> None:
 async def test_concurrent_gateways_create_the_default_key_once() -> None:
     rings = Rings()
     several = [rings.ring() for _ in range(8)]
-    data_key = await asyncio.gather(*(ring.new_data_key(STORE_KEY, b"") for ring in several))
+    data_key = await asyncio.gather(
+        *(ring.new_data_key(STORE_MASTER_KEY_ID, b"") for ring in several)
+    )
     for one in data_key:
-        assert await several[0].unwrap_data_key(STORE_KEY, one.wrapped, b"") == one.key
+        assert await several[0].unwrap_data_key(STORE_MASTER_KEY_ID, one.wrapped, b"") == one.key
     (info,) = await several[0].list()
-    assert (info.key_id, info.versions) == (STORE_KEY, 1)
+    assert (info.key_id, info.versions) == (STORE_MASTER_KEY_ID, 1)
 
 
 async def test_lost_responses_do_not_create_a_second_version() -> None:

@@ -229,7 +229,7 @@ async def test_vault_errors_are_translated(
 async def test_queued_requests_time_out_while_vault_hangs(
     double: FakeVault, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(vault, "WAIT_SECONDS", 0.1)
+    monkeypatch.setattr(vault, "OPERATION_TIMEOUT_SECONDS", 0.1)
     async with connected_vault(double, tmp_path) as harness:
         monkeypatch.setattr(harness.vault._client, "request", lambda *_: asyncio.sleep(10))
         count = 3 * vault.CONCURRENT_REQUESTS_MAX

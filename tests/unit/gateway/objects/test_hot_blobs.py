@@ -45,7 +45,7 @@ def test_oldest_blobs_make_room() -> None:
 def test_scan_neither_fills_the_cache_nor_is_remembered_for_ever() -> None:
     cache = HotBlobCache(FakeClock())
     read_twice(cache, b"hot", b"content")
-    blobs = [b"%d" % number for number in range(hot_blobs.CANDIDATES_MAX + 1)]
+    blobs = [b"%d" % number for number in range(hot_blobs.ADMISSION_CANDIDATES_MAX + 1)]
     for blob in blobs * 2:
         cache.record_read(blob, b"scanned")
     assert not any(map(cache.get, blobs))

@@ -281,7 +281,7 @@ def test_error_from_the_digests_ends_the_write_and_frees_its_memory(tmp_path: Pa
 
 
 async def test_idle_buffers_are_freed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(buffers, "UNUSED_SECONDS", 0.02)
+    monkeypatch.setattr(buffers, "BUFFER_IDLE_TIMEOUT_SECONDS", 0.02)
     pool = BufferPool(4096, 3)
     taken = [await pool.acquire() for _ in range(3)]
     weak_refs = [weakref.ref(buffer) for buffer in taken]
@@ -346,8 +346,8 @@ def test_many_bodies_share_few_buffers(tmp_path: Path) -> None:
 def test_stuck_disk_is_abandoned_but_its_file_stays_open_until_it_returns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(large_blobs, "LATE_SECONDS", 0.2)
-    monkeypatch.setattr(large_blobs, "STALLED_SECONDS", 5.0)
+    monkeypatch.setattr(large_blobs, "LAGGING_DRIVE_TIMEOUT_SECONDS", 0.2)
+    monkeypatch.setattr(large_blobs, "WRITE_TIMEOUT_SECONDS", 5.0)
     unstuck = threading.Event()
     real_write = ShardFile.write
     real_init = ShardFile.__init__
@@ -394,7 +394,7 @@ def test_disks_stuck_in_open_are_abandoned_without_blocking_encoding(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As with a hung network mount, more writers are blocked than there are encoding threads."""
-    monkeypatch.setattr(large_blobs, "LATE_SECONDS", 0.2)
+    monkeypatch.setattr(large_blobs, "LAGGING_DRIVE_TIMEOUT_SECONDS", 0.2)
     unstuck = threading.Event()
     real_init = ShardFile.__init__
 
@@ -436,8 +436,8 @@ def test_a_client_that_leaves_while_a_disk_is_stuck_frees_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a few such clients would hold all buffers and block every later large write."""
-    monkeypatch.setattr(large_blobs, "LATE_SECONDS", 0.2)
-    monkeypatch.setattr(large_blobs, "STALLED_SECONDS", 5.0)
+    monkeypatch.setattr(large_blobs, "LAGGING_DRIVE_TIMEOUT_SECONDS", 0.2)
+    monkeypatch.setattr(large_blobs, "WRITE_TIMEOUT_SECONDS", 5.0)
     unstuck = threading.Event()
     real_init = ShardFile.__init__
 
@@ -526,7 +526,7 @@ def test_stalled_clients_do_not_block_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The pool allocates replacements for the buffers that stalled clients hold."""
-    monkeypatch.setattr(large_blobs, "SLOW_SECONDS", 0.05)
+    monkeypatch.setattr(large_blobs, "SLOW_CLIENT_THRESHOLD_SECONDS", 0.05)
     memory = WriteBuffers(SCHEME, 2)
     ends, _ = slow_among_others(tmp_path, memory, 4)
     assert ends == [None] * 4
@@ -536,8 +536,8 @@ def test_stalled_clients_do_not_block_others(
 def test_client_stalled_too_long_is_rejected_when_others_wait(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(large_blobs, "SLOW_SECONDS", 0.05)
-    monkeypatch.setattr(large_blobs, "FILL_SECONDS", 0.5)
+    monkeypatch.setattr(large_blobs, "SLOW_CLIENT_THRESHOLD_SECONDS", 0.05)
+    monkeypatch.setattr(large_blobs, "BUFFER_FILL_TIMEOUT_SECONDS", 0.5)
     memory = WriteBuffers(SCHEME, 2)
     ends, _ = slow_among_others(tmp_path, memory, 12)
     rejected = [end for end in ends if end is not None]
@@ -566,7 +566,7 @@ def test_parts_for_other_nodes_are_sent_whole_while_the_client_stalls(tmp_path: 
         writer = LargeWriter(staged, Digests(None), memory, pools)
         async with asyncio.timeout(20), asyncio.TaskGroup() as group:
             group.create_task(writer.receive(body, append))
-            await asyncio.sleep(4 * large_blobs.IDLE_SECONDS)
+            await asyncio.sleep(4 * large_blobs.RELEASE_BUFFERS_AFTER_SECONDS)
             assert [len(parts) for parts in sent] == [1] * 6, (
                 "the parts were sent while the client stalled"
             )

@@ -51,7 +51,7 @@ async def test_blob_round_trips(size: int, shape: str, tmp_path: Path) -> None:
         assert await f.read(stored) == data
         assert await f.store.read_bytes(stored.ref) == data
         assert not stored.reduced_width
-        assert [c.key for c in stored.compares] == [keys.MAP_CURRENT, keys.WINDOWED]
+        assert [c.key for c in stored.compares] == [keys.MAP_CURRENT, keys.WRITE_WINDOWS_STARTED]
         held = sum(len(d.shards) for n in f.nodes.values() for d in n.drives.values())
         assert held == stored.ref.k + stored.ref.m
 
@@ -275,7 +275,7 @@ async def test_drive_failing_during_a_write_is_marked_and_the_mark_is_a_precondi
         found_marked = False
         for _ in range(64):  # copies use three of six drives, so half of the writes avoid this one
             stored = await f.write(data)
-            marks = [c.key for c in stored.compares if c.key.startswith(keys.DAMAGE)]
+            marks = [c.key for c in stored.compares if c.key.startswith(keys.DAMAGE_MARKS)]
             assert all(mark in f.metastore.kvs for mark in marks)
             found_marked = found_marked or bool(marks)
             assert await f.read(stored) == data
@@ -292,7 +292,7 @@ async def test_drive_replaced_by_a_spare_is_marked(tmp_path: Path) -> None:
         f.fail(plan.targets[0].drive_id)
         stored = await f.write(b"x" * 1000)
         assert stored.ref.blob == blob
-        mark = keys.damage(f.topology.partition(blob), plan.targets[0].slot)
+        mark = keys.damage_mark_key(f.topology.partition(blob), plan.targets[0].slot)
         assert mark in f.metastore.kvs
         assert mark in [compare.key for compare in stored.compares]
 
@@ -311,7 +311,7 @@ async def test_write_succeeds_if_the_response_to_its_damage_mark_is_lost(
         f.fail(f.all_drives()[0])
         monkeypatch.setattr(f.metastore, "txn", lose_once)
         stored = await f.store.commit(staged, b"o/owner", b"record")
-        (mark,) = [c.key for c in stored.compares if c.key.startswith(keys.DAMAGE)]
+        (mark,) = [c.key for c in stored.compares if c.key.startswith(keys.DAMAGE_MARKS)]
         assert mark in f.metastore.kvs
 
 
@@ -460,7 +460,7 @@ async def test_body_of_unknown_size_is_stored_normally(
             Digests(ChecksumAlgorithm.CRC64NVME),
         )
         expected.update(data)
-        staged = await f.store.stage_to_end(BytesBody(data), size + room, digests)
+        staged = await f.store.stage_unsized_body(BytesBody(data), size + room, digests)
         assert staged.ref.size_bytes == size
         assert (digests.md5, digests.checksum) == (expected.md5, expected.checksum)
         stored = await f.store.commit(staged, b"o/owner", b"record")
@@ -474,7 +474,7 @@ async def test_body_of_unknown_size_is_stored_normally(
 async def test_a_large_body_that_ends_early_can_be_restaged(tmp_path: Path) -> None:
     data = random.Random(3).randbytes(LARGE)
     async with running(one_node(tmp_path)) as f:
-        staged = await f.store.stage_to_end(BytesBody(data), 4 * LARGE, Digests())
+        staged = await f.store.stage_unsized_body(BytesBody(data), 4 * LARGE, Digests())
         f.fail(*f.all_drives()[:2])
         with pytest.raises(WriteQuorumMissed):
             await f.store.commit(staged, b"o/owner", b"record")
@@ -512,11 +512,11 @@ async def test_a_blob_whose_write_window_has_closed_is_not_renewed() -> None:
     staged = await fixture.store.stage_bytes(b"bytes")
     await fixture.store.commit(staged, b"o/owner", b"record")
     await fixture.store.renew(staged)
-    fixture.metastore.put(keys.window(1), b"\x01")
+    fixture.metastore.put(keys.write_window_key(1), b"\x01")
     with pytest.raises(PlacementChanged):
         await fixture.store.renew(staged)
     again = await fixture.store.restage(staged)
     stored = await fixture.store.commit(again, b"o/owner", b"record")
-    assert keys.window(1) in [compare.key for compare in stored.compares]
+    assert keys.write_window_key(1) in [compare.key for compare in stored.compares]
     await fixture.topology.close()
     await fixture.store.close()

@@ -134,19 +134,19 @@ async def test_an_idle_process_of_a_cluster_polls_unless_heartbeats_arrive() -> 
     topology = Topology({"n0": node}, cluster.metastore, clock, view=cluster.view)
     await topology.refresh()
 
-    async def count_polls(rounds: int, *, is_beating: bool) -> int:
+    async def count_polls(rounds: int, *, has_recent_heartbeat: bool) -> int:
         before = node.polls
         for _ in range(rounds):
-            if is_beating:
+            if has_recent_heartbeat:
                 beats.put_nowait(None)
             await asyncio.sleep(0)
             clock.seconds += 1
             await topology.poll_due_nodes()
         return node.polls - before
 
-    assert await count_polls(5, is_beating=False) == 5
-    assert await count_polls(10, is_beating=True) == 0
-    assert await count_polls(1, is_beating=False) == 1
+    assert await count_polls(5, has_recent_heartbeat=False) == 5
+    assert await count_polls(10, has_recent_heartbeat=True) == 0
+    assert await count_polls(1, has_recent_heartbeat=False) == 1
     await topology.close()
 
 

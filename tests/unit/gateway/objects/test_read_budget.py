@@ -42,7 +42,7 @@ async def take(groups: Groups, size_bytes: int = len(DATA)) -> bytes:
 @pytest.fixture
 def room_for_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make each step wait for the previous one, and discard its data."""
-    for name in ("FETCHING_BYTES_MAX", "RETAINED_BYTES_MAX", "UNCROWDED_READS_MAX"):
+    for name in ("FETCHING_BYTES_MAX", "RETAINED_BYTES_MAX", "READS_WITH_READ_AHEAD_MAX"):
         monkeypatch.setattr(read_budget, name, 1)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, encode
-from gateway.objects.topology import _WATCHED, RETRY_SECONDS, Topology
+from gateway.objects.topology import _WATCHED_RANGES, RETRY_SECONDS, Topology
 from ops.errors import OperationFailed
 from ops.keeper.jobs import BackgroundJobs
 from ops.store.map_store import MapStore
@@ -66,7 +66,7 @@ async def test_map_older_than_the_compacted_history_needs_one_watch_per_range() 
     await asyncio.sleep(2.5 * RETRY_SECONDS)
     await metastore.txn(map_of(2))
     await eventually_async(lambda: topology.map.epoch == 2, RETRY_SECONDS / 2)
-    assert metastore.watches == len(_WATCHED)
+    assert metastore.watches == len(_WATCHED_RANGES)
     await topology.close()
 
 

@@ -62,7 +62,7 @@ def test_unreadable_data_is_not_counted_as_a_bug(
     result = convert_failure_to_s3_error(http, error)
     assert result.code is code
     assert result.message != code.message  # the message includes the remedy
-    assert (http.met_bug, http.met_unreadable) == (False, True)
+    assert (http.had_internal_error, http.had_unreadable_data) == (False, True)
     assert [(line.levelname, line.exc_info) for line in caplog.records] == [("WARNING", None)]
 
 
@@ -82,7 +82,7 @@ def test_unexpected_iam_exception_is_counted_as_a_bug() -> None:
     http = HttpRequest("POST", b"/", {}, nothing, False, "", 0.0, "id")
     result = asyncio.run(service(request_of("POST", "http://host/", signed), http))
     assert result.status == 500
-    assert http.met_bug
+    assert http.had_internal_error
 
 
 def test_invalid_bucket_name_is_distinguished_from_a_missing_bucket() -> None:

@@ -56,7 +56,7 @@ def test_incremental_digests_match_one_shot_digests(
     digests = Digests(algorithm, payload_sha256=True)
     for piece in pieces:
         digests.update_md5(memoryview(piece))
-        digests.update_rest(memoryview(piece))
+        digests.update_other_digests(memoryview(piece))
     whole = b"".join(pieces)
     assert digests.md5 == hashlib.md5(whole).digest()
     assert digests.payload_sha256 == hashlib.sha256(whole).digest()

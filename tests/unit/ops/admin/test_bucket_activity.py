@@ -3,21 +3,21 @@
 from gateway.metadata.bucket_history import change_feed
 from gateway.metadata.bucket_history.change_feed import ChangeFilter
 from ops.admin.bucket_history import changes
-from ops.admin.bucket_history.activity import PAUSE_US, Burst, find_bursts
+from ops.admin.bucket_history.activity import BURST_GAP_US, Burst, find_bursts
 from tests.support.doubles.versioned_bucket import delete, put
 from tests.unit.ops.keeper.bucket_history.test_deleted_buckets import DefaultStore
 from tests.unit.ops.keeper.bucket_history.test_rewind import DAY, in_event_loop
 
 
 def minute(number, deleted, requester="app"):
-    return Burst(requester, number * PAUSE_US, (number + 1) * PAUSE_US - 1, deleted=deleted)
+    return Burst(requester, number * BURST_GAP_US, (number + 1) * BURST_GAP_US - 1, deleted=deleted)
 
 
 def test_a_pause_or_a_surge_starts_a_burst():
     usual = [minute(number, 2) for number in range(10)]
     slots = [*usual, minute(10, 50), minute(10, 1, "other"), minute(11, 900), minute(14, 1)]
     found = [
-        (each.requester, each.first_us // PAUSE_US, each.deleted) for each in find_bursts(slots)
+        (each.requester, each.first_us // BURST_GAP_US, each.deleted) for each in find_bursts(slots)
     ]
     assert found == [("app", 0, 20), ("app", 10, 950), ("other", 10, 1), ("app", 14, 1)]
 
@@ -25,7 +25,7 @@ def test_a_pause_or_a_surge_starts_a_burst():
 @in_event_loop
 async def test_newest_first_counts_each_change_once_and_ends_at_expired_changes(monkeypatch):
     monkeypatch.setattr(change_feed, "CHANGES_MAX", 3)
-    monkeypatch.setattr(changes, "ACTIVITY_SECONDS", 0)
+    monkeypatch.setattr(changes, "ACTIVITY_PAGE_SECONDS_MAX", 0)
     store = await DefaultStore().create()
     for name in "abcde":
         await put(store, name)

@@ -113,5 +113,5 @@ async def test_drive_usage_is_sampled_only_while_all_drives_are_online() -> None
         for _ in range(3):
             await job.work()
         rig.clock.wall_ms += DAY_SECONDS * 1000
-    (found,) = await rig.memory.get_many([keys.SPACE])
+    (found,) = await rig.memory.get_many([keys.SPACE_TREND])
     assert [sample.size_bytes for sample in decode_samples(found)] == [20, 40]

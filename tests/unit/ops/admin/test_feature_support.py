@@ -4,7 +4,7 @@ import pytest
 
 from ops.admin.errors import AdminError
 from ops.admin.feature_support import check_builds
-from ops.build import EARLIER_RELEASE, Feature, build_id
+from ops.build import EARLIER_RELEASE_BUILD_ID, Feature, build_id
 
 NODES = ("node a", "node b")
 
@@ -17,7 +17,7 @@ def test_this_build_and_later_ones_are_accepted():
     check({"node a": build_id(), "node b": "0.9.0+f12.0123abcd"})
 
 
-@pytest.mark.parametrize("build", [EARLIER_RELEASE, "0.2.0+f1234567", "0.2.0+f0.0123abcd"])
+@pytest.mark.parametrize("build", [EARLIER_RELEASE_BUILD_ID, "0.2.0+f1234567", "0.2.0+f0.0123abcd"])
 def test_an_earlier_gateway_is_named(build):
     with pytest.raises(AdminError, match=r"bucket history: gateway at m3\. Upgrade"):
         check(dict.fromkeys(NODES, build_id()) | {"gateway at m3": build})

@@ -87,7 +87,7 @@ async def test_result_is_the_same_for_every_page_size(monkeypatch: pytest.Monkey
     assert pages == 1
     assert {b.blob for b in whole} == {ref.blob.hex() for ref in store.cluster.refs}
     assert {blob.tolerance for blob in whole} == {2}
-    monkeypatch.setattr(object_locate, "PAGE_SECONDS", 0)
+    monkeypatch.setattr(object_locate, "PAGE_TIME_LIMIT_SECONDS", 0)
     assert await store.all() == (whole, 13)
     store.is_readable = False
     ((manifest,), _) = await store.all()
@@ -98,7 +98,7 @@ async def test_object_replaced_between_pages_is_an_error(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     store = await create_store()
-    monkeypatch.setattr(object_locate, "PAGE_SECONDS", 0)
+    monkeypatch.setattr(object_locate, "PAGE_TIME_LIMIT_SECONDS", 0)
     after = (await store.shards.page("jars", "parts")).after
     await store.write(b"two")
     with pytest.raises(AdminError, match="was replaced while"):

@@ -2,7 +2,7 @@
 
 import sys
 
-from ops.cli.progress import LOG_SECONDS, ProgressDisplay
+from ops.cli.progress import LOG_INTERVAL_SECONDS, ProgressDisplay
 
 CLEAR = "\r\x1b[K"
 
@@ -11,11 +11,11 @@ def test_a_log_gets_new_stages_at_once_and_changed_counts_occasionally(capsys):
     seconds = 0.0
     with ProgressDisplay(lambda: seconds) as display:
         display.update("500 scanned")
-        seconds += LOG_SECONDS
+        seconds += LOG_INTERVAL_SECONDS
         display.update("1,000 scanned")
         display.update("1,500 scanned")
         display.update("comparing", stage="comparing")
-        seconds += LOG_SECONDS
+        seconds += LOG_INTERVAL_SECONDS
         display.update("comparing", stage="comparing")
     assert capsys.readouterr() == ("", "1,000 scanned\ncomparing\n")
 

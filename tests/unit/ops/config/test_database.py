@@ -104,7 +104,7 @@ def test_up_remembers_the_database_without_its_files(tmp_path, password_file):
     assert stored.database.allow_single_server
     assert "s3cr" not in repr(stored)
     repair_files(directory, pytest.fail)
-    address = directory.cluster_settings_with(stored.database).database
+    address = directory.cluster_settings_with_database(stored.database).database
     assert address is not None
     assert (address.servers[0], address.password) == (("db3", 5432), "s3cr/t")
     assert Path(dict(address.tls)["sslrootcert"]).read_text() == certificate
@@ -119,7 +119,7 @@ def test_ca_checks_the_host_name_with_every_sslmode(tmp_path, mode):
     options = DatabaseOptions(metadata=f"{URL}?sslmode={mode}", metadata_ca=ca)
     directory, settings = first_machine(tmp_path / "machine")
     stored = apply_changes(settings, SettingChanges(database=options)).database
-    for address in (options.address(), directory.cluster_settings_with(stored).database):
+    for address in (options.address(), directory.cluster_settings_with_database(stored).database):
         assert address is not None
         assert dict(address.tls)["sslmode"] == "verify-full"
 

@@ -13,7 +13,7 @@ def translate(tmp_path, monkeypatch):
     """Translate keyword arguments. Those in capitals are variables, without their prefix."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr(minio_server, "SECRETS", tmp_path)
+    monkeypatch.setattr(minio_server, "DOCKER_SECRETS_DIRECTORY", tmp_path)
     monkeypatch.setattr(minio_server, "BITNAMI_VOLUME", str(tmp_path / "bitnami"))
 
     def run(**given):

@@ -37,7 +37,7 @@ def run_search(view: FolderView, token: str = "") -> SearchResult:
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """Limit a page to five files and to a single listing request."""
     monkeypatch.setattr(search, "PAGE_KEYS", 5)
-    monkeypatch.setattr(search, "SCAN_SECONDS", 0)
+    monkeypatch.setattr(search, "SCAN_TIME_LIMIT_SECONDS", 0)
 
 
 def test_prefix_matches_come_before_substring_matches() -> None:
@@ -64,7 +64,7 @@ def test_search_continues_until_every_key_was_checked(text: str) -> None:
 @pytest.mark.usefixtures("small_pages")
 def test_sorted_view_keeps_the_top_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     assert run_search(FolderView("b", "f/", order="size")).keys_searched == 4
-    monkeypatch.setattr(search, "SCAN_SECONDS", 1)
+    monkeypatch.setattr(search, "SCAN_TIME_LIMIT_SECONDS", 1)
     view = FolderView("b", "f/", order="size")
     for order, sizes in ((view, [99, 98, 97, 96, 95]), (view.sorted_by("size"), [0, 1, 2, 3, 4])):
         found = run_search(order)

@@ -5,7 +5,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from gateway.metadata.history_format.setting_changes import SETTINGS
+from gateway.metadata.history_format.setting_changes import RECORD_FIELDS_BY_SETTING
 from gateway.s3.history_names import time_label
 from ops.admin.bucket_history.activity import ActivityPage, Burst
 from ops.admin.bucket_history.models import (
@@ -18,7 +18,7 @@ from ops.admin.bucket_history.models import (
     SkippedKey,
 )
 from ops.console.pages.history import PREVIEW_ROWS_MAX
-from ops.console.views.activity import BURSTS_MAX, LATEST_BURSTS, summarize_activity
+from ops.console.views.activity import BURSTS_MAX, LATEST_BURSTS_SHOWN, summarize_activity
 from ops.text.language import has_translation
 from tests.unit.ops.console.test_drive_pages import render_page
 
@@ -61,7 +61,7 @@ def test_preview_warns_if_the_burst_may_have_begun_earlier():
 def test_largest_and_latest_bursts_and_changed_settings_are_listed():
     slots = [Burst("quiet", 1, 1, settings=("policy",))]
     slots += [Burst(str(n), HOUR_US, HOUR_US, deleted=100 - n) for n in range(BURSTS_MAX + 3)]
-    latest = {f"latest-{n}": False for n in range(LATEST_BURSTS)}
+    latest = {f"latest-{n}": False for n in range(LATEST_BURSTS_SHOWN)}
     slots += [Burst(name, HOUR_US, HOUR_US, deleted=1) for name in latest]
     activity = summarize_activity(ActivityPage(slots, None), 0, HOUR_US)
     listed = {row.burst.requester: row.may_be_cut for row in activity.rows}
@@ -103,7 +103,11 @@ def test_rewind_of_settings_alone_can_be_started():
 
 
 def test_every_recorded_setting_has_a_title():
-    assert [name for name in SETTINGS if not has_translation(f"recorded_settings.{name}")] == []
+    assert [
+        name
+        for name in RECORD_FIELDS_BY_SETTING
+        if not has_translation(f"recorded_settings.{name}")
+    ] == []
 
 
 def test_burst_that_began_with_uploads_offers_the_moment_before_its_first_loss():

@@ -7,7 +7,14 @@ import pytest
 from ops.admin.shared_disks import free_and_total_bytes, shared_disk_warning
 from ops.admin.status import StatusResponse, disk_id_of
 from ops.console.runbooks import RUNBOOK_DIRECTORY, render_markdown, runbook
-from ops.console.views.graphs import LATENCY, RATE, THROUGHPUT, Unit, draw_graph, traffic_graphs
+from ops.console.views.graphs import (
+    LATENCY_UNIT,
+    RATE_UNIT,
+    THROUGHPUT_UNIT,
+    Unit,
+    draw_graph,
+    traffic_graphs,
+)
 from ops.console.views.overview import ProblemView, active_jobs, forecast_text
 from placement.ids import DriveId
 from storage_node.interface import DriveCondition, DriveReport
@@ -23,7 +30,7 @@ def status(*states: str, **overrides: Any) -> dict[str, Any]:
 
 
 def test_series_share_an_axis_that_covers_their_peak() -> None:
-    graph = draw_graph("Requests", RATE, {"all": [0.0, 5.0, 3.0], "failed": [0.0, 0.0, 1.5]})
+    graph = draw_graph("Requests", RATE_UNIT, {"all": [0.0, 5.0, 3.0], "failed": [0.0, 0.0, 1.5]})
     assert graph.ticks == ("6/s", "3/s", "0")
     assert [(each.now, each.peak, each.path) for each in graph.series] == [
         ("3/s", "5/s", "M0 200 1 33 2 100h0"),
@@ -34,12 +41,12 @@ def test_series_share_an_axis_that_covers_their_peak() -> None:
 @pytest.mark.parametrize(
     ("unit", "peak", "ticks"),
     [
-        (RATE, 0.0, ("2/s", "1/s")),
-        (RATE, 1000.0, ("1,000/s", "500/s")),
-        (THROUGHPUT, 900.0 * 1024, ("1 MiB/s", "512 KiB/s")),
-        (THROUGHPUT, 1010.0 * 1024, ("1 MiB/s", "512 KiB/s")),
-        (THROUGHPUT, 33.0 * 2**20, ("40 MiB/s", "20 MiB/s")),
-        (LATENCY, 0.9, ("1 s", "500 ms")),
+        (RATE_UNIT, 0.0, ("2/s", "1/s")),
+        (RATE_UNIT, 1000.0, ("1,000/s", "500/s")),
+        (THROUGHPUT_UNIT, 900.0 * 1024, ("1 MiB/s", "512 KiB/s")),
+        (THROUGHPUT_UNIT, 1010.0 * 1024, ("1 MiB/s", "512 KiB/s")),
+        (THROUGHPUT_UNIT, 33.0 * 2**20, ("40 MiB/s", "20 MiB/s")),
+        (LATENCY_UNIT, 0.9, ("1 s", "500 ms")),
     ],
 )
 def test_axis_labels_are_round(unit: Unit, peak: float, ticks: tuple[str, str]) -> None:
@@ -47,7 +54,7 @@ def test_axis_labels_are_round(unit: Unit, peak: float, ticks: tuple[str, str]) 
 
 
 def test_latency_has_gaps_where_there_were_no_requests() -> None:
-    (series,) = draw_graph("", LATENCY, {"": [0.01, 0.0, 0.005, 0.005]}).series
+    (series,) = draw_graph("", LATENCY_UNIT, {"": [0.01, 0.0, 0.005, 0.005]}).series
     assert series.path == "M0 0h0M2 100 3 100h0"
 
 

@@ -155,7 +155,7 @@ def test_doctor_does_not_call_drives_fine_that_it_could_not_check():
 
 
 async def test_a_gateway_stays_ready_through_a_failover(monkeypatch):
-    monkeypatch.setattr(observer_module, "_QUICK_SECONDS", 0.02)
+    monkeypatch.setattr(observer_module, "_SHORT_READ_TIMEOUT_SECONDS", 0.02)
     reports = AsyncMock(return_value=[writer(problem="down")])
     monkeypatch.setattr(observer_module, "read_writer_reports", reports)
     records: Any = SimpleNamespace(get_many=AsyncMock(side_effect=MetastoreUnavailable("down")))
@@ -182,11 +182,11 @@ async def test_a_remembered_root_key_counts_only_while_the_records_do_not_respon
     accounts = SimpleNamespace(account=account, identity=identity)
     metadata = SimpleNamespace(accounts=accounts, identity=identity)
     clients: Any = SimpleNamespace(
-        metadata=metadata, shares_store=True, member=object(), clock=SystemClock()
+        metadata=metadata, uses_single_metastore=True, member=object(), clock=SystemClock()
     )
     keys = RememberedRootKeys(clients)
     await asyncio.sleep(0.01)
-    clients.shares_store = False  # the records have just moved
+    clients.uses_single_metastore = False  # the records have just moved
     identity.return_value = None  # the key was deleted
     assert await keys.identity("KEY") is None
     identity.side_effect = MetastoreUnavailable("down")

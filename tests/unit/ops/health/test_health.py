@@ -21,7 +21,7 @@ from ops.admin.observations import (
     summarize_etcd,
 )
 from ops.admin.status import StatusResponse
-from ops.build import EARLIER_RELEASE
+from ops.build import EARLIER_RELEASE_BUILD_ID
 from ops.canary.result import CanaryResult, StepResult
 from ops.cli.admin.status import add_target_to_commands, print_status
 from ops.console.views.overview import summarize_health
@@ -324,9 +324,9 @@ def test_failed_reads_count_for_a_minute_unless_drives_were_offline():
     reads.sample(3, -5.0, outage_seen_at=-99.0)
     reads.sample(5, 0.0, outage_seen_at=-1.0)  # the outage began and ended between two samples
     reads.sample(7, 5.0, outage_seen_at=-1.0)
-    assert reads.recent(5.0) == 0
+    assert reads.recent_failure_count(5.0) == 0
     reads.sample(8, 10.0, outage_seen_at=-1.0)
-    assert (reads.recent(69.0), reads.recent(70.0)) == (1, 0)
+    assert (reads.recent_failure_count(69.0), reads.recent_failure_count(70.0)) == (1, 0)
     assert assess(machine("uuuuuu", failed_reads=1)).state == "unavailable"
 
 
@@ -396,7 +396,9 @@ def test_checksums_are_recommended_only_when_no_earlier_release_runs():
     upgraded = cluster(THREE, metadata=etcd(has_checksums=False))
     assert problem_of(upgraded, "no_record_checksums").command[-1] == "add-checksums"
     assert not assess(replace(upgraded, versions={"a": "1", "b": "2"})).has("no_record_checksums")
-    assert not assess(replace(upgraded, versions={"a": EARLIER_RELEASE})).has("no_record_checksums")
+    assert not assess(replace(upgraded, versions={"a": EARLIER_RELEASE_BUILD_ID})).has(
+        "no_record_checksums"
+    )
     assert not assess(cluster(THREE)).has("no_record_checksums")
 
 
@@ -448,5 +450,5 @@ def test_requests_fail_if_the_nodes_report_that_no_gateway_is_connected():
         return headline_of(assess(cluster(THREE, lacks_gateway=lacks_gateway)))
 
     assert headline({"node a": "1", "keeper at a": "1"}) == "Reads and writes fail."
-    assert "All is well" in headline({"node a": "1", "gateway at a": EARLIER_RELEASE})
-    assert "All is well" in headline({"node a": "1", "node b": EARLIER_RELEASE})
+    assert "All is well" in headline({"node a": "1", "gateway at a": EARLIER_RELEASE_BUILD_ID})
+    assert "All is well" in headline({"node a": "1", "node b": EARLIER_RELEASE_BUILD_ID})

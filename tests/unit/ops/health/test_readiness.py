@@ -21,7 +21,7 @@ def clients(conditions: list[DriveCondition]) -> Any:
     reports = [SimpleNamespace(condition=condition) for condition in conditions]
     return SimpleNamespace(
         metastore=AsyncMock(),
-        shares_store=True,
+        uses_single_metastore=True,
         node=SimpleNamespace(reports=AsyncMock(return_value=reports)),
         topology=SimpleNamespace(
             map=SimpleNamespace(drives=drives, scheme=SimpleNamespace(m=2)),

@@ -24,10 +24,10 @@ from ops.importing.setting_rules import (
 )
 from ops.importing.source.identity import source_id_of
 from ops.importing.stores import ImportFailure
-from ops.importing.versions import SourceVersion, StoredVersion, state_of
+from ops.importing.versions import SourceVersion, StoredVersion, source_state_digest
 from tests.support.minio_admin import endpoint_of
 
-PLAIN, TAGGED = state_of({}, ()), state_of({}, (("a", "b"),))
+PLAIN, TAGGED = source_state_digest({}, ()), source_state_digest({}, (("a", "b"),))
 
 
 def source(number: int, modified_ms: int = 5) -> SourceVersion:

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from ops.keeper.runner import Job, Keeper
-from ops.keeper.target_workers import PAUSE_SECONDS, TargetWorkers
+from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS, TargetWorkers
 from ops.processes import keeper_command
 from ops.processes.keeper_command import ClusterJobs
 from placement.membership.leadership import NO_TERM
@@ -57,7 +57,7 @@ async def test_unexpected_error_delays_only_its_own_target(
     workers.begin("two", succeeds())
     assert await workers.wait()
     assert workers.can_start_round("two")
-    clock.seconds += PAUSE_SECONDS[0]
+    clock.seconds += BACKOFF_RANGE_SECONDS[0]
     assert workers.can_start_round("one")
 
 
@@ -89,7 +89,7 @@ async def test_former_leader_sends_nothing_more(monkeypatch: pytest.MonkeyPatch)
     """A former leader could deliver an old version after a newer one, which would make it
     current.
     """
-    monkeypatch.setattr(keeper_command, "CHECK_SECONDS", 0.0)
+    monkeypatch.setattr(keeper_command, "CHECK_INTERVAL_SECONDS", 0.0)
     work, drop = AsyncMock(return_value=True), AsyncMock()
     leadership = MagicMock(leads=AsyncMock(side_effect=[True, False]))
     keeper = MagicMock(

@@ -11,8 +11,8 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.snapshots import (
-    CHANGES,
-    PAGES,
+    PART_KIND_CHANGES,
+    PART_KIND_PAGES,
     MetadataRebuiltRecord,
     SnapshotPart,
     decode_changes,
@@ -62,7 +62,10 @@ async def test_snapshot_and_later_changes_restore_the_key_space(
         state = await store.state()
         assert state.whole
         assert state.parts > 3
-        assert {part.kind for part, _ in store.parts().values()} == {PAGES, CHANGES}
+        assert {part.kind for part, _ in store.parts().values()} == {
+            PART_KIND_PAGES,
+            PART_KIND_CHANGES,
+        }
         assert (await store.rebuilt())[0] == await store.content()
         # A change of each kind after it.
         await store.put({b"j/000001": b"changed", b"q/new": b"new"})
@@ -78,7 +81,7 @@ async def test_snapshot_and_later_changes_restore_the_key_space(
 
 async def test_leased_keys_are_not_restored(monkeypatch: pytest.MonkeyPatch) -> None:
     """A restored reference of an unfinished copy would keep its blob from ever being deleted."""
-    reference = keys.reference(b"g" * 16, b"o/key")
+    reference = keys.group_reference_key(b"g" * 16, b"o/key")
     async with running_store(monkeypatch) as store:
         await store.work()
         lease = await store.metastore.lease_grant(60)
@@ -94,7 +97,9 @@ async def test_pending_replication_backfill_is_restored(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Nothing else records them, because the queue holds only versions that were already found."""
-    begun = keys.backfill(keys.replication_queue_prefix(BucketId(b"bucket--"), b"far away"))
+    begun = keys.backfill_progress_key(
+        keys.replication_queue_prefix(BucketId(b"bucket--"), b"far away")
+    )
     async with running_store(monkeypatch) as store:
         await store.put({begun: b"after the first"})
         await store.work()
@@ -205,7 +210,7 @@ async def test_a_small_store_that_crashes_soon_after_its_snapshot_is_copied_agai
 
 async def test_compacted_changes_trigger_a_new_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running_store(monkeypatch) as store:
-        monkeypatch.setattr(duty, "GAP_BYTES_PER_SECOND", 1)
+        monkeypatch.setattr(duty, "FORCED_SNAPSHOT_BYTES_PER_SECOND", 1)
         await store.fill(300)
         await store.work()
         age_seconds = store.duty.status().age_seconds
@@ -285,7 +290,9 @@ async def test_damaged_snapshot_falls_back_to_the_previous_one_without_loss(
     async with running_store(monkeypatch) as store:
         await _three_snapshots(store)
         parts = store.parts()
-        pages = [at for at, (part, _) in parts.items() if at[0] == 3 and part.kind == PAGES]
+        pages = [
+            at for at, (part, _) in parts.items() if at[0] == 3 and part.kind == PART_KIND_PAGES
+        ]
         _damage(store, parts[pages[0]][1])
         found, restored = await store.rebuilt()
         assert restored.snapshot == 2
@@ -437,7 +444,7 @@ async def test_a_keeper_that_stops_does_not_wait_for_stuck_drives(
             await unblocked.wait()
             raise PeerUnavailable("never")
 
-        monkeypatch.setattr(duty, "FINISH_SECONDS", 0.05)
+        monkeypatch.setattr(duty, "SHUTDOWN_TIMEOUT_SECONDS", 0.05)
         monkeypatch.setattr(store.node, "put", put)
         await store.duty.finish()
         assert "could not be written to the drives in time" in caplog.text
@@ -614,7 +621,7 @@ async def test_garbage_and_sweep_wait_for_the_operator(monkeypatch: pytest.Monke
 
         gated = duties._guard_with_trusted_metadata(work)
         rebuilt = encode(MetadataRebuiltRecord(running=False, incarnation=2))
-        await store.put({keys.REBUILT: rebuilt})
+        await store.put({keys.METADATA_REBUILT: rebuilt})
         assert not await gated()
         assert not ran
         assert duties.guard.is_held is True
@@ -628,7 +635,9 @@ async def test_old_snapshots_stay_while_a_rebuild_is_not_confirmed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with running_store(monkeypatch) as store:
-        await store.put({keys.REBUILT: encode(MetadataRebuiltRecord(running=False, incarnation=2))})
+        await store.put(
+            {keys.METADATA_REBUILT: encode(MetadataRebuiltRecord(running=False, incarnation=2))}
+        )
         await _three_snapshots(store)
         assert {number for number, _ in store.parts()} == {1, 2, 3}
         queued = await store.metastore.range(Range(keys.GARBAGE, prefix_end(keys.GARBAGE)))

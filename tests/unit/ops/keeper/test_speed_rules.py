@@ -10,8 +10,8 @@ from ops.keeper.repair.shard_scan import LocatedBlob, ShardLocation
 from ops.keeper.speeds.rules import (
     DRIVE_LIMITS,
     NODE_LIMITS,
-    RECOVERED_ROUNDS,
-    SLOW_ROUNDS,
+    ROUNDS_UNTIL_RECOVERED,
+    ROUNDS_UNTIL_SLOW,
     Verdicts,
     do_most_nodes_seem_slow,
     evaluate_round,
@@ -35,17 +35,17 @@ def find_slow(rounds, limits=NODE_LIMITS):
 
 
 def test_a_verdict_changes_only_after_a_series_of_rounds():
-    named = [SLOW] * SLOW_ROUNDS
+    named = [SLOW] * ROUNDS_UNTIL_SLOW
     assert not find_slow(named[1:])
     assert find_slow(named) == {3}
-    assert find_slow(named + [FAST] * (RECOVERED_ROUNDS - 1) + [SLOW, FAST]) == {3}
+    assert find_slow(named + [FAST] * (ROUNDS_UNTIL_RECOVERED - 1) + [SLOW, FAST]) == {3}
     assert find_slow(named + [(*FAST[:3], 0.05)] * 50) == {3}
     assert find_slow(named + [FAST[:3]] * 50) == {3}
-    assert not find_slow(named + [FAST] * RECOVERED_ROUNDS)
+    assert not find_slow(named + [FAST] * ROUNDS_UNTIL_RECOVERED)
 
 
 def test_ordinary_differences_name_nothing():
-    almost = [SLOW] * (SLOW_ROUNDS - 1)
+    almost = [SLOW] * (ROUNDS_UNTIL_SLOW - 1)
     cases: dict[str, list[tuple[float, ...]]] = {
         "overload": [(0.2, 0.3, 0.5, 2.0)],
         "pauses": [*almost, FAST],

@@ -27,7 +27,7 @@ from ops.machine.options import (
     MachineOptions,
     SettingChanges,
     apply_changes,
-    new_machine,
+    new_machine_settings,
 )
 from placement.runtime.tls import server_context
 from storage_node.formats.identity import IDENTITY_NAME
@@ -119,7 +119,7 @@ def test_option_given_on_a_later_start_changes_no_other_setting(tmp_path: Path) 
     directory = MachineDirectory(tmp_path / "state")
     directory.create()
     first = changed(
-        new_machine([str(tmp_path)]),
+        new_machine_settings([str(tmp_path)]),
         {"port": 9010},
         {"domain": ["s3.example"], "encrypt_at_rest": True, "region": "eu-1"},
     )

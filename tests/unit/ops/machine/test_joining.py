@@ -233,7 +233,7 @@ def test_certificate_is_renewed_while_waiting_for_etcd(
         return directory.certificate.exists()
 
     monkeypatch.setattr(agent, "open_cluster", open_cluster)
-    monkeypatch.setattr(agent, "CONNECT_SECONDS", 0.01)
+    monkeypatch.setattr(agent, "CONNECT_ATTEMPT_SECONDS", 0.01)
     assert asyncio.run(agent._connect_to_cluster(directory, settings, SystemClock()))
 
 

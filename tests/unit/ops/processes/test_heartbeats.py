@@ -38,7 +38,7 @@ def test_time_in_which_the_supervisor_was_suspended_does_not_count() -> None:
 async def test_the_counter_wraps_around_without_becoming_zero(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(heartbeats, "BEAT_SECONDS", 0.001)
+    monkeypatch.setattr(heartbeats, "HEARTBEAT_INTERVAL_SECONDS", 0.001)
     heartbeat = Heartbeat(check_seconds=2.0)
     heartbeat.start()
     values: set[int] = set()

@@ -3,7 +3,7 @@
 import asyncio
 
 from ops.processes.writer.election import WriterElection
-from placement.membership.records import WRITER
+from placement.membership.records import WRITER_ADDRESS_KEY
 from placement.runtime.clock import SystemClock
 from placement.runtime.supervised_tasks import cancel_and_wait
 from tests.support.doubles.memory_metastore import MemoryMetastore
@@ -11,7 +11,7 @@ from tests.support.doubles.memory_metastore import MemoryMetastore
 
 async def published_address(etcd: MemoryMetastore) -> bytes | None:
     await asyncio.sleep(0.01)
-    (stored,) = await etcd.get_many([WRITER])
+    (stored,) = await etcd.get_many([WRITER_ADDRESS_KEY])
     return None if stored is None else stored.value
 
 

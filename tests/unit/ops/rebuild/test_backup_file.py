@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, CurrentMapEpochRecord, encode
-from gateway.metadata.snapshots import PAGES, SnapshotPart, digest_of, encode_changes
+from gateway.metadata.snapshots import PART_KIND_PAGES, SnapshotPart, digest_of, encode_changes
 from ops.cli.admin.backup import write_and_test_backup
 from ops.cli.admin.main import admin
 from ops.errors import OperationFailed
@@ -43,7 +43,7 @@ def write_test_backup(directory: Path) -> Path:
     )
     ref = BlobRef(blob=b"b" * 16, k=2, m=1, size_bytes=len(data), stripe_size_bytes=1 << 20)
     part = SnapshotPart(
-        cluster_id=CLUSTER_ID, incarnation=4, chain=b"x", number=7, part=0, kind=PAGES,
+        cluster_id=CLUSTER_ID, incarnation=4, chain=b"x", number=7, part=0, kind=PART_KIND_PAGES,
         first_revision=1, last_revision=9, whole=True, as_of_ms=5, keys=4, digest=digest_of(data),
         before=b"", changes_before=b"", data=ref,
     )  # fmt: skip
@@ -64,7 +64,13 @@ async def test_a_cluster_gets_its_metadata_back_and_deletes_nothing(tmp_path: Pa
     backup = BackupFile(write_test_backup(tmp_path))
     await restore_backup_to_metastore(backup, metastore, KEY)
     found = await metastore.get_many(
-        [b"b/bucket", keys.MAP_CURRENT, keys.REBUILT, keys.snapshot_part_key(7, 0), CLUSTER]
+        [
+            b"b/bucket",
+            keys.MAP_CURRENT,
+            keys.METADATA_REBUILT,
+            keys.snapshot_part_key(7, 0),
+            CLUSTER,
+        ]
     )
     assert all(found)
     with pytest.raises(OperationFailed, match="already has metadata"):

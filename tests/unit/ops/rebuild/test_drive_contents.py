@@ -9,7 +9,7 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, encode
-from gateway.metadata.snapshots import PAGES, SnapshotPart
+from gateway.metadata.snapshots import PART_KIND_PAGES, SnapshotPart
 from ops.rebuild.drive_contents import find_snapshot_parts
 from placement.ids import BlobId, DriveId
 from storage_node.formats.shard import ShardEnvelope, encode_envelope
@@ -23,7 +23,7 @@ PART = SnapshotPart(
     chain=b"n" * 16,
     number=1,
     part=0,
-    kind=PAGES,
+    kind=PART_KIND_PAGES,
     first_revision=0,
     last_revision=9,
     whole=True,

@@ -216,7 +216,7 @@ async def test_migration_requires_an_empty_etcd(tmp_path: Path) -> None:
 async def test_unreachable_etcd_is_reported_quickly_in_one_sentence(
     tmp_path: Path, command: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(migration, "CONNECT_SECONDS", 0.2)
+    monkeypatch.setattr(migration, "CONNECT_TIMEOUT_SECONDS", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         url = f"http://127.0.0.1:{taken.getsockname()[1]}"
     # Nothing listens on this port.

@@ -88,7 +88,7 @@ def find_writes(
             Txn(
                 (),
                 (
-                    Put(keys.REBUILT, encode(rebuilt)),
+                    Put(keys.METADATA_REBUILT, encode(rebuilt)),
                     Put(keys.bucket("bucket"), encode(bucket)),
                     Put(keys.bucket("damaged"), b"\xff"),  # affects only its own objects
                 ),

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from gateway.context import KeyServices
 from gateway.domain.versions import ENABLED
-from gateway.kms.ring import STORE_KEY, KeyRing
+from gateway.kms.ring import STORE_MASTER_KEY_ID, KeyRing
 from gateway.metadata import keys
 from gateway.metadata.records import BucketRecord, PartRecord, decode, encode
 from gateway.metadata.sealing import SealingKey
@@ -74,7 +74,7 @@ async def test_restored_object_with_reduced_width_is_queued_for_reencoding(
     assert await recover_write(clients_of(service), unrecorded_write(service, "object")) == ""
     assert await service.body() == BODY
     assert len(await service.under(keys.REDUCED_WIDTH)) == queued
-    assert await service.under(keys.DAMAGE), "repair must look for missing shards"
+    assert await service.under(keys.DAMAGE_MARKS), "repair must look for missing shards"
 
 
 @pytest.mark.parametrize(("away", "queued"), [(0, 0), (2, 1)])
@@ -93,7 +93,7 @@ async def test_object_completed_from_a_restored_part_is_queued_for_reencoding(
     await service.complete(upload, [(1, etag)])
     assert await service.body() == BODY
     assert len(await service.under(keys.REDUCED_WIDTH)) == queued
-    assert await service.under(keys.DAMAGE), "repair must look for missing shards"
+    assert await service.under(keys.DAMAGE_MARKS), "repair must look for missing shards"
 
 
 async def test_damaged_record_fails_only_its_own_part(service: Service) -> None:
@@ -125,16 +125,16 @@ async def test_an_object_that_cannot_be_decrypted_is_named_and_not_restored(
     entry = await rig.metadata.buckets.read_unchecked("bucket")
     await lose(service, entry.object_key("key"))
     if master_key != "kept":
-        await rig.memory.txn(Txn((), (DeleteRange(keys.kms_key(STORE_KEY)),)))
+        await rig.memory.txn(Txn((), (DeleteRange(keys.kms_key(STORE_MASTER_KEY_ID)),)))
     if master_key == "created again":
-        await clients.keys.new_data_key(STORE_KEY, b"")
+        await clients.keys.new_data_key(STORE_MASTER_KEY_ID, b"")
 
     reason = await recover_write(clients, unrecorded_write(service, "object"))
 
     if master_key == "kept":
         assert (reason, await service.body()) == ("", BODY)
     else:
-        assert STORE_KEY in reason
+        assert STORE_MASTER_KEY_ID in reason
         assert await service.record() is None
 
 

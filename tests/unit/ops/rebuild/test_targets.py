@@ -8,7 +8,7 @@ import msgspec
 from ops.rebuild.targets import next_rebuild_identity, wait_for_drives
 from placement.ids import DriveId, Slot
 from storage_node.formats.identity import create_identity
-from storage_node.formats.metadata_mark import MARK_NAME, MetadataMark, encode_mark
+from storage_node.formats.metadata_mark import MARK_FILE_NAME, MetadataMark, encode_mark
 from storage_node.interface import DriveCondition, DriveReport
 from storage_node.io.files import OsFileLayer
 from tests.support.doubles.memory_node import MemoryNode
@@ -53,5 +53,5 @@ def test_rebuild_uses_a_higher_incarnation_than_the_drive_marks(tmp_path: Path) 
         adopted_by_drives_flag=False,
     )
     assert next_rebuild_identity(tmp_path, b"k" * 32).incarnation == 2
-    (tmp_path / MARK_NAME).write_bytes(encode_mark(MetadataMark(b"c" * 16, 2, 900, 3, 4)))
+    (tmp_path / MARK_FILE_NAME).write_bytes(encode_mark(MetadataMark(b"c" * 16, 2, 900, 3, 4)))
     assert next_rebuild_identity(tmp_path, b"k" * 32).incarnation == 3

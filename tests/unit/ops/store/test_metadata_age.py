@@ -16,7 +16,7 @@ from placement.membership.records import encode as encode_membership
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import SystemClock
 from storage_node.formats.metadata_mark import (
-    MARK_NAME,
+    MARK_FILE_NAME,
     MetadataMark,
     MetadataMarkWriter,
     decode_marks,
@@ -53,12 +53,12 @@ def test_newest_intact_mark_of_any_drive_is_used(tmp_path: Path) -> None:
     newest = MARK._replace(revision=42)
     assert read_newest_mark(OsFileLayer(), drives, CLUSTER_ID) == newest
     assert read_newest_mark(OsFileLayer(), drives, b"x" * 16) is None
-    (directories[0] / MARK_NAME).write_bytes(b"\x00" * 5000)
-    (directories[1] / MARK_NAME).unlink()
+    (directories[0] / MARK_FILE_NAME).write_bytes(b"\x00" * 5000)
+    (directories[1] / MARK_FILE_NAME).unlink()
     assert read_newest_mark(OsFileLayer(), drives, CLUSTER_ID) == newest
-    data = bytearray((directories[2] / MARK_NAME).read_bytes())
+    data = bytearray((directories[2] / MARK_FILE_NAME).read_bytes())
     data[0] ^= 1  # marks alternate between two places, so the previous one remains
-    (directories[2] / MARK_NAME).write_bytes(data)
+    (directories[2] / MARK_FILE_NAME).write_bytes(data)
     kept = read_newest_mark(OsFileLayer(), drives, CLUSTER_ID)
     assert kept is not None
     assert kept.revision in (41, 42)
@@ -71,7 +71,7 @@ def test_no_mark_is_written_where_the_drive_is_missing(tmp_path: Path) -> None:
     other = {str(tmp_path / "empty"): drive, str(tmp_path / "a"): DriveId(bytes(16))}
     MetadataMarkWriter(OsFileLayer()).finish(MARK, other)
     assert list((tmp_path / "empty").iterdir()) == []
-    assert not (tmp_path / "a" / MARK_NAME).exists()
+    assert not (tmp_path / "a" / MARK_FILE_NAME).exists()
 
 
 async def create_metastore() -> MemoryMetastore:
@@ -100,7 +100,7 @@ async def test_older_metadata_holds_deletion_and_gets_a_new_incarnation(
     before = await mark_of(store)
     remembered = before._replace(**change)
     assert await hold_deletion_if_rolled_back(store, remembered)
-    (held,) = await store.get_many([keys.REBUILT])
+    (held,) = await store.get_many([keys.METADATA_REBUILT])
     assert held is not None
     record = decode(MetadataRebuiltRecord, held.value)
     assert (record.behind, record.running, record.as_of_ms) == (True, False, 9)
@@ -116,13 +116,13 @@ async def test_current_or_foreign_metadata_does_not_hold_deletion() -> None:
     others = (None, mark, mark._replace(revision=1), mark._replace(cluster_id=b"", revision=99))
     for remembered in others:
         assert not await hold_deletion_if_rolled_back(store, remembered)
-    assert (await store.get_many([keys.REBUILT])) == (None,)
+    assert (await store.get_many([keys.METADATA_REBUILT])) == (None,)
 
 
 async def test_possibly_stale_metadata_holds_deletion() -> None:
     store = await create_metastore()
     await hold_deletion(store)
-    (held,) = await store.get_many([keys.REBUILT])
+    (held,) = await store.get_many([keys.METADATA_REBUILT])
     assert held is not None
     assert decode(MetadataRebuiltRecord, held.value).behind
     assert (await mark_of(store)).incarnation == 2

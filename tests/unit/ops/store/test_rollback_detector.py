@@ -24,7 +24,7 @@ from placement.metastore.interface import DeleteRange, Put, Txn
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.formats import metadata_mark
 from storage_node.formats.metadata_mark import (
-    MARK_NAME,
+    MARK_FILE_NAME,
     MetadataMark,
     MetadataMarkWriter,
     decode_drive_lineage,
@@ -82,7 +82,7 @@ class Rig:
 
 @pytest.fixture
 async def rig(tmp_path, monkeypatch):
-    monkeypatch.setattr(rollback_detector, "CLOSE_SECONDS", 60)
+    monkeypatch.setattr(rollback_detector, "CLOSE_TIMEOUT_SECONDS", 60)
     monkeypatch.setattr(metadata_mark, "STOP_TIMEOUT_SECONDS", 60)
     rig = Rig(tmp_path / "drive")
     await join_cluster(rig.store, KEY, SystemRandomness(), cluster_id=CLUSTER_ID)
@@ -134,7 +134,7 @@ async def test_a_rebuild_keeps_the_time_of_the_fork_and_is_no_fork_itself(rig: R
     assert (held.running, held.diverged_ms) == (True, 10)
     await clear_metadata(rig.store)
     await rig.advance_to(10**10)
-    await rig.write(DeleteRange(keys.REBUILT))
+    await rig.write(DeleteRange(keys.METADATA_REBUILT))
     assert not await rig.run_node()
 
 
@@ -148,7 +148,7 @@ async def test_an_unreadable_mark_is_compared_later(rig: Rig):
 async def test_marks_of_an_earlier_release_raise_no_alarm(rig: Rig):
     for has_lineage in (True, False):
         if not has_lineage:
-            (rig.path / MARK_NAME).unlink()
+            (rig.path / MARK_FILE_NAME).unlink()
             await rig.write(DeleteRange(rig.key))
         mark = (await rig.state()).mark
         MetadataMarkWriter(OsFileLayer()).finish(mark, {str(rig.path): rig.drive})
@@ -187,7 +187,7 @@ def test_lineage_encoding():
 async def test_drives_rest_only_while_no_lasting_record_changes(
     rig: Rig, monkeypatch, canary_seconds, key, rests
 ):
-    monkeypatch.setattr(drive_rest, "_period_seconds", lambda: canary_seconds)
+    monkeypatch.setattr(drive_rest, "_canary_interval_seconds", lambda: canary_seconds)
     clock = TestClock()
     monkeypatch.setattr(clock, "machine_ms", lambda: 1_000_000)
     node = RollbackDetector(rig.store, CLUSTER_ID, list, lambda _: True, clock, SystemRandomness())
@@ -195,4 +195,4 @@ async def test_drives_rest_only_while_no_lasting_record_changes(
     clock.seconds += 100
     await rig.write(Put(key, b""))
     await node.check()
-    assert node._is_resting() is rests
+    assert node._may_leave_drives_idle() is rests

@@ -118,9 +118,9 @@ async def test_data_dated_by_a_clock_that_was_behind_keeps_its_true_age(ending):
 @booted
 async def test_many_steps_are_merged_without_making_data_older(store):
     date_ms = store.keeper.now_ms()
-    for days in range(1, 2 * rules.STEPS_MAX):
+    for days in range(1, 2 * rules.RECORDED_CLOCK_STEPS_MAX):
         await store.run(HOUR, days * DAY)
-    assert len(store.keeper.state.steps) == rules.STEPS_MAX
+    assert len(store.keeper.state.steps) == rules.RECORDED_CLOCK_STEPS_MAX
     assert store.keeper.latest_date_ms(date_ms) == date_ms + DAY * 1000
 
 

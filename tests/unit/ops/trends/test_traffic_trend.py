@@ -65,7 +65,7 @@ async def test_old_slots_are_deleted_even_after_a_wrong_clock() -> None:
     gateway = Gateway(FaultyMetastore(memory, 1), clock)
     await gateway.log.take()
     far = BEGAN * 2 // HOUR.slot_seconds
-    await memory.txn(Txn((), (Put(keys.traffic(HOUR.letter, far), encode(Traffic())),)))
+    await memory.txn(Txn((), (Put(keys.traffic_slot_key(HOUR.letter, far), encode(Traffic())),)))
     for _ in range(HOUR.slots + 20):
         clock.seconds += HOUR.slot_seconds
         await gateway.serve(1)

@@ -10,9 +10,9 @@ import pytest
 
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.membership import movable_records
-from placement.membership.location import TRUST_SECONDS, LocationRecord, MovePhase
+from placement.membership.location import LOCATION_TTL_SECONDS, LocationRecord, MovePhase
 from placement.membership.movable_records import MovableRecords
-from placement.membership.records import LOCATION, encode
+from placement.membership.records import METADATA_LOCATION_KEY, encode
 from placement.metastore.interface import KeyValue, Put, Txn, TxnResult, exists
 from placement.runtime.clock import SystemClock
 from tests.support.doubles.fake_clock import FakeClock
@@ -29,7 +29,7 @@ class FreezingEtcd(MemoryMetastore):
     location_reads = 0
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
-        self.location_reads += LOCATION in keys
+        self.location_reads += METADATA_LOCATION_KEY in keys
         return await self._frozen(partial(super().get_many, keys))  # type: ignore[no-any-return]
 
     async def txn(self, txn: Txn) -> TxnResult:
@@ -57,12 +57,12 @@ class Rig:
 
     async def enter(self, phase: MovePhase, switch_revision: int = 0) -> int:
         record = LocationRecord(phase=phase, move_id=b"1", switch_revision=switch_revision)
-        return (await self.etcd.txn(put(encode(record), LOCATION))).revision
+        return (await self.etcd.txn(put(encode(record), METADATA_LOCATION_KEY))).revision
 
     async def move(self) -> None:
         """Move the records, and then change one in the database."""
         await self.enter(MovePhase.ANNOUNCED)
-        self.clock.seconds += TRUST_SECONDS
+        self.clock.seconds += LOCATION_TTL_SECONDS
         await self.enter(MovePhase.MOVED, await self.enter(MovePhase.SWITCHED))
         await self.database.txn(put(b"newer"))
 
@@ -90,7 +90,7 @@ def with_rig(test: Callable[[Rig], Awaitable[None]]) -> Callable[[], None]:
 @with_rig
 async def test_requests_cost_no_further_read_until_the_announcement(rig: Rig) -> None:
     await rig.enter(MovePhase.REQUESTED)
-    rig.clock.seconds += TRUST_SECONDS
+    rig.clock.seconds += LOCATION_TTL_SECONDS
     before = rig.etcd.location_reads
     for _ in range(3):
         await rig.records.txn(put(b"older"))
@@ -114,7 +114,7 @@ async def test_trust_counts_from_when_the_location_was_requested(rig: Rig) -> No
 @with_rig
 async def test_announcement_gives_no_trust(rig: Rig) -> None:
     await rig.enter(MovePhase.ANNOUNCED)
-    rig.clock.seconds += TRUST_SECONDS
+    rig.clock.seconds += LOCATION_TTL_SECONDS
     assert await rig.value() == b"older"
     await rig.enter(MovePhase.MOVED, await rig.enter(MovePhase.SWITCHED))
     assert await rig.value() is None
@@ -142,7 +142,7 @@ async def test_write_is_unknown_if_the_location_cannot_be_read_afterwards(rig: R
         raise MetastoreUnavailable("etcd does not respond")
 
     async def freeze() -> None:
-        rig.clock.seconds += TRUST_SECONDS
+        rig.clock.seconds += LOCATION_TTL_SECONDS
         rig.etcd.before = fail
 
     rig.etcd.after = freeze
@@ -201,7 +201,7 @@ async def test_frozen_watch_does_not_deliver_a_write_after_the_switch(rig: Rig) 
 
 @with_rig
 async def test_requests_wait_for_the_database_to_be_started(rig: Rig) -> None:
-    rig.clock.seconds += TRUST_SECONDS
+    rig.clock.seconds += LOCATION_TTL_SECONDS
     revision = await rig.enter(MovePhase.SWITCHED)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(movable_records, "SWITCH_WAIT_SECONDS", 0.0)

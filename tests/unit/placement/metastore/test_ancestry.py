@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from placement.metastore.ancestry import (
-    DRIVE_RUNS_MAX,
+    REMEMBERED_NODE_STARTS_MAX,
     DriveLineage,
     add_stamp,
     find_divergence_ms,
@@ -12,7 +12,7 @@ from placement.metastore.ancestry import (
     lineage_contains,
 )
 
-RUNS = st.lists(st.integers(1, 3), max_size=3 * DRIVE_RUNS_MAX)
+RUNS = st.lists(st.integers(1, 3), max_size=3 * REMEMBERED_NODE_STARTS_MAX)
 """The number of stamps in each run."""
 
 
@@ -36,12 +36,12 @@ def test_a_fork_is_found_however_far_either_side_has_advanced(before, lost, othe
     shared = advance((), b"shared", before, 10)
     on_drive, recorded = advance(shared, b"lost", lost, 20), advance(shared, b"other", other, 30)
     assert has_lost_stamp(recorded, on_drive, 1)
-    is_remembered = before and max(len(lost), len(other)) < DRIVE_RUNS_MAX
+    is_remembered = before and max(len(lost), len(other)) < REMEMBERED_NODE_STARTS_MAX
     assert find_divergence_ms(recorded, on_drive) == (10 if is_remembered else 0)
     assert not has_lost_stamp(add_stamp(recorded, on_drive, b"next", 2, 40), on_drive, 2)
 
 
-@given(st.lists(st.integers(0, 2 * DRIVE_RUNS_MAX), max_size=20))
+@given(st.lists(st.integers(0, 2 * REMEMBERED_NODE_STARTS_MAX), max_size=20))
 def test_crashes_before_a_stamp_reaches_the_drive_raise_no_alarm(crash_loops):
     recorded: DriveLineage = ()
     on_drive: DriveLineage = ()
@@ -49,7 +49,7 @@ def test_crashes_before_a_stamp_reaches_the_drive_raise_no_alarm(crash_loops):
         for crash in range(crashes + 1):
             recorded = add_stamp(recorded, on_drive, bytes([loop, crash]), 1, 0)
             assert not has_lost_stamp(recorded, on_drive, 1)
-            assert len(recorded) <= DRIVE_RUNS_MAX
+            assert len(recorded) <= REMEMBERED_NODE_STARTS_MAX
         on_drive = recorded
 
 

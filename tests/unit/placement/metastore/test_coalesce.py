@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from placement.errors import DuplicateKey, MetastoreUnavailable, OutcomeUnknown
 from placement.metastore import coalesce
 from placement.metastore.coalesce import (
+    BATCH_OVERDUE_SECONDS,
     BATCH_SIZE_BYTES_MAX,
     EAGER_BATCH_SIZE,
-    OVERDUE_SECONDS,
     QueuedRead,
     QueuedWrite,
     RequestCoalescer,
@@ -249,7 +249,7 @@ async def settle() -> None:
 def test_requests_of_one_loop_iteration_share_a_batch_and_later_ones_wait(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(coalesce, "OVERDUE_SECONDS", 60)  # independent of the machine's speed
+    monkeypatch.setattr(coalesce, "BATCH_OVERDUE_SECONDS", 60)  # independent of the machine's speed
 
     async def scenario() -> None:
         wire = Wire()
@@ -276,7 +276,7 @@ def test_requests_of_one_loop_iteration_share_a_batch_and_later_ones_wait(
 def test_long_queue_does_not_wait_for_the_previous_batch(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(coalesce, "OVERDUE_SECONDS", 60)  # independent of the machine's speed
+    monkeypatch.setattr(coalesce, "BATCH_OVERDUE_SECONDS", 60)  # independent of the machine's speed
 
     async def scenario() -> None:
         wire = Wire()
@@ -305,7 +305,7 @@ def test_stuck_batch_does_not_block_later_requests() -> None:
         completed = wire.submit(b"a")
         await settle()
         assert len(wire.sent) == 1
-        await asyncio.sleep(2 * OVERDUE_SECONDS)
+        await asyncio.sleep(2 * BATCH_OVERDUE_SECONDS)
         assert wire.sent == [[b"stuck"], [b"a"]]
         wire.responses[1].set_result(["A"])
         assert await completed == "A"
@@ -326,7 +326,7 @@ def test_requests_left_out_of_a_stuck_batch_do_not_wait_for_it() -> None:
 
         shared = RequestCoalescer[QueuedWrite](pop_write_batch, send, in_flight_max=2)
         late = shared.submit(QueuedWrite(Txn((), (Put(b"stuck", b""),)), b""))
-        await asyncio.sleep(OVERDUE_SECONDS)
+        await asyncio.sleep(BATCH_OVERDUE_SECONDS)
         same_key = Txn((exists(b"k"),), (Put(b"k", b""),))
         await asyncio.gather(*[shared.submit(QueuedWrite(same_key, b"")) for _ in range(3)])
         assert not late.done()

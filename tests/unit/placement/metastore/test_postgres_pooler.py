@@ -26,7 +26,7 @@ async def accept_login_and_stall(
 
 
 async def test_a_full_pool_is_named_as_a_likely_cause(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connections, "STATEMENT_SECONDS", 0.05)
+    monkeypatch.setattr(connections, "STATEMENT_TIMEOUT_SECONDS", 0.05)
     async with await asyncio.start_server(accept_login_and_stall, "127.0.0.1", 0) as server:
         url = f"postgresql://app@127.0.0.1:{server.sockets[0].getsockname()[1]}/records"
         with (

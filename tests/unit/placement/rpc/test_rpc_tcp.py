@@ -21,8 +21,8 @@ from placement.rpc import client as client_module
 from placement.rpc import server as server_module
 from placement.rpc.client import RpcClient
 from placement.rpc.frames import (
-    AUTHENTICATES,
-    BACKGROUND,
+    AUTHENTICATION_FEATURE,
+    BACKGROUND_FLAG,
     FRAME_HEADER,
     HANDSHAKE_FRAME_SIZE_BYTES_MAX,
     LAST_PRIORITY,
@@ -118,7 +118,9 @@ def test_peer_without_a_key_is_rejected_in_both_directions() -> None:
     with pytest.raises(ProtocolError, match="requires a cluster key"):
         Handshake("a").receive_hello(*Handshake("b", Role.LISTENS, KEY).hello)
     with pytest.raises(ProtocolError, match="does not authenticate"):
-        Handshake("a", Role.LISTENS, KEY).receive_hello(*encode_hello("b", AUTHENTICATES, b"short"))
+        Handshake("a", Role.LISTENS, KEY).receive_hello(
+            *encode_hello("b", AUTHENTICATION_FEATURE, b"short")
+        )
 
 
 def test_a_proof_is_good_for_one_connection_and_one_direction() -> None:
@@ -186,9 +188,12 @@ def _send_unauthenticated(data: bytes, caplog: pytest.LogCaptureFixture) -> str:
         (frame(FrameKind.CALL, b"x"), "first frame is not a hello"),
         (frame(FrameKind.PING, b""), "first frame is not a hello"),
         (frame(FrameKind.PROOF, bytes(32)), "first frame is not a hello"),
-        (frame(FrameKind.HELLO, *encode_hello("x", AUTHENTICATES, bytes(32))) * 2, "second hello"),
         (
-            frame(FrameKind.HELLO, *encode_hello("x", AUTHENTICATES, bytes(32)))
+            frame(FrameKind.HELLO, *encode_hello("x", AUTHENTICATION_FEATURE, bytes(32))) * 2,
+            "second hello",
+        ),
+        (
+            frame(FrameKind.HELLO, *encode_hello("x", AUTHENTICATION_FEATURE, bytes(32)))
             + frame(FrameKind.PROOF, bytes(32)),
             "a different cluster key",
         ),
@@ -208,7 +213,9 @@ def test_unauthenticated_bytes_never_reach_a_handler(pieces: list[bytes], greet:
         async with listening(seen) as (server, port):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             if greet:
-                writer.write(frame(FrameKind.HELLO, *encode_hello("x", AUTHENTICATES, bytes(32))))
+                writer.write(
+                    frame(FrameKind.HELLO, *encode_hello("x", AUTHENTICATION_FEATURE, bytes(32)))
+                )
             # The listener may close the connection at any time, and uvloop then raises
             # RuntimeError.
             with suppress(RuntimeError, ConnectionError):
@@ -234,7 +241,7 @@ def test_unauthenticated_bytes_never_reach_a_handler(pieces: list[bytes], greet:
 
 
 def test_peer_that_sends_no_hello_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("placement.rpc.frame_streams.HANDSHAKE_SECONDS", 0.1)
+    monkeypatch.setattr("placement.rpc.frame_streams.HANDSHAKE_TIMEOUT_SECONDS", 0.1)
 
     async def scenario() -> None:
         async with listening() as (server, port):
@@ -276,7 +283,7 @@ def test_priority_reaches_the_handler_in_flags_that_earlier_releases_ignore() ->
             await eventually_async(lambda: len(seen) == len(calls))
             assert [request.priority for request in seen] == priorities
             assert not any(request.is_job for request in seen)
-            assert encode_background_flags(LAST_PRIORITY) == BACKGROUND
+            assert encode_background_flags(LAST_PRIORITY) == BACKGROUND_FLAG
             for call in calls:
                 call.cancel()
             await client.close()
@@ -435,7 +442,7 @@ asyncio.run(main())
 
 
 def test_connection_to_a_hung_peer_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client_module, "PING_SECONDS", 0.1)
+    monkeypatch.setattr(client_module, "PING_INTERVAL_SECONDS", 0.1)
     monkeypatch.setattr(client_module, "SILENCE_SECONDS_MAX", 0.45)
     peer = subprocess.Popen(
         [sys.executable, "-c", _SERVE], stdout=subprocess.PIPE, cwd=Path(__file__).parents[4]

@@ -181,7 +181,7 @@ async def test_a_client_does_not_wait_for_the_keeper(tmp_path: Path) -> None:
         log = MetadataLog(one.node, bytes(32), 2, 3)
         await one.owner.use_log(log, TermId(1, 1))
         keeper, client = (EmbeddedMetastore(str(tmp_path / "metadata"), one.rpc) for _ in range(2))
-        keeper.is_for_jobs = True
+        keeper.is_background_client = True
 
         def write(store: EmbeddedMetastore, number: int) -> asyncio.Task[Any]:
             return asyncio.create_task(store.txn(Txn(success=(Put(b"%d" % number, b""),))))

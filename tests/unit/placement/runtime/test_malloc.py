@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import pytest
 
 from placement.runtime import malloc
-from placement.runtime.malloc import SAMPLES, HeapTrimmer
+from placement.runtime.malloc import SAMPLES_BEFORE_RELEASE, HeapTrimmer
 
 MIB = 1 << 20
 
@@ -25,25 +25,27 @@ def retained_sizes(tops: Sequence[int], slacks: Sequence[int] = ()) -> list[int]
 
 
 def test_memory_free_in_every_sample_is_released() -> None:
-    assert retained_sizes([9 * MIB] * SAMPLES) == [0]
-    assert retained_sizes([9 * MIB] * (SAMPLES - 1)) == []
-    assert retained_sizes([9 * MIB] * 2 * SAMPLES) == [0, 0]
+    assert retained_sizes([9 * MIB] * SAMPLES_BEFORE_RELEASE) == [0]
+    assert retained_sizes([9 * MIB] * (SAMPLES_BEFORE_RELEASE - 1)) == []
+    assert retained_sizes([9 * MIB] * 2 * SAMPLES_BEFORE_RELEASE) == [0, 0]
 
 
 def test_memory_in_intermittent_use_is_retained() -> None:
-    assert retained_sizes([16 * MIB] * (SAMPLES - 3) + [5 * MIB, 7 * MIB, 14 * MIB]) == [9 * MIB]
-    assert retained_sizes([16 * MIB, 0] * 2 * SAMPLES) == []
+    assert retained_sizes(
+        [16 * MIB] * (SAMPLES_BEFORE_RELEASE - 3) + [5 * MIB, 7 * MIB, 14 * MIB]
+    ) == [9 * MIB]
+    assert retained_sizes([16 * MIB, 0] * 2 * SAMPLES_BEFORE_RELEASE) == []
 
 
 def test_heap_without_a_free_top_is_trimmed_once_after_a_burst() -> None:
-    burst = [10 * MIB] + [90 * MIB] * 3 * SAMPLES
+    burst = [10 * MIB] + [90 * MIB] * 3 * SAMPLES_BEFORE_RELEASE
     assert retained_sizes([0] * len(burst), burst) == [0]
-    busy = [90 * MIB, 10 * MIB] * 3 * SAMPLES
+    busy = [90 * MIB, 10 * MIB] * 3 * SAMPLES_BEFORE_RELEASE
     assert retained_sizes([0] * len(busy), busy) == []
 
 
 def test_small_amounts_are_not_released() -> None:
-    assert retained_sizes([malloc.RELEASE_SIZE_BYTES_MIN - 1] * 9 * SAMPLES) == []
+    assert retained_sizes([malloc.RELEASE_SIZE_BYTES_MIN - 1] * 9 * SAMPLES_BEFORE_RELEASE) == []
 
 
 def test_trimmer_samples_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -60,7 +62,7 @@ def test_trimmer_samples_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
 
 PROGRAM = """
 from pathlib import Path
-from placement.runtime.malloc import SAMPLES, HeapTrimmer, tune_allocator
+from placement.runtime.malloc import SAMPLES_BEFORE_RELEASE, HeapTrimmer, tune_allocator
 
 def resident():
     return int(Path("/proc/self/statm").read_text().split()[1]) * 4096
@@ -72,7 +74,7 @@ for kept in [bytes(range(256)) * 4000 for _ in range(12)]:
     pass
 del kept
 full = resident()
-for _ in range(SAMPLES):
+for _ in range(SAMPLES_BEFORE_RELEASE):
     heap.sample()
 print(full - resident())
 """

@@ -141,7 +141,7 @@ def test_an_untrusted_certificate_is_rejected(contexts: Contexts, tmp_path: Path
 def test_a_peer_that_starts_no_handshake_is_disconnected(
     contexts: Contexts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tls_transport, "HANDSHAKE_SECONDS", 0.05)
+    monkeypatch.setattr(tls_transport, "HANDSHAKE_TIMEOUT_SECONDS", 0.05)
 
     async def scenario() -> None:
         listener, port = await listen(lambda: TlsTransport(Recorder(), contexts[0]))

@@ -34,7 +34,7 @@ def disk(monkeypatch: pytest.MonkeyPatch) -> Disk:
     """Let the test set the free space of the metadata disk."""
     fake_disk = Disk()
     monkeypatch.setattr(SpaceReserve, "free_bytes", lambda self: fake_disk.free_bytes)
-    monkeypatch.setattr(sqlite_reserve, "MEASURE_SECONDS", 0.0)
+    monkeypatch.setattr(sqlite_reserve, "SPACE_CHECK_INTERVAL_SECONDS", 0.0)
     return fake_disk
 
 

@@ -9,7 +9,11 @@ from storage_node.io.flush import FlushGroup
 from storage_node.io.flush_deadlines import DiskTimeouts, FlushWatchdog
 
 QUICK = DiskTimeouts(
-    minority_seconds=0.1, minority_factor=4, some_seconds=1.0, all_seconds=2.0, bytes_per_second=1e9
+    minority_seconds=0.1,
+    minority_factor=4,
+    some_finished_seconds=1.0,
+    none_finished_seconds=2.0,
+    bytes_per_second=1e9,
 )
 
 

@@ -149,7 +149,7 @@ async def test_unregistered_node_is_unreachable() -> None:
 async def test_a_node_that_hangs_does_not_hold_up_the_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("gateway.objects.topology.POLL_SECONDS_MAX", 0.2)
+    monkeypatch.setattr("gateway.objects.topology.POLL_TIMEOUT_SECONDS", 0.2)
     rig = await Rig().open()
 
     async def hangs() -> tuple[()]:

@@ -279,7 +279,7 @@ def test_drive_that_fails_during_a_put_is_replaced_and_marked(tmp_path: Path) ->
             assert gateway.scene.drives[0] not in there
             assert await gateway.store.read_bytes(ref) == b"ostraka" * 100
         partition = gateway.topology.partition(BlobId(refs[-1].blob))
-        assert await gateway.scene.value(keys.damage(partition, Slot(0))) is not None
+        assert await gateway.scene.value(keys.damage_mark_key(partition, Slot(0))) is not None
 
     run_with_gateway(tmp_path, scenario)
 

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.domain.identity.web_tokens import (
-    SKEW_SECONDS,
+    CLOCK_SKEW_SECONDS_MAX,
     TokenExpired,
     TokenInvalid,
     check_claims,
@@ -64,8 +64,8 @@ def test_tampered_token_is_rejected() -> None:
 @pytest.mark.parametrize(
     ("change", "now", "error"),
     [
-        ({}, 1000 + SKEW_SECONDS + 1, TokenExpired),
-        ({"nbf": 500}, 500 - SKEW_SECONDS - 1, TokenInvalid),
+        ({}, 1000 + CLOCK_SKEW_SECONDS_MAX + 1, TokenExpired),
+        ({"nbf": 500}, 500 - CLOCK_SKEW_SECONDS_MAX - 1, TokenInvalid),
         ({"aud": "other"}, 1, TokenInvalid),
         ({"aud": None}, 1, TokenInvalid),
         ({"exp": None}, 1, TokenInvalid),

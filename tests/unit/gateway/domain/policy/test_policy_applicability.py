@@ -7,13 +7,17 @@ import pytest
 
 from gateway.domain.identity.iam import IamError, read_identity_policy, read_trust_policy
 from gateway.domain.policy.applicability import (
-    ACTION_WITHOUT_RESOURCE,
-    CONDITION_WITHOUT_ACTION,
+    ACTION_WITHOUT_RESOURCE_MESSAGE,
+    CONDITION_WITHOUT_ACTION_MESSAGE,
     reject_inapplicable_statements,
 )
-from gateway.domain.policy.conditions import WITHOUT_VENDOR
+from gateway.domain.policy.conditions import MISSING_SERVICE_PREFIX_MESSAGE
 from gateway.domain.policy.document import Policy, read_bucket_policy
-from gateway.domain.policy.errors import LEGACY, SYNTAX, MalformedPolicy
+from gateway.domain.policy.errors import (
+    LEGACY_PARSING_MESSAGE,
+    SYNTAX_ERROR_MESSAGE,
+    MalformedPolicy,
+)
 
 BUCKET, OBJECTS = "arn:aws:s3:::pots", "arn:aws:s3:::pots/*"
 
@@ -66,7 +70,7 @@ def test_actions_matching_a_resource_are_accepted(action: Any, resource: Any) ->
 def test_action_without_a_matching_resource_is_rejected(action: Any, resource: Any) -> None:
     with pytest.raises(MalformedPolicy) as caught:
         reject_inapplicable_statements(policy_of(Action=action, Resource=resource))
-    assert str(caught.value) == ACTION_WITHOUT_RESOURCE
+    assert str(caught.value) == ACTION_WITHOUT_RESOURCE_MESSAGE
 
 
 def test_not_action_and_not_resource_skip_the_check() -> None:
@@ -106,7 +110,7 @@ def test_condition_keys_must_apply_to_every_action(action: Any, key: str, fits: 
         return
     with pytest.raises(MalformedPolicy) as caught:
         reject_inapplicable_statements(policy)
-    assert str(caught.value) == CONDITION_WITHOUT_ACTION
+    assert str(caught.value) == CONDITION_WITHOUT_ACTION_MESSAGE
 
 
 @pytest.mark.parametrize(
@@ -156,13 +160,13 @@ def identity(**changes: Any) -> str:
 
 
 OF_IDENTITIES = [
-    ("{", SYNTAX),
-    ("[]", SYNTAX),
-    ('{"Version":"2012-10-17","Statement":[]}', SYNTAX),
-    (identity(Colour="red"), SYNTAX),
-    (identity(Effect=None), SYNTAX),
-    (identity(Effect="allow"), LEGACY),
-    (identity(Effect="maybe"), SYNTAX),
+    ("{", SYNTAX_ERROR_MESSAGE),
+    ("[]", SYNTAX_ERROR_MESSAGE),
+    ('{"Version":"2012-10-17","Statement":[]}', SYNTAX_ERROR_MESSAGE),
+    (identity(Colour="red"), SYNTAX_ERROR_MESSAGE),
+    (identity(Effect=None), SYNTAX_ERROR_MESSAGE),
+    (identity(Effect="allow"), LEGACY_PARSING_MESSAGE),
+    (identity(Effect="maybe"), SYNTAX_ERROR_MESSAGE),
     (
         identity(Sid="a b"),
         "Statement IDs (SID) must be alpha-numeric. Check that your input satisfies the regular"
@@ -170,22 +174,22 @@ OF_IDENTITIES = [
     ),
     (identity(Action=None), "Policy statement must contain actions."),
     (identity(Action=[]), "Policy statement must contain actions."),
-    (identity(Action=[1]), SYNTAX),
-    (identity(Action="GetObject"), WITHOUT_VENDOR),
+    (identity(Action=[1]), SYNTAX_ERROR_MESSAGE),
+    (identity(Action="GetObject"), MISSING_SERVICE_PREFIX_MESSAGE),
     (identity(Action="s3:Get:Object"), "Actions/Condition can contain only one colon."),
     (identity(Action="s 3:GetObject"), "Vendor s 3 is not valid"),
     (identity(Resource=None), "Policy statement must contain resources."),
     (identity(Resource=[]), "Policy statement must contain resources."),
     (identity(Resource="pots/*"), 'Resource pots/* must be in ARN format or "*".'),
-    (identity(Resource="arn:aws:s3"), LEGACY),
+    (identity(Resource="arn:aws:s3"), LEGACY_PARSING_MESSAGE),
     (identity(Principal="*"), "Policy document should not specify a principal."),
-    (identity(Condition={"StringIs": {"aws:Referer": "x"}}), SYNTAX),
-    (identity(Condition={"StringEquals": {"referer": "x"}}), WITHOUT_VENDOR),
+    (identity(Condition={"StringIs": {"aws:Referer": "x"}}), SYNTAX_ERROR_MESSAGE),
+    (identity(Condition={"StringEquals": {"referer": "x"}}), MISSING_SERVICE_PREFIX_MESSAGE),
     (
         identity(Condition={"StringEquals": {"s3:colour": "x"}}),
         "Policy has an invalid condition key",
     ),
-    (identity(Condition={"DateLessThan": {"aws:CurrentTime": "soon"}}), LEGACY),
+    (identity(Condition={"DateLessThan": {"aws:CurrentTime": "soon"}}), LEGACY_PARSING_MESSAGE),
 ]
 
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.domain.storage.write_plan import (
-    COPIES_SIZE_BYTES_MAX,
+    FULL_COPY_SIZE_BYTES_MAX,
     WritePlan,
     check_quorum,
     plan_write,
@@ -20,7 +20,7 @@ from placement.cluster_map import MapDrive
 from placement.ids import DriveId, Slot
 from placement.schemes import Scheme, widest_scheme_that_fits
 
-LARGE = COPIES_SIZE_BYTES_MAX + 1
+LARGE = FULL_COPY_SIZE_BYTES_MAX + 1
 
 
 def drives(count: int) -> tuple[MapDrive, ...]:
@@ -49,7 +49,7 @@ def test_shard_i_goes_to_rank_i_when_all_drives_are_online() -> None:
 
 def test_small_blobs_are_m_plus_one_copies_at_full_width() -> None:
     order = drives(6)
-    plan = plan_of(Scheme(4, 2), COPIES_SIZE_BYTES_MAX, order, {d.slot for d in order})
+    plan = plan_of(Scheme(4, 2), FULL_COPY_SIZE_BYTES_MAX, order, {d.slot for d in order})
     assert plan is not None
     assert (plan.scheme.k, plan.scheme.m) == (1, 2)
     assert not plan.reduced_width

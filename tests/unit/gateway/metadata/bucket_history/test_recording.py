@@ -231,13 +231,15 @@ async def test_snapshots_and_feed_are_exact_with_races_skew_and_lost_responses(s
         for record in await versions_of(rig, key)
         if record.order
     }
-    retained = [kv.key for family in keys.RETAINED for kv in await under(rig, family)]
+    retained = [
+        kv.key for family in keys.HISTORY_RECORD_PREFIXES for kv in await under(rig, family)
+    ]
     named = [change.retained_key(entry.bucket_id) for change in changes if change.key]
     assert sorted(filter(None, named)) == retained, "each change is recorded exactly once"
     await sequence(rig, entry)
     assert await feed(rig, entry) == changes, "pending changes get the predicted numbers"
     for point, _ in models:
-        first = await rig.metadata.bucket_changes.first_after(entry, point.instant)
+        first = await rig.metadata.bucket_changes.seek_change_number(entry, point.instant)
         assert all(change.instant < point.instant for change in changes[:first])
 
 

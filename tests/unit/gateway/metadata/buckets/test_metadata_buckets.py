@@ -91,13 +91,18 @@ async def test_opening_the_first_write_window_does_not_fail_creations() -> None:
         nonlocal opens
         if opens:
             opens = False
-            opening = (Put(keys.WINDOWED, b"\x01"), Put(keys.window(1), b"\x01"))
+            opening = (
+                Put(keys.WRITE_WINDOWS_STARTED, b"\x01"),
+                Put(keys.write_window_key(1), b"\x01"),
+            )
             await real(Txn((), opening))
         return await real(txn)
 
     rig.memory.txn = txn  # type: ignore[method-assign]
     await rig.metadata.create_bucket("new", OWNER, REGION)
-    await real(Txn((), (DeleteRange(keys.WINDOWED), DeleteRange(keys.window(1)))))
+    await real(
+        Txn((), (DeleteRange(keys.WRITE_WINDOWS_STARTED), DeleteRange(keys.write_window_key(1))))
+    )
     opens = True
     user = IamRecord(kind="", unique_id="", name="", path="/", created_ms=0)
     await rig.metadata.identities.create(OWNER.account_id, USER, "ann", user)

@@ -10,7 +10,7 @@ from gateway.metadata import keys
 from gateway.metadata.objects.renames import RenameRequest
 from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.transactions import blob_groups
-from gateway.metadata.transactions.retry import OBJECT_RACES_MAX
+from gateway.metadata.transactions.retry import OBJECT_CONFLICT_ATTEMPTS_MAX
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from placement.errors import OutcomeUnknown
 from placement.ids import Partition, Slot
@@ -115,8 +115,8 @@ async def test_deleted_copy_is_not_resurrected_after_its_garbage_entry_expires()
         Txn(
             (),
             (
-                Put(keys.WINDOWED, b""),
-                Put(keys.window(1), b""),
+                Put(keys.WRITE_WINDOWS_STARTED, b""),
+                Put(keys.write_window_key(1), b""),
                 DeleteRange(keys.GARBAGE, prefix_end(keys.GARBAGE)),
             ),
         )
@@ -200,7 +200,7 @@ async def test_lost_commit_succeeds_although_its_damage_mark_was_removed(version
     await rig.ready()
     if versioning:
         await set_versioning(rig, versioning)
-    record, mark = rig.record(), keys.damage(Partition(1), Slot(2))
+    record, mark = rig.record(), keys.damage_mark_key(Partition(1), Slot(2))
     relying = StoredBlob(stored(record).ref, (exists(mark),), (), reduced_width=False)
     entry, _ = await rig.metadata.lookup("bucket", "k", OWNER)
     await rig.memory.txn(Txn((), (Put(mark, b""),)))
@@ -239,4 +239,4 @@ async def test_write_that_runs_out_of_attempts_after_a_lost_response_has_an_unkn
         patch.setattr(rig.faulty, "txn", lose_every_race)
         with pytest.raises(OutcomeUnknown):
             await put(rig)
-    assert len(sent) == 1 + OBJECT_RACES_MAX
+    assert len(sent) == 1 + OBJECT_CONFLICT_ATTEMPTS_MAX

@@ -423,7 +423,7 @@ async def test_failed_shard_precondition_is_detected_and_identified() -> None:
     await rig.ready()
     record = rig.record()
     assert record.data is not None
-    mark = keys.damage(Partition(1), Slot(2))
+    mark = keys.damage_mark_key(Partition(1), Slot(2))
     relying = StoredBlob(record.data, (exists(mark),), (), reduced_width=True)
     entry, _ = await rig.metadata.lookup("bucket", "k", OWNER)
     record_key = entry.object_key("k")

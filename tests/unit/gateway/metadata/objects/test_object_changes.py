@@ -119,7 +119,7 @@ def test_delete_markers_and_deletions_emit_different_events() -> None:
 
 
 async def test_number_of_listeners_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(object_changes, "FOLLOWERS_MAX", 1)
+    monkeypatch.setattr(object_changes, "CHANGE_STREAMS_MAX", 1)
     changes = Rig().metadata.object_changes
     first = changes.follow(None)
     await anext(first)

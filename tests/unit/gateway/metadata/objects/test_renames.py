@@ -195,7 +195,7 @@ def test_racing_renames_never_lose_or_duplicate_an_object(
         assert len(current) == len(set(current)), "an object is under two keys"
         used = {record.group for record in space.values()}
         assert created <= used | set(await garbage(rig)), "a group leaked"
-        expected = {keys.reference(r.group, k) for k, r in space.items() if r.group_owner}
+        expected = {keys.group_reference_key(r.group, k) for k, r in space.items() if r.group_owner}
         assert await references(rig) == expected
         if state:
             await check_invariants(rig)

@@ -162,7 +162,7 @@ async def test_delete_marker_does_not_inherit_a_reencoding_request() -> None:
     moved = keys.reencode_marker_key(keys.version(entry.object_key("k"), marker.order))
     assert moved not in await read_key_space(rig)
     await delete_version(rig, after.version_id)
-    marker_key = keys.marker(entry.object_key("k"))
+    marker_key = keys.delete_marker_key(entry.object_key("k"))
     assert keys.reencode_marker_key(marker_key) not in await read_key_space(rig)
 
 

@@ -11,11 +11,14 @@ from gateway.metadata.errors import GarbageBacklogged
 from gateway.metadata.objects.commits import DeleteRequest
 from gateway.metadata.records import BlobRef
 from gateway.metadata.store import Metadata
-from gateway.metadata.transactions.garbage_backlog import UNPUBLISHED_MAX, count_garbage_entries
+from gateway.metadata.transactions.garbage_backlog import (
+    UNCOUNTED_TRANSACTIONS_MAX,
+    count_garbage_entries,
+)
 from gateway.operations.error_map import to_s3_error
 from ops.keeper.gc import garbage
 from ops.keeper.gc.garbage import GRACE_SECONDS, GarbageCollector
-from ops.keeper.gc.garbage_counts import COUNT_SECONDS
+from ops.keeper.gc.garbage_counts import COUNT_INTERVAL_SECONDS
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
@@ -139,13 +142,13 @@ async def test_backlog_slows_then_rejects_overwrites_and_deletes_but_not_new_key
 async def test_throttling_ends_after_garbage_collection() -> None:
     harness = await create_harness()
     await harness.overwrites(2 * LIMIT)
-    await harness.keep(COUNT_SECONDS)  # the keeper has counted the entries
+    await harness.keep(COUNT_INTERVAL_SECONDS)  # the keeper has counted the entries
     with pytest.raises(GarbageBacklogged):
         await harness.put("k")
     await harness.keep(GRACE_SECONDS)
     # retained for late commits, but not part of the backlog
     assert await harness.queued() == LIMIT
-    await harness.keep(COUNT_SECONDS)
+    await harness.keep(COUNT_INTERVAL_SECONDS)
     harness.waits.clear()
     assert await harness.overwrites(SLOWED // 2) == SLOWED // 2
     assert harness.waits == []
@@ -155,7 +158,7 @@ async def test_other_processes_garbage_counts_once_the_keeper_publishes() -> Non
     harness = await create_harness()
     other = harness.rig.gateway()
     assert await harness.overwrites(LIMIT, other) == LIMIT
-    await harness.keep(COUNT_SECONDS, other)
+    await harness.keep(COUNT_INTERVAL_SECONDS, other)
     with pytest.raises(GarbageBacklogged):
         await harness.put("k")
     # After the keeper publishes its count, the process's own entries are not counted twice.
@@ -168,8 +171,8 @@ async def test_small_backlog_is_not_published() -> None:
     await harness.put("k")
     await harness.put("k")
     for _ in range(5):
-        await harness.keep(COUNT_SECONDS)
-    assert (await harness.rig.memory.get_many([keys.GARBAGE_WAITING]))[0] is None
+        await harness.keep(COUNT_INTERVAL_SECONDS)
+    assert (await harness.rig.memory.get_many([keys.GARBAGE_COUNT]))[0] is None
 
 
 async def test_repeatedly_collected_garbage_does_not_accumulate(
@@ -179,7 +182,7 @@ async def test_repeatedly_collected_garbage_does_not_accumulate(
     harness = await create_harness()
     for _ in range(20):
         await harness.overwrites(SLOWED // 4)
-        await harness.keep(COUNT_SECONDS)
+        await harness.keep(COUNT_INTERVAL_SECONDS)
         await harness.keep(GRACE_SECONDS)
     assert harness.waits == []
     assert harness.metadata.transactions.backlog.waiting < SLOWED
@@ -188,14 +191,14 @@ async def test_repeatedly_collected_garbage_does_not_accumulate(
 async def test_backlog_stays_exact_beyond_the_unpublished_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(garbage_backlog, "ENTRIES_BEFORE_SLOWDOWN", 10 * UNPUBLISHED_MAX)
-    monkeypatch.setattr(garbage_backlog, "ENTRIES_MAX", 20 * UNPUBLISHED_MAX)
+    monkeypatch.setattr(garbage_backlog, "ENTRIES_BEFORE_SLOWDOWN", 10 * UNCOUNTED_TRANSACTIONS_MAX)
+    monkeypatch.setattr(garbage_backlog, "ENTRIES_MAX", 20 * UNCOUNTED_TRANSACTIONS_MAX)
     harness = await create_harness()
     backlog = harness.metadata.transactions.backlog
-    for revision in range(1, UNPUBLISHED_MAX + 100):
+    for revision in range(1, UNCOUNTED_TRANSACTIONS_MAX + 100):
         await backlog.begin(2)
         backlog.end(2, revision)
-    assert backlog.waiting == 2 * (UNPUBLISHED_MAX + 99)
+    assert backlog.waiting == 2 * (UNCOUNTED_TRANSACTIONS_MAX + 99)
 
 
 async def test_failed_claim_does_not_block_collection_of_other_entries() -> None:

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from gateway.metadata.transactions.retry import (
-    UNKNOWN_SECONDS_MAX,
-    UNKNOWN_TRIES,
+    UNKNOWN_OUTCOME_ATTEMPTS_MAX,
+    UNKNOWN_OUTCOME_TIMEOUT_SECONDS,
     Transactions,
     TxnOutcome,
 )
@@ -42,9 +42,9 @@ def run(store: SilentStore) -> TxnOutcome:
 
 
 def test_transaction_is_retried_after_a_lost_connection() -> None:
-    store = SilentStore(FakeClock(0.0), lost=UNKNOWN_TRIES - 1, try_seconds=0.01)
+    store = SilentStore(FakeClock(0.0), lost=UNKNOWN_OUTCOME_ATTEMPTS_MAX - 1, try_seconds=0.01)
     assert run(store) == TxnOutcome(True, True, 7)
-    assert store.tries == UNKNOWN_TRIES
+    assert store.tries == UNKNOWN_OUTCOME_ATTEMPTS_MAX
 
 
 def test_unresponsive_store_fails_after_one_long_attempt() -> None:
@@ -56,7 +56,7 @@ def test_unresponsive_store_fails_after_one_long_attempt() -> None:
 
 
 def test_retries_stop_at_the_deadline() -> None:
-    store = SilentStore(FakeClock(0.0), lost=100, try_seconds=UNKNOWN_SECONDS_MAX / 2.5)
+    store = SilentStore(FakeClock(0.0), lost=100, try_seconds=UNKNOWN_OUTCOME_TIMEOUT_SECONDS / 2.5)
     with pytest.raises(OutcomeUnknown):
         run(store)
     assert store.tries == 3
@@ -98,7 +98,9 @@ def test_retries_stop_if_the_store_stays_offline() -> None:
     store = Offline(FakeClock(0.0), lost=1, try_seconds=0.01)
     with pytest.raises(OutcomeUnknown):
         run(store)
-    assert UNKNOWN_SECONDS_MAX <= store.time.seconds < UNKNOWN_SECONDS_MAX + 1
+    assert (
+        UNKNOWN_OUTCOME_TIMEOUT_SECONDS <= store.time.seconds < UNKNOWN_OUTCOME_TIMEOUT_SECONDS + 1
+    )
 
 
 def test_full_store_is_not_retried() -> None:

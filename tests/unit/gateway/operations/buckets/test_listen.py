@@ -11,7 +11,11 @@ from gateway.domain.identity.iam import USER
 from gateway.metadata.identities import grants
 from gateway.metadata.identities.records import IamRecord
 from gateway.operations.buckets import listen
-from gateway.operations.buckets.listen import RECHECK_SECONDS, EventStream, ListenInput
+from gateway.operations.buckets.listen import (
+    ACCESS_CHECK_INTERVAL_SECONDS,
+    EventStream,
+    ListenInput,
+)
 from tests.support.doubles.gateway_app import context_of, s3_request
 from tests.support.doubles.metadata_doubles import OWNER, Rig
 
@@ -55,9 +59,9 @@ async def test_stream_ends_when_the_access_key_or_permission_is_removed(
     stream = EventStream(context, ListenInput(principal, bucket, frozenset(), "", "", 0), entry)
     groups = stream.chunks()
     for _ in range(3):
-        rig.clock.seconds += RECHECK_SECONDS
+        rig.clock.seconds += ACCESS_CHECK_INTERVAL_SECONDS
         await anext(groups)
     await revoke(rig, key)
-    rig.clock.seconds += RECHECK_SECONDS
+    rig.clock.seconds += ACCESS_CHECK_INTERVAL_SECONDS
     async with asyncio.timeout(10):
         assert len([group async for group in groups]) <= 1

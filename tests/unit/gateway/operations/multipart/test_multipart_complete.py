@@ -220,17 +220,17 @@ async def test_condition_failing_at_commit_reopens_the_upload(
 ) -> None:
     upload_id = await service.create()
     parts = await uploaded(service, upload_id)
-    freeze = upload_commits.freeze
+    freeze = upload_commits.begin_completion
 
     async def late(*arguments: object, **named: object) -> object:
         frozen = await freeze(*arguments, **named)  # type: ignore[arg-type]
         await service.call("PutObject", "PUT", "key", b"first")
         return None if response_lost else frozen
 
-    monkeypatch.setattr(upload_commits, "freeze", late)
+    monkeypatch.setattr(upload_commits, "begin_completion", late)
     with pytest.raises(PreconditionFailed):
         await service.complete(upload_id, parts, "key", if_none_match="*")
-    monkeypatch.setattr(upload_commits, "freeze", freeze)
+    monkeypatch.setattr(upload_commits, "begin_completion", freeze)
     assert await service.body() == b"first"
     reopened = await service.upload(upload_id)
     assert reopened is not None
@@ -284,14 +284,14 @@ async def test_part_uploaded_just_before_the_freeze_restarts_the_completion(
 ) -> None:
     upload_id = await service.create()
     parts = await uploaded(service, upload_id)
-    freeze = upload_commits.freeze
+    freeze = upload_commits.begin_completion
 
     async def late(*arguments: object, **named: object) -> object:
-        monkeypatch.setattr(upload_commits, "freeze", freeze)
+        monkeypatch.setattr(upload_commits, "begin_completion", freeze)
         await service.part(upload_id, 1, b"q" * 5000)
         return await freeze(*arguments, **named)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(upload_commits, "freeze", late)
+    monkeypatch.setattr(upload_commits, "begin_completion", late)
     error = await refused(service.complete(upload_id, parts))
     assert error.code is ErrorCode.INVALID_PART
     assert await service.record() is None

@@ -252,14 +252,14 @@ async def test_listing_does_not_read_finished_uploads(service: Service) -> None:
     page = await source.page(b"", None, 5)
     assert [item.key for item in page.items] == [b"open"]
     assert not page.more
-    assert len(await service.under(keys.FINISHED)) == 20
+    assert len(await service.under(keys.FINISHED_UPLOADS)) == 20
     assert (
         await uploads.clean_up_stale_uploads(
             service.rig.memory, lambda entry: uploads.DONE_RETENTION_MS
         )
         == 20
     )
-    assert await service.under(keys.FINISHED) == []
+    assert await service.under(keys.FINISHED_UPLOADS) == []
 
 
 async def test_uploads_finished_by_an_older_release_behave_alike_and_are_unlisted(
@@ -269,7 +269,7 @@ async def test_uploads_finished_by_an_older_release_behave_alike_and_are_unliste
     parts = [(1, await service.part(upload_id, 1, b"x"))]
     first = await service.complete(upload_id, parts)
     key = await service.upload_key(upload_id)
-    (value,) = await service.under(keys.FINISHED)
+    (value,) = await service.under(keys.FINISHED_UPLOADS)
     moved = (DeleteRange(keys.finished_upload_key(key)), Put(key, value))
     await service.rig.memory.txn(Txn((), moved))
     assert (await service.complete(upload_id, parts)).body == first.body

@@ -269,7 +269,7 @@ async def test_a_copy_moves_no_bytes_and_outlives_its_source(service: Service) -
     record = await service.record("to")
     (reference,) = await service.rig.memory.get_many(
         [
-            keys.reference(
+            keys.group_reference_key(
                 GroupId(record.group), keys.current_object_key(await _bucket_id(service), b"to")
             )
         ]
@@ -501,7 +501,7 @@ async def test_put_survives_a_new_map_or_removed_mark_before_the_commit(service:
             Txn((), (Put(keys.MAP_CURRENT, encode(CurrentMapEpochRecord(epoch=1))),))
         )
         for compare in stored.compares:
-            if compare.key.startswith(keys.DAMAGE):
+            if compare.key.startswith(keys.DAMAGE_MARKS):
                 await service.rig.memory.txn(Txn((), (DeleteRange(compare.key),)))
         return stored
 

@@ -36,7 +36,14 @@ from tests.support.doubles.versioned_bucket import (
 from tests.unit.ops.keeper.bucket_history.test_rewind import DAY, Store, in_event_loop
 from tests.unit.ops.keeper.bucket_history.test_rewind_by_requester import Client, etags, settings_of
 
-FAMILIES = (*HISTORY_FAMILIES, keys.BUCKETS, keys.OWNED_BUCKETS, keys.REFERENCES, b"z/q/", b"T/")
+FAMILIES = (
+    *HISTORY_FAMILIES,
+    keys.BUCKETS,
+    keys.OWNED_BUCKETS,
+    keys.BLOB_GROUP_REFERENCES,
+    b"z/q/",
+    b"T/",
+)
 
 
 class DefaultStore(Store):
@@ -247,7 +254,7 @@ async def test_at_the_limit_only_deletes_and_rewinds_work_until_history_expires(
     await store.fill("aab")
     if not limit:
         tiny = SizeTrend(samples=(SizeSample(at_seconds=0, size_bytes=0, capacity_bytes=4),))
-        await store.memory.txn(Txn((), (Put(keys.SPACE, encode(tiny)),)))
+        await store.memory.txn(Txn((), (Put(keys.SPACE_TREND, encode(tiny)),)))
     await store.configure(**limit)
     for write in (put(store, "a"), put(store, "c"), store.change(versioning=ENABLED)):
         with pytest.raises(errors.QuotaExceeded):

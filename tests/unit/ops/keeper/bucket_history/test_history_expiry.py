@@ -128,9 +128,9 @@ async def test_snapshots_keep_exactly_their_objects_while_two_keepers_expire(
         for state in await rig.history.lookup_many(
             rig.entry, point, [rig.entry.object_key(key) for key in "abcd"]
         )
-        if state.past is not None and state.past.record_key.startswith(keys.RETAINED)
+        if state.past is not None and state.past.record_key.startswith(keys.HISTORY_RECORD_PREFIXES)
     }
-    kept = await rig.stored(*keys.RETAINED)
+    kept = await rig.stored(*keys.HISTORY_RECORD_PREFIXES)
     assert {kv.key for kv in kept if kv.value} == needed
     assert (await rig.head()).records == len(kept)
     for name in snapshots:
@@ -149,7 +149,7 @@ async def test_a_shorter_window_applies_at_once_and_a_longer_one_brings_nothing_
     await rig.settle(60)
     await rig.history.set_keep("bucket", 30)
     await rig.settle()
-    assert not await rig.stored(*keys.RETAINED)
+    assert not await rig.stored(*keys.HISTORY_RECORD_PREFIXES)
     await rig.history.set_keep("bucket", KEEP_SECONDS)
     with pytest.raises(BucketHistoryExpired):
         await rig.group_at(point)
@@ -198,7 +198,7 @@ async def test_a_running_rewind_holds_expiry_and_that_is_reported(snapshot):
     assert rig.job.status().expiry_stalled_seconds > KEEP_SECONDS
     await rig.memory.txn(Txn((), (DeleteRange(key),)))
     await rig.settle()
-    assert len(await rig.stored(*keys.RETAINED)) == bool(snapshot)
+    assert len(await rig.stored(*keys.HISTORY_RECORD_PREFIXES)) == bool(snapshot)
     assert not rig.job.status().expiry_stalled_seconds
 
 
@@ -214,19 +214,19 @@ async def test_expiry_waits_for_trusted_metadata_and_for_the_garbage_collector(o
         rig.may_delete = False
     elif obstacle == "rebuilt":
         rebuilt = MetadataRebuiltRecord(running=False, incarnation=1)
-        await rig.memory.txn(Txn((), (Put(keys.REBUILT, encode(rebuilt)),)))
+        await rig.memory.txn(Txn((), (Put(keys.METADATA_REBUILT, encode(rebuilt)),)))
     else:
         backlog.publish(GarbageCountRecord(entries=ENTRIES_BEFORE_SLOWDOWN - 100, revision=0))
     await rig.settle(KEEP_SECONDS)
     await rig.settle(100)
-    assert len(await rig.stored(*keys.RETAINED)) == 2
+    assert len(await rig.stored(*keys.HISTORY_RECORD_PREFIXES)) == 2
     assert not await garbage(rig)
     assert rig.job.status().expiry_stalled_seconds >= 100
     rig.may_delete = True
-    await rig.memory.txn(Txn((), (DeleteRange(keys.REBUILT),)))
+    await rig.memory.txn(Txn((), (DeleteRange(keys.METADATA_REBUILT),)))
     backlog.publish(GarbageCountRecord(entries=0, revision=0))
     await rig.settle()
-    assert not await rig.stored(*keys.RETAINED)
+    assert not await rig.stored(*keys.HISTORY_RECORD_PREFIXES)
 
 
 @started
@@ -236,7 +236,7 @@ async def test_a_wrong_gateway_clock_neither_shortens_history_nor_blocks_expiry(
     assert len(await rig.feed()) == 1
     await put(rig, "ahead", metadata=rig.skewed_gateway(365 * 86400))
     await rig.settle(2 * 3600)
-    assert not await rig.stored(*keys.RETAINED)
+    assert not await rig.stored(*keys.HISTORY_RECORD_PREFIXES)
 
 
 @started
@@ -250,7 +250,7 @@ async def test_a_keeper_whose_clock_was_behind_does_not_shorten_history(rig):
     await rig.settle()
     assert await rig.group_at(before) is None
     await rig.settle(KEEP_SECONDS)
-    assert not await rig.stored(*keys.RETAINED)
+    assert not await rig.stored(*keys.HISTORY_RECORD_PREFIXES)
 
 
 @started
@@ -259,7 +259,7 @@ async def test_a_page_of_the_longest_keys_expires_in_one_transaction(rig):
     for name in names * 2:
         await put(rig, name)
     await rig.settle(KEEP_SECONDS)
-    assert not await rig.stored(*keys.RETAINED, keys.CHANGE_PAGES, b"r/")
+    assert not await rig.stored(*keys.HISTORY_RECORD_PREFIXES, keys.CHANGE_PAGES, b"r/")
 
 
 @started
@@ -286,7 +286,7 @@ async def test_history_expires_by_the_confirmed_time(rig):
     clock = await Machine(rig.clock).start_process(rig.memory)
     for is_kept in (True, False):
         await BucketHistoryJob(rig.metadata, clock, AsyncMock(return_value=True)).work()
-        assert bool(await rig.stored(*keys.RETAINED)) == is_kept
+        assert bool(await rig.stored(*keys.HISTORY_RECORD_PREFIXES)) == is_kept
         view = await BucketHistoryService(Mock(metadata=rig.metadata, clock=clock)).history(
             "bucket"
         )

@@ -144,6 +144,6 @@ async def test_neither_collector_nor_sweep_deletes_a_retained_multipart_object(
 
     await sweep()
     assert service.blobs() == before
-    await service.rig.memory.txn(Txn((), (DeleteRange(keys.REFERENCES, b"r0"),)))
+    await service.rig.memory.txn(Txn((), (DeleteRange(keys.BLOB_GROUP_REFERENCES, b"r0"),)))
     await sweep()
     assert not service.blobs(), "only the references kept them"

@@ -166,7 +166,7 @@ class Store(HistoryRig):
 
     async def check_without_history(self) -> None:
         """Drop the history, as expiry does, and check that exactly the unused blobs are freed."""
-        for family in keys.RETAINED:
+        for family in keys.HISTORY_RECORD_PREFIXES:
             for kv in await self.under(family):
                 entry = decode_retained(kv)
                 writes: list[Operation] = [DeleteRange(kv.key)]
@@ -180,7 +180,7 @@ class Store(HistoryRig):
 @pytest.mark.parametrize("seed", range(3))
 @in_event_loop
 async def test_rewinds_and_their_undoing_restore_the_earlier_state(versioning, seed, monkeypatch):
-    monkeypatch.setattr(rewind_walk, "STEP_ITEMS", 7)
+    monkeypatch.setattr(rewind_walk, "ITEMS_PER_STEP", 7)
     store, chance = await Store(seed).open(), random.Random(seed)
     states = []
     for step in range(4):
@@ -255,7 +255,7 @@ async def test_rewinds_neither_run_nor_are_forgotten_while_the_metadata_is_rebui
     await store.write("a")
     started = await store.service.start("bucket", RewindRequest(time_us=then))
     rebuild = MetadataRebuiltRecord(running=True, incarnation=2)
-    await store.memory.txn(Txn((), (Put(keys.REBUILT, encode(rebuild)),)))
+    await store.memory.txn(Txn((), (Put(keys.METADATA_REBUILT, encode(rebuild)),)))
     rewinder = store.rewinder()
     await rewinder.work()
     assert list(await store.contents()) == ["a"]
@@ -265,7 +265,9 @@ async def test_rewinds_neither_run_nor_are_forgotten_while_the_metadata_is_rebui
     store.clock.seconds += 100
     await rewinder.work()
     finished = encode(msgspec.structs.replace(rebuild, running=False))
-    await store.memory.txn(Txn((), (Put(bucket.key, bucket.value), Put(keys.REBUILT, finished))))
+    await store.memory.txn(
+        Txn((), (Put(bucket.key, bucket.value), Put(keys.METADATA_REBUILT, finished)))
+    )
     assert await store.service.rewind("bucket", ended.id) == ended
     assert (await store.finish(started)).totals.deleted == 1
 
@@ -277,7 +279,7 @@ async def test_waiting_is_reported_and_damaged_records_do_not_block_the_next_rew
     await store.write("a")
     started = await store.service.start("bucket", RewindRequest(time_us=then))
     with monkeypatch.context() as patch:
-        patch.setattr(changes, "PENDING_MAX", 1)
+        patch.setattr(changes, "PENDING_TRANSACTIONS_MAX", 1)
         await store.write("b")
         await store.rewinder().work()
     assert "not numbered" in (await store.service.rewind("bucket", started.id)).error
@@ -304,8 +306,8 @@ async def test_a_rewind_keeps_times_and_blobs_and_a_second_one_changes_nothing()
 @in_event_loop
 async def test_a_prefix_or_key_limits_the_rewind(scanned_max, monkeypatch):
     monkeypatch.setattr(rewind_walk, "SCAN_ENTRIES_MAX", scanned_max)
-    monkeypatch.setattr(rewind_walk, "STEP_ITEMS", 2)
-    monkeypatch.setattr(rewinds, "PREVIEW_CHANGES", 1)
+    monkeypatch.setattr(rewind_walk, "ITEMS_PER_STEP", 2)
+    monkeypatch.setattr(rewinds, "PREVIEW_CHANGES_PER_PAGE", 1)
     store = await Store().open()
     for name in NAMES:
         await store.write(name)
@@ -449,7 +451,7 @@ async def test_objects_beyond_a_quota_are_counted_and_restored_by_the_next_rewin
 async def test_another_bucket_receives_private_copies_and_keeps_its_objects(
     versioning, monkeypatch
 ):
-    monkeypatch.setattr(rewind_walk, "STEP_ITEMS", 2)
+    monkeypatch.setattr(rewind_walk, "ITEMS_PER_STEP", 2)
     store = await Store().open(ENABLED)
     await store.metadata.create_bucket("other", OWNER, "us-east-1")
     await store.change("other", versioning=versioning)
@@ -525,7 +527,9 @@ async def test_a_restored_object_of_reduced_width_is_queued_for_re_encoding():
     for name in await store.objects():
         await delete(store, name)
     await store.rewind(time_us=then)
-    assert [kv.key[-8:] for kv in await store.under(keys.REDUCED_WIDTH)] == [b"narrow" + keys.END]
+    assert [kv.key[-8:] for kv in await store.under(keys.REDUCED_WIDTH)] == [
+        b"narrow" + keys.KEY_TERMINATOR
+    ]
 
 
 @in_event_loop

@@ -35,8 +35,8 @@ from tests.unit.ops.keeper.bucket_history.test_rewind import Store, in_event_loo
 @pytest.mark.parametrize("objects_max", [2, 3])
 @in_event_loop
 async def test_space_is_freed_first_and_the_dry_run_applies_the_quota(objects_max, monkeypatch):
-    monkeypatch.setattr(rewind_walk, "STEP_ITEMS", 1)
-    monkeypatch.setattr(rewinds, "PREVIEW_CHANGES", 1)
+    monkeypatch.setattr(rewind_walk, "ITEMS_PER_STEP", 1)
+    monkeypatch.setattr(rewinds, "PREVIEW_CHANGES_PER_PAGE", 1)
     store = await Store().open()
     for name in "abc":
         await store.write(name)
@@ -157,7 +157,7 @@ async def test_a_time_is_not_trusted_in_a_history_with_future_dates():
 
 @in_event_loop
 async def test_a_copy_into_another_bucket_passes_newer_keys_in_bounded_steps(monkeypatch):
-    monkeypatch.setattr(rewind_walk, "STEP_ITEMS", 1)
+    monkeypatch.setattr(rewind_walk, "ITEMS_PER_STEP", 1)
     store = await Store().open()
     await store.metadata.create_bucket("other", OWNER, "us-east-1")
     await store.write("z")

@@ -22,10 +22,10 @@ from tests.support.doubles.versioned_bucket import put
 
 @pytest.fixture
 def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pending_order, "SPAN_KEYS", 5)
+    monkeypatch.setattr(pending_order, "KEYS_PER_SPAN", 5)
     monkeypatch.setattr(pending_order, "BATCH_KEYS", 12)
     monkeypatch.setattr(sequencer, "PAGE_CHANGES", 4)
-    monkeypatch.setattr(pending_ranges, "RUN_KEYS_MIN", 2)
+    monkeypatch.setattr(pending_ranges, "RANGE_DELETE_KEYS_MIN", 2)
 
 
 @pytest.mark.usefixtures("small_batches")
@@ -80,13 +80,13 @@ async def test_a_backlog_is_read_a_few_times_and_not_once_per_batch(monkeypatch)
         await rig.memory.txn(Txn((), tuple(map(DeleteRange, batch))))
         found += batch
     assert found == committed
-    assert len(reads) < 3 * 600 / pending_order.SPAN_KEYS
+    assert len(reads) < 3 * 600 / pending_order.KEYS_PER_SPAN
 
 
 async def test_a_commit_that_lands_between_the_changes_of_a_page_is_not_lost(monkeypatch):
     rig = HistoryRig()
     await rig.start()
-    written = [f"{number}" for number in range(2 * pending_ranges.RUN_KEYS_MIN)]
+    written = [f"{number}" for number in range(2 * pending_ranges.RANGE_DELETE_KEYS_MIN)]
     for key in written:
         await put(rig, key)
         rig.advance(1)
@@ -106,7 +106,7 @@ async def test_a_commit_that_lands_between_the_changes_of_a_page_is_not_lost(mon
 
 
 async def test_every_bucket_gets_its_turn_and_a_damaged_head_stalls_only_its_own(monkeypatch):
-    monkeypatch.setattr(sequencer, "_LISTED_KEYS", 3)
+    monkeypatch.setattr(sequencer, "_KEYS_PER_LISTING", 3)
     rig = HistoryRig()
     await rig.start()
     await put(rig)
@@ -144,6 +144,6 @@ async def test_nothing_is_numbered_while_a_rebuild_restores_the_metadata():
     await put(rig)
     for is_running, numbered in ((True, 0), (False, 1)):
         rebuilt = MetadataRebuiltRecord(running=is_running, incarnation=1)
-        await rig.memory.txn(Txn((), (Put(keys.REBUILT, encode(rebuilt)),)))
+        await rig.memory.txn(Txn((), (Put(keys.METADATA_REBUILT, encode(rebuilt)),)))
         await rig.settle()
         assert (await rig.head()).next_number == numbered

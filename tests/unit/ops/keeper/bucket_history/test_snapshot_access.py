@@ -60,7 +60,7 @@ async def test_last_tags_outlast_the_window_and_later_snapshots(versioning, step
         await store.history.delete_snapshot(store.entry, "later")
         await store.settle()
     assert await is_hidden() == was_hidden
-    assert len(await store.stored(*keys.RETAINED)) == records
+    assert len(await store.stored(*keys.HISTORY_RECORD_PREFIXES)) == records
     await store.history.delete_snapshot(store.entry, "old")
     await store.settle()
-    assert await store.stored(*keys.RETAINED, keys.CHANGE_PAGES) == []
+    assert await store.stored(*keys.HISTORY_RECORD_PREFIXES, keys.CHANGE_PAGES) == []

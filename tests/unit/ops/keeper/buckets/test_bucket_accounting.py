@@ -22,7 +22,7 @@ from gateway.metadata.records import (
 )
 from gateway.metadata.store import Metadata
 from ops.keeper.buckets import counts as bucket_counts
-from ops.keeper.buckets.accounting import CHECKPOINT_SECONDS, BucketAccounting
+from ops.keeper.buckets.accounting import CHECKPOINT_INTERVAL_SECONDS, BucketAccounting
 from ops.keeper.buckets.counts import BucketCount
 from placement.ids import BucketId, UploadId
 from placement.membership import records as membership
@@ -281,7 +281,7 @@ async def test_error_in_the_watcher_only_causes_a_recount(monkeypatch: pytest.Mo
         raise KeyError("unexpected error")
 
     with monkeypatch.context() as patch:
-        patch.setattr(BucketCount, "take", fails)
+        patch.setattr(BucketCount, "apply_change", fails)
         for _ in range(40):
             await writer.step()
         assert job._following is not None
@@ -397,7 +397,7 @@ async def test_many_busy_buckets_delay_only_the_counts_without_a_quota() -> None
 def test_upload_started_during_a_page_read_is_counted_with_its_parts() -> None:
     bucket, upload_id = b"bucketid", b"u" * 16
     count = BucketCount(bucket, "bucket", "o", {})
-    upload_key = keys.UPLOADS + bucket + b"k" + keys.END + upload_id
+    upload_key = keys.UPLOADS + bucket + b"k" + keys.KEY_TERMINATOR + upload_id
     ref = BlobRef(blob=b"b" * 16, k=1, m=1, stripe_size_bytes=1, size_bytes=7)
     part = encode(PartRecord(data=ref, etag=b"", modified_ms=1, commit_id=b""))
     for _ in range(2):  # objects, versions
@@ -405,11 +405,13 @@ def test_upload_started_during_a_page_read_is_counted_with_its_parts() -> None:
         count.read(RangeResult(4, (), more=False, count=0))
     assert count.begin() is not None
     begun = KeyValue(upload_key, _upload(upload_id, OPEN), 5, 5, 1)
-    count.take(Event(begun, deleted=False))
+    count.apply_change(Event(begun, deleted=False))
     assert count.index[upload_id] is count, "its parts would not be attributed to it otherwise"
-    count.take(Event(KeyValue(keys.part(UploadId(upload_id), 1), part, 6, 6, 1), deleted=False))
+    count.apply_change(
+        Event(KeyValue(keys.part(UploadId(upload_id), 1), part, 6, 6, 1), deleted=False)
+    )
     count.read(RangeResult(4, (), more=False, count=0))
-    assert count.is_whole
+    assert count.is_scan_complete
     usage = count.usage(6, 0)
     assert (usage.parts, usage.parts_bytes) == (1, 7)
 
@@ -505,7 +507,7 @@ async def test_counts_stay_correct_when_keepers_are_killed_during_writes(seed: i
 
     writing = asyncio.create_task(write())
     while not writing.done():
-        rig.clock.seconds += chance.random() * CHECKPOINT_SECONDS / 2
+        rig.clock.seconds += chance.random() * CHECKPOINT_INTERVAL_SECONDS / 2
         await rig.job.work()
         await asyncio.sleep(0)
         if chance.random() < 0.1:
@@ -527,7 +529,7 @@ async def test_idle_bucket_is_not_recounted_after_its_revision_is_compacted() ->
     await rig.write("busy", 20)
     await settle(rig, rig.job)
     await compact(rig)
-    rig.clock.seconds += CHECKPOINT_SECONDS - 2
+    rig.clock.seconds += CHECKPOINT_INTERVAL_SECONDS - 2
     await settle(rig, rig.job)
     await settle(rig, rig.job)
     await rig.kill()
@@ -563,7 +565,7 @@ async def test_unchanged_store_gets_no_more_checkpoints() -> None:
     await rig.start()
     for writes in (2, 0, 0):
         rig.faulty.transactions.clear()
-        rig.clock.seconds += CHECKPOINT_SECONDS
+        rig.clock.seconds += CHECKPOINT_INTERVAL_SECONDS
         await rig.job.work()
         assert len(rig.faulty.transactions) == writes
     await rig.job.close()

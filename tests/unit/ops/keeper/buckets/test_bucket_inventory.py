@@ -197,7 +197,7 @@ async def test_damaged_record_blocks_no_other_report_and_stale_state_is_removed(
     job = InventoryReports(harness.context)
     await finish(job)
     assert harness.listed() == ["k0", "k1", "k2", "k4", "k5", "k6"]
-    noted = Range(keys.REPORTS, prefix_end(keys.REPORTS))
+    noted = Range(keys.INVENTORY_REPORTS, prefix_end(keys.INVENTORY_REPORTS))
     assert len((await harness.rig.memory.range(noted)).kvs) == 1
     await harness.rig.metadata.change_bucket("source", OWNER, harness.with_rules())
     await finish(job)
@@ -215,7 +215,7 @@ async def test_report_is_written_when_the_time_of_the_last_one_is_unknown(
     clock.wall_ms += 30 * DAY_MS
     await finish(job)
     if is_damaged:
-        noted = Range(keys.REPORTS, prefix_end(keys.REPORTS))
+        noted = Range(keys.INVENTORY_REPORTS, prefix_end(keys.INVENTORY_REPORTS))
         (kv,) = (await harness.rig.memory.range(noted)).kvs
         await harness.rig.memory.txn(Txn((), (Put(kv.key, b"damaged"),)))
     else:

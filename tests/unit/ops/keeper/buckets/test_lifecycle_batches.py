@@ -69,7 +69,7 @@ class Bucket(Rig):
         """Return the name of every version and marker, in alphabetical order."""
         found = [
             k
-            for kind in (keys.OBJECTS, keys.VERSIONS, keys.MARKERS)
+            for kind in (keys.OBJECTS, keys.VERSIONS, keys.DELETE_MARKERS)
             for k in await self.keys_under(kind)
         ]
         return sorted(
@@ -156,7 +156,7 @@ async def test_versions_and_then_their_markers_expire_in_batches() -> None:
     second = await bucket.run_pass()
     assert (first.expired, first.noncurrent + second.noncurrent) == (100, 200)
     assert (second.markers, len(bucket.faulty.transactions)) == (100, 2)
-    assert not await bucket.keys_under(keys.VERSIONS) + await bucket.keys_under(keys.MARKERS)
+    assert not await bucket.keys_under(keys.VERSIONS) + await bucket.keys_under(keys.DELETE_MARKERS)
 
 
 async def test_copies_of_one_object_expire_in_the_same_pass() -> None:
@@ -167,10 +167,10 @@ async def test_copies_of_one_object_expire_in_the_same_pass() -> None:
     assert source is not None
     copy = msgspec.structs.replace(source.record, group_owner=source.record_key)
     for key in map(bucket.entry.object_key, "ab"):
-        reference = Put(keys.reference(copy.group, key), b"")
+        reference = Put(keys.group_reference_key(copy.group, key), b"")
         await bucket.memory.txn(Txn((), (Put(key, encode(copy)), reference)))
     assert (await bucket.run_pass()).expired == 3
-    assert not await bucket.keys_under(keys.REFERENCES)
+    assert not await bucket.keys_under(keys.BLOB_GROUP_REFERENCES)
 
 
 ALL_VERSIONS = rule(expire_days=2, expire_all_versions=True)

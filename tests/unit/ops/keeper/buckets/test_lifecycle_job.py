@@ -16,7 +16,7 @@ from ops.config.environment import LIFECYCLE_DAY_SECONDS
 from ops.keeper.buckets import lifecycle
 from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.repair.scheme_change import ObjectReencoder
-from ops.keeper.target_workers import PAUSE_SECONDS
+from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import KeyValue, Put, Range, RangeResult, Txn, TxnResult
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
@@ -159,7 +159,7 @@ async def test_lone_delete_marker_is_kept_until_it_is_replicated() -> None:
     await _run_pass(job)
     assert job.progress.markers == 0
     harness.far.is_down = False
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert harness.far.methods_and_keys() == [("PUT", "a"), ("DELETE", "a")]
     await _run_pass(job)
     assert job.progress.markers == 1
@@ -192,7 +192,7 @@ async def test_repeatedly_interrupted_pass_reaches_the_last_buckets(
     bucket.
     """
     monkeypatch.setattr(lifecycle, "PAGE_RECORDS", 2)
-    monkeypatch.setattr(lifecycle, "CHECKPOINT_SECONDS", 0.0)
+    monkeypatch.setattr(lifecycle, "CHECKPOINT_INTERVAL_SECONDS", 0.0)
     rule = LifecycleRule(id="r", enabled=True, noncurrent_days=1, noncurrent_kept=1)
     rules = pack_lifecycle((rule,))
 

@@ -179,7 +179,7 @@ async def test_group_that_is_queued_again_during_a_step_gets_a_new_grace_period(
     """Its last copy was deleted just now, and a reader may be about to open the shards."""
     cluster = Cluster()
     again, used, *_ = await cluster.add_garbage(10)
-    await cluster.memory.txn(Txn((), (Put(keys.reference(used.blob, b"o/copy"), b""),)))
+    await cluster.memory.txn(Txn((), (Put(keys.group_reference_key(used.blob, b"o/copy"), b""),)))
     await cluster.run_for(0)
     read = cluster.faulty.range
 

@@ -8,11 +8,15 @@ from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.limit_records import GarbageCountRecord
 from gateway.metadata.records import decode, encode
-from ops.keeper.gc.garbage_counts import COUNT_SECONDS, PUBLISH_DIVISOR, GarbageCounts
+from ops.keeper.gc.garbage_counts import (
+    COUNT_INTERVAL_SECONDS,
+    PUBLISH_THRESHOLD_DIVISOR,
+    GarbageCounts,
+)
 from placement.metastore.interface import DeleteRange, Metastore, Put, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import HeldMetastore, Rig
 
-SLOWED = 10 * PUBLISH_DIVISOR
+SLOWED = 10 * PUBLISH_THRESHOLD_DIVISOR
 
 
 @pytest.fixture(autouse=True)
@@ -38,11 +42,11 @@ class CountsHarness:
             await self.rig.memory.txn(Txn((), (Put(key, b""),)))
 
     async def publish(self, keeper: GarbageCounts, collected: int = 0) -> None:
-        self.rig.clock.seconds += COUNT_SECONDS
+        self.rig.clock.seconds += COUNT_INTERVAL_SECONDS
         await keeper.update(collected)
 
     async def published_record(self) -> GarbageCountRecord | None:
-        (found,) = await self.rig.memory.get_many([keys.GARBAGE_WAITING])
+        (found,) = await self.rig.memory.get_many([keys.GARBAGE_COUNT])
         return None if found is None else decode(GarbageCountRecord, found.value)
 
     async def published_entries(self) -> int:
@@ -95,9 +99,9 @@ async def test_reelected_leader_continues_from_the_counts_of_its_predecessor() -
     await harness.rig.memory.txn(Txn((), (gone,)))
     await harness.publish(second)
     before = await harness.published_record()
-    await harness.queue(SLOWED // PUBLISH_DIVISOR)
+    await harness.queue(SLOWED // PUBLISH_THRESHOLD_DIVISOR)
     # collected as fast as it is queued
-    await harness.publish(first, collected=SLOWED // PUBLISH_DIVISOR)
+    await harness.publish(first, collected=SLOWED // PUBLISH_THRESHOLD_DIVISOR)
     assert await harness.published_record() != before
 
 
@@ -119,7 +123,7 @@ async def test_counts_that_lost_a_race_are_published_next_time() -> None:
 async def test_counts_from_another_history_or_a_later_release_are_replaced() -> None:
     harness = CountsHarness()
     for value in (encode(GarbageCountRecord(entries=3, revision=1 << 40)), b"\xff"):
-        await harness.rig.memory.txn(Txn((), (Put(keys.GARBAGE_WAITING, value),)))
+        await harness.rig.memory.txn(Txn((), (Put(keys.GARBAGE_COUNT, value),)))
         await harness.queue(20)
         await harness.publish(harness.keeper())
         assert await harness.published_entries() == 20

@@ -114,7 +114,7 @@ class Case:
         if not parts.entries:
             return None
         token = part_list_digest([ListedPart(p.number, "") for p in parts.entries])
-        frozen = await upload_commits.freeze(
+        frozen = await upload_commits.begin_completion(
             self.rig.metadata, self.bucket, upload, parts, token=token, now_ms=7
         )
         if frozen is None:
@@ -210,7 +210,7 @@ async def test_parts_of_an_object_are_in_use_but_uncommitted_parts_are_not() -> 
     await case.rig.memory.txn(Txn((), (DeleteRange(case.bucket.object_key(KEY)),)))
     assert not await case.in_use(used)
     lost_later = case.part(2)
-    reference = keys.reference(case.upload_id, b"o/copy")
+    reference = keys.group_reference_key(case.upload_id, b"o/copy")
     copy = (Put(reference, b""), Put(b"o/copy", encode(record)))
     await case.rig.memory.txn(Txn((), copy))
     assert await case.in_use(used)
@@ -226,7 +226,7 @@ async def test_blob_is_not_claimed_if_its_copy_moves_during_the_reference_check(
     record = await case.complete()
     assert record is not None
     memory = case.rig.memory
-    later = keys.reference(case.upload_id, b"o/later")
+    later = keys.group_reference_key(case.upload_id, b"o/later")
     await memory.txn(
         Txn(
             (),
@@ -241,7 +241,7 @@ async def test_blob_is_not_claimed_if_its_copy_moves_during_the_reference_check(
 
     async def get_many_late(wanted: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
         if b"o/later" in wanted:  # the copy moves to a key that was already checked
-            earlier = keys.reference(case.upload_id, b"o/earlier")
+            earlier = keys.group_reference_key(case.upload_id, b"o/earlier")
             moved = (DeleteRange(b"o/later"), DeleteRange(later), Put(earlier, b""))
             await memory.txn(Txn((), (*moved, Put(b"o/earlier", encode(record)))))
         return await get_many(wanted)
@@ -257,7 +257,7 @@ async def test_delayed_first_commit_of_a_part_does_not_replace_the_same_part() -
     arrives.
     """
     case = await Case.begin()
-    mark = Put(keys.damage(Partition(1), Slot(1)), b"")
+    mark = Put(keys.damage_mark_key(Partition(1), Slot(1)), b"")
     await case.rig.memory.txn(Txn((), (mark,)))
     part, upload, apply = case.part(), await case.upload(), case.rig.faulty.txn
     assert upload is not None
@@ -337,7 +337,7 @@ async def test_unused_parts_are_queued_in_entries_of_bounded_size() -> None:
     upload = await case.upload()
     assert upload is not None
     entries = tuple(PartEntry(n, case.part(n)) for n in range(1, 10_001))
-    frozen = await upload_commits.freeze(
+    frozen = await upload_commits.begin_completion(
         case.rig.metadata,
         case.bucket,
         upload,
@@ -404,7 +404,7 @@ async def test_cleanup_deletes_old_results_and_reopens_interrupted_completions()
     upload = await case.upload()
     assert upload is not None
     parts = await uploads.read_parts(case.rig.memory, case.upload_id)
-    await upload_commits.freeze(
+    await upload_commits.begin_completion(
         case.rig.metadata, case.bucket, upload, parts, token=b"t", now_ms=1000
     )
     tidy = uploads.clean_up_stale_uploads
@@ -452,7 +452,7 @@ async def test_completion_commits_nothing_after_its_upload_was_reopened() -> Non
     upload = await case.upload()
     assert upload is not None
     parts = await uploads.read_parts(case.rig.memory, case.upload_id)
-    frozen = await upload_commits.freeze(
+    frozen = await upload_commits.begin_completion(
         case.rig.metadata, case.bucket, upload, parts, token=b"t", now_ms=1
     )
     assert frozen is not None

@@ -102,7 +102,7 @@ async def test_a_scan_reads_one_envelope_per_blob_also_of_renamed_objects():
         (kv,) = await cluster.metastore.get_many([key])
         assert kv is not None
         record = msgspec.structs.replace(decode(ObjectRecord, kv.value), group_owner=key)
-        reference = Put(keys.reference(record.group, renamed), b"")
+        reference = Put(keys.group_reference_key(record.group, renamed), b"")
         await cluster.metastore.txn(
             Txn((), (DeleteRange(key), Put(renamed, encode(record)), reference))
         )
@@ -113,8 +113,8 @@ async def test_a_scan_reads_one_envelope_per_blob_also_of_renamed_objects():
 
 async def test_a_failed_write_is_quarantined_and_deleted_without_a_full_scan(monkeypatch):
     cluster, sweep = await create_scanned_store()
-    monkeypatch.setitem(sweep_plan.SCAN_SECONDS, sweep_plan.Urgency.ROUTINE, 0.0)
-    monkeypatch.setattr("ops.keeper.gc.sweep_listing.ARRIVALS_PER_DRIVE_MAX", 2)
+    monkeypatch.setitem(sweep_plan.SCAN_SECONDS_PER_PASS, sweep_plan.Urgency.ROUTINE, 0.0)
+    monkeypatch.setattr("ops.keeper.gc.sweep_listing.NEW_SHARDS_PER_DRIVE_MAX", 2)
     *_, failed = await cluster.store_now(5)
     await lose_records(cluster, failed)
     await cluster.run_pass(sweep)
@@ -175,7 +175,7 @@ async def test_a_halt_lasts_and_stops_the_clock_until_a_scan_is_complete(monkeyp
     restore = await lose_records(cluster, *range(OBJECTS))
     await cluster.finish_scan(sweep)
     await cluster.metastore.txn(restore)
-    monkeypatch.setitem(sweep_plan.SCAN_SECONDS, sweep_plan.Urgency.NOW, 100.0)
+    monkeypatch.setitem(sweep_plan.SCAN_SECONDS_PER_PASS, sweep_plan.Urgency.NOW, 100.0)
     for _ in range(2):
         cluster.clock.seconds += 100 * 3600
         await cluster.run_pass(sweep)
@@ -245,7 +245,7 @@ async def test_a_full_drive_gets_the_space_of_old_orphans_soon():
 
 async def test_successive_scans_find_the_wrong_envelope_of_any_shard(monkeypatch):
     cluster, sweep = await create_scanned_store()
-    monkeypatch.setitem(sweep_plan.SCAN_SECONDS, sweep_plan.Urgency.ROUTINE, 1e6)
+    monkeypatch.setitem(sweep_plan.SCAN_SECONDS_PER_PASS, sweep_plan.Urgency.ROUTINE, 1e6)
     before = [envelopes(cluster, ref) for ref in cluster.refs[:6]]
     for index, ref in enumerate(cluster.refs[:6]):
         garble(cluster, ref, index)

@@ -52,8 +52,8 @@ async def test_only_the_two_newest_windows_are_open() -> None:
         await windows.advance()
         assert await harness.numbers() == expected
     assert not await harness.admits(before)
-    assert not await harness.admits(exists(keys.window(2)))
-    assert await harness.admits(exists(keys.window(3)))
+    assert not await harness.admits(exists(keys.write_window_key(2)))
+    assert await harness.admits(exists(keys.write_window_key(3)))
 
 
 async def test_new_keeper_restarts_the_wait_before_advancing_the_window() -> None:
@@ -74,27 +74,27 @@ async def test_new_keeper_restarts_the_wait_before_advancing_the_window() -> Non
 
 
 def test_commit_checks_that_its_window_is_open() -> None:
-    assert window_compare(()) == absent(keys.WINDOWED)
-    assert window_compare((3, 4)) == exists(keys.window(4))
-    assert is_open(exists(keys.window(3)), (3, 4))
-    assert not is_open(exists(keys.window(2)), (3, 4))
-    assert is_open(absent(keys.WINDOWED), ())
-    assert not is_open(absent(keys.WINDOWED), (1,))
-    preconditions = (exists(keys.MAP_CURRENT), exists(keys.window(7)))
-    assert find_window_compare(preconditions) == exists(keys.window(7))
+    assert window_compare(()) == absent(keys.WRITE_WINDOWS_STARTED)
+    assert window_compare((3, 4)) == exists(keys.write_window_key(4))
+    assert is_open(exists(keys.write_window_key(3)), (3, 4))
+    assert not is_open(exists(keys.write_window_key(2)), (3, 4))
+    assert is_open(absent(keys.WRITE_WINDOWS_STARTED), ())
+    assert not is_open(absent(keys.WRITE_WINDOWS_STARTED), (1,))
+    preconditions = (exists(keys.MAP_CURRENT), exists(keys.write_window_key(7)))
+    assert find_window_compare(preconditions) == exists(keys.write_window_key(7))
     assert find_window_compare(preconditions[:1]) is None
 
 
 async def test_garbage_entry_is_kept_until_windows_open_at_its_claim_are_closed() -> None:
     harness = CollectorHarness()
-    await harness.metastore.txn(Txn((), (Put(keys.window(4), b"\x01"),)))
+    await harness.metastore.txn(Txn((), (Put(keys.write_window_key(4), b"\x01"),)))
     await harness.metastore.txn(Txn((), (garbage_write(RECORD_KEY, make_record(), 1),)))
     await harness.work(0.0)
     await harness.work(GRACE_SECONDS)
     entry = await harness.entry()
     assert entry is not None
     assert entry.claimed
-    open_then = exists(keys.window(4))
+    open_then = exists(keys.write_window_key(4))
     while await harness.entry() is not None:
         assert (
             await harness.admits(open_then) or harness.clock.seconds < 100.0 + 2 * RETENTION_SECONDS
@@ -113,7 +113,7 @@ async def test_window_does_not_advance_without_garbage() -> None:
 async def test_referenced_blob_is_not_claimed_until_its_last_reference_requeues_it() -> None:
     harness = CollectorHarness()
     copy_key = keys.current_object_key(b"b" * 8, b"copy")  # type: ignore[arg-type]
-    reference = keys.reference(GROUP, copy_key)
+    reference = keys.group_reference_key(GROUP, copy_key)
     queued = garbage_write(RECORD_KEY, make_record(), 1)
     await harness.metastore.txn(Txn((), (queued, Put(reference, b""))))
     await harness.work(0.0)

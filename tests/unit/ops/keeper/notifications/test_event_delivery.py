@@ -17,7 +17,7 @@ from gateway.metadata.settings import destinations
 from ops.keeper.notifications import delivery as notifications
 from ops.keeper.notifications.brokers.interface import EventTarget
 from ops.keeper.notifications.delivery import AGE_SECONDS_MAX, EventDelivery
-from ops.keeper.target_workers import PAUSE_SECONDS
+from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS
 from placement.errors import OutcomeUnknown
 from placement.membership.records import CLUSTER, cluster_record
 from placement.membership.records import encode as encode_membership
@@ -98,13 +98,13 @@ async def test_offline_destination_catches_up_and_does_not_block_others() -> Non
     await harness.queue("one", "a")
     await harness.queue("two", "b")
     for _ in range(10):
-        await harness.later(PAUSE_SECONDS[1])
+        await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert harness.webhooks.taken == [("two", "b")]
     assert harness.duty.deliveries["one"].failed == 10
     harness.webhooks.down.clear()
     await harness.later(1)
     assert harness.webhooks.taken == [("two", "b")]  # no retry before the backoff ends
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert harness.webhooks.taken == [("two", "b"), ("one", "a")]
 
 
@@ -129,7 +129,7 @@ async def test_rejected_event_does_not_block_others_and_expires_after_a_day() ->
     assert [key for _, key in harness.webhooks.taken] == ["a", "c", "d", "e", "f"]
     assert len(await waiting(harness.rig)) == 1
     harness.rig.clock.wall_ms += AGE_SECONDS_MAX * 1000
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert not await waiting(harness.rig)
     assert harness.duty.deliveries["one"].dropped == 1
 
@@ -145,11 +145,11 @@ async def test_event_does_not_expire_before_its_first_attempt() -> None:
 
 async def test_event_does_not_expire_because_another_was_rejected() -> None:
     harness = await create_harness()
-    names = [f"{number:03}" for number in range(3 * notifications.ROUND_EVENTS)]
+    names = [f"{number:03}" for number in range(3 * notifications.EVENTS_PER_ROUND)]
     harness.webhooks.never |= {*names[: notifications.WEBHOOK_CONCURRENCY]}
     await harness.queue("one", *names, age_seconds=2 * AGE_SECONDS_MAX)
     await harness.later(0)
-    await harness.later(PAUSE_SECONDS[0])
+    await harness.later(BACKOFF_RANGE_SECONDS[0])
     assert [key for _, key in harness.webhooks.taken] == names[notifications.WEBHOOK_CONCURRENCY :]
     assert harness.duty.deliveries["one"].dropped == notifications.WEBHOOK_CONCURRENCY
 
@@ -158,29 +158,29 @@ async def test_rejected_event_is_not_retried_with_every_page() -> None:
     """A timeout on every page would limit delivery to about ten events per second."""
     harness = await create_harness()
     harness.webhooks.never.add("000")
-    names = [f"{number:03}" for number in range(3 * notifications.ROUND_EVENTS)]
+    names = [f"{number:03}" for number in range(3 * notifications.EVENTS_PER_ROUND)]
     await harness.queue("one", *names)
     await harness.later(0)
-    await harness.later(PAUSE_SECONDS[0])
+    await harness.later(BACKOFF_RANGE_SECONDS[0])
     assert [key for _, key in harness.webhooks.taken] == names[1:]
     harness.webhooks.never.clear()
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert not await waiting(harness.rig)
 
 
 async def test_many_rejected_events_do_not_block_others() -> None:
     """More events are rejected than fit in one send batch or one read page."""
     harness = await create_harness()
-    names = [f"{number:03}" for number in range(notifications.ROUND_EVENTS + 10)]
+    names = [f"{number:03}" for number in range(notifications.EVENTS_PER_ROUND + 10)]
     harness.webhooks.never.update(names)
     await harness.queue("one", *names, "then taken", "z")
     harness.webhooks.never.add("then taken")
     for _ in range(len(names)):
-        await harness.later(PAUSE_SECONDS[1])
+        await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert [key for _, key in harness.webhooks.taken] == ["z"]
     harness.webhooks.never.remove("then taken")
     for _ in range(len(names)):
-        await harness.later(PAUSE_SECONDS[1])
+        await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert [key for _, key in harness.webhooks.taken] == ["z", "then taken"]
     assert len(await waiting(harness.rig)) == len(names)
 
@@ -190,17 +190,17 @@ async def test_rejections_are_remembered_when_an_earlier_event_arrives() -> None
     others.
     """
     harness = await create_harness()
-    names = [f"{number:03}" for number in range(3 * notifications.ROUND_EVENTS)]
+    names = [f"{number:03}" for number in range(3 * notifications.EVENTS_PER_ROUND)]
     harness.webhooks.never.update(names)
     await harness.queue("one", *names)
     for _ in names[:: notifications.WEBHOOK_CONCURRENCY]:
-        await harness.later(PAUSE_SECONDS[1])
+        await harness.later(BACKOFF_RANGE_SECONDS[1])
     await harness.queue("one", "early", age_seconds=9)
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     harness.rig.clock.wall_ms += 1000
     await harness.queue("one", "late")
     for _ in range(2):
-        await harness.later(PAUSE_SECONDS[1])
+        await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert [key for _, key in harness.webhooks.taken] == ["early", "late"]
 
 
@@ -230,7 +230,7 @@ async def test_broker_receives_the_events_of_an_object_in_order() -> None:
         pass
     assert [len(orders) for orders in sent.values()] == [30, 0, 30]
     while refusals or await waiting(harness.rig):
-        harness.rig.clock.seconds += PAUSE_SECONDS[1]
+        harness.rig.clock.seconds += BACKOFF_RANGE_SECONDS[1]
         await job.work()
     assert all(len(orders) == 30 for orders in sent.values())
     assert all(orders == sorted(orders) for orders in sent.values())
@@ -262,14 +262,14 @@ async def test_oldest_events_are_dropped_when_the_queue_is_full(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The limit holds however many events arrive during a backoff."""
-    monkeypatch.setattr(notifications, "WAITING_MAX", 5)
-    monkeypatch.setattr(notifications, "_DROPPED_AT_ONCE", 2)
+    monkeypatch.setattr(notifications, "QUEUED_EVENTS_MAX", 5)
+    monkeypatch.setattr(notifications, "_DROP_BATCH_EVENTS", 2)
     harness = await create_harness()
     harness.webhooks.down.add("http://one")
     await harness.queue("one", *"abcdefgh")
     await harness.later(0)
     harness.webhooks.down.clear()
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert sorted(key for _, key in harness.webhooks.taken) == list("defgh")
     assert harness.duty.deliveries["one"].dropped == 3
 
@@ -282,7 +282,7 @@ async def test_damaged_destination_record_does_not_block_others() -> None:
     await harness.later(0)
     assert harness.webhooks.taken == [("two", "b")]
     await harness.rig.metadata.destinations.create("one", "http://one", replace=True)
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert harness.webhooks.taken == [("two", "b"), ("one", "a")]
 
 
@@ -300,7 +300,7 @@ async def test_a_deleted_destinations_long_queue_is_dropped_in_steps(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """PostgreSQL rejects a transaction that deletes more than 100,000 keys."""
-    monkeypatch.setattr(notifications, "_DROPPED_AT_ONCE", 2)
+    monkeypatch.setattr(notifications, "_DROP_BATCH_EVENTS", 2)
     harness = await create_harness()
     await harness.queue("gone", *"abcde")
     before = await harness.rig.memory.range(Range(CLUSTER))

@@ -100,7 +100,7 @@ async def test_record_that_was_overwritten_while_damaged_is_repaired_under_its_l
     assert damaged is not None
     noncurrent = keys.version(key, 5)
     listed = record_or_placeholder(noncurrent, damaged.value)
-    reference = Put(keys.reference(original.group, noncurrent), b"")
+    reference = Put(keys.group_reference_key(original.group, noncurrent), b"")
     moved = (DeleteRange(key), Put(noncurrent, damaged.value), reference)
     await cluster.metastore.txn(Txn((), moved))
     await cluster.repair.work()

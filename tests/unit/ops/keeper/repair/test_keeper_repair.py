@@ -144,10 +144,10 @@ async def test_shards_of_an_awaited_drive_are_not_rebuilt_elsewhere() -> None:
     assert cluster.repair.totals().rebuilt == 0
     assert cluster.repair.progress.tolerance == 1
     assert cluster.repair.progress.pending_shard_count(cluster.live) > 0
-    mark = keys.damage(Partition(3), Slot(2))
+    mark = keys.damage_mark_key(Partition(3), Slot(2))
     await cluster.metastore.txn(Txn((), (Put(mark, b""),)))
     assert not await cluster.repair.scan.has_damage_marks()  # the mark belongs to the awaited drive
-    other = keys.damage(Partition(3), Slot(1))
+    other = keys.damage_mark_key(Partition(3), Slot(1))
     await cluster.metastore.txn(Txn((), (Put(other, b""),)))
     assert await cluster.repair.scan.has_damage_marks()
     await cluster.repair.work()
@@ -177,7 +177,7 @@ async def test_drive_that_was_briefly_offline_during_a_scan_is_scanned_again(
         return tuple(tuple(info for info in infos if info.drive != away) for infos in found)
 
     async def with_it_again(wanted: Range) -> RangeResult:
-        if wanted.key.startswith(keys.REFERENCES):  # after the objects were scanned
+        if wanted.key.startswith(keys.BLOB_GROUP_REFERENCES):  # after the objects were scanned
             cluster.live, cluster.waits, cluster.lost = (
                 frozenset(DRIVES),
                 frozenset(),
@@ -472,7 +472,7 @@ async def test_damaged_shard_is_rebuilt_if_only_a_copy_uses_its_queued_blob() ->
     queued = GarbageRecord(commit_id=b"", queued_ms=0, group=ref.blob, owner_key=owner)
     operations = (
         Put(copied, encode(record)),
-        Put(keys.reference(ref.blob, copied), b""),
+        Put(keys.group_reference_key(ref.blob, copied), b""),
         DeleteRange(owner),
         Put(keys.garbage(ref.blob), encode(queued)),
     )

@@ -118,8 +118,8 @@ async def test_new_leader_resumes_the_scan_unless_the_nodes_restarted(
 ) -> None:
     monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
     monkeypatch.setattr(inventory, "BLOBS_PER_NODE", 1)
-    monkeypatch.setattr(scan_job, "STEP_SECONDS", 0.0)
-    monkeypatch.setattr(scan_job, "SAVE_SECONDS", 0.0)
+    monkeypatch.setattr(scan_job, "STEP_TIME_LIMIT_SECONDS", 0.0)
+    monkeypatch.setattr(scan_job, "SAVE_INTERVAL_SECONDS", 0.0)
     cluster = await create_filled_cluster()
     for drive in cluster.node.drives.values():  # the first object of the scan is lost
         drive.shards = {s: v for s, v in drive.shards.items() if s.blob != cluster.refs[0].blob}
@@ -144,7 +144,7 @@ async def test_new_leader_resumes_the_scan_unless_the_nodes_restarted(
 
 async def test_former_leader_does_not_save_its_scan(monkeypatch: pytest.MonkeyPatch) -> None:
     """A later leader would resume it, and trust findings from before another leader's term."""
-    monkeypatch.setattr(scan_job, "SAVE_SECONDS", 0.0)
+    monkeypatch.setattr(scan_job, "SAVE_INTERVAL_SECONDS", 0.0)
     cluster = await create_filled_cluster(objects=1)
     lost = RepairCoordination(scan_leadership=lambda: (exists(b"m/lead/repair"),))
     with pytest.raises(MetastoreUnavailable, match="another keeper"):
@@ -173,8 +173,8 @@ async def test_scan_is_repeated_if_a_node_restarted_during_it(
 ) -> None:
     monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
     monkeypatch.setattr(inventory, "BLOBS_PER_NODE", 1)
-    monkeypatch.setattr(scan_job, "STEP_SECONDS", 0.0)
-    monkeypatch.setattr(scan_job, "SAVE_SECONDS", 0.0)
+    monkeypatch.setattr(scan_job, "STEP_TIME_LIMIT_SECONDS", 0.0)
+    monkeypatch.setattr(scan_job, "SAVE_INTERVAL_SECONDS", 0.0)
     cluster = await create_filled_cluster()
     runs = {"local": b"1"}
     keeper = cluster.new_keeper(roles=RepairCoordination(node_runs=lambda: NodeRuns(dict(runs))))

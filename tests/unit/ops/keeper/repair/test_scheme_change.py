@@ -123,7 +123,7 @@ async def assert_no_leaks(service: Service) -> None:
             queued |= {entry.manifest.blob, *(part.data.blob for part in table)}
     assert service.blobs() <= used | queued
     assert used <= service.blobs()
-    assert await service.under(keys.REFERENCES) == []
+    assert await service.under(keys.BLOB_GROUP_REFERENCES) == []
 
 
 async def test_transition_changes_nothing_else_about_an_object(service: Service) -> None:
@@ -210,7 +210,7 @@ async def test_a_multipart_object_moves_with_its_manifest(
     await run_full_pass(lifecycle_job(service), service)
     await assert_moved(service, before)
     assert await service.body() == b"".join(bytes([n]) * 20_000 for n in (1, 2, 3))
-    assert await service.under(keys.REFERENCES) == []
+    assert await service.under(keys.BLOB_GROUP_REFERENCES) == []
 
 
 class CopyHook:
@@ -271,7 +271,7 @@ async def test_keeper_that_stops_during_a_transition_leaves_the_object_unchanged
     claimable: list[bool] = []
 
     async def end() -> None:
-        whole = Range(keys.REFERENCES, prefix_end(keys.REFERENCES))
+        whole = Range(keys.BLOB_GROUP_REFERENCES, prefix_end(keys.BLOB_GROUP_REFERENCES))
         (reference,) = [kv.key for kv in (await service.rig.memory.range(whole)).kvs]
         group, owner = reference[2:18], reference[19:]
         claimable.append(await claim(service.rig.memory, group, owner, now_ms=0) is not None)
@@ -412,7 +412,7 @@ async def test_many_parts_move_while_a_drive_is_offline(service: Service) -> Non
     await prepare_degraded_transition(service)
     job = lifecycle_job(service, live_drives=4)
     await run_full_pass(job, service)
-    marks = await service.under(keys.DAMAGE)
+    marks = await service.under(keys.DAMAGE_MARKS)
     assert len(marks) > OPERATIONS_MAX
     assert job.progress.transitioned == 1
     after = await service.record()
@@ -422,13 +422,13 @@ async def test_many_parts_move_while_a_drive_is_offline(service: Service) -> Non
     await assert_no_leaks(service)
 
 
-@pytest.mark.parametrize("most", [scheme_change.MARKS_COMPARED_MAX, 1])
+@pytest.mark.parametrize("most", [scheme_change.DAMAGE_MARK_COMPARES_MAX, 1])
 @pytest.mark.parametrize("which", range(3))
 async def test_transition_is_skipped_if_damage_marks_are_removed_during_the_copy(
     service: Service, monkeypatch: pytest.MonkeyPatch, which: int, most: int
 ) -> None:
     """Removing the last mark of either drive starts a shard scan that would miss the new copy."""
-    monkeypatch.setattr(scheme_change, "MARKS_COMPARED_MAX", most)
+    monkeypatch.setattr(scheme_change, "DAMAGE_MARK_COMPARES_MAX", most)
     upload = await service.create()
     parts = [(n, await service.part(upload, n, bytes([n]) * 4200)) for n in range(1, 31)]
     await service.complete(upload, parts)
@@ -436,7 +436,7 @@ async def test_transition_is_skipped_if_damage_marks_are_removed_during_the_copy
 
     async def forgotten() -> None:
         slot = Slot(which).to_bytes(2, "big")
-        whole = Range(keys.DAMAGE, prefix_end(keys.DAMAGE))
+        whole = Range(keys.DAMAGE_MARKS, prefix_end(keys.DAMAGE_MARKS))
         found = await service.rig.memory.range(whole)
         gone = [DeleteRange(kv.key) for kv in found.kvs if which == 2 or kv.key[-2:] == slot]
         assert gone

@@ -1,6 +1,6 @@
 """A deposed repair leader cannot commit, whether or not the records share a store with etcd."""
 
-from ops.keeper.repair.term_fence import KEY, TermFence
+from ops.keeper.repair.term_fence import LEADER_TERM_KEY, TermFence
 from placement.membership.leadership import Leadership
 from placement.metastore.interface import DeleteRange, Metastore, Txn
 from placement.runtime.clock import SystemClock
@@ -18,7 +18,7 @@ class Keeper:
         return self.leadership.term("repair")
 
     async def can_commit(self) -> bool:
-        conditions = self.fence.conditions(shares_store=self._shares_store)
+        conditions = self.fence.conditions(uses_single_metastore=self._shares_store)
         return (await self._records.txn(Txn(conditions))).succeeded
 
 
@@ -61,5 +61,5 @@ async def test_leader_in_a_new_etcd_begins_a_term_with_a_lower_number() -> None:
     assert low < high
     assert await two.fence.begin(low)
     assert await two.fence.is_intact()
-    await records.txn(Txn((), (DeleteRange(KEY),)))
+    await records.txn(Txn((), (DeleteRange(LEADER_TERM_KEY),)))
     assert not await two.fence.is_intact()

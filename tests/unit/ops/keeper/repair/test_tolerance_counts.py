@@ -16,9 +16,9 @@ from ops.keeper.job_status import JobStatuses, RedundancyCount, RepairStatus
 from ops.keeper.repair.shard_scan import LocatedBlob, ShardLocation
 from ops.keeper.repair.tolerance_counts import (
     DRIVE_SETS_MAX,
+    EMPTY_TOTAL,
     LOST,
-    NOTHING,
-    RECOUNT_SECONDS,
+    RECOUNT_INTERVAL_SECONDS,
     BlobTotal,
     RedundancyCounter,
 )
@@ -49,7 +49,7 @@ def _located_blobs(draw: st.DrawFn) -> LocatedBlob:
 
 def reference_totals(blobs: list[LocatedBlob], live: frozenset[DriveId]) -> dict[int, BlobTotal]:
     """Compute the reference totals by evaluating each blob with only the `live` drives."""
-    totals = dict.fromkeys(range(LOST, max((b.ref.m for b in blobs), default=0) + 1), NOTHING)
+    totals = dict.fromkeys(range(LOST, max((b.ref.m for b in blobs), default=0) + 1), EMPTY_TOTAL)
     for blob in blobs:
         left = {i: [h for h in held if h.drive in live] for i, held in blob.shards.items()}
         tolerance = max(LocatedBlob(blob.ref, left).tolerance, LOST)
@@ -158,7 +158,7 @@ async def test_new_writes_are_counted_between_scans_unless_a_drive_is_offline() 
     await cluster.store(100, 4, 4096)
     await counter.work()
     assert reported_totals(cluster)["2"][0] == 40  # too early
-    cluster.clock.seconds += RECOUNT_SECONDS
+    cluster.clock.seconds += RECOUNT_INTERVAL_SECONDS
     cluster.waits = frozenset({DRIVES[5]})
     await counter.work()
     assert reported_totals(cluster)["2"][0] == 40
@@ -186,7 +186,7 @@ def test_gauges_show_counts_and_map_but_nothing_before_the_first_count() -> None
     async def scenario() -> RedundancyCount | None:
         cluster = Cluster()
         cluster.clock.seconds = 100.0
-        cluster.repair.scan.redundancy.take(counting, began=40.0)
+        cluster.repair.scan.redundancy.store_scan_result(counting, began=40.0)
         return cluster.repair.scan.redundancy.status(frozenset(DRIVES[1:]))
 
     stored = asyncio.run(scenario())

@@ -61,7 +61,7 @@ async def test_shards_of_a_failed_drive_are_rebuilt_in_an_idle_store(during_scan
     read = cluster.metastore.range
 
     async def and_it_fails(wanted: Range) -> RangeResult:
-        if during_scan and wanted.key.startswith(keys.REFERENCES):
+        if during_scan and wanted.key.startswith(keys.BLOB_GROUP_REFERENCES):
             cluster.wipe(DRIVES[0])
         return await read(wanted)
 
@@ -82,7 +82,7 @@ async def test_writes_that_skip_a_full_drive_do_not_trigger_repeated_scans() -> 
     cluster = await create_filled_cluster()
 
     async def write_without(slot: int) -> None:
-        mark = keys.damage(Partition(3), Slot(slot))
+        mark = keys.damage_mark_key(Partition(3), Slot(slot))
         await cluster.metastore.txn(Txn((), (Put(mark, b""),)))
 
     await cluster.repair.work()

@@ -212,7 +212,7 @@ async def test_delete_marker_is_not_reencoded(service: Service) -> None:
     await service.context.metadata.change_bucket("bucket", OWNER, versioned)
     await service.call("DeleteObject", "DELETE", "key")
     entry = await service.context.metadata.bucket("bucket", OWNER)
-    marker_key = keys.marker(entry.object_key("key"))
+    marker_key = keys.delete_marker_key(entry.object_key("key"))
     await service.rig.memory.txn(Txn((), (Put(keys.reencode_marker_key(marker_key), b""),)))
     (before,) = await service.under(marker_key)
     assert not await restoration_job(service).work()
@@ -228,7 +228,7 @@ async def test_copy_of_a_reduced_width_object_is_restored_too(service: Service) 
     assert not await job.work()
     assert [await width_of(service, key) for key in ("key", "copy")] == [4, 4]
     assert await service.under(keys.REDUCED_WIDTH) == []
-    assert await service.under(keys.REFERENCES) == []
+    assert await service.under(keys.BLOB_GROUP_REFERENCES) == []
     assert await service.body("copy") == BODY
 
 

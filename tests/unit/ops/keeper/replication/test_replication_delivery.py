@@ -17,10 +17,10 @@ from gateway.metadata.buckets.replication import ReplicationTask
 from gateway.metadata.objects.event_queue import EventRecord
 from gateway.metadata.records import BucketRecord, EncryptionEnvelope, decode, encode
 from gateway.objects.errors import BlobDamaged
-from gateway.operations.objects.lock_headers import MODE, UNTIL
+from gateway.operations.objects.lock_headers import LOCK_MODE_HEADER, RETAIN_UNTIL_HEADER
 from ops.keeper.replication import replicator as replication
 from ops.keeper.replication.replicator import REJECTED_RETRY_SECONDS
-from ops.keeper.target_workers import PAUSE_SECONDS
+from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS
 from placement.metastore.interface import Put, Range, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.replicated_bucket import RULE, ReplicatedBucket
@@ -48,13 +48,13 @@ async def test_offline_destination_catches_up_later() -> None:
     harness.far.is_down = True
     await harness.put("a")
     for _ in range(5):
-        await harness.later(PAUSE_SECONDS[1])
+        await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert await harness.status("a") == "PENDING"
     assert harness.progress().failed == 5
     harness.far.is_down = False
     await harness.later(1)
     assert harness.far.taken == []  # no retry before the backoff ends
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert harness.far.methods_and_keys() == [("PUT", "a")]
     assert await harness.status("a") == "COMPLETED"
 
@@ -139,7 +139,7 @@ async def test_change_before_a_transfer_is_sent_afterward() -> None:
         await harness.tag(name)
     await harness.later()
     harness.far.is_down = False
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     for name in names:
         assert [method for method, key in harness.far.methods_and_keys() if key == name] == [
             "PUT",
@@ -175,7 +175,7 @@ async def test_bucket_without_rules_disappears_from_the_status() -> None:
     await harness.later()
     assert harness.duty.waiting == 1
     await harness.configure(None)
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert harness.duty.counts == {}
 
 
@@ -239,7 +239,7 @@ async def test_a_bucket_may_be_deleted_while_it_is_replicated() -> None:
 
     harness.far.before = delete
     await harness.later(1)
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert await harness.waiting() == 0
 
 
@@ -251,12 +251,12 @@ async def test_recreated_bucket_appears_in_the_status() -> None:
     left = (await harness.rig.memory.range(Range(b"j/", b"j0"))).kvs
     await harness.rig.metadata.versions.delete_version(entry, "a", old.version_id)
     await harness.rig.metadata.delete_bucket("bucket", OWNER)
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert harness.duty.counts == {}
     await harness.rig.metadata.create_bucket("bucket", OWNER, "us-east-1")
     await harness.configure(RULE)
     await harness.put("b")
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     await harness.rig.memory.txn(Txn((), tuple(Put(kv.key, kv.value) for kv in left)))
     await harness.later()
     assert harness.progress().waiting == 1
@@ -269,26 +269,26 @@ async def test_unreadable_or_temporarily_rejected_version_does_not_block_others(
     for name in names:
         await harness.put(name)
     for _ in range(4):
-        await harness.later(PAUSE_SECONDS[1])
+        await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert sorted(key for _, key in harness.far.methods_and_keys()) == names[:30]
     assert await harness.waiting() == 10
     harness.far.failing.clear()
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert await harness.waiting() == 0
 
 
 async def test_many_stuck_versions_do_not_block_others() -> None:
     harness = await ReplicatedBucket().ready()
-    names = [f"{number:03}" for number in range(3 * replication.ROUND_VERSIONS)]
-    stuck, others = names[: -replication.ROUND_VERSIONS], names[-replication.ROUND_VERSIONS :]
+    names = [f"{number:03}" for number in range(3 * replication.TASKS_PER_ROUND)]
+    stuck, others = names[: -replication.TASKS_PER_ROUND], names[-replication.TASKS_PER_ROUND :]
     harness.far.failing = set(stuck)
     for name in names:
         await harness.put(name)
     for _ in stuck:
-        await harness.later(PAUSE_SECONDS[1])
+        await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert sorted(key for _, key in harness.far.methods_and_keys()) == others
     harness.far.failing.clear()
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert await harness.waiting() == 0
 
 
@@ -373,7 +373,7 @@ async def test_replica_from_a_lost_response_receives_later_changes() -> None:
     await harness.tag("a")
     harness.far.is_down = False
     harness.far.refused.add("a")
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert await harness.status("a") == "FAILED"
     harness.far.refused.clear()
     harness.far.known.add("a")
@@ -413,13 +413,13 @@ async def test_damaged_version_fails_unless_it_was_rewritten_or_deleted() -> Non
     assert await harness.waiting() == 0
     await harness.put("b")
     harness.far.before = failing(lambda: harness.tag("b"))
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert await harness.status("b") == "PENDING"
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert await harness.status("b") == "COMPLETED"
     await harness.put("c")
     harness.far.before = failing(lambda: asyncio.sleep(0))
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert await harness.status("c") == "FAILED"
 
 
@@ -440,7 +440,7 @@ async def test_only_versions_that_match_a_rule_are_queued() -> None:
 async def test_versions_beyond_the_queue_limit_are_deferred_and_found_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(replication, "WAITING_MAX", 150)
+    monkeypatch.setattr(replication, "QUEUED_VERSIONS_MAX", 150)
     harness = await ReplicatedBucket().ready()
     harness.far.is_down = True
     names = [f"{number:03}" for number in range(220)]
@@ -449,7 +449,7 @@ async def test_versions_beyond_the_queue_limit_are_deferred_and_found_again(
     await harness.later()
     assert await harness.waiting() < 220
     harness.far.is_down = False
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert sorted({key for _, key in harness.far.methods_and_keys()}) == names
     assert {await harness.status(name) for name in names} == {"COMPLETED"}
 
@@ -476,7 +476,10 @@ async def test_retention_set_by_the_destination_bucket_is_kept(has_lock: bool) -
         return msgspec.structs.replace(record, object_lock=has_lock)
 
     harness = await ReplicatedBucket().ready()
-    harness.far.kept = {MODE: "GOVERNANCE", UNTIL: "2099-01-01T00:00:00.000Z"}
+    harness.far.kept = {
+        LOCK_MODE_HEADER: "GOVERNANCE",
+        RETAIN_UNTIL_HEADER: "2099-01-01T00:00:00.000Z",
+    }
     await harness.configure(None)
     await harness.put("a")
     await harness.rig.metadata.change_bucket("bucket", OWNER, change)
@@ -501,7 +504,7 @@ async def test_version_encrypted_with_kms_while_queued_is_not_sent() -> None:
     changed = msgspec.structs.replace(current.record, encryption=encode(envelope))
     assert await harness.rig.metadata.versions.update(entry, current, changed)
     harness.far.is_down = False
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert (harness.far.taken, await harness.waiting(), await harness.status("a")) == (
         [],
         0,

@@ -9,7 +9,7 @@ from gateway.metadata.buckets.replication import BackfillRecord
 from gateway.metadata.records import ObjectRecord, decode, encode
 from ops.keeper.replication.queues import pending_queues
 from ops.keeper.replication.replicator import REJECTED_RETRY_SECONDS
-from ops.keeper.target_workers import PAUSE_SECONDS
+from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.replicated_bucket import RULE, ReplicatedBucket
@@ -29,7 +29,7 @@ async def test_offline_destination_does_not_block_others() -> None:
     assert await harness.status("a") == "PENDING"
     assert (harness.progress().waiting, harness.progress(OTHER).waiting) == (0, 3)
     harness.other.is_down = False
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert [version for _, _, version in harness.other.taken] == in_order
     assert len(harness.far.taken) == 3
     assert await harness.status("a") == "COMPLETED"
@@ -61,7 +61,7 @@ async def test_changes_reach_each_destination_in_order() -> None:
     assert await harness.status("a") == "PENDING"
     await harness.later()
     harness.other.is_down = False
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     expected = [("PUT", "a"), ("PUT?tagging?versionId", "a")]
     assert harness.far.methods_and_keys() == harness.other.methods_and_keys() == expected
     assert await harness.status("a") == "COMPLETED"
@@ -232,7 +232,7 @@ async def test_legacy_backfill_resumes_at_its_position() -> None:
     await harness.configure(msgspec.structs.replace(RULE, existing=True))
     entry = await harness.rig.metadata.bucket("bucket", OWNER)
     begun = BackfillRecord(bucket="bucket", family=3, after=entry.object_key("a"))
-    key = keys.backfill(keys.replication_tasks_prefix(entry.bucket_id))
+    key = keys.backfill_progress_key(keys.replication_tasks_prefix(entry.bucket_id))
     await harness.rig.memory.txn(Txn((), (Put(key, encode(begun)),)))
     await harness.later()
     assert [key for method, key in sorted(harness.far.methods_and_keys()) if method == "PUT"] == [

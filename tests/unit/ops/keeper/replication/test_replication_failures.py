@@ -11,7 +11,7 @@ from gateway.domain.versions import format_version_id
 from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
 from gateway.metadata import keys
 from ops.keeper.replication import replicator as replication
-from ops.keeper.target_workers import PAUSE_SECONDS
+from ops.keeper.target_workers import BACKOFF_RANGE_SECONDS
 from placement.metastore.interface import Put, Range, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.replicated_bucket import RULE, ReplicatedBucket
@@ -49,7 +49,7 @@ async def test_backfill_restarts_if_its_position_is_unreadable() -> None:
     await harness.configure(msgspec.structs.replace(RULE, existing=True))
     entry = await harness.rig.metadata.bucket("bucket", OWNER)
     queue = keys.replication_queue_prefix(entry.bucket_id, destination_id(RULE.destination))
-    await harness.rig.memory.txn(Txn((), (Put(keys.backfill(queue), DAMAGED),)))
+    await harness.rig.memory.txn(Txn((), (Put(keys.backfill_progress_key(queue), DAMAGED),)))
     await harness.later()
     assert harness.far.methods_and_keys() == [("PUT", "a")]
 
@@ -82,7 +82,7 @@ async def test_stuck_version_does_not_block_the_backfill() -> None:
     await harness.put("stuck")
     await harness.start_backfill()
     for _ in range(3):
-        await harness.later(PAUSE_SECONDS[1])
+        await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert harness.far.methods_and_keys() == [("PUT", "old")]
 
 
@@ -99,14 +99,14 @@ async def test_unexpected_precondition_failure_marks_the_version_failed() -> Non
 
 async def test_many_stuck_versions_are_dropped_when_no_rule_matches_them() -> None:
     harness = await ReplicatedBucket().ready()
-    names = [f"{number:03}" for number in range(3 * replication.ROUND_VERSIONS)]
+    names = [f"{number:03}" for number in range(3 * replication.TASKS_PER_ROUND)]
     harness.far.failing = set(names)
     for name in names:
         await harness.put(name)
     for _ in names:
-        await harness.later(PAUSE_SECONDS[1])
+        await harness.later(BACKOFF_RANGE_SECONDS[1])
     await harness.configure(None)
-    await harness.later(PAUSE_SECONDS[1])
+    await harness.later(BACKOFF_RANGE_SECONDS[1])
     assert await harness.waiting() == 0
 
 
@@ -151,7 +151,7 @@ async def test_slow_version_does_not_block_later_ones(
     is_there.set()
     async with asyncio.timeout(10):
         while await harness.waiting():
-            await harness.later(PAUSE_SECONDS[0])
+            await harness.later(BACKOFF_RANGE_SECONDS[0])
     sent = [version for _, key, version in harness.far.taken if key == "huge"]
     assert sent == [format_version_id(record.version_id) for record in made]
 
@@ -160,7 +160,7 @@ async def test_concurrent_buckets_per_destination_are_limited(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """After an outage, thousands of buckets would each hold a connection and a body in memory."""
-    monkeypatch.setattr(replication, "ROUNDS_PER_STORE", 3)
+    monkeypatch.setattr(replication, "CONCURRENT_ROUNDS_PER_STORE", 3)
     harness = await ReplicatedBucket().ready()
     under_way = most = 0
     real_request = harness.far.request
@@ -198,8 +198,8 @@ async def test_queue_limit_holds_however_much_arrives_during_a_backoff(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Otherwise the metadata grows until it accepts no more writes."""
-    monkeypatch.setattr(replication, "WAITING_MAX", 10)
-    monkeypatch.setattr(replication, "_DEFERRED_AT_ONCE", 5)
+    monkeypatch.setattr(replication, "QUEUED_VERSIONS_MAX", 10)
+    monkeypatch.setattr(replication, "_DEFER_BATCH_TASKS", 5)
     harness = await ReplicatedBucket().ready()
     harness.far.is_down = True
     for number in range(40):

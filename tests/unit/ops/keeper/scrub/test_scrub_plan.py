@@ -26,7 +26,9 @@ def test_pass_with_a_start_time_in_the_future_starts_now() -> None:
 
 def test_age_grows_while_a_drive_is_behind_and_falls_as_it_catches_up() -> None:
     def step(current: plan.DrivePass, done: float, day: int) -> plan.DrivePass:
-        return plan.after_step(current, ScrubResult(ScrubPosition(), done), 1, day * DAY_MS, PASS)
+        return plan.progress_after_step(
+            current, ScrubResult(ScrubPosition(), done), 1, day * DAY_MS, PASS
+        )
 
     def age_days(current: plan.DrivePass, day: int) -> float:
         return plan.oldest_age_seconds([current], day * DAY_MS) * 1000 / DAY_MS

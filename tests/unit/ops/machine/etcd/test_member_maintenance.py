@@ -260,13 +260,13 @@ def test_a_gate_that_was_closed_with_a_wrong_clock_gets_a_valid_certificate(tmp_
     gate = ClientGate(directory)
     gate.close(now_ns + error_years * 365 * 86_400 * 10**9)
     gate.close_if_damaged(now_ns)
-    closure = gate.closure()
+    closure = gate.blocking_token()
     assert closure is not None, "the member is still unverified"
     issued = x509.load_pem_x509_certificate(closure)
     assert issued.not_valid_before_utc.timestamp() < now_ns / 1e9
     assert issued.not_valid_after_utc.timestamp() > now_ns / 1e9
     gate.close_if_damaged(now_ns)
-    assert gate.closure() == closure
+    assert gate.blocking_token() == closure
 
 
 def test_unusable_quota_is_rejected(tmp_path):

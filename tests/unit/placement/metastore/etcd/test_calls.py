@@ -553,7 +553,7 @@ def test_connection_that_opens_after_close_is_closed() -> None:
 
 
 def test_close_also_closes_a_replaced_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("placement.metastore.etcd.calls._CLOSE_SECONDS", 0.01)
+    monkeypatch.setattr("placement.metastore.etcd.calls._CLOSE_TIMEOUT_SECONDS", 0.01)
     ended = asyncio.Event()
 
     async def silent(peer: Peer) -> None:

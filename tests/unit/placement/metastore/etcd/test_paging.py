@@ -66,7 +66,7 @@ async def test_pages_equal_plain_reads_of_one_snapshot_while_keys_change(
 ) -> None:
     rng = random.Random(seed)
     monkeypatch.setattr(paging, "REQUEST_COST_KEYS", rng.choice((1, 10, 50)))
-    monkeypatch.setattr(paging, "INTERVALS_MAX", rng.choice((20, 1000)))
+    monkeypatch.setattr(paging, "HISTOGRAM_INTERVALS_MAX", rng.choice((20, 1000)))
     binary = {bytes(rng.choices(b"\x00\x01\xfe\xff", k=rng.randrange(1, 9))) for _ in range(1500)}
     shape = [*SHAPES, "binary"][seed % 7]
     pool = sorted(binary) if shape == "binary" else make_keys(shape, 1500)
@@ -97,7 +97,7 @@ async def test_pages_equal_plain_reads_of_one_snapshot_while_keys_change(
         for page, expected in zip(found, plain, strict=True):
             assert (page.revision, page.kvs) == (expected.revision, expected.kvs)
             assert page.more == expected.more == (page.count > len(page.kvs))
-        assert len(etcd.histogram) <= paging.INTERVALS_MAX + 3
+        assert len(etcd.histogram) <= paging.HISTOGRAM_INTERVALS_MAX + 3
     assert etcd.requests > 150, "some pages must have been read in several parts"
 
 

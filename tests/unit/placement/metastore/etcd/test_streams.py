@@ -87,7 +87,7 @@ async def open_stream(client: StreamingGrpcClient, request: bytes) -> ResponseSt
 
 def test_watch_detects_a_hung_member(peer: Peer, monkeypatch: pytest.MonkeyPatch) -> None:
     """Pings continue while a watch is idle."""
-    monkeypatch.setattr(calls, "PING_SECONDS", 0.1)
+    monkeypatch.setattr(calls, "PING_INTERVAL_SECONDS", 0.1)
     monkeypatch.setattr(calls, "PING_TIMEOUT_SECONDS", 0.5)
 
     async def scenario(client: StreamingGrpcClient) -> None:

@@ -142,7 +142,7 @@ class RecordingLog:
     def append(
         self,
         record: LogRecord | None,
-        cargo: Sequence[AttachedShards],
+        attached_shards: Sequence[AttachedShards],
         done: Callable[[bool], None],
         *,
         everywhere: bool = False,
@@ -174,11 +174,11 @@ async def test_log_is_not_resent_repeatedly_to_drives_that_reject_it(tmp_path: P
         def append(
             self,
             record: LogRecord | None,
-            cargo: Sequence[AttachedShards],
+            attached_shards: Sequence[AttachedShards],
             done: Callable[[bool], None],
             **_: bool,
         ) -> None:
-            super().append(record, cargo, lambda _: done(False))
+            super().append(record, attached_shards, lambda _: done(False))
 
     log = RecordingLog()
     owner = SqliteOwner(str(tmp_path / "m"), SystemClock())
@@ -253,14 +253,14 @@ async def test_batch_that_is_undone_after_the_store_stopped_is_rejected(tmp_path
         def append(
             self,
             record: LogRecord | None,
-            cargo: Sequence[AttachedShards],
+            attached_shards: Sequence[AttachedShards],
             done: Callable[[bool], None],
             **_: bool,
         ) -> None:
-            if cargo:
+            if attached_shards:
                 responses.put_nowait(done)
             else:
-                super().append(record, cargo, done)
+                super().append(record, attached_shards, done)
 
     responses: asyncio.Queue[Callable[[bool], None]] = asyncio.Queue()
     owner = SqliteOwner(str(tmp_path / "m"), SystemClock())

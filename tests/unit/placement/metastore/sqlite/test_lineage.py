@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from placement.metastore.sqlite.commit_log import TermId
 from placement.metastore.sqlite.lineage import (
-    RUNS_MAX,
+    REMEMBERED_STARTS_MAX,
     DisputeReason,
     LineageAgreement,
     LineageDispute,
@@ -128,11 +128,11 @@ def test_copies_without_a_lineage_are_compared_by_their_terms():
 
 def test_drive_may_be_offline_for_more_starts_than_the_lineage_records():
     newest = copy(None, STORE)
-    for number in range(RUNS_MAX + 5):
+    for number in range(REMEMBERED_STARTS_MAX + 5):
         start = LineagePosition(1, 200 + number)
         runs = LineageAgreement((newest,)).next_lineage(b"%d" % number, start, merges=False)
         newest = MetadataCopy(None, runs, start, start)
-    assert len(newest.runs) == RUNS_MAX
+    assert len(newest.runs) == REMEMBERED_STARTS_MAX
     assert not have_forked(copy(0, SNAPSHOT), newest)
     assert have_forked(copy(0, CLONE), newest)
 

@@ -16,7 +16,7 @@ from gateway.domain.broker_addresses import BrokerAddress
 from gateway.http_client.webhook import DeliveryFailed
 from ops.keeper.notifications.brokers import clients, connections
 from ops.keeper.notifications.brokers.clients import BrokerLibraryMissing, require_client_library
-from ops.keeper.notifications.brokers.connections import IDLE_SECONDS, BrokerConnections
+from ops.keeper.notifications.brokers.connections import IDLE_TIMEOUT_SECONDS, BrokerConnections
 from ops.keeper.notifications.brokers.interface import (
     BrokerClient,
     BrokerLogin,
@@ -328,7 +328,7 @@ async def test_a_connection_is_shared_and_kept_until_it_is_idle_or_breaks() -> N
     await publish_many(EventTarget("mqtt://a/b", "ann:two"))  # the destination was changed
     assert double.opened[-1] == "two"
     closed = double.closed
-    clock.seconds += IDLE_SECONDS + 1
+    clock.seconds += IDLE_TIMEOUT_SECONDS + 1
     await brokers.publish(EventTarget("mqtt://a/b", "ann:two"), "k", b"")
     await brokers.close_idle()
     assert double.closed == closed + 1

@@ -67,13 +67,13 @@ def test_nats_permission_error_fails_the_delivery(count):
 
 
 def test_jetstream_permission_error_is_reported_instead_of_a_timeout(monkeypatch):
-    monkeypatch.setattr(nats, "CONNECT_SECONDS", 1.0)
+    monkeypatch.setattr(nats, "CONNECT_TIMEOUT_SECONDS", 1.0)
     [outcome] = publish("nats://{}/events?jetstream", nats_server(DENIED))
     assert "permissions violation" in outcome
 
 
 def test_nats_connection_that_breaks_at_the_message_fails_the_delivery(monkeypatch):
-    monkeypatch.setattr(nats, "CONNECT_SECONDS", 1.0)
+    monkeypatch.setattr(nats, "CONNECT_TIMEOUT_SECONDS", 1.0)
     assert all(publish("nats://{}/events", nats_server(None)))
 
 
@@ -179,7 +179,7 @@ def test_mqtt_delivers_within_the_receive_maximum_of_the_broker(reason):
 )
 def test_mqtt_broker_without_version_5_gets_events(response, monkeypatch, caplog):
     if response == b"":
-        monkeypatch.setattr(mqtt, "VERSION_5_SECONDS", 0.2)
+        monkeypatch.setattr(mqtt, "MQTT5_CONNECT_TIMEOUT_SECONDS", 0.2)
     mqtt._warn_once_of_old_version.cache_clear()
     server = MqttServer(version_5_responses=[response] * 10)
     assert publish("mqtt://{}/events", server, 2) == ["", ""]

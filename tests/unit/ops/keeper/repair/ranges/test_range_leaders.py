@@ -77,7 +77,7 @@ def join(cluster, name):
 @pytest.mark.parametrize("keepers", [1, 3, 50, 100])
 def test_every_blob_id_has_exactly_one_leader(partitions, keepers):
     layout = RangeLayout(partitions)
-    shares = [layout.share_of(keeper, keepers) for keeper in range(keepers)]
+    shares = [layout.ranges_led_by(keeper, keepers) for keeper in range(keepers)]
     assert [p for share in shares for p in layout.partitions_in(share)] == list(range(partitions))
     assert [b for share in shares for b in layout.first_bytes_of(share)] == list(range(256))
     for share in filter(None, shares):
@@ -157,7 +157,7 @@ async def test_shards_of_a_drive_marked_out_are_rebuilt_without_the_scan():
 
 
 async def test_a_restarted_keeper_skips_the_partitions_that_were_done(large_store, monkeypatch):
-    monkeypatch.setattr(leader, "SAVE_SECONDS", 0.0)
+    monkeypatch.setattr(leader, "SAVE_INTERVAL_SECONDS", 0.0)
     monkeypatch.setattr(leader, "WORKERS", 1)
     cluster = await create_filled_cluster(objects=200, drives=MANY[:12], partitions=64)
     await cluster.repair.work()
@@ -231,7 +231,7 @@ async def test_two_tasks_of_a_keeper_never_repair_one_blob_at_once():
     cluster = await create_filled_cluster()
     exists = add_surplus_copy(cluster)
     ref = next(ref for ref in cluster.refs if ref.k == 1 and ref.size_bytes)
-    async with cluster.repair._repairs.exclusive(BlobId(ref.blob)):
+    async with cluster.repair._repairs.lock_blob(BlobId(ref.blob)):
         repairing = asyncio.create_task(cluster.repair.finish_passes())
         await asyncio.wait([repairing], timeout=0.05)
         assert exists()
