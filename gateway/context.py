@@ -6,7 +6,7 @@ import msgspec
 
 from gateway.kms.interface import KeyService
 from gateway.metadata.store import Metadata
-from gateway.objects.interface import Objects
+from gateway.objects.store import ObjectStore
 from placement.runtime.clock import Clock, Randomness
 
 
@@ -28,7 +28,7 @@ class Context(msgspec.Struct):
     """The services and settings of a gateway process that operation handlers use."""
 
     metadata: Metadata
-    objects: Objects
+    objects: ObjectStore
     clock: Clock
     randomness: Randomness
     region: str

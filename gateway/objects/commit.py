@@ -8,7 +8,8 @@ from gateway.metadata.errors import BlobGroupReclaimed, CommitPreconditionFailed
 from gateway.metadata.records import BlobRef, Record, encode
 from gateway.metadata.transactions.stored_blob import ShardsNotStored, StoredBlob
 from gateway.objects.errors import NotEnoughDrives, PlacementChanged, WriteQuorumMissed
-from gateway.objects.interface import Objects, StagedWrite
+from gateway.objects.staging import StagedBlob
+from gateway.objects.store import ObjectStore
 from placement.errors import OutcomeUnknown
 
 ATTEMPTS_MAX = 6
@@ -18,8 +19,8 @@ T = TypeVar("T")
 
 
 async def commit_blob(
-    objects: Objects,
-    staged: StagedWrite,
+    objects: ObjectStore,
+    staged: StagedBlob,
     owner_key: bytes,
     build: Callable[[BlobRef], R],
     publish: Callable[[R, bytes, StoredBlob], Awaitable[T]],

@@ -22,8 +22,8 @@ from gateway.domain.storage.ciphertext import (
 )
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.hashing import Hashing, NoHashing, hash_in_memory_body
-from gateway.objects.interface import Objects, StagedWrite
-from gateway.objects.staging import MEMORY_SIZE_BYTES_MAX
+from gateway.objects.staging import MEMORY_SIZE_BYTES_MAX, StagedBlob
+from gateway.objects.store import ObjectStore
 from gateway.s3.message import DecodedBody
 from placement.buffer import Buffer
 from placement.ids import GroupId
@@ -109,7 +109,7 @@ def _authentication_error(number: int) -> BlobDamaged:
 
 
 async def stage_body(
-    objects: Objects,
+    objects: ObjectStore,
     body: DecodedBody,
     size_bytes: int,
     digests: Hashing,
@@ -117,8 +117,8 @@ async def stage_body(
     *,
     group: GroupId | None = None,
     scheme: Scheme | None = None,
-) -> StagedWrite:
-    """Stage a body like `Objects.stage`, encrypting it if `cipher` is given.
+) -> StagedBlob:
+    """Stage a body like `ObjectStore.stage`, encrypting it if `cipher` is given.
 
     The digests are computed over the plaintext.
     """
@@ -134,15 +134,15 @@ async def stage_body(
 
 
 async def stage_encrypted_unsized_body(
-    objects: Objects,
+    objects: ObjectStore,
     body: DecodedBody,
     size_bytes_max: int,
     digests: Hashing,
     cipher: BlobCipher,
     *,
     scheme: Scheme | None = None,
-) -> StagedWrite:
-    """Encrypt and stage a body of unknown size, like `Objects.stage_unsized_body`."""
+) -> StagedBlob:
+    """Encrypt and stage a body of unknown size, like `ObjectStore.stage_unsized_body`."""
     sealing = EncryptingBody(body, cipher, digests)
     size_bytes = stored_size(size_bytes_max)
     return await objects.stage_unsized_body(sealing, size_bytes, NoHashing(), scheme=scheme)

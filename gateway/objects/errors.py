@@ -18,7 +18,7 @@ class StoreFull(NotEnoughDrives):
 class WriteQuorumMissed(NotEnoughDrives):
     """Drives failed during a write, but k shards were stored.
 
-    `Objects.restage` can copy the blob at reduced width without the client's help.
+    `ObjectStore.restage` can copy the blob at reduced width without the client's help.
     """
 
 

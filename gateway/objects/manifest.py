@@ -6,7 +6,7 @@ import msgspec
 
 from gateway.domain.storage_classes import BlobLayout
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef, RecordError
-from gateway.objects.interface import Objects
+from gateway.objects.store import ObjectStore
 from placement.schemes import Scheme
 
 _VERSION = b"\x01"
@@ -27,21 +27,21 @@ def decode_parts(data: bytes) -> tuple[PartRef, ...]:
         raise RecordError(f"damaged manifest: {error}") from error
 
 
-async def parts_of(record: ObjectRecord, objects: Objects) -> tuple[PartRef, ...]:
+async def parts_of(record: ObjectRecord, objects: ObjectStore) -> tuple[PartRef, ...]:
     """Return an object's parts in order, reading its manifest if needed. A single blob has none."""
     if record.manifest is not None:
         return decode_parts(await objects.read_bytes(record.manifest))
     return record.parts
 
 
-async def body_blobs(record: ObjectRecord, objects: Objects) -> list[BlobRef]:
+async def body_blobs(record: ObjectRecord, objects: ObjectStore) -> list[BlobRef]:
     """Return the blobs that hold the object's data, in order."""
     if record.data is not None:
         return [record.data]
     return [part.data for part in await parts_of(record, objects)]
 
 
-async def blob_layouts(record: ObjectRecord, objects: Objects) -> list[BlobLayout]:
+async def blob_layouts(record: ObjectRecord, objects: ObjectStore) -> list[BlobLayout]:
     """Return the scheme and size of each blob that holds the object's data."""
     return [
         BlobLayout(Scheme(ref.k, ref.m, ref.stripe_size_bytes), ref.size_bytes)
@@ -49,7 +49,7 @@ async def blob_layouts(record: ObjectRecord, objects: Objects) -> list[BlobLayou
     ]
 
 
-async def visible_parts(record: ObjectRecord, objects: Objects) -> tuple[PartRef, ...]:
+async def visible_parts(record: ObjectRecord, objects: ObjectStore) -> tuple[PartRef, ...]:
     """Return the parts of an object that clients can see.
 
     A copy of a multipart object has none: it shares its source's blobs, but to S3 it is a single

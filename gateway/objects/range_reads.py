@@ -1,6 +1,7 @@
 """Streams ranges of blobs as plaintext, one step at a time and within the `ReadBudget`."""
 
 from collections.abc import AsyncIterator, Iterable, Sequence
+from typing import NamedTuple, Protocol
 
 from gateway.domain.storage.ciphertext import (
     BLOCK_STORED_SIZE_BYTES,
@@ -9,7 +10,6 @@ from gateway.domain.storage.ciphertext import (
 )
 from gateway.domain.storage.ranges import ReadStep, next_read_step
 from gateway.metadata.records import BlobRef
-from gateway.objects.interface import BlobRange
 from gateway.objects.read_budget import ReadBudget
 from gateway.objects.reader import STEP_SIZE_BYTES, BlobReader, ReadContext
 from gateway.s3.message import OfferedGroup
@@ -19,6 +19,23 @@ SMALL_BLOB_SIZE_BYTES_MAX = 64 << 10
 """Reads of blobs up to this size never wait for memory. The limit on requests bounds them."""
 SHARD_STEP_SIZE_BYTES = 1 << 20
 """Bytes to fetch per shard at once under low load, capped at twice the usual read size."""
+
+
+class RangeDecryptor(Protocol):
+    """Decrypts ranges of one blob."""
+
+    def decrypt_range(self, stored: Sequence[Buffer], offset: int, length: int) -> Buffer:
+        """Return a plaintext range, given the blocks that cover it. Raises `BlobDamaged`."""
+        ...
+
+
+class BlobRange(NamedTuple):
+    """A range of a blob. With a `cipher`, the offset and length refer to the plaintext."""
+
+    ref: BlobRef
+    offset: int
+    length: int
+    cipher: RangeDecryptor | None = None
 
 
 async def stored_ranges(pieces: Iterable[tuple[BlobRef, int, int]]) -> AsyncIterator[BlobRange]:

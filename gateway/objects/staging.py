@@ -52,6 +52,7 @@ class StagedFiles(msgspec.Struct, eq=False):
 
 
 StagedBlob = StagedBytes | StagedFiles
+"""A blob that has been received. Its `ref` has the blob's id, scheme and received size."""
 
 
 def geometry_of(ref: BlobRef) -> StripeGeometry:

@@ -1,4 +1,15 @@
-"""The object store: keeps blobs as erasure-coded shards on the nodes' drives."""
+"""The object store: keeps blobs as erasure-coded shards on the nodes' drives.
+
+A write stages a blob, commits its shards, then runs a transaction.
+
+staged = await objects.stage(body, size_bytes, digests)   # reads the body to its end
+payload.verify(digests)                                   # rejects a body with wrong checksums
+record = ...                                              # the ETag comes from the digests
+stored = await objects.commit(staged, owner_key, record)  # makes the shards durable
+await metadata.txn(... stored.compares ..., stored.puts ...)
+
+After a definite failure at any step, call `objects.discard(staged)`.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
@@ -21,11 +32,10 @@ from gateway.objects.errors import (
 )
 from gateway.objects.hashing import Hashing, NoHashing, hash_in_memory_body
 from gateway.objects.hot_blobs import HotBlobCache
-from gateway.objects.interface import BlobRange, StagedWrite
 from gateway.objects.large_blobs import WriterThreads
 from gateway.objects.local_small_reads import LocalSmallReader
 from gateway.objects.put_and_commit import ShardsAndCommitSender
-from gateway.objects.range_reads import read_ranges, stored_ranges
+from gateway.objects.range_reads import BlobRange, read_ranges, stored_ranges
 from gateway.objects.read_budget import ReadBudget
 from gateway.objects.read_latency import ReadLatency
 from gateway.objects.reader import BlobStream, ReadContext
@@ -74,7 +84,14 @@ BLOB_ID_ATTEMPTS_MAX = 16
 
 
 class ObjectStore:
-    """The implementation of `gateway.objects.interface.Objects`. One per process.
+    """The blob store. One per process.
+
+    Blobs use the default scheme unless another is given. With too few drives, they use the widest
+    scheme with the same m that fits.
+
+    Writes raise `NotEnoughDrives` if too few shards can be stored. Reads raise `BlobUnavailable`
+    while drives that may hold the blob are offline, and `BlobDamaged` if fewer than k shards are
+    readable with all drives online. Clients get 503 for all three.
 
     Large writes share the pools of `WriteBuffers`, sized by `buffers`. Each small write holds at
     most 512 KiB. Reads share a `ReadBudget`.
@@ -125,11 +142,12 @@ class ObjectStore:
 
     @property
     def topology(self) -> Topology:
+        """This process's view of the cluster map and of the drives' health."""
         return self._topology
 
     @property
     def schemes(self) -> StorageClassSchemes:
-        """The schemes of the newest cluster map."""
+        """The default scheme and the schemes of storage classes, from the newest cluster map."""
         return self._topology.map.schemes
 
     # Writing
@@ -142,8 +160,11 @@ class ObjectStore:
         *,
         group: GroupId | None = None,
         scheme: Scheme | None = None,
-    ) -> StagedWrite:
-        """Receive and hash `size_bytes` from the body. Raises its errors and `NotEnoughDrives`."""
+    ) -> StagedBlob:
+        """Receive and hash `size_bytes` from the body, using a few buffers from a bounded pool.
+
+        Raises the body's errors and `NotEnoughDrives`.
+        """
         blob, plan, map_compare = self._plan_new_blob(size_bytes, scheme)
         ref = _make_blob_ref(blob, plan, size_bytes)
         if not _fits_memory(ref):
@@ -160,7 +181,7 @@ class ObjectStore:
         digests: Hashing,
         *,
         scheme: Scheme | None = None,
-    ) -> StagedWrite:
+    ) -> StagedBlob:
         """Receive a body of unknown size, up to `size_bytes_max`. Raises the errors of `stage`."""
         start = bytearray(min(size_bytes_max, MEMORY_SIZE_BYTES_MAX) + 1)
         count = await body.read_into(memoryview(start))
@@ -175,7 +196,8 @@ class ObjectStore:
 
     async def stage_bytes(
         self, data: bytes, *, group: GroupId | None = None, scheme: Scheme | None = None
-    ) -> StagedWrite:
+    ) -> StagedBlob:
+        """Stage a blob from memory, such as a manifest or a small body that is already hashed."""
         blob, plan, map_compare = self._plan_new_blob(len(data), scheme, group)
         ref = _make_blob_ref(blob, plan, len(data))
         if _fits_memory(ref):
@@ -184,12 +206,12 @@ class ObjectStore:
             StreamBody(BlobStream.of(data)), len(data), NoHashing(), group, scheme
         )
 
-    async def restage(self, staged: StagedWrite) -> StagedWrite:
+    async def restage(self, blob: StagedBlob) -> StagedBlob:
         """Copy a staged blob to a new blob on the remaining drives, and discard the old one.
 
-        Raises `NotEnoughDrives`.
+        `commit_blob` calls this after `WriteQuorumMissed` or `PlacementChanged`. Raises
+        `NotEnoughDrives`.
         """
-        blob = _as_staged_blob(staged)
         if isinstance(blob, StagedBytes):
             fresh = await self.stage_bytes(
                 blob.data, group=_blob_group_for_restaging(blob), scheme=blob.requested_scheme
@@ -210,13 +232,12 @@ class ObjectStore:
         await self.discard(blob)
         return fresh
 
-    async def commit(self, staged: StagedWrite, owner_key: bytes, record: bytes) -> StoredBlob:
+    async def commit(self, blob: StagedBlob, owner_key: bytes, record: bytes) -> StoredBlob:
         """Make all shards durable, and request the repair of any drives that were skipped.
 
-        Raises `WriteQuorumMissed` if the blob can be restaged, `NotEnoughDrives` if it is lost, or
-        `MetastoreUnavailable`.
+        The shards' envelopes hold the group, owner key and record. Raises `WriteQuorumMissed` if
+        the blob can be restaged, `NotEnoughDrives` if it is lost, or `MetastoreUnavailable`.
         """
-        blob = _as_staged_blob(staged)
         blob.window = blob.window or self._topology.window_compare
         envelope = self._build_envelope_encoder(blob, owner_key, record)
         if isinstance(blob, StagedBytes):
@@ -225,11 +246,13 @@ class ObjectStore:
             stored = await self._files.commit(blob, envelope)
         return await self._require_quorum(blob, stored)
 
-    def defer_commit(
-        self, staged: StagedWrite, owner_key: bytes, record: bytes
-    ) -> StoredBlob | None:
-        """Prepare to send a small blob's shards with its transaction, or return None."""
-        blob, joint = _as_staged_blob(staged), self._joint
+    def defer_commit(self, blob: StagedBlob, owner_key: bytes, record: bytes) -> StoredBlob | None:
+        """Defer storing the shards to `StoredBlob.carrier`, which sends them with the transaction.
+
+        Return None unless the blob is small, one process receives both shards and metadata, and all
+        drives are healthy.
+        """
+        joint = self._joint
         if joint is None or not isinstance(blob, StagedBytes):
             return None
         plan = blob.plan
@@ -245,15 +268,14 @@ class ObjectStore:
             blob.ref, (blob.map_compare, blob.window), (), plan.reduced_width, carrier
         )
 
-    async def renew(self, staged: StagedWrite) -> StoredBlob:
-        """Return fresh commit conditions for a stored blob, under the current cluster map.
+    async def renew(self, blob: StagedBlob) -> StoredBlob:
+        """Return commit conditions under the current map, after a stored blob's old ones failed.
 
         Raises `PlacementChanged` if the partition's drive order changed or too few shards are where
         readers will look, because a shard must never be acknowledged on a draining or drained
         drive. Also raises it if the time limit for the commit (the write window) has passed,
         because the shards may have been swept.
         """
-        blob = _as_staged_blob(staged)
         self._topology.evict_cached_damage_marks(
             [
                 keys.damage_mark_key(self._topology.partition(BlobId(blob.ref.blob)), d.slot)
@@ -276,9 +298,11 @@ class ObjectStore:
         except NotEnoughDrives as error:
             raise PlacementChanged("the cluster map changed during the write") from error
 
-    async def discard(self, staged: StagedWrite) -> None:
-        """Delete a blob that no transaction refers to. Unreachable shards are left to the sweep."""
-        blob = _as_staged_blob(staged)
+    async def discard(self, blob: StagedBlob) -> None:
+        """Delete a blob that no transaction refers to. Unreachable shards are left to the sweep.
+
+        Never call this after an unknown outcome.
+        """
         if isinstance(blob, StagedFiles):
             await self._files.abort(blob)
         by_node: dict[str, list[tuple[DriveId, ShardId]]] = {}
@@ -308,11 +332,14 @@ class ObjectStore:
         return b"".join(parts)
 
     def read_now(self, ref: BlobRef) -> bytes | None:
-        """Read a single-stripe blob synchronously, or return None if that is not possible."""
+        """Read a single-stripe blob synchronously. On None, use `read` or `read_bytes`."""
         return self._local_reads.read(ref)
 
     async def read_small(self, ref: BlobRef) -> bytes | None:
-        """Read a small blob from the cache or in one round of requests. On None, use `read`."""
+        """Return a verified small blob from the cache or from one round of requests.
+
+        On None, use `read` or `read_bytes`.
+        """
         found = self._cache.get(ref.blob)
         if found is None:
             await require_task()
@@ -321,11 +348,11 @@ class ObjectStore:
         return found
 
     async def require_shards(self, refs: Sequence[BlobRef]) -> None:
-        """Raise `BlobDamaged` if any of the blobs has too few shards left."""
+        """Raise `BlobDamaged` if any blob has too few shards left, without reading data."""
         await require_shards(refs, self._nodes, self._topology)
 
     async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> ResponseStream:
-        """Stream the (blob, offset, length) ranges, with the first stripes already verified.
+        """Stream the (blob, offset, length) ranges in order, with the first stripes already verified.
 
         Raises `BlobDamaged`, after which the caller should read the record once more.
         """
@@ -478,11 +505,6 @@ class ObjectStore:
         if self._memory is None or not self._memory.is_large_enough_for(scheme):
             self._memory = WriteBuffers(scheme, self._buffers, self._memory)
         return self._memory
-
-
-def _as_staged_blob(staged: StagedWrite) -> StagedBlob:
-    assert isinstance(staged, StagedBytes | StagedFiles), "staged by another store"
-    return staged
 
 
 def _blob_group_for_restaging(blob: StagedBlob) -> GroupId | None:

@@ -16,8 +16,7 @@ from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.retry import Transactions, TxnOutcome
 from gateway.metadata.transactions.stored_blob import ShardCarrier, StoredBlob
-from gateway.objects.interface import StagedWrite
-from gateway.objects.staging import StagedBytes
+from gateway.objects.staging import StagedBlob, StagedBytes
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from gateway.s3.message import Principal
@@ -119,15 +118,15 @@ class CanaryObjects(ObjectStore):
         super().__init__(
             _ProbedNodes(nodes), topology, clock, randomness, joint=joint, marks_damage=False
         )
-        self._last: StagedWrite | None = None
+        self._last: StagedBlob | None = None
 
-    async def commit(self, staged: StagedWrite, owner_key: bytes, record: bytes) -> StoredBlob:
+    async def commit(self, staged: StagedBlob, owner_key: bytes, record: bytes) -> StoredBlob:
         """Store a blob's shards, and remember the blob for `delete_last_blob`."""
         self._last = staged
         return await super().commit(staged, owner_key, record)
 
     def defer_commit(
-        self, staged: StagedWrite, owner_key: bytes, record: bytes
+        self, staged: StagedBlob, owner_key: bytes, record: bytes
     ) -> StoredBlob | None:
         """Prepare to send a blob's shards with the transaction, and remember the blob."""
         self._last = staged

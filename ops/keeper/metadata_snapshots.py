@@ -42,7 +42,7 @@ from gateway.metadata.snapshots import (
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.commit import commit_blob
 from gateway.objects.errors import ObjectsError
-from gateway.objects.interface import Objects
+from gateway.objects.store import ObjectStore
 from ops.config.environment import SNAPSHOT_SECONDS
 from ops.config.intervals import seconds_from_environment
 from ops.keeper.job_status import SnapshotStatus
@@ -128,7 +128,7 @@ class SnapshotWriter:
     def __init__(
         self,
         metastore: Metastore,
-        objects: Objects,
+        objects: ObjectStore,
         clock: Clock,
         randomness: Randomness,
         cpu_pressure: CpuPressure = no_cpu_pressure,

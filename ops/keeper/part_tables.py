@@ -7,8 +7,8 @@ from collections import OrderedDict
 
 from gateway.metadata.records import BlobRef, RecordError
 from gateway.objects.errors import ObjectsError
-from gateway.objects.interface import Objects
 from gateway.objects.manifest import decode_parts
+from gateway.objects.store import ObjectStore
 
 CACHED_PARTS_MAX = 8_000_000
 """The most parts whose ids are cached, which take 64 MB."""
@@ -22,7 +22,7 @@ class PartTableCache:
     Only a prefix of each random id is kept, because an object may have 10,000 parts.
     """
 
-    def __init__(self, objects: Objects) -> None:
+    def __init__(self, objects: ObjectStore) -> None:
         self._objects = objects
         self._tables: OrderedDict[bytes, array[int]] = OrderedDict()
         self._cached_parts = 0

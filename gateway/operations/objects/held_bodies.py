@@ -9,9 +9,10 @@ from gateway.metadata import keys
 from gateway.objects.bodies import StreamBody
 from gateway.objects.encrypted import BlobCipher, stage_body
 from gateway.objects.hashing import hash_in_memory_body
-from gateway.objects.interface import BlobRange, Objects
+from gateway.objects.range_reads import BlobRange
 from gateway.objects.reader import BlobStream
 from gateway.objects.staging import MEMORY_SIZE_BYTES_MAX
+from gateway.objects.store import ObjectStore
 from gateway.s3.checksums import Digests
 from gateway.s3.payload import Payload
 
@@ -23,7 +24,7 @@ sweep deletes those that a crash leaves.
 
 @asynccontextmanager
 async def hold_verified_body(
-    objects: Objects, payload: Payload, digests: Digests, data_key: bytes
+    objects: ObjectStore, payload: Payload, digests: Digests, data_key: bytes
 ) -> AsyncIterator[Callable[[], Awaitable[StreamBody]]]:
     """Receive and verify a body, and provide a function that opens it, any number of times.
 

@@ -27,7 +27,7 @@ from gateway.metadata.records import BlobRef, Checksum, ObjectRecord
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.commit import commit_blob
 from gateway.objects.encrypted import stage_body
-from gateway.objects.interface import StagedWrite
+from gateway.objects.staging import StagedBlob
 from gateway.operation import (
     Operation,
     ResourceKind,
@@ -328,7 +328,7 @@ async def _write_object(
 
 
 async def commit_object(
-    context: Context, upload: ObjectWrite, staged: StagedWrite, digests: Digests
+    context: Context, upload: ObjectWrite, staged: StagedBlob, digests: Digests
 ) -> ObjectRecord:
     """Store a verified body durably and then commit its record. This consumes `staged`."""
     entry = upload.entry

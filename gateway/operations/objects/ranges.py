@@ -8,8 +8,8 @@ from gateway.context import Context
 from gateway.domain.storage.ranges import overlapping_parts
 from gateway.metadata.records import ObjectRecord, PartRef
 from gateway.objects.encrypted import BlobCipher
-from gateway.objects.interface import BlobRange
 from gateway.objects.manifest import parts_of
+from gateway.objects.range_reads import BlobRange
 from gateway.objects.reader import BlobStream
 from gateway.s3.message import ResponseStream
 

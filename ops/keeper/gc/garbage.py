@@ -20,8 +20,8 @@ from gateway.metadata.multipart.uploads import delete_part_records, remaining_pa
 from gateway.metadata.records import BlobRef, GarbageRecord, RecordError, decode
 from gateway.metadata.transactions.blob_groups import claim, confirm_garbage_claims
 from gateway.objects.errors import ObjectsError
-from gateway.objects.interface import Objects
 from gateway.objects.manifest import decode_parts
+from gateway.objects.store import ObjectStore
 from ops.keeper.batches import BATCH_TXNS, chunks, commit_all, run_concurrently
 from ops.keeper.gc.garbage_counts import GarbageCounts
 from ops.keeper.gc.garbage_shards import (
@@ -86,7 +86,7 @@ class GarbageCollector:
     def __init__(
         self,
         metastore: Metastore,
-        objects: Objects,
+        objects: ObjectStore,
         nodes: Mapping[str, NodeInterface],
         clock: Clock,
         topology: ShardPlacementSource | None = None,

@@ -7,7 +7,7 @@ touch a blob's shards, so the blob is in use again as soon as a record refers to
 import logging
 from collections.abc import Callable, Mapping
 
-from gateway.objects.interface import Objects
+from gateway.objects.store import ObjectStore
 from ops.keeper.gc.orphan_findings import OrphanFindings
 from ops.keeper.gc.orphan_ledger import (
     StateChanged,
@@ -51,7 +51,7 @@ class Sweep:
         nodes: Mapping[str, NodeInterface],
         view: Callable[[], PlacementView],
         clock: Clock,
-        objects: Objects | None = None,
+        objects: ObjectStore | None = None,
     ) -> None:
         """Without `objects`, every part of an object with a part table counts as used."""
         self._store = SweepStateStore(metastore, clock)

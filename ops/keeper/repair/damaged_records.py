@@ -28,7 +28,7 @@ from gateway.metadata.records import (
 from gateway.metadata.snapshots import SnapshotPart, decode_changes
 from gateway.metadata.unreadable import with_version_order
 from gateway.objects.errors import ObjectsError
-from gateway.objects.interface import Objects
+from gateway.objects.store import ObjectStore
 from ops.keeper.job_status import DamagedRecordsStatus
 from ops.keeper.tolerant_reads import try_decode
 from placement.errors import PeerUnavailable
@@ -79,7 +79,7 @@ class DamagedRecordRepair(msgspec.Struct):
     """
 
     metastore: Metastore
-    objects: Objects
+    objects: ObjectStore
     nodes: Mapping[str, NodeInterface]
     count: int = 0
     left: tuple[str, ...] = ()

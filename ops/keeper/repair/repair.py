@@ -13,7 +13,7 @@ from dataclasses import asdict
 
 import msgspec
 
-from gateway.objects.interface import Objects
+from gateway.objects.store import ObjectStore
 from ops.keeper.repair.blob_repair import BlobRepairs
 from ops.keeper.repair.node_runs import NodeRuns
 from ops.keeper.repair.placement_view import PlacementView
@@ -46,7 +46,7 @@ class Repair:
     def __init__(
         self,
         metastore: Metastore,
-        objects: Objects,
+        objects: ObjectStore,
         nodes: Mapping[str, NodeInterface],
         clock: Clock,
         roles: RepairCoordination,

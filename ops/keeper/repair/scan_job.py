@@ -20,7 +20,7 @@ from functools import partial
 
 import msgspec
 
-from gateway.objects.interface import Objects
+from gateway.objects.store import ObjectStore
 from ops.keeper.repair import damage_marks
 from ops.keeper.repair.blob_repair import BlobRepair, BlobRepairs
 from ops.keeper.repair.damaged_records import DamagedRecordRepair
@@ -152,7 +152,7 @@ class ShardScan:
     def __init__(
         self,
         metastore: Metastore,
-        objects: Objects,
+        objects: ObjectStore,
         nodes: Mapping[str, NodeInterface],
         clock: Clock,
         repairs: BlobRepairs,

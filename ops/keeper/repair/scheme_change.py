@@ -30,8 +30,9 @@ from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.metadata.transactions.write_windows import is_window_compare
 from gateway.objects.bodies import StreamBody
 from gateway.objects.hashing import NoHashing
-from gateway.objects.interface import Objects, StagedWrite
 from gateway.objects.manifest import blob_layouts, encode_parts, parts_of
+from gateway.objects.staging import StagedBlob
+from gateway.objects.store import ObjectStore
 from placement.errors import LeaseNotFound, MetastoreUnavailable, OutcomeUnknown
 from placement.ids import GroupId
 from placement.metastore.interface import (
@@ -66,7 +67,7 @@ class _ReencodedCopy(msgspec.Struct):
     scheme: Scheme
     lease: int = 0
     renewed_at: float = 0.0
-    staged: list[StagedWrite] = msgspec.field(default_factory=list)
+    staged: list[StagedBlob] = msgspec.field(default_factory=list)
     stored: list[StoredBlob] = msgspec.field(default_factory=list)
 
 
@@ -76,7 +77,7 @@ class ObjectReencoder:
     def __init__(
         self,
         metastore: Metastore,
-        objects: Objects,
+        objects: ObjectStore,
         clock: Clock,
         randomness: Randomness,
         live_drives: Callable[[], int],
@@ -238,7 +239,7 @@ class ObjectReencoder:
             copy, staged, record_key, lambda ref: replace(renewed, manifest=ref)
         )
 
-    async def _stage_copy(self, copy: _ReencodedCopy, ref: BlobRef) -> StagedWrite:
+    async def _stage_copy(self, copy: _ReencodedCopy, ref: BlobRef) -> StagedBlob:
         """Read a blob and stage its bytes in the new group."""
         group, scheme = copy.group, copy.scheme
         if not ref.size_bytes:
@@ -251,7 +252,7 @@ class ObjectReencoder:
     async def _commit(
         self,
         copy: _ReencodedCopy,
-        staged: StagedWrite,
+        staged: StagedBlob,
         record_key: bytes,
         build: Callable[[BlobRef], ObjectRecord],
     ) -> ObjectRecord:

@@ -17,8 +17,8 @@ from gateway.metadata.records import (
 )
 from gateway.metadata.snapshots import SnapshotPart
 from gateway.objects.errors import ObjectsError
-from gateway.objects.interface import Objects
 from gateway.objects.manifest import parts_of
+from gateway.objects.store import ObjectStore
 from ops.keeper.batches import chunks
 from ops.keeper.repair.loss_tolerance import loss_tolerance
 from ops.keeper.tolerant_reads import try_decode
@@ -127,7 +127,7 @@ def blobs_per_lookup(node_count: int) -> int:
 
 async def scan_blob_pages(
     metastore: Metastore,
-    objects: Objects,
+    objects: ObjectStore,
     start: ScanPosition = ScanPosition(),  # noqa: B008
     blobs_min: int = 0,
 ) -> AsyncGenerator[BlobPage]:
@@ -158,7 +158,9 @@ async def scan_blob_pages(
             yield page
 
 
-async def _add_blobs(page: BlobPage, kind: type[Record], kv: KeyValue, objects: Objects) -> None:
+async def _add_blobs(
+    page: BlobPage, kind: type[Record], kv: KeyValue, objects: ObjectStore
+) -> None:
     if (record := try_decode(kind, kv)) is None:
         page.damaged.append(kv)
         return
@@ -280,7 +282,7 @@ async def _objects_sharing_blobs(metastore: Metastore, start: bytes) -> _RecordP
                 break
 
 
-async def blobs_of(record: Record, objects: Objects) -> list[BlobRef]:
+async def blobs_of(record: Record, objects: ObjectStore) -> list[BlobRef]:
     """Return the blobs that a record uses, including its part table and the parts in it."""
     match record:
         case ObjectRecord():

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from gateway.objects.interface import Objects
+from gateway.objects.store import ObjectStore
 from ops.keeper.job_status import BlobAmount, RedundancyCount
 from ops.keeper.repair.loss_tolerance import loss_tolerance
 from ops.keeper.repair.placement_view import PlacementView
@@ -159,7 +159,7 @@ class ToleranceCounts:
     def __init__(
         self,
         metastore: Metastore,
-        objects: Objects,
+        objects: ObjectStore,
         nodes: Mapping[str, NodeInterface],
         view: Callable[[], PlacementView],
         clock: Clock,

@@ -19,7 +19,7 @@ from gateway.objects.encrypted import (
     EncryptingBody,
 )
 from gateway.objects.errors import BlobDamaged
-from gateway.objects.interface import BlobRange
+from gateway.objects.range_reads import BlobRange
 from gateway.s3.checksums import Digests
 from tests.support.doubles.object_store import running, three_nodes
 

@@ -11,7 +11,7 @@ import pytest
 from gateway.objects import read_budget, reader
 from gateway.objects.encrypted import BlobCipher
 from gateway.objects.errors import BlobDamaged
-from gateway.objects.interface import BlobRange
+from gateway.objects.range_reads import BlobRange
 from gateway.objects.reader import STEP_SIZE_BYTES, BlobReader
 from gateway.s3.message import OfferedGroup
 from placement.buffer import Buffer

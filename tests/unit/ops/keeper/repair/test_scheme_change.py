@@ -15,8 +15,8 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.metadata.records import BucketRecord, ObjectRecord, decode
 from gateway.metadata.transactions.blob_groups import claim
-from gateway.objects.interface import StagedWrite
 from gateway.objects.manifest import body_blobs, decode_parts, parts_of
+from gateway.objects.staging import StagedBlob
 from ops.config.environment import LIFECYCLE_DAY_SECONDS
 from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.repair import scheme_change
@@ -224,7 +224,7 @@ class CopyHook:
         self._after = after
         service.store.stage = self.stage  # type: ignore[method-assign]
 
-    async def stage(self, *arguments: Any, **options: Any) -> StagedWrite:
+    async def stage(self, *arguments: Any, **options: Any) -> StagedBlob:
         staged = await self._stage(*arguments, **options)
         self._after -= 1
         if self._after == -1:
