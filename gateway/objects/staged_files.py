@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from functools import partial
 
 from gateway.domain.storage.write_plan import WritePlan
 from gateway.metadata.records import BlobRef
@@ -47,7 +48,7 @@ class ShardFileWriter:
             for index, response in zip(indices, responses, strict=True):
                 opened[index] = response
 
-        await self._call_nodes_concurrently(_group_by_node(plan, range(len(plan.targets))), on_node)
+        await self._call_nodes_concurrently(plan, range(len(plan.targets)), on_node)
         shards: list[StagedShard] = []
         for index, response in enumerate(opened):
             if isinstance(response, ShardOutcome):
@@ -79,7 +80,7 @@ class ShardFileWriter:
         )
         succeeded = False
         try:
-            await writer.receive(body, self._build_shard_appender(staged))
+            await writer.receive(body, partial(self._append, staged))
             if staged.failed:
                 # These files will never be committed, and a full drive needs the space.
                 left_out = [shard for shard in staged.shards if shard.shard.index in staged.failed]
@@ -111,7 +112,7 @@ class ShardFileWriter:
             responses = await self._nodes[name].commit(commits)
             outcomes.update(zip(indices, responses, strict=True))
 
-        await self._call_nodes_concurrently(_group_by_node(plan, alive), on_node)
+        await self._call_nodes_concurrently(plan, alive, on_node)
         for index in alive:
             if outcomes[index] is ShardOutcome.STORED:
                 staged.stored[index] = plan.targets[index]
@@ -133,28 +134,27 @@ class ShardFileWriter:
             dropped = [(by_index[i].drive, by_index[i].token) for i in indices]
             await self._nodes[name].abort(dropped)
 
-        await self._call_nodes_concurrently(_group_by_node(plan, list(by_index)), on_node)
+        await self._call_nodes_concurrently(plan, list(by_index), on_node)
 
-    def _build_shard_appender(
-        self, staged: StagedFiles
-    ) -> Callable[[int, Sequence[Buffer]], Coroutine[object, object, bool]]:
-        async def append(index: int, buffers: Sequence[Buffer]) -> bool:
-            node = staged.plan.targets[index].node
-            try:
-                outcome = await self._nodes[node].append(staged.shards[index], buffers)
-            except PeerUnavailable:
-                self._topology.record_unreachable(node)
-                return False
-            return outcome in (ShardOutcome.DONE, ShardOutcome.STORED)
-
-        return append
+    async def _append(self, staged: StagedFiles, index: int, buffers: Sequence[Buffer]) -> bool:
+        node = staged.plan.targets[index].node
+        try:
+            outcome = await self._nodes[node].append(staged.shards[index], buffers)
+        except PeerUnavailable:
+            self._topology.record_unreachable(node)
+            return False
+        return outcome in (ShardOutcome.DONE, ShardOutcome.STORED)
 
     async def _call_nodes_concurrently(
         self,
-        by_node: Mapping[str, Sequence[int]],
+        plan: WritePlan,
+        shard_indices: Sequence[int],
         on_node: Callable[[str, Sequence[int]], Coroutine[object, object, None]],
     ) -> None:
         """Call `on_node` for all nodes concurrently. Unreachable nodes are recorded and skipped."""
+        by_node: dict[str, list[int]] = {}
+        for index in shard_indices:
+            by_node.setdefault(plan.targets[index].node, []).append(index)
 
         async def guarded(name: str, indices: Sequence[int]) -> None:
             try:
@@ -169,10 +169,3 @@ class ShardFileWriter:
         async with asyncio.TaskGroup() as group:
             for name, indices in by_node.items():
                 group.create_task(guarded(name, indices))
-
-
-def _group_by_node(plan: WritePlan, indices: Sequence[int]) -> dict[str, list[int]]:
-    grouped: dict[str, list[int]] = {}
-    for index in indices:
-        grouped.setdefault(plan.targets[index].node, []).append(index)
-    return grouped
