@@ -206,69 +206,71 @@ class ObjectStore:
             StreamBody(BlobStream.of(data)), len(data), NoHashing(), group, scheme
         )
 
-    async def restage(self, blob: StagedBlob) -> StagedBlob:
+    async def restage(self, staged: StagedBlob) -> StagedBlob:
         """Copy a staged blob to a new blob on the remaining drives, and discard the old one.
 
         `commit_blob` calls this after `WriteQuorumMissed` or `PlacementChanged`. Raises
         `NotEnoughDrives`.
         """
-        if isinstance(blob, StagedBytes):
+        if isinstance(staged, StagedBytes):
             fresh = await self.stage_bytes(
-                blob.data, group=_blob_group_for_restaging(blob), scheme=blob.requested_scheme
+                staged.data, group=_blob_group_for_restaging(staged), scheme=staged.requested_scheme
             )
         else:
             try:
-                stream = await self.read([(blob.ref, 0, blob.ref.size_bytes)])
+                stream = await self.read([(staged.ref, 0, staged.ref.size_bytes)])
                 body = StreamBody(stream)
                 fresh = await self._stage_files(
                     body,
-                    blob.ref.size_bytes,
+                    staged.ref.size_bytes,
                     NoHashing(),
-                    _blob_group_for_restaging(blob),
-                    blob.requested_scheme,
+                    _blob_group_for_restaging(staged),
+                    staged.requested_scheme,
                 )
             except BlobDamaged as error:
                 raise NotEnoughDrives("too many drives failed during the write") from error
-        await self.discard(blob)
+        await self.discard(staged)
         return fresh
 
-    async def commit(self, blob: StagedBlob, owner_key: bytes, record: bytes) -> StoredBlob:
+    async def commit(self, staged: StagedBlob, owner_key: bytes, record: bytes) -> StoredBlob:
         """Make all shards durable, and request the repair of any drives that were skipped.
 
         The shards' envelopes hold the group, owner key and record. Raises `WriteQuorumMissed` if
         the blob can be restaged, `NotEnoughDrives` if it is lost, or `MetastoreUnavailable`.
         """
-        blob.window = blob.window or self._topology.window_compare
-        envelope = self._build_envelope_encoder(blob, owner_key, record)
-        if isinstance(blob, StagedBytes):
-            stored = await store_small_blob_shards(blob, envelope, self._batcher, self._topology)
+        staged.window = staged.window or self._topology.window_compare
+        envelope = self._build_envelope_encoder(staged, owner_key, record)
+        if isinstance(staged, StagedBytes):
+            stored = await store_small_blob_shards(staged, envelope, self._batcher, self._topology)
         else:
-            stored = await self._files.commit(blob, envelope)
-        return await self._require_quorum(blob, stored)
+            stored = await self._files.commit(staged, envelope)
+        return await self._require_quorum(staged, stored)
 
-    def defer_commit(self, blob: StagedBlob, owner_key: bytes, record: bytes) -> StoredBlob | None:
+    def defer_commit(
+        self, staged: StagedBlob, owner_key: bytes, record: bytes
+    ) -> StoredBlob | None:
         """Defer storing the shards to `StoredBlob.carrier`, which sends them with the transaction.
 
         Return None unless the blob is small, one process receives both shards and metadata, and all
         drives are healthy.
         """
         joint = self._joint
-        if joint is None or not isinstance(blob, StagedBytes):
+        if joint is None or not isinstance(staged, StagedBytes):
             return None
-        plan = blob.plan
-        if plan.node != joint.node or plan.skipped_slots or plan.avoided_slots or blob.stored:
+        plan = staged.plan
+        if plan.node != joint.node or plan.skipped_slots or plan.avoided_slots or staged.stored:
             return None
         if plan.reduced_width:
             self.counts.degraded_writes += 1
         carrier = ShardsAndCommitSender(
-            blob, self._build_envelope_encoder(blob, owner_key, record), joint
+            staged, self._build_envelope_encoder(staged, owner_key, record), joint
         )
-        blob.window = self._topology.window_compare
+        staged.window = self._topology.window_compare
         return StoredBlob(
-            blob.ref, (blob.map_compare, blob.window), (), plan.reduced_width, carrier
+            staged.ref, (staged.map_compare, staged.window), (), plan.reduced_width, carrier
         )
 
-    async def renew(self, blob: StagedBlob) -> StoredBlob:
+    async def renew(self, staged: StagedBlob) -> StoredBlob:
         """Return commit conditions under the current map, after a stored blob's old ones failed.
 
         Raises `PlacementChanged` if the partition's drive order changed or too few shards are where
@@ -278,38 +280,38 @@ class ObjectStore:
         """
         self._topology.evict_cached_damage_marks(
             [
-                keys.damage_mark_key(self._topology.partition(BlobId(blob.ref.blob)), d.slot)
+                keys.damage_mark_key(self._topology.partition(BlobId(staged.ref.blob)), d.slot)
                 for d in self._topology.map.drives
             ]
         )
         await self._topology.refresh()
-        if blob.window is None or not self._topology.is_open(blob.window):
+        if staged.window is None or not self._topology.is_open(staged.window):
             raise PlacementChanged("the write took too long")
-        preferred = [drive.drive_id for drive in blob.plan.preferred]
-        order = self._topology.write_order(BlobId(blob.ref.blob), len(preferred))
+        preferred = [drive.drive_id for drive in staged.plan.preferred]
+        order = self._topology.write_order(BlobId(staged.ref.blob), len(preferred))
         if [drive.drive_id for drive in order[: len(preferred)]] != preferred:
             raise PlacementChanged("the cluster map has moved the blob to other drives")
-        blob.map_compare = self._topology.map_compare
+        staged.map_compare = self._topology.map_compare
         # Ignore shards on draining drives: the rebalance may already have scanned them.
         eligible = {drive.drive_id for drive in self._topology.map.drives if takes_writes(drive)}
-        stored = {i for i, drive in blob.stored.items() if drive.drive_id in eligible}
+        stored = {i for i, drive in staged.stored.items() if drive.drive_id in eligible}
         try:
-            return await self._require_quorum(blob, stored, marks_in_commit=True)
+            return await self._require_quorum(staged, stored, marks_in_commit=True)
         except NotEnoughDrives as error:
             raise PlacementChanged("the cluster map changed during the write") from error
 
-    async def discard(self, blob: StagedBlob) -> None:
+    async def discard(self, staged: StagedBlob) -> None:
         """Delete a blob that no transaction refers to. Unreachable shards are left to the sweep.
 
         Never call this after an unknown outcome.
         """
-        if isinstance(blob, StagedFiles):
-            await self._files.abort(blob)
+        if isinstance(staged, StagedFiles):
+            await self._files.abort(staged)
         by_node: dict[str, list[tuple[DriveId, ShardId]]] = {}
-        for index, drive in blob.stored.items():
-            shard = ShardId(BlobId(blob.ref.blob), index)
+        for index, drive in staged.stored.items():
+            shard = ShardId(BlobId(staged.ref.blob), index)
             by_node.setdefault(drive.node, []).append((drive.drive_id, shard))
-        blob.stored = {}
+        staged.stored = {}
         for name, shards in by_node.items():
             try:
                 await self._nodes[name].delete(shards)
