@@ -25,7 +25,7 @@ async def look_up_identity(metadata: Metadata, access_key: str, token: str | Non
         if identity is None:
             raise S3Error(ErrorCode.INVALID_ACCESS_KEY_ID, details={"AWSAccessKeyId": access_key})
         return identity
-    identity = await metadata.session_identity(access_key, token)
+    identity = await metadata.accounts.session_identity(access_key, token)
     if identity is None:
         raise S3Error(ErrorCode.INVALID_TOKEN)
     return identity

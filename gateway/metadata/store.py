@@ -17,13 +17,13 @@ from gateway.metadata.bucket_history.history_limit import (
     history_limit_error,
 )
 from gateway.metadata.bucket_history.recorder import Recorder
-from gateway.metadata.buckets.buckets import Buckets, OwnedBuckets
+from gateway.metadata.buckets.buckets import Buckets
 from gateway.metadata.entries import (
     BucketEntry,
     ObjectEntry,
 )
 from gateway.metadata.errors import BucketBusy
-from gateway.metadata.identities.accounts import Accounts, Identity
+from gateway.metadata.identities.accounts import Accounts
 from gateway.metadata.identities.credentials import CredentialFactory
 from gateway.metadata.identities.identities import Identities
 from gateway.metadata.listing_keys import listing_start_key
@@ -137,6 +137,7 @@ class Metadata:
         self.buckets = buckets or Buckets(
             metastore, self.transactions, clock=clock, randomness=randomness
         )
+        self.create_bucket = self.buckets.create
         credentials = CredentialFactory(clock=clock, randomness=randomness, sealing_key=sealing_key)
         self.credentials = credentials
         self.accounts = Accounts(
@@ -146,6 +147,8 @@ class Metadata:
             randomness=randomness,
             credentials=credentials,
         )
+        self.cached_identity = self.accounts.cached_identity
+        self.identity = self.accounts.identity
         self.identities = Identities(metastore, self.transactions, credentials)
         self.destinations = Destinations(metastore, self.transactions, credentials)
         self.remotes = Remotes(metastore, self.transactions, credentials)
@@ -206,52 +209,11 @@ class Metadata:
         for watcher in self._watchers:
             await watcher.close()
 
-    # Identities
-
-    def cached_identity(self, access_key: str) -> Identity | None:
-        """Return the cached identity of an access key. On None, call `identity` to look it up."""
-        return self.accounts.cached_identity(access_key)
-
-    async def identity(self, access_key: str) -> Identity | None:
-        """Return the principal and secret of an access key, or None if it is not valid."""
-        return await self.accounts.identity(access_key)
-
-    async def session_identity(self, access_key: str, token: str) -> Identity | None:
-        """Return the identity for temporary credentials, or None. Raises SessionExpired."""
-        return await self.accounts.session_identity(access_key, token)
-
     # Buckets
 
     async def bucket(self, name: str, principal: Principal) -> BucketEntry:
         """Read a bucket and check the principal's access. Raises NoSuchBucket or NotBucketOwner."""
         return await self.buckets.read(name, principal)
-
-    async def create_bucket(
-        self,
-        name: str,
-        principal: Principal,
-        region: str,
-        *,
-        ownership: str = "",
-        acl: tuple[tuple[str, str], ...] | None = None,
-        public_access_block: tuple[bool, bool, bool, bool] | None = None,
-        object_lock: bool = False,
-        tags: tuple[tuple[str, str], ...] = (),
-    ) -> BucketEntry:
-        """Create a bucket.
-
-        Raises BucketAlreadyOwned, BucketNameTaken, TooManyBuckets or BucketBusy.
-        """
-        return await self.buckets.create(
-            name,
-            principal,
-            region,
-            ownership=ownership,
-            acl=acl,
-            public_access_block=public_access_block,
-            object_lock=object_lock,
-            tags=tags,
-        )
 
     async def delete_bucket(self, name: str, principal: Principal) -> None:
         """Delete an empty bucket. Raises the errors of `Buckets.delete`."""
@@ -270,13 +232,6 @@ class Metadata:
             return changed
 
         return await self.buckets.change(name, principal, change_within_limit)
-
-    async def owned_buckets(
-        self, principal: Principal, *, prefix: str, after: str, region: str | None, limit: int
-    ) -> OwnedBuckets:
-        return await self.buckets.list_owned(
-            principal.account_id, prefix=prefix, after=after, region=region, limit=limit
-        )
 
     # Objects
 

@@ -72,8 +72,8 @@ async def account_info(caller: MinioCaller, _request: MinioAdminRequest) -> Any:
     authorizer = RequestAuthorizer(context, request, principal, "s3:ListBucket")
     buckets, after, has_more = [], "", True
     while has_more:
-        page = await metadata.owned_buckets(
-            principal, prefix="", after=after, region=None, limit=OPERATIONS_MAX
+        page = await metadata.buckets.list_owned(
+            principal.account_id, prefix="", after=after, region=None, limit=OPERATIONS_MAX
         )
         if not page.buckets:
             break

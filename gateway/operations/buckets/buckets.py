@@ -68,7 +68,9 @@ async def _read_visible_buckets(
 ) -> OwnedBuckets:
     """Return the page of buckets after the name `start` that ListBuckets shows to the caller."""
     authorizer = get_authorizer(principal)
-    read_page = partial(context.metadata.owned_buckets, principal, prefix=prefix, region=region)
+    read_page = partial(
+        context.metadata.buckets.list_owned, principal.account_id, prefix=prefix, region=region
+    )
     if authorizer is None or not authorizer.lists_only_usable_buckets():
         return await read_page(after=start, limit=limit)
     usable: list[OwnedBucket] = []

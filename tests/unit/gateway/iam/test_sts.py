@@ -87,6 +87,6 @@ async def test_chained_session_ends_with_the_original_access_key() -> None:
         response: Any = await ACTIONS[action].handle(call)
         credentials = response["Credentials"]
         assert parse_iso8601(credentials["Expiration"]) == ends_ms
-        identity = await rig.metadata.session_identity(
+        identity = await rig.metadata.accounts.session_identity(
             credentials["AccessKeyId"], credentials["SessionToken"]
         )

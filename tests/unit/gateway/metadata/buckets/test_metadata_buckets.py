@@ -227,8 +227,8 @@ async def test_bucket_list_is_paginated() -> None:
     async def page(
         after: str = "", limit: int = 10, prefix: str = "", region: str | None = None
     ) -> tuple[list[str], bool]:
-        found = await rig.metadata.owned_buckets(
-            OWNER, prefix=prefix, after=after, region=region, limit=limit
+        found = await rig.metadata.buckets.list_owned(
+            OWNER.account_id, prefix=prefix, after=after, region=region, limit=limit
         )
         return [each.name for each in found.buckets], found.more
 
