@@ -17,9 +17,8 @@ from placement.metastore.interface import (
     KeyValue,
     Metastore,
     Put,
-    Txn,
-    key_unchanged_condition,
 )
+from placement.metastore.writes import write_if_unchanged
 
 RUNNING: Final = "running"
 DONE: Final = "done"
@@ -186,10 +185,7 @@ def pinned_instant(running: KeyValue) -> Instant:
 
 async def save_rewind(metastore: Metastore, running: KeyValue, record: RewindRecord) -> bool:
     """Replace a running rewind's record, or return False if it has changed since it was read."""
-    unchanged = (key_unchanged_condition(running.key, running.mod_revision),)
     if record.state == RUNNING:
-        txn = Txn(unchanged, running_rewind_writes(record))
-    else:
-        ended = ended_rewind_key(record.scope.bucket_id, record.created_us)
-        txn = Txn(unchanged, (DeleteRange(running.key), Put(ended, encode(record))))
-    return (await metastore.txn(txn)).succeeded
+        return await write_if_unchanged(metastore, running, *running_rewind_writes(record))
+    ended = Put(ended_rewind_key(record.scope.bucket_id, record.created_us), encode(record))
+    return await write_if_unchanged(metastore, running, DeleteRange(running.key), ended)
