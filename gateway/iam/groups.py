@@ -8,12 +8,12 @@ from gateway.iam.entity_actions import delete_entity, list_entities, rename_enti
 from gateway.iam.response_elements import entity_element, paginate
 from gateway.iam.responses import ActionResult
 from gateway.metadata.identities import grants
-from gateway.metadata.identities.records import IamRecord
+from gateway.metadata.identities.records import draft_iam_record
 
 
 async def _create(call: ActionCall) -> ActionResult:
     form = call.form
-    record = IamRecord(kind="", unique_id="", name="", path=form.path() or "/", created_ms=0)
+    record = draft_iam_record(path=form.path() or "/")
     group = await call.identities.create(
         call.account_id, GROUP, form.validated_new_name(GROUP), record
     )

@@ -26,7 +26,7 @@ from gateway.metadata.identities import grants
 from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import pack_policy
 from gateway.metadata.identities.policy_attachments import count_built_in_attachments
-from gateway.metadata.identities.records import IamRecord
+from gateway.metadata.identities.records import draft_iam_record
 
 _ARN_LENGTH_MIN, _ARN_LENGTH_MAX = 20, 2048
 _DESCRIPTION_LENGTH_MAX = 1000
@@ -72,12 +72,8 @@ async def _create(call: ActionCall) -> ActionResult:
     form = call.form
     name, document = form.validated_new_name(POLICY), parse_managed_document(call)
     description = form.text("Description", length_max=_DESCRIPTION_LENGTH_MAX, length_min=0)
-    record = IamRecord(
-        kind="",
-        unique_id="",
-        name="",
+    record = draft_iam_record(
         path=form.path() or "/",
-        created_ms=0,
         document=pack_policy(document.encode()),
         description=description or "",
         tags=form.tags(POLICY),

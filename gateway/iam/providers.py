@@ -14,7 +14,7 @@ from gateway.iam.request_form import constraint_violation_error
 from gateway.iam.response_elements import tag_elements
 from gateway.iam.responses import ActionResult
 from gateway.metadata.identities.identities import ComputeChange, EntityChange, IamEntity
-from gateway.metadata.identities.records import IamRecord
+from gateway.metadata.identities.records import draft_iam_record
 from gateway.s3.headers import format_iso8601
 
 _PAGE_SIZE = 1000
@@ -41,12 +41,8 @@ async def find_provider(call: ActionCall) -> IamEntity:
 async def _create(call: ActionCall) -> ActionResult:
     form = call.form
     url = form.required("Url", length_max=255, pattern=iam.PROVIDER_URL_PATTERN)
-    record = IamRecord(
-        kind="",
-        unique_id="",
-        name="",
+    record = draft_iam_record(
         path="/",
-        created_ms=0,
         description=url,
         tags=form.tags(PROVIDER),
         clients=form.members("ClientIDList", count_max=iam.PROVIDER_CLIENT_IDS_MAX, length_max=255),

@@ -14,7 +14,7 @@ from gateway.iam.responses import ActionResult
 from gateway.iam.users import reject_permissions_boundary
 from gateway.metadata.identities.identities import EntityChange, IamEntity
 from gateway.metadata.identities.policies import pack_policy
-from gateway.metadata.identities.records import IamRecord
+from gateway.metadata.identities.records import draft_iam_record
 from gateway.metadata.policy_principals import bind_principals, roles_with_current_arns
 from gateway.metadata.records import PolicyPrincipal
 
@@ -50,12 +50,8 @@ async def _create(call: ActionCall) -> ActionResult:
     reject_permissions_boundary(call)
     name, trust = form.validated_new_name(ROLE), form.document("AssumeRolePolicyDocument")
     principals = await _resolve_trusted_principals(call, trust)
-    record = IamRecord(
-        kind="",
-        unique_id="",
-        name="",
+    record = draft_iam_record(
         path=form.path() or "/",
-        created_ms=0,
         document=pack_policy(trust.encode()),
         principals=principals,
         description=_parse_description(call) or "",

@@ -16,7 +16,7 @@ from gateway.iam.responses import ActionResult, EntryMap
 from gateway.metadata.identities import grants
 from gateway.metadata.identities.key_holders import find_key_holder
 from gateway.metadata.identities.policies import pack_policy
-from gateway.metadata.identities.records import IamRecord
+from gateway.metadata.identities.records import draft_iam_record
 from gateway.metadata.identities.service_accounts import ServiceAccount, create_service_account
 from gateway.metadata.records import ServiceAccountRecord
 from gateway.s3.headers import format_iso8601, parse_iso8601
@@ -37,9 +37,7 @@ async def _create(call: ActionCall) -> ActionResult:
     form = call.form
     reject_permissions_boundary(call)
     name = form.validated_new_name(USER)
-    record = IamRecord(
-        kind="", unique_id="", name="", path=form.path() or "/", created_ms=0, tags=form.tags(USER)
-    )
+    record = draft_iam_record(path=form.path() or "/", tags=form.tags(USER))
     user = await call.identities.create(call.account_id, USER, name, record)
     return {"User": entity_element(user, with_tags=True)}
 

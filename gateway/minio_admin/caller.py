@@ -20,7 +20,7 @@ from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import IamForm
 from gateway.metadata.identities.identities import IamEntity, Identities
 from gateway.metadata.identities.key_holders import find_key_holder
-from gateway.metadata.identities.records import IamRecord
+from gateway.metadata.identities.records import draft_iam_record
 from gateway.minio_admin.request import invalid_input
 from gateway.s3.message import Principal
 
@@ -161,7 +161,7 @@ class MinioCaller:
 
     async def create(self, kind: EntityKind, name: str, **fields: Any) -> IamEntity:
         """Create an entity with these record fields, without checking the caller's permissions."""
-        record = IamRecord(kind="", unique_id="", name="", path="/", created_ms=0, **fields)
+        record = draft_iam_record(path="/", **fields)
         return await self.identities.create(self.account_id, kind, name, record)
 
     async def list_all(self, kind: EntityKind) -> tuple[IamEntity, ...]:

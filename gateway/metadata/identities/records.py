@@ -1,6 +1,7 @@
 """Stored records of IAM entities, and the contents of session tokens."""
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TypeVar
 
 from gateway.metadata.records import PolicyPrincipal, Record, decode
@@ -58,6 +59,10 @@ class IamRecord(Record, frozen=True, kw_only=True):
     written_arn: str | None = None
     minio_document: bytes = b""
     origin: str = ""
+
+
+draft_iam_record = partial(IamRecord, kind="", unique_id="", name="", created_ms=0)
+"""Builds a record for `Identities.create`, which adds the kind, id, name and creation time."""
 
 
 class SessionRecord(Record, frozen=True, kw_only=True):
