@@ -116,7 +116,8 @@ class Topology:
         self._earlier: tuple[Placement, ...] = ()
         self._stored: tuple[ClusterMap, ...] = ()
         self._by_epoch: dict[Epoch, ClusterMap] = {}
-        self._map_revision = 0
+        self.map_revision = 0
+        """The revision of the key naming the current map. Commits require it to be unchanged."""
         self._read_revision = 0
         """The metadata revision at which the map was read."""
         self._map_compare = absent(keys.MAP_CURRENT)
@@ -136,14 +137,18 @@ class Topology:
         """The slots of the drives that `slow_hardware` includes."""
         self.loads = DriveLoads()
         """The estimated load of each drive, from reads and from the nodes' reports."""
-        self._writable: frozenset[Slot] = frozenset()
-        self._recovering: frozenset[DriveId] = frozenset()
-        self._lost: frozenset[DriveId] = frozenset()
+        self.writable: frozenset[Slot] = frozenset()
+        """The slots of the drives that currently accept writes."""
+        self.recovering: frozenset[DriveId] = frozenset()
+        """The online drives that are still rebuilding their index of shards."""
+        self.lost: frozenset[DriveId] = frozenset()
+        """The drives that their own nodes report as unusable."""
         self.outage_seen_at = -math.inf
         """The monotonic time at which a drive that is not marked out was last seen offline."""
         self._writable_count = 0
         """The number of writable drives that the newest map places shards on."""
-        self._unhealthy: frozenset[Slot] = frozenset()
+        self.unhealthy: frozenset[Slot] = frozenset()
+        """The slots of the drives that reads should avoid: failed, unreadable or slow ones."""
         self._plans: dict[tuple[bool, Scheme | None], _PlanCache] = {}
         """Write plans by whether the blob is stored as copies, and by the requested scheme."""
         self._steady_since = math.inf
@@ -178,17 +183,12 @@ class Topology:
 
     @property
     def map(self) -> ClusterMap:
-        return self._current_placement.map
+        return self.placement.map
 
     @property
     def earlier_maps(self) -> tuple[ClusterMap, ...]:
         """The earlier cluster maps whose shards may not all have been moved yet."""
         return tuple(placement.map for placement in self._earlier)
-
-    @property
-    def map_revision(self) -> int:
-        """The revision of the key naming the current map. Commits require it to be unchanged."""
-        return self._map_revision
 
     @property
     def map_compare(self) -> Compare:
@@ -205,34 +205,14 @@ class Topology:
         return is_open(window, self._windows)
 
     @property
-    def writable(self) -> frozenset[Slot]:
-        """The slots of the drives that currently accept writes."""
-        return self._writable
-
-    @property
-    def unhealthy(self) -> frozenset[Slot]:
-        """The slots of the drives that reads should avoid: failed, unreadable or slow ones."""
-        return self._unhealthy
-
-    @property
     def offline(self) -> frozenset[DriveId]:
         """The drives in the map that are known to be partly or completely unreadable."""
         return frozenset(
             drive.drive_id
-            for drive in self._current_placement.map.drives
+            for drive in self.placement.map.drives
             if drive.drive_id in self._failed_at
             or self._conditions.get(drive.drive_id) not in READABLE
         )
-
-    @property
-    def recovering(self) -> frozenset[DriveId]:
-        """The online drives that are still rebuilding their index of shards."""
-        return self._recovering
-
-    @property
-    def lost(self) -> frozenset[DriveId]:
-        """The drives that their own nodes report as unusable."""
-        return self._lost
 
     def is_steady_since(self, moment: float) -> bool:
         """Return whether the map and all its drives have been in order since a monotonic time.
@@ -252,24 +232,19 @@ class Topology:
         return drive in self._drives and self._drives[drive].slot in self.slow_slots
 
     def partition(self, blob: BlobId) -> Partition:
-        return partition_of(blob, self._current_placement.map.partition_count)
-
-    @property
-    def placement(self) -> Placement:
-        """The placement tables of the newest map."""
-        return self._current_placement
+        return partition_of(blob, self.placement.map.partition_count)
 
     def write_order(self, blob: BlobId, width: int = 0) -> DriveOrder:
         """Return the drives for a new blob of `width` shards, in order of preference."""
-        return self._current_placement.write_order(blob, width)
+        return self.placement.write_order(blob, width)
 
     def expected_drives(self, blob: BlobId, width: int) -> tuple[MapDrive, ...]:
         """Return the drive on which the newest map expects each of a blob's shards."""
-        return self._current_placement.expected_drives(blob, width)
+        return self.placement.expected_drives(blob, width)
 
     def candidate_drives_per_map(self, blob: BlobId, width: int = 0) -> list[DriveOrder]:
         """Return the drives that may hold a blob's shards under each map in use, newest first."""
-        placements = (self._current_placement, *self._earlier)
+        placements = (self.placement, *self._earlier)
         return [placement.read_order(blob, width) for placement in placements]
 
     def plan_write(
@@ -292,11 +267,11 @@ class Topology:
         partition = partition_of(blob, len(cache.plans))
         plan = cache.plans[partition]
         if plan is None:
-            order = self._current_placement.write_order_for_width(partition, cache.fitting.width)
-            plan = plan_write(cache.target, cache.fitting, order, self._writable)
+            order = self.placement.write_order_for_width(partition, cache.fitting.width)
+            plan = plan_write(cache.target, cache.fitting, order, self.writable)
             # Until a rebalance ends, repair moves every shard to its preferred drive.
             if self.slow_slots and not self.map.open_epochs:
-                plan = avoid_slow_drives(plan, order, self._writable, self.slow_slots)
+                plan = avoid_slow_drives(plan, order, self.writable, self.slow_slots)
             cache.plans[partition] = plan
         return plan
 
@@ -305,11 +280,11 @@ class Topology:
         """Whether writes lack enough drives only because some drives are full."""
         full = [
             drive
-            for drive in self._current_placement.map.drives
+            for drive in self.placement.map.drives
             if drive.drive_id in self._full_at
             or self._conditions.get(drive.drive_id) is DriveCondition.FULL
         ]
-        return bool(full) and len(full) + len(self._writable) > self._current_placement.map.scheme.m
+        return bool(full) and len(full) + len(self.writable) > self.placement.map.scheme.m
 
     # Observations from reads and writes
 
@@ -335,7 +310,7 @@ class Topology:
         """Record a slow read, so that reads prefer other drives for `AVOID_SLOW_DRIVE_SECONDS`."""
         if (placed := self._drives.get(drive)) is not None:
             self._slow_until[drive] = self._clock.monotonic() + AVOID_SLOW_DRIVE_SECONDS
-            self._unhealthy |= {placed.slot}
+            self.unhealthy |= {placed.slot}
             self._schedule.request(placed.node)
 
     def _record_drive_failure_timestamps(
@@ -425,7 +400,7 @@ class Topology:
         """
         return (
             len(self._nodes) <= SMALL_CLUSTER_NODES
-            and not (self._unhealthy or self.loads.is_reading)
+            and not (self.unhealthy or self.loads.is_reading)
             and self._clock.monotonic() - self._polled_at < SAFETY_POLL_SECONDS
             and self.is_steady_without_repairs_since(self._polled_at)
             and (
@@ -478,7 +453,8 @@ class Topology:
     # Internals
 
     @property
-    def _current_placement(self) -> Placement:
+    def placement(self) -> Placement:
+        """The placement tables of the newest map."""
         assert self._placement is not None, "start() must be called first"
         return self._placement
 
@@ -511,7 +487,7 @@ class Topology:
             )
             self._adopt_maps(newest, earlier, by_epoch)
             self._read_revision = found_current.revision
-            self._map_revision = current.mod_revision
+            self.map_revision = current.mod_revision
             self._map_compare = key_unchanged_condition(keys.MAP_CURRENT, current.mod_revision)
             self._windows = frozenset(keys.window_number(kv.key) for kv in found_windows.kvs)
             self._window_compare = window_compare(self._windows)
@@ -577,18 +553,18 @@ class Topology:
         return stored if served == stored.drives else dataclasses.replace(stored, drives=served)
 
     def _on_members_changed(self) -> None:
-        before, self._steady_since = self._current_placement, math.inf
+        before, self._steady_since = self.placement, math.inf
         self._rebuild_placements()
-        self._recompute_health(changed=before is not self._current_placement)
+        self._recompute_health(changed=before is not self.placement)
 
     def _recompute_health(self, *, changed: bool = False) -> None:
         """Recompute the sets of drives by health, and drop cached write plans if they are stale."""
-        now, was_writable = self._clock.monotonic(), self._writable
+        now, was_writable = self._clock.monotonic(), self.writable
         writable = set()
         unhealthy = set()
         recovering = set()
         lost = set()
-        for drive in self._current_placement.map.drives:
+        for drive in self.placement.map.drives:
             condition = self._conditions.get(drive.drive_id)
             failed = drive.drive_id in self._failed_at
             registered = self._is_registered(drive.drive_id)
@@ -607,15 +583,13 @@ class Topology:
         if changed:
             slow_drives = filter(self.slow_hardware.includes, self.map.drives)
             self.slow_slots = frozenset(drive.slot for drive in slow_drives)
-        if changed or writable != self._writable:
-            self._writable = frozenset(writable)
-            eligible = [
-                drive for drive in self._current_placement.map.drives if takes_writes(drive)
-            ]
+        if changed or writable != self.writable:
+            self.writable = frozenset(writable)
+            eligible = [drive for drive in self.placement.map.drives if takes_writes(drive)]
             self._writable_count = len([drive for drive in eligible if drive.slot in writable])
             self._plans.clear()
-        self._unhealthy = self.slow_slots | unhealthy
-        self._recovering, self._lost = frozenset(recovering), frozenset(lost)
+        self.unhealthy = self.slow_slots | unhealthy
+        self.recovering, self.lost = frozenset(recovering), frozenset(lost)
         in_use = {drive.slot for drive in self.map.drives if drive.state is not DriveState.OUT}
         if recovering or self.slow_slots or self.map.open_epochs or not in_use <= writable:
             self._steady_since = math.inf
