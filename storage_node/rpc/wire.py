@@ -10,6 +10,7 @@ from enum import IntEnum
 from typing import Any, Generic, TypeVar
 
 import msgspec
+from msgspec.structs import asdict, astuple
 
 from placement.buffer import Buffer
 from placement.errors import ProtocolError
@@ -256,20 +257,7 @@ def staged_to_wire(value: StagedShard | ShardOutcome) -> tuple[int, str] | int:
 
 def report_to_wire(report: DriveReport, *, added: int) -> tuple[object, ...]:
     """Encode a drive report for a client that knows `added` of the newer fields."""
-    fields = (
-        report.drive,
-        report.path,
-        report.condition.value,
-        report.capacity_bytes,
-        report.free_bytes,
-        report.shards,
-        report.quarantined,
-        report.errors,
-        report.reason,
-        report.busy,
-        report.repairs,
-        report.device,
-    )
+    fields = astuple(DriveReportMessage(**asdict(report) | {"condition": report.condition.value}))
     return fields[: _ORIGINAL_REPORT_FIELD_COUNT + max(added, 0)]
 
 
@@ -279,17 +267,4 @@ def report_from_wire(message: DriveReportMessage) -> DriveReport:
         condition = DriveCondition(message.condition)
     except ValueError:
         raise ProtocolError(f"unknown drive condition: {message.condition}") from None
-    return DriveReport(
-        DriveId(message.drive),
-        message.path,
-        condition,
-        message.capacity_bytes,
-        message.free_bytes,
-        message.shards,
-        message.quarantined,
-        message.errors,
-        message.reason,
-        message.busy,
-        message.repairs,
-        message.device,
-    )
+    return DriveReport(**asdict(message) | {"condition": condition})
