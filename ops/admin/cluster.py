@@ -12,9 +12,7 @@ from ops.errors import OperationFailed, convert_errors
 from ops.store.cluster_settings import open_cluster
 from ops.store.map_store import MapStore
 from placement.cluster_map import PARTITIONS_DEFAULT, ClusterMap
-from placement.errors import MetastoreUnavailable
 from placement.map_changes import first_map
-from placement.membership.records import MembershipError
 from placement.membership.view import MembershipView
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
@@ -36,8 +34,7 @@ async def init(
     `discard_data`. Raises OperationFailed and MapChangeError.
     """
     clock, randomness = SystemClock(), SystemRandomness()
-    with convert_errors(MembershipError, MetastoreUnavailable, to=OperationFailed):
-        stores = await open_cluster(settings, clock, randomness)
+    stores = await open_cluster(settings, clock, randomness)
     membership, metastore, _ = stores
     try:
         maps = MapStore(metastore)

@@ -20,6 +20,7 @@ from gateway.s3.documents.requests import parse_tagging
 from gateway.s3.documents.website import parse_website
 from gateway.s3.errors import S3Error
 from gateway.s3.headers import parse_iso8601
+from ops.errors import convert_errors
 from ops.importing.stores import ImportFailure, parse_xml
 from ops.importing.versions import kms_key_name
 
@@ -158,10 +159,8 @@ def translate(
     if not document:
         return b"", ""
     if setting is POLICY:
-        try:
+        with convert_errors(ValueError, to=ImportFailure):
             return translate_policy(document.decode()).encode(), ""
-        except ValueError as error:
-            raise ImportFailure(str(error)) from None
     if setting is QUOTA:
         return translate_quota(document), ""
     root, remark = parse_xml(document), ""

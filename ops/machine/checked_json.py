@@ -5,6 +5,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from ops.errors import convert_errors
 from storage_node.formats.checked_fields import has_checksum, has_valid_checksum, with_checksum
 
 _Value = TypeVar("_Value")
@@ -18,10 +19,8 @@ def encode_checksummed_json(value: object) -> bytes:
 
 def decode_checksummed_json(data: bytes, kind: type[_Value]) -> _Value:
     """Decode JSON, raising ValueError if it is damaged. A missing checksum is accepted."""
-    try:
+    with convert_errors(msgspec.MsgspecError, to=ValueError):
         value = msgspec.json.decode(data, type=kind, dec_hook=_construct)
-    except msgspec.MsgspecError as error:
-        raise ValueError(str(error)) from error
     fields = json.loads(data)
     if has_checksum(fields) and not has_valid_checksum(fields):
         raise ValueError("its checksum does not match")

@@ -22,6 +22,7 @@ from ops.config.environment import METADATA, METADATA_PASSWORD, ROOT_ACCESS_KEY,
 from ops.config.errors import ConfigError
 from ops.config.gateway import default_workers
 from ops.config.process_settings import ClusterSettings
+from ops.errors import convert_errors
 from ops.machine.agent import run_agent
 from ops.machine.directory import MachineDirectory, MachineSettings, MachineState
 from ops.machine.etcd.peer_port import accepts_connections
@@ -159,10 +160,8 @@ class Machine:
     def _run_node(self, link: SupervisorLink) -> int:
         directory, settings = self._directory, self._settings
         _discard_stdout()
-        try:
+        with convert_errors(ValueError, to=ConfigError):
             drives = expand_drive_paths(settings.drives)
-        except ValueError as error:
-            raise ConfigError(str(error)) from error
         health_port = settings.internal_port("node health")
         options = NodeOptions(
             cluster=directory.cluster_settings(),

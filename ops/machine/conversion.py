@@ -15,7 +15,7 @@ from collections.abc import Callable
 import msgspec
 
 from ops.config.errors import ConfigError
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.machine.commands import etcd_command
 from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.etcd.program import run_with_temporary_etcd
@@ -99,10 +99,8 @@ def cancel_store_conversion(directory: MachineDirectory) -> None:
 
 
 def _open_store(directory: MachineDirectory) -> StoreDirectory:
-    try:
+    with convert_errors(StoreDirectoryError, to=ConfigError):
         return open_for_migration(directory.path)
-    except StoreDirectoryError as error:
-        raise ConfigError(str(error)) from error
 
 
 def _require_space(directory: MachineDirectory, limit_bytes: int) -> None:

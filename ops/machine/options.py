@@ -23,6 +23,7 @@ from ops.config.gateway import is_webhook
 from ops.config.option_types import duration_option, plain_shard_transfers_option
 from ops.config.port_options import S3Options
 from ops.config.quantities import parse_size
+from ops.errors import convert_errors
 from ops.machine.directory import MachineSettings, StoredDatabase
 from placement.schemes import Scheme
 
@@ -163,10 +164,8 @@ class MachineOptions:
 
 
 def _parse_quota(text: str) -> int:
-    try:
+    with convert_errors(ValueError, to=ConfigError, about="--etcd-quota"):
         size_bytes = parse_size(text)
-    except ValueError as error:
-        raise ConfigError(f"--etcd-quota: {error}") from error
     if not 4 << 20 <= size_bytes <= 1 << 40:
         raise ConfigError(f"--etcd-quota must be between 4MiB and 1TiB, not {text}")
     return size_bytes

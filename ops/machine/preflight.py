@@ -10,6 +10,7 @@ from typing import Final
 from ops.config.cluster_ports import PORTS
 from ops.config.errors import ConfigError, build_listen_error
 from ops.config.mistyped_paths import describe_minio_conflict, find_missing_mount
+from ops.errors import convert_errors
 from ops.machine.commands import etcd_host
 from ops.machine.directory import MachineDirectory, MachineSettings
 from ops.machine.moving import (
@@ -107,10 +108,8 @@ def _require_usable_drives(paths: Sequence[str], *, allow_used: bool) -> None:
     for path in paths:
         if (point := find_missing_mount(Path(path))) is not None:
             raise ConfigError(f"drive {path} is not mounted. Run `mount {point}` first")
-        try:
+        with convert_errors(StoreDirectoryError, to=ConfigError):
             holds = holds_drive(Path(path))
-        except StoreDirectoryError as error:
-            raise ConfigError(str(error)) from error
         if holds and not allow_used:
             raise ConfigError(
                 f"drive {path} already belongs to a store. To turn that store into a cluster, "

@@ -221,12 +221,10 @@ def _may_lag_drives_log(directory: StoreDirectory, file: Path) -> bool:
         return True
     paths = [drive.path for drive in directory.drives]
     secret = derive_log_secret(directory.cluster_key)
-    try:
+    with convert_errors(sqlite3.Error, to=OperationFailed, about=f"{file} cannot be read"):
         return is_log_ahead(
             str(file), lambda since: read_log(OsFileLayer(), paths, paths, secret, since)
         )
-    except sqlite3.Error as error:
-        raise OperationFailed(f"{file} cannot be read: {error}") from error
 
 
 def _open_metadata(directory: StoreDirectory, clock: Clock) -> SqliteOwner:

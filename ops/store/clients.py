@@ -21,7 +21,7 @@ from gateway.objects.topology import Topology
 from ops.build import COMMAND_ROLE, DATABASE_ROLE_SUFFIX, process_name_for_nodes
 from ops.config.errors import ConfigError
 from ops.config.process_settings import NODE, ClusterSettings, EncryptionSettings, ProcessSettings
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.runtime.process_metrics import CommitStats
 from ops.store.metadata_wait import wait_for_metadata
 from ops.store.time.clock import MachineClocks, StoreClock
@@ -193,10 +193,8 @@ async def connect_cluster(
     from ops.store.database_records import require_current_records
 
     clock, randomness = SystemClock(), SystemRandomness()
-    try:
+    with convert_errors(ConfigError, to=OperationFailed):
         tls = node_tls_context(settings)
-    except ConfigError as error:
-        raise OperationFailed(str(error)) from error
     stores = await join_cluster_stores(settings, clock, randomness, patient=patient)
     membership, metastore, record = stores
     if background:

@@ -13,7 +13,7 @@ from gateway.metadata import keys
 from ops.config.environment import ETCD_SERVER_NAME, NODE_CA
 from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.store.database_records import DatabaseRecords, open_database
 from placement.errors import MetastoreDenied, MetastoreUnavailable
 from placement.membership.movable_records import MovableRecords
@@ -83,10 +83,8 @@ def cluster_settings(
         etcd_server_name=os.environ.get(ETCD_SERVER_NAME, ""),
         node_ca=_require_pem_file(Path(node_ca)) if (node_ca := os.environ.get(NODE_CA)) else "",
     )
-    try:
+    with convert_errors(ValueError, to=ConfigError):
         options = etcd_options(settings)
-    except ValueError as error:
-        raise ConfigError(str(error)) from error
     if options.tls:
         try:
             client_context(options.files)
@@ -118,10 +116,8 @@ def read_cluster_key(path: Path) -> bytes:
 
 
 def _read(reader: Callable[[Path], _Content], path: Path) -> _Content:
-    try:
+    with convert_errors(UserFileError, to=ConfigError):
         return reader(path)
-    except UserFileError as error:
-        raise ConfigError(str(error)) from error
 
 
 def node_tls_context(settings: ClusterSettings) -> ssl.SSLContext:

@@ -25,6 +25,7 @@ from ops.config.mistyped_paths import (
     find_similar_directory,
 )
 from ops.config.serve import DRIVES_DEFAULT, DRIVES_MAX, DriveSetting, assign_slots, default_drives
+from ops.errors import convert_errors
 from ops.store.drive_matching import (
     DriveMismatch,
     RecordedDrives,
@@ -198,12 +199,10 @@ def open_directory(
         if not had_lock_file:
             undo.callback((path / "run" / "lock").unlink)
         _reject_migrated(path)  # a migration may have run before the lock was free
-        try:
+        with convert_errors(DriveMismatch, to=StoreDirectoryError):
             directory = _open_locked_directory(
                 path, drives, randomness, last_check, lock, given_key
             )
-        except DriveMismatch as error:
-            raise StoreDirectoryError(str(error)) from error
         undo.pop_all()
     return directory
 
@@ -428,10 +427,8 @@ def holds_drive(path: Path) -> bool:
 
 
 def read_drive_identity(path: str) -> DriveIdentity | None:
-    try:
+    with convert_errors(DriveRejected, to=StoreDirectoryError):
         return read_identity(OsFileLayer(), path)
-    except DriveRejected as error:
-        raise StoreDirectoryError(str(error)) from error
 
 
 def _reject_migrated(path: Path) -> None:

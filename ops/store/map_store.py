@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 from gateway.metadata import keys
 from gateway.metadata.records import CurrentMapEpochRecord, decode, encode
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from placement.cluster_map import ClusterMap
 from placement.errors import MetadataFormatTooNew, OutcomeUnknown
 from placement.hashing import NUMPY_DRIVES_MIN
@@ -43,10 +43,8 @@ class MapStore:
             raise OperationFailed(
                 "the current cluster map is missing from the metadata", "map_missing"
             )
-        try:
+        with convert_errors(MetadataFormatTooNew, to=OperationFailed):
             return self._decode(found.value), current.mod_revision
-        except MetadataFormatTooNew as error:
-            raise OperationFailed(str(error)) from error
 
     async def replace(
         self, new: ClusterMap, revision: int, compares: Sequence[Compare] = ()

@@ -1,6 +1,6 @@
 """Applies the scheme of `serve --scheme` to an existing store."""
 
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
 from placement.map_changes import MapChangeError, with_scheme
@@ -26,10 +26,8 @@ async def apply_scheme(maps: MapStore, requested: Scheme, *, less_redundancy: bo
     current, _ = await maps.current()
     if current is None or current.scheme == requested:
         return
-    try:
+    with convert_errors(MapChangeError, to=OperationFailed):
         await maps.change(edit)
-    except MapChangeError as error:
-        raise OperationFailed(str(error)) from error
 
 
 def _format_drive_count(count: int) -> str:

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Final
 
 from ops.config.errors import ConfigError
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.processes.forks import fork
 from ops.runtime.cpu_limit import usable_cpus
 from placement.errors import PlacementError
@@ -101,10 +101,8 @@ def describe_version_mismatch(version: str, of_cluster: str) -> str:
 
 async def require_compatible_program(program: str, members: Iterable[MemberStatus]) -> None:
     """Raise OperationFailed unless this etcd program's version is compatible with the members."""
-    try:
+    with convert_errors(ConfigError, to=OperationFailed):
         version = await asyncio.to_thread(read_etcd_version, program)
-    except ConfigError as error:
-        raise OperationFailed(str(error)) from error
     if mismatch := describe_version_mismatch(version, cluster_version(members)):
         raise OperationFailed(mismatch)
 

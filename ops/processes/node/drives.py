@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.store.drive_matching import DriveMismatch, require_distinct_directories
 from ops.store.drive_probe import DriveDirectoryProbe, probe_drives, run_on_drives
 from ops.store.map_store import MapStore
@@ -131,10 +131,8 @@ async def configure_drives(
 
 def _require_no_duplicates(probes: Mapping[str, DriveDirectoryProbe]) -> None:
     """Raise OperationFailed if one drive is given twice, or together with a copy of it."""
-    try:
+    with convert_errors(DriveMismatch, to=OperationFailed):
         require_distinct_directories(list(probes), probes)
-    except DriveMismatch as error:
-        raise OperationFailed(str(error)) from error
     paths_by_id: dict[DriveId, str] = {}
     for path, probe in probes.items():
         if probe.identity and (first := paths_by_id.setdefault(probe.identity.drive, path)) != path:

@@ -18,7 +18,7 @@ from ops.config.gateway import require_certificate_with_key
 from ops.config.mistyped_paths import expand_ranges
 from ops.config.process_settings import ClusterSettings
 from ops.config.serve import DRIVES_MAX
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.monitoring.node_health import NodeHealth
 from ops.processes.node.adoption import build_adopt_drive_handler
 from ops.processes.node.drives import (
@@ -289,10 +289,8 @@ async def _publish_drives_until(
         known = {drive.drive: drive for drive in records}
         registrar.update(records)
         if registrar.failed.done():
-            try:
+            with convert_errors(MembershipError, to=OperationFailed):
                 registrar.failed.result()
-            except MembershipError as error:
-                raise OperationFailed(str(error)) from error
         await asyncio.wait([stopping], timeout=_pause_until_report())
 
 
@@ -358,10 +356,8 @@ async def _open_node(
     config = NodeConfig(
         cluster.cluster_id, cluster.incarnation, drives, optional_drives=len(drives) - 1
     )
-    try:
+    with convert_errors(DriveRejected, to=OperationFailed):
         return await Node.open(config, OsFileLayer(), clock, randomness, on_adopted=on_adopted)
-    except DriveRejected as error:
-        raise OperationFailed(str(error)) from error
 
 
 def _reject_duplicate_drives(reports: Sequence[DriveReport]) -> None:

@@ -13,7 +13,7 @@ from gateway.metadata.errors import MetadataError
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from ops.config.process_settings import ProcessSettings
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.processes.recovery_setting import follow_recovery_speed
 from ops.processes.storage.store_drives import (
     ServeMapStore,
@@ -245,7 +245,7 @@ async def _open_node(
     )
     if settings.is_sandbox:  # a container's /tmp may be smaller than the usual reserve
         config = replace(config, reserve_bytes=4 << 20, reserve_file_size_bytes=256 << 10)
-    try:
+    with convert_errors(DriveRejected, to=OperationFailed):
         return await Node.open(
             config,
             files,
@@ -254,8 +254,6 @@ async def _open_node(
             on_adopted=maps.record_replacement,
             keeps_log=True,
         )
-    except DriveRejected as error:
-        raise OperationFailed(str(error)) from error
 
 
 def _require_all_drives_listed(
@@ -303,7 +301,5 @@ async def _ensure_root_account(settings: ProcessSettings, owner: Metastore) -> N
         randomness=SystemRandomness(),
         sealing_key=SealingKey(settings.cluster_key),
     )
-    try:
+    with convert_errors(MetadataError, to=OperationFailed):
         await metadata.accounts.ensure_root(settings.root_access_key, settings.root_secret_key)
-    except MetadataError as error:
-        raise OperationFailed(str(error)) from error
