@@ -34,7 +34,7 @@ from ops.store.drive_rest import CANARY_INTERVAL_SECONDS_MIN
 from placement.errors import PlacementError
 from placement.metastore.interface import Range, prefix_end
 from placement.runtime.clock import pause_until_tick
-from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task, wait_at_most
 from storage_node.rpc.client import RemoteNodeClient
 from storage_node.rpc.put_and_commit import PutAndCommitClient
 
@@ -123,9 +123,7 @@ class Canary:
     async def close(self) -> None:
         """Stop the canary, briefly waiting for its requests so that no object is left behind."""
         if self._task is not None:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
-                    await self._in_round.acquire()
+            await wait_at_most(CLEANUP_TIMEOUT_SECONDS, self._in_round.acquire())
             await cancel_and_wait(self._task)
             self._task = None
         await self._objects.close()
@@ -152,9 +150,7 @@ class Canary:
     async def run_once(self) -> None:
         """Write, read and delete the test object once, if enabled. Stop at the first timeout."""
         if self._interval_seconds:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(TIMEOUT_SECONDS + CLEANUP_TIMEOUT_SECONDS):
-                    await self.run_round()
+            await wait_at_most(TIMEOUT_SECONDS + CLEANUP_TIMEOUT_SECONDS, self.run_round())
 
     async def run_round(self) -> None:
         async with self._in_round:

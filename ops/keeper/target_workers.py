@@ -8,6 +8,7 @@ import msgspec
 
 from placement.errors import PlacementError
 from placement.runtime.clock import Clock
+from placement.runtime.supervised_tasks import cancel_all
 
 BACKOFF_RANGE_SECONDS: Final = (1.0, 60.0)
 """The initial and the maximum back-off after a failed round."""
@@ -73,9 +74,7 @@ class TargetWorkers:
         tasks = (*self._tasks.values(), *(each for _, each in self._detached))
         self._tasks.clear()
         self._detached.clear()
-        for each in tasks:
-            each.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(tasks)
 
     def reset_backoff(self, name: str) -> None:
         self._pauses.pop(name, None)

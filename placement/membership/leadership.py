@@ -49,8 +49,7 @@ class Leadership:
 
     async def close(self) -> None:
         """Give up all leadership, so that another process can take over immediately."""
-        if self._task is not None:
-            await cancel_and_wait(self._task)
+        await cancel_and_wait(self._task)
         await self._leaders.close()
         self._held.clear()
         if self._lease:

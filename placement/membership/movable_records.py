@@ -35,7 +35,12 @@ from placement.metastore.interface import (
 from placement.metastore.key_watch import KeyWatch
 from placement.runtime.clock import Clock, pause_until_tick
 from placement.runtime.stages import require_task
-from placement.runtime.supervised_tasks import cancel_and_wait, gather_all, start_restarting_task
+from placement.runtime.supervised_tasks import (
+    cancel_and_wait,
+    gather_all,
+    start_restarting_task,
+    wait_at_most,
+)
 
 POLL_SECONDS = 4.0
 """How often reads recheck that the metadata is in etcd. It is below `LOCATION_TTL_SECONDS`."""
@@ -225,9 +230,7 @@ class MovableRecords:
     async def _wait_for_database(self) -> RecordStore:
         if self._database is None:
             await require_task()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(SWITCH_WAIT_SECONDS):
-                    await self._is_database_open.wait()
+            await wait_at_most(SWITCH_WAIT_SECONDS, self._is_database_open.wait())
         if self._database is None:
             raise MetastoreUnavailable(
                 "the records are being switched to PostgreSQL, which needs a keeper with --metadata"

@@ -44,7 +44,7 @@ from placement.metastore.interface import (
 )
 from placement.metastore.key_watch import KeyWatch
 from placement.runtime.clock import Clock, pause_until_tick
-from placement.runtime.supervised_tasks import cancel_and_wait
+from placement.runtime.supervised_tasks import cancel_and_wait, wait_at_most
 
 LEASE_SECONDS = 10
 CONFLICT_REPORT_SECONDS = 15.0
@@ -128,8 +128,7 @@ class NodeRegistrar:
 
     async def close(self) -> None:
         """Stop renewing and revoke the lease, which deletes the records immediately."""
-        if self._task is not None:
-            await cancel_and_wait(self._task)
+        await cancel_and_wait(self._task)
         await self._watch.close()
         if self._lease:
             with contextlib.suppress(MetastoreUnavailable, LeaseNotFound):
@@ -163,11 +162,10 @@ class NodeRegistrar:
     async def _run(self) -> None:
         is_failing, checked_at = False, -math.inf
         while True:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(
-                    pause_until_tick(self._clock.monotonic(), self._lease_seconds / 3)
-                ):
-                    await self._changed.wait()
+            await wait_at_most(
+                pause_until_tick(self._clock.monotonic(), self._lease_seconds / 3),
+                self._changed.wait(),
+            )
             now = self._clock.monotonic()
             is_due = self._changed.is_set()
             self._changed.clear()

@@ -40,8 +40,7 @@ class MembershipView:
         )
 
     async def close(self) -> None:
-        if self._task is not None:
-            await cancel_and_wait(self._task)
+        await cancel_and_wait(self._task)
 
     async def load(self) -> int:
         """Load all records from one snapshot and return its revision."""

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from placement.metastore.interface import Metastore, Range, prefix_end
 from placement.runtime.clock import Clock
 from placement.runtime.quiet_watch import QuietWatch
+from placement.runtime.supervised_tasks import cancel_all
 
 
 class KeyWatch(QuietWatch):
@@ -40,9 +41,7 @@ class KeyWatch(QuietWatch):
         try:
             ended, _ = await asyncio.wait(watches, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            for watch in watches:
-                watch.cancel()
-            await asyncio.gather(*watches, return_exceptions=True)
+            await cancel_all(watches)
         for watch in ended:
             watch.result()
 

@@ -70,8 +70,7 @@ class Leases:
             )
 
     async def close(self) -> None:
-        if self._expiry_task is not None:
-            await cancel_and_wait(self._expiry_task)
+        await cancel_and_wait(self._expiry_task)
 
     async def _run_expiry_loop(self, expire: Callable[[int], Awaitable[None]]) -> None:
         while self._deadlines:

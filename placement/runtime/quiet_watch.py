@@ -46,8 +46,7 @@ class QuietWatch(ABC):
 
     async def close(self) -> None:
         self._retry_at = math.inf
-        if self._task is not None:
-            await cancel_and_wait(self._task)
+        await cancel_and_wait(self._task)
 
     @abstractmethod
     async def _wait_for_change(self) -> None:

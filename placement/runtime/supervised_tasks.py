@@ -2,7 +2,8 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from placement.runtime.clock import Clock
@@ -31,10 +32,25 @@ def start_restarting_task(
     return asyncio.create_task(run_forever(), name=name)
 
 
-async def cancel_and_wait(task: asyncio.Task[Any]) -> None:
-    """Cancel a task and wait until it ends, without raising the task's exception."""
-    task.cancel()
-    await asyncio.wait((task,))
+async def cancel_and_wait(task: asyncio.Task[Any] | None) -> None:
+    """Cancel a task, if there is one, and wait until it ends, without raising its exception."""
+    if task is not None:
+        task.cancel()
+        await asyncio.wait((task,))
+
+
+async def cancel_all(tasks: Collection[asyncio.Future[T]]) -> list[T | BaseException]:
+    """Cancel the tasks, wait until they end, and return their results or exceptions."""
+    for task in tasks:
+        task.cancel()
+    return await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def wait_at_most(seconds: float, work: Awaitable[object]) -> None:
+    """Await `work` in the current task, and cancel it without an error after `seconds`."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await work
 
 
 async def gather_all(awaitables: Iterable[Awaitable[T]]) -> list[T]:
@@ -54,9 +70,7 @@ async def run_until_first_ends(*works: Awaitable[object]) -> None:
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        for task in tasks:
-            task.cancel()
-        outcomes = await asyncio.gather(*tasks, return_exceptions=True)
+        outcomes = await cancel_all(tasks)
     for outcome in outcomes:
         if isinstance(outcome, Exception):
             raise outcome

@@ -102,11 +102,11 @@ class AdminPortServer:
         while not self._server.started and not self.serving.done():  # noqa: ASYNC110 - uvicorn has no event
             await asyncio.sleep(0.02)
 
-    async def serve_until(self, stop: asyncio.Event, *work: asyncio.Task[None]) -> None:
-        """Wait until `stop` is set, the server exits, or one of the `work` tasks finishes."""
+    async def serve_until(self, stop: asyncio.Event) -> None:
+        """Wait until `stop` is set or the server exits."""
         stopped = asyncio.create_task(stop.wait())
         try:
-            await asyncio.wait({self.serving, stopped, *work}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({self.serving, stopped}, return_when=asyncio.FIRST_COMPLETED)
         finally:
             stopped.cancel()
 

@@ -36,8 +36,7 @@ class DatabaseObserver:
         self._reading_since = 0.0
 
     async def close(self) -> None:
-        if self._reading is not None:
-            await cancel_and_wait(self._reading)
+        await cancel_and_wait(self._reading)
 
     async def observe(self) -> ObservedDatabase:
         """Return PostgreSQL's state. If etcd is down, omit writer reports and move progress."""

@@ -7,7 +7,7 @@ from ops.rebuild.copied_pages import FIRST_KEY
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import Event, Metastore
 from placement.metastore.transactions import EVERYTHING_AFTER
-from placement.runtime.supervised_tasks import cancel_and_wait
+from placement.runtime.supervised_tasks import cancel_and_wait, wait_at_most
 
 _BUFFER_SIZE_BYTES = 2 << 20
 _EVENT_SIZE_BYTES = 200
@@ -32,9 +32,7 @@ class ChangeBuffer:
 
     async def wait(self, seconds: float) -> None:
         """Wait until there are changes, but at most `seconds`."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._has_changes.wait()
+        await wait_at_most(seconds, self._has_changes.wait())
 
     def take(self) -> tuple[list[Event], int]:
         """Empty the buffer, and return its changes and the revision up to which they are complete.

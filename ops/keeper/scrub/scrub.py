@@ -27,6 +27,7 @@ from placement.hashing import Placement
 from placement.ids import DriveId
 from placement.metastore.interface import Metastore, Put, Range, Txn, key_unchanged_condition
 from placement.runtime.clock import Clock, Randomness
+from placement.runtime.supervised_tasks import cancel_all
 from storage_node.formats.shard import decode_envelope
 from storage_node.interface import NodeInterface
 from storage_node.scrub_step import ScrubRequest, ScrubResult
@@ -121,9 +122,7 @@ class Scrub:
     async def close(self) -> None:
         """Cancel the running steps. The next call of `work` resumes from the saved positions."""
         tasks, self._tasks, self._revision = self._tasks.values(), {}, None
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(tasks)
 
     # -- Stored positions --
 

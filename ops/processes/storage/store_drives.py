@@ -113,8 +113,7 @@ class StoreDrives:
         )
 
     async def close(self) -> None:
-        if self._following is not None:
-            await cancel_and_wait(self._following)
+        await cancel_and_wait(self._following)
 
     async def _configure_log(self) -> None:
         cluster_map, _ = await self._maps.current()

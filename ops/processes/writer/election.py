@@ -14,6 +14,7 @@ from placement.membership.leadership import NO_TERM, Leadership, leader_key
 from placement.membership.records import WRITER_ADDRESS_KEY
 from placement.metastore.interface import Metastore, Range
 from placement.runtime.clock import Clock
+from placement.runtime.supervised_tasks import wait_at_most
 
 WRITER_JOB_NAME: Final = "writer"
 LEASE_SECONDS: Final = 4
@@ -25,9 +26,7 @@ LEASE_RELEASE_TIMEOUT_SECONDS: Final = 2.0
 
 async def release(leadership: Leadership) -> None:
     """Give up a lease and its keys, without waiting long for etcd."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(LEASE_RELEASE_TIMEOUT_SECONDS):
-            await leadership.close()
+    await wait_at_most(LEASE_RELEASE_TIMEOUT_SECONDS, leadership.close())
 
 
 class WriterTerm:
@@ -59,9 +58,7 @@ class WriterTerm:
                     if not await self._leadership.leads(WRITER_JOB_NAME):
                         return
                     await self._publish_address_if_needed()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_INTERVAL_SECONDS):
-                    await self._has_news.wait()
+            await wait_at_most(CHECK_INTERVAL_SECONDS, self._has_news.wait())
             self._has_news.clear()
 
     async def end(self) -> None:

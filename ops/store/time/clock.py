@@ -116,8 +116,7 @@ class StoreClock(Clock):
         self._task = start_restarting_task(self._poll, self, "store time")
 
     async def close(self) -> None:
-        if self._task is not None:
-            await cancel_and_wait(self._task)
+        await cancel_and_wait(self._task)
         await self._watch.close()
 
     async def refresh(self) -> None:

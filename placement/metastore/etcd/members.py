@@ -21,6 +21,7 @@ from placement.metastore.etcd.errors import (
 from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.runtime.clock import Clock, Randomness
+from placement.runtime.supervised_tasks import cancel_all
 from placement.runtime.tls import (
     FileBackedValueCache,
     client_context,
@@ -154,9 +155,7 @@ class EtcdConnections:
                 if (response := await next_read) is not None:
                     yield response
         finally:
-            for read in reads:
-                read.cancel()
-            await asyncio.gather(*reads, return_exceptions=True)
+            await cancel_all(reads)
 
     async def write(self, call: UnaryMethod, request: bytes) -> Any:
         """Send a request that must be applied at most once, and return the response.

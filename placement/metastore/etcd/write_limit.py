@@ -98,8 +98,7 @@ class WriteLimit:
             )
 
     async def close(self) -> None:
-        if self._checking is not None:
-            await cancel_and_wait(self._checking)
+        await cancel_and_wait(self._checking)
 
     async def _poll_until_below_limit(self) -> None:
         """Check etcd's size. At the limit, keep polling until there is room again."""

@@ -9,7 +9,6 @@ nothing. What it read may otherwise exist on the primary alone, and be lost in a
 """
 
 import asyncio
-import contextlib
 import logging
 import math
 from collections import deque
@@ -52,7 +51,7 @@ from placement.metastore.postgres.witness import Witness
 from placement.metastore.recent_revisions import RecentRevisions
 from placement.metastore.transactions import check_txn
 from placement.runtime.clock import Clock, Randomness
-from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task
+from placement.runtime.supervised_tasks import cancel_and_wait, start_restarting_task, wait_at_most
 
 HEARTBEAT_SECONDS = 0.5
 """An idle writer commits this often, which shows readers that their server is the primary."""
@@ -171,9 +170,7 @@ class MetadataWriter:
                 await cancel_and_wait(task)
         self._reader.close()
         self._fail_all(MetastoreUnavailable("the metadata writer has stopped"))
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_FINAL_POSITION_SAVE_SECONDS):
-                await self._save_log_position()
+        await wait_at_most(_FINAL_POSITION_SAVE_SECONDS, self._save_log_position())
 
     # The Metastore interface
 
@@ -269,9 +266,7 @@ class MetadataWriter:
     async def _wait_for_requests(self) -> None:
         if not self._queue:
             self._has_requests.clear()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(HEARTBEAT_SECONDS):
-                    await self._has_requests.wait()
+            await wait_at_most(HEARTBEAT_SECONDS, self._has_requests.wait())
 
     async def _run_batch(self, watches: LogWatches) -> bool:
         """Commit the first queued requests. Return False, with the queue unchanged, if another

@@ -10,7 +10,6 @@ import heapq
 import itertools
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 
 from ops.keeper.repair.blob_repair import BlobRepairs
 from ops.keeper.repair.placement_view import PlacementView
@@ -25,7 +24,7 @@ from placement.errors import PeerUnavailable
 from placement.ids import Partition
 from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock, pause_until_tick
-from placement.runtime.supervised_tasks import cancel_and_wait
+from placement.runtime.supervised_tasks import cancel_and_wait, wait_at_most
 from storage_node.interface import NodeInterface, NodeTooOld
 
 WORKERS = 24
@@ -141,9 +140,7 @@ class RangeLeader:
         pause = pause_until_tick(
             self._clock.monotonic(), POLL_SECONDS if self.is_busy else IDLE_POLL_SECONDS
         )
-        with suppress(TimeoutError):
-            async with asyncio.timeout(pause):
-                await self._woken.wait()
+        await wait_at_most(pause, self._woken.wait())
         if was_busy:
             self._unsaved_seconds += self._clock.monotonic() - began
         return self.has_work()
