@@ -5,16 +5,16 @@ from typing import Final
 import msgspec
 
 from gateway.metadata import keys
-from gateway.metadata.records import RecordError, decode, encode
+from gateway.metadata.records import decode, encode
 from gateway.metadata.snapshots import SnapshotPart
 from gateway.objects.errors import ObjectsError
 from ops.admin.errors import AdminError
 from ops.config.cluster_ports import machine_addresses
+from ops.keeper.tolerant_reads import iter_readable
 from ops.rebuild.backup_file import BackupPart
 from ops.rebuild.plan import RestorePlan, candidate_plans
 from ops.store.clients import Clients
 from placement.membership.records import read_machines
-from placement.metastore.pages import iter_pages_with_prefix
 
 PAGE_KEYS: Final = 256
 
@@ -81,14 +81,9 @@ async def read_snapshot_part(clients: Clients, number: int, part: int) -> Snapsh
 
 
 async def _load_restore_plan(clients: Clients) -> RestorePlan:
-    found = []
-    pages = iter_pages_with_prefix(clients.metastore, keys.SNAPSHOT_PARTS, page_keys=PAGE_KEYS)
-    async for page in pages:
-        for kv in page.kvs:
-            try:
-                found.append(decode(SnapshotPart, kv.value))
-            except RecordError:
-                continue  # the plan works without this part, or there is no plan
+    # The plan works without an unreadable part, or there is no plan.
+    parts = iter_readable(clients.metastore, SnapshotPart, keys.SNAPSHOT_PARTS, PAGE_KEYS)
+    found = [part async for _, part in parts]
     plan = next(candidate_plans(found), None)
     if plan is None:
         raise AdminError(

@@ -12,8 +12,9 @@ from ops.errors import OperationFailed
 from ops.store.session import cluster_session
 from placement.membership.records import CLUSTER
 from placement.metastore.etcd import EtcdMetastore, headroom_bytes
-from placement.metastore.interface import KeyValue, Put, Range, Txn, key_unchanged_condition
+from placement.metastore.interface import KeyValue, Put, Range
 from placement.metastore.transactions import EVERYTHING_AFTER
+from placement.metastore.writes import write_if_unchanged
 
 PAGE_RECORDS = 500
 PAGES_PER_SPACE_CHECK = 20
@@ -80,14 +81,12 @@ async def _rewrite_page(etcd: EtcdMetastore, page: Range) -> tuple[int, bytes | 
     records, last_key = await etcd.list_without_checksum(page)
     results = await asyncio.gather(
         *(
-            etcd.txn(
-                Txn((key_unchanged_condition(kv.key, kv.mod_revision),), (Put(kv.key, kv.value),))
-            )
+            write_if_unchanged(etcd, kv, Put(kv.key, kv.value))
             for kv in records
             if _is_long_lived(kv)
         )
     )
-    return sum(result.succeeded for result in results), last_key
+    return sum(results), last_key
 
 
 def _is_long_lived(kv: KeyValue) -> bool:

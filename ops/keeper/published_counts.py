@@ -4,7 +4,8 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from gateway.metadata.limit_records import GarbageCountRecord, UsageRecord
-from gateway.metadata.records import RecordError, decode, encode
+from gateway.metadata.records import encode
+from ops.keeper.tolerant_reads import try_decode
 from placement.metastore.interface import KeyValue, Metastore, Put, Txn, key_unchanged_condition
 
 Count = UsageRecord | GarbageCountRecord
@@ -34,10 +35,7 @@ def published_revision(kind: type[Count], found: KeyValue | None) -> int:
     Return 0 if the count is missing, damaged, or from before a rebuild or migration, which restart
     revisions.
     """
-    if found is None:
+    counted = try_decode(kind, found)
+    if found is None or counted is None:
         return 0
-    try:
-        revision = decode(kind, found.value).revision
-    except RecordError:
-        return 0
-    return revision if revision < found.mod_revision else 0
+    return counted.revision if counted.revision < found.mod_revision else 0

@@ -8,7 +8,8 @@ from gateway.metadata import keys
 from placement.errors import MetastoreUnavailable, RevisionCompacted
 from placement.membership.movable_records import MovableRecords
 from placement.membership.records import WRITER_ADDRESS_KEY, NodeRecord, decode
-from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
+from placement.metastore.interface import KeyValue, Metastore, Range
+from placement.metastore.pages import has_keys
 from placement.metastore.postgres.address import DatabaseAddress
 from placement.metastore.postgres.store import PostgresMetastore
 from placement.rpc.client import RpcClient
@@ -79,8 +80,7 @@ def open_database(address: DatabaseAddress) -> "PostgresDatabase":
 
 
 async def has_buckets(metastore: Metastore) -> bool:
-    first = Range(keys.BUCKETS, prefix_end(keys.BUCKETS), limit=1, keys_only=True)
-    return bool((await metastore.range(first)).kvs)
+    return await has_keys(metastore, keys.BUCKETS)
 
 
 async def require_current_records(

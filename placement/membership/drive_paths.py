@@ -18,15 +18,8 @@ from placement.membership.records import (
     drive_key,
     encode,
 )
-from placement.metastore.interface import (
-    DeleteRange,
-    Metastore,
-    Put,
-    Range,
-    Txn,
-    key_unchanged_condition,
-    prefix_end,
-)
+from placement.metastore.interface import DeleteRange, Metastore, Put, Range, Txn, prefix_end
+from placement.metastore.writes import write_if_unchanged
 
 
 def drive_path_key(node: str, path: str) -> bytes:
@@ -89,8 +82,5 @@ async def release_drive_paths(metastore: Metastore, drives: Collection[DriveId])
     page = await metastore.range(Range(DRIVE_PATHS_PREFIX, prefix_end(DRIVE_PATHS_PREFIX)))
     for kv in page.kvs:
         if decode(ServedDrive, kv.value).drive in drives:
-            done = await metastore.txn(
-                Txn((key_unchanged_condition(kv.key, kv.mod_revision),), (DeleteRange(kv.key),))
-            )
-            count += done.succeeded
+            count += await write_if_unchanged(metastore, kv, DeleteRange(kv.key))
     return count

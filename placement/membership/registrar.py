@@ -43,6 +43,7 @@ from placement.metastore.interface import (
     key_unchanged_condition,
 )
 from placement.metastore.key_watch import KeyWatch
+from placement.metastore.writes import write_if_unchanged
 from placement.runtime.clock import Clock, pause_until_tick
 from placement.runtime.supervised_tasks import cancel_and_wait, wait_at_most
 
@@ -302,6 +303,4 @@ class NodeRegistrar:
 
     async def _delete_own_key(self, key: bytes, stored: KeyValue | None) -> None:
         if stored is not None and stored.lease == self._lease:
-            await self._metastore.txn(
-                Txn((key_unchanged_condition(key, stored.mod_revision),), (DeleteRange(key),))
-            )
+            await write_if_unchanged(self._metastore, stored, DeleteRange(key))

@@ -7,6 +7,7 @@ import msgspec
 
 from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, StripeGeometry
 from gateway.metadata.records import BlobRef
+from gateway.objects.staging import geometry_of
 from placement.buffer import Buffer
 from placement.codec import checksum_bytes, codec_for
 from placement.fragment_binding import matches_checksum, shard_checksum_seed, stripe_checksum_seed
@@ -49,10 +50,6 @@ class RebuildDestination(msgspec.Struct, frozen=True):
     drive: DriveId
     index: int
     envelope: bytes
-
-
-def geometry_of(ref: BlobRef) -> StripeGeometry:
-    return StripeGeometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
 
 
 def in_reading_order(blob: bytes, indexes: Collection[int]) -> list[int]:

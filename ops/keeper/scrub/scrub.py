@@ -57,15 +57,12 @@ class Scrub:
         placement: Callable[[], Placement],
         clock: Clock,
         randomness: Randomness,
-        *,
-        decode_every: int = DECODE_ONE_BLOB_IN,
     ) -> None:
         self._metastore = metastore
         self._nodes = nodes
         self._placement = placement
         self._clock = clock
         self._randomness = randomness
-        self._decode_every = decode_every
         self._pass_seconds = scrub_pass_seconds()
         self._passes: dict[DriveId, DrivePass] = {}
         self._saved: dict[DriveId, DrivePass] = {}
@@ -164,7 +161,7 @@ class Scrub:
             due = scrub_plan.due_fraction(current, self._clock.now_ms(), self._pass_seconds)
             if due <= current.done:
                 return
-            request = ScrubRequest(current.position, due, current.began_ms, self._decode_every)
+            request = ScrubRequest(current.position, due, current.began_ms, DECODE_ONE_BLOB_IN)
             try:
                 result = await self._nodes[node].scrub(drive, request)
             except PeerUnavailable as error:

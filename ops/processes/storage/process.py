@@ -40,10 +40,11 @@ from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import MetastoreUnavailable
 from placement.hashing import partition_of
 from placement.ids import BlobId, Slot
-from placement.metastore.interface import OPERATIONS_MAX, Metastore, Put, Txn
+from placement.metastore.interface import Metastore, Put
 from placement.metastore.rpc_handlers import serve_metastore
 from placement.metastore.sqlite.commit_log import TermId
 from placement.metastore.sqlite.store import SqliteOwner
+from placement.metastore.writes import write_all
 from placement.rpc.server import RpcServer
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.cpu_pressure import CpuPressureMeter
@@ -176,8 +177,7 @@ async def _request_repair(
         for p in partitions
         for drive in cluster_map.drives
     ]
-    for start in range(0, len(marks), OPERATIONS_MAX):
-        await owner.txn(Txn((), tuple(marks[start : start + OPERATIONS_MAX])))
+    await write_all(owner, marks)
 
 
 async def _start_metadata_log(
