@@ -6,6 +6,7 @@ from ops.admin.errors import AdminError
 from ops.admin.observations import NodeSurveyor
 from ops.build import Feature, supports_feature
 from ops.store.clients import Clients
+from ops.text.units import names_text
 from placement.cluster_map import DriveState
 from placement.membership.records import read_machines
 
@@ -56,7 +57,4 @@ def check_builds(
 
 
 def _join(names: Iterable[str]) -> str:
-    ordered = sorted(names)
-    return ", ".join(ordered[:_NAMES_SHOWN_MAX]) + (
-        ", …" if len(ordered) > _NAMES_SHOWN_MAX else ""
-    )
+    return names_text(sorted(names), _NAMES_SHOWN_MAX)

@@ -11,6 +11,7 @@ from ops.health.readiness import SIGNATURE_SKEW_SECONDS_MAX
 from ops.health.restarts import nodes_awaiting_gateways
 from ops.health.result import Problem
 from ops.store.time.rules import SECOND_NS, StoreTime
+from ops.text.units import names_text
 from placement.metastore.sqlite.reserve import LOW_FREE_SPACE_BYTES
 
 USED_SHARE_MAX: Final = 0.8
@@ -18,7 +19,6 @@ UNCONFIRMED_CLOCK_SECONDS_MAX: Final = 3600
 """How far confirmed time may lag the clock without a warning. Every reboot adds some lag."""
 CLOCK_JUMP_REPORT_WINDOW_SECONDS: Final = 3600
 CLOCK_SKEW_SECONDS_MAX: Final = 30.0
-_NAMES_SHOWN_MAX: Final = 5
 
 
 def metadata_problems(inputs: HealthInputs) -> Iterator[Problem]:
@@ -173,7 +173,4 @@ def version_problems(inputs: HealthInputs) -> Iterator[Problem]:
 
 
 def join_names(names: Iterable[str]) -> str:
-    ordered = sorted(names)
-    return ", ".join(ordered[:_NAMES_SHOWN_MAX]) + (
-        ", …" if len(ordered) > _NAMES_SHOWN_MAX else ""
-    )
+    return names_text(sorted(names))

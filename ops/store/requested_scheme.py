@@ -2,6 +2,7 @@
 
 from ops.errors import OperationFailed, convert_errors
 from ops.store.map_store import MapStore
+from ops.text.units import count_text
 from placement.cluster_map import ClusterMap
 from placement.map_changes import MapChangeError, with_scheme
 from placement.schemes import Scheme
@@ -17,9 +18,9 @@ async def apply_scheme(maps: MapStore, requested: Scheme, *, less_redundancy: bo
     def edit(current: ClusterMap) -> ClusterMap:
         if requested.m < current.scheme.m and not less_redundancy:
             raise OperationFailed(
-                f"new objects of this store survive the loss of {_format_drive_count(current.scheme.m)} "
+                f"new objects of this store survive the loss of {count_text(current.scheme.m, 'drive')} "
                 f"({current.scheme}), but with --scheme {requested} only of "
-                f"{_format_drive_count(requested.m)}: leave --scheme out, or add --less-redundancy"
+                f"{count_text(requested.m, 'drive')}: leave --scheme out, or add --less-redundancy"
             )
         return with_scheme(current, requested)
 
@@ -28,7 +29,3 @@ async def apply_scheme(maps: MapStore, requested: Scheme, *, less_redundancy: bo
         return
     with convert_errors(MapChangeError, to=OperationFailed):
         await maps.change(edit)
-
-
-def _format_drive_count(count: int) -> str:
-    return "1 drive" if count == 1 else f"{count} drives"

@@ -1,5 +1,6 @@
-"""Formats sizes and durations in the current language."""
+"""Formats sizes, counts, lists and durations in the current language."""
 
+from collections.abc import Sequence
 from typing import Final
 
 from ops.text.language import number_text, translate
@@ -37,6 +38,11 @@ def exact_size_text(size_bytes: int) -> str:
 def count_text(number: int, noun: str) -> str:
     """Format a count with an English noun whose plural ends in s, such as "1,200 objects"."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def names_text(names: Sequence[str], shown_max: int = 5) -> str:
+    """List the first names, followed by an ellipsis if there are more."""
+    return ", ".join(names[:shown_max]) + (", …" if len(names) > shown_max else "")
 
 
 def duration_text(seconds: float) -> str:

@@ -26,9 +26,9 @@ from gateway.metadata.records import BucketRecord, encode
 from gateway.metadata.rewind.settings import without_name_bound_settings
 from gateway.metadata.store import Metadata
 from gateway.s3.addressing import is_bucket_name, parse_regional_bucket_name
-from ops.admin.bucket_history.errors import as_admin_errors
+from ops.admin.bucket_history.errors import as_admin_errors, time_too_early
 from ops.admin.bucket_history.final_deletes import DELETE_GAP_US_MAX, find_final_deletes
-from ops.admin.bucket_history.models import RewindRequest, datetime_of
+from ops.admin.bucket_history.models import RewindRequest
 from ops.admin.bucket_history.rewinds import plan_rewind
 from ops.admin.errors import AdminError, invalid_input
 from ops.keeper.bucket_history.expiry_rules import has_future_dates
@@ -239,7 +239,8 @@ class DeletedBucketService:
             DeleteRange(entry.key),
         ]
         if (time_us := request.time_us) is not None:
-            _require_within_history(time_us, max(old.started_us, decode_head(head).expired_us))
+            if time_us < (earliest_us := max(old.started_us, decode_head(head).expired_us)):
+                raise time_too_early("the deleted bucket", earliest_us, "Choose a later time.")
             instant = await self._metadata.bucket_history.instant_at(entry, time_us)
             undeleted = entry._replace(name=name, record=record)
             scope, plan = await plan_rewind(
@@ -305,15 +306,6 @@ def _validate_name(name: str, entry: BucketEntry) -> None:
             " letters, digits, dots and hyphens."
         )
         raise invalid_input(message, "invalid_bucket_name")
-
-
-def _require_within_history(time_us: int, earliest_us: int) -> None:
-    if time_us < earliest_us:
-        start = f"{datetime_of(earliest_us + 999_999):%Y-%m-%d %H:%M:%S}"
-        message = f"The history of the deleted bucket begins at {start} UTC. Choose a later time."
-        raise AdminError(
-            409, "BucketHistoryExpired", message, "history_expired", earliest_us=earliest_us
-        )
 
 
 def _view(entry: BucketEntry, head: KeyValue | None) -> DeletedBucketView:

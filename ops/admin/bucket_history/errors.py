@@ -6,6 +6,7 @@ from typing import Final
 
 from gateway.metadata import errors
 from gateway.metadata.records import RecordError
+from ops.admin.bucket_history.models import datetime_of
 from ops.admin.errors import AdminError, no_such_bucket, unavailable
 from placement.errors import OutcomeUnknown
 
@@ -57,3 +58,12 @@ def rewind_running(bucket: str) -> AdminError:
         f" {bucket}`, or stop it by adding `--cancel`."
     )
     return AdminError(409, "RewindRunning", message, "rewind_running", bucket=bucket)
+
+
+def time_too_early(bucket_text: str, earliest_us: int, remedy: str) -> AdminError:
+    """Return the error for a time before the start of a bucket's history."""
+    start = f"{datetime_of(earliest_us + 999_999):%Y-%m-%d %H:%M:%S}"
+    message = f"The history of {bucket_text} begins at {start} UTC. {remedy}"
+    return AdminError(
+        409, "BucketHistoryExpired", message, "history_expired", earliest_us=earliest_us
+    )

@@ -39,7 +39,7 @@ from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.rewind.planner import ITEMS_PER_CALL, Restore, RestorePlanner
 from gateway.metadata.rewind.settings import SettingsPlan, plan_settings
 from gateway.metadata.store import Metadata
-from ops.admin.bucket_history.errors import as_admin_errors, rewind_running
+from ops.admin.bucket_history.errors import as_admin_errors, rewind_running, time_too_early
 from ops.admin.bucket_history.models import (
     PlannedChange,
     RewindPreview,
@@ -48,7 +48,6 @@ from ops.admin.bucket_history.models import (
     RewindTotals,
     RewindView,
     SkippedKey,
-    datetime_of,
 )
 from ops.admin.errors import AdminError, invalid_cursor, invalid_input
 from ops.keeper.batches import chunks
@@ -205,7 +204,9 @@ class RewindService:
             try:
                 point = await history.at_time(source, time_us)
             except BucketHistoryExpired:
-                raise _time_too_early_error(source, decode_head(pin).expired_us) from None
+                earliest_us = max(require_history(source).started_us, decode_head(pin).expired_us)
+                remedy = "Choose a later time, or a snapshot."
+                raise time_too_early(f"bucket {source.name}", earliest_us, remedy) from None
         scope, settings = await plan_rewind(
             self._metadata.metastore, source, destination, point, time_us, request
         )
@@ -309,18 +310,6 @@ def _check_request(bucket: str, request: RewindRequest) -> None:
     if request.into and (request.by or request.with_settings):
         message = "A rewind into another bucket takes neither requesters nor settings."
         raise invalid_input(message, "invalid_history_request")
-
-
-def _time_too_early_error(entry: BucketEntry, expired_us: int) -> AdminError:
-    earliest_us = max(require_history(entry).started_us, expired_us)
-    whole_second = datetime_of(earliest_us + 999_999)
-    message = (
-        f"The history of bucket {entry.name} begins at {whole_second:%Y-%m-%d %H:%M:%S} UTC."
-        " Choose a later time, or a snapshot."
-    )
-    return AdminError(
-        409, "BucketHistoryExpired", message, "history_expired", earliest_us=earliest_us
-    )
 
 
 def _parse_position(text: str) -> RewindPosition:

@@ -24,9 +24,7 @@ from ops.keeper.bucket_history.purge import purge_key
 from ops.keeper.bucket_history.rewind import forget_rewind, iter_ended_rewinds
 from ops.store.clients import Clients
 from ops.store.map_store import MapStore
-from ops.text.units import size_text
-
-_NAMES_SHOWN_MAX = 5
+from ops.text.units import names_text, size_text
 
 
 class BucketHistoryService:
@@ -102,7 +100,7 @@ class BucketHistoryService:
         automatic = {each.generation for each in rewinds}
         snapshots = await self._metadata.bucket_history.list_snapshots(entry)
         if names := [each.name for each in snapshots if each.generation not in automatic]:
-            listed = _join(names)
+            listed = names_text(names)
             message = (
                 f"Bucket {entry.name} has snapshots, which need its history: {listed}. Delete them"
                 " first, with `ostraka admin bucket snapshot delete`."
@@ -133,7 +131,7 @@ class BucketHistoryService:
             return "Snapshots are kept."
         return (
             "The snapshots that undo rewinds are deleted too once they are older than the new time,"
-            f" with the objects that only they hold: {_join(names)}. Other snapshots are kept."
+            f" with the objects that only they hold: {names_text(names)}. Other snapshots are kept."
         )
 
     async def _finished_rewinds_targeting(self, entry: BucketEntry) -> list[RewindRecord]:
@@ -193,10 +191,6 @@ def _describe_shortening(before: BucketHistoryView, keep_seconds: int) -> str:
         f"This deletes the history of bucket {before.bucket} from {start} to {end} UTC. The bucket"
         " can then no longer be rewound to those times."
     )
-
-
-def _join(names: list[str]) -> str:
-    return ", ".join(names[:_NAMES_SHOWN_MAX]) + (", …" if len(names) > _NAMES_SHOWN_MAX else "")
 
 
 def _history_loss_error(bucket: str, message: str) -> AdminError:
