@@ -7,6 +7,7 @@ out, do not wait.
 
 import dataclasses
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import count
 
 from placement.balance import balance_map, rebalance_with_drives
 from placement.cluster_map import STORAGE_CLASSES_MAX, ClusterMap, DriveState, MapDrive
@@ -368,10 +369,7 @@ def _with_state(
 def _free_slots(current: ClusterMap) -> Iterable[Slot]:
     # Count up from the highest slot instead of filling gaps, because damage marks may still refer
     # to the slots of removed drives.
-    slot = max((drive.slot for drive in current.drives), default=-1)
-    while True:
-        slot += 1
-        yield Slot(slot)
+    return map(Slot, count(1 + max((drive.slot for drive in current.drives), default=-1)))
 
 
 def _new_map_drive(slot: Slot, record: DriveRecord) -> MapDrive:

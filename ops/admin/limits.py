@@ -3,7 +3,7 @@
 import contextlib
 import heapq
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -150,24 +150,17 @@ class QuotaService:
         quotas = await get_all(
             self._metadata.metastore, [keys.bucket_quota_key(each.bucket_id) for each in entries]
         )
+        sizes = await self._read_history_sizes([e.bucket_id for e in entries if e.record.history])
         views = [
             _to_bucket_view(
                 entry,
                 None if quota is None else decode(QuotaRecord, quota.value).quota,
                 None if usage is None else _to_usage(decode(UsageRecord, usage.value)),
+                sizes.get(entry.bucket_id),
             )
             for entry, usage, quota in zip(entries, usages, quotas, strict=True)
         ]
-        return BucketPage(tuple(await self._with_history_sizes(entries, views)), page.more)
-
-    async def _with_history_sizes(
-        self, entries: Sequence[BucketEntry], views: Sequence[BucketView]
-    ) -> list[BucketView]:
-        found = await self._read_history_sizes([e.bucket_id for e in entries if e.record.history])
-        return [
-            replace(view, retained=found.get(entry.bucket_id))
-            for entry, view in zip(entries, views, strict=True)
-        ]
+        return BucketPage(tuple(views), page.more)
 
     async def _read_history_sizes(self, bucket_ids: Sequence[bytes]) -> dict[bytes, RetainedAmount]:
         """Return what the histories of these buckets hold, by bucket id."""
@@ -192,7 +185,8 @@ class QuotaService:
         is_due = usage is None or (quota is None and usage.amount.objects <= COUNT_NOW_OBJECTS_MAX)
         if may_count and is_due:
             held = await self._count_usage(entry)
-        return (await self._with_history_sizes([entry], [_to_bucket_view(entry, quota, held)]))[0]
+        sizes = await self._read_history_sizes([entry.bucket_id] if entry.record.history else [])
+        return _to_bucket_view(entry, quota, held, sizes.get(entry.bucket_id))
 
     async def _count_usage(self, entry: BucketEntry) -> BucketUsage:
         count = BucketCount(bytes(entry.bucket_id), entry.name, entry.record.owner, {})
@@ -209,7 +203,7 @@ class QuotaService:
         """Set a bucket's quota, or remove it if `limit` is None."""
         await set_bucket_quota(self._metadata, name, limit)
         entry = await self._metadata.buckets.read_unchecked(name)
-        return _to_bucket_view(entry, limit, None)
+        return _to_bucket_view(entry, limit, None, None)
 
     async def set_account_quota(self, name: str, limit: Quota | None) -> AccountView:
         """Set the quota for all buckets of an account together, or remove it if `limit` is None."""
@@ -262,7 +256,10 @@ def largest_buckets(quotas: Quotas) -> tuple[BucketGauges, ...]:
 
 
 def _to_bucket_view(
-    entry: BucketEntry, quota: Quota | None, held: BucketUsage | None
+    entry: BucketEntry,
+    quota: Quota | None,
+    held: BucketUsage | None,
+    history: RetainedAmount | None,
 ) -> BucketView:
     record = entry.record
     return BucketView(
@@ -274,6 +271,7 @@ def _to_bucket_view(
         object_lock=record.object_lock,
         quota=_to_limits(quota),
         held=held,
+        retained=history,
         keep_seconds=0 if record.history is None else record.history.keep_seconds,
         has_default_history=record.has_default_history,
     )

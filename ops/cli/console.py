@@ -48,7 +48,7 @@ def console(
     """Run the web console, in the foreground."""
     from ops.config.sign_in_file import read_sign_in_file
     from ops.console.store import StoreEndpoints
-    from ops.processes.console_command import ConsoleConfig, run_console_command  # slow to import
+    from ops.processes.console_command import run_console_command  # slow to import
 
     configure_logging(logs, "console")
     if not endpoint:
@@ -60,5 +60,4 @@ def console(
     provider = read_sign_in_file(sign_in)
     place = StoreEndpoints(endpoint, admin_url, region, public_endpoint=public_endpoint)
     certificate = (str(tls_cert or ""), str(tls_key or ""))
-    config = ConsoleConfig(place, bind, port, *certificate, session_key_file, provider)
-    run_console_command(config)
+    run_console_command(place, bind, port, certificate, session_key_file, provider)

@@ -10,19 +10,14 @@ from urllib.parse import urlsplit
 import msgspec
 
 from gateway.http_client.client import is_loopback_http
-from gateway.kms.settings import DEFAULT_KEY, VaultSettings
+from gateway.kms.settings import VaultSettings
 from ops.config.errors import ConfigError
 from ops.errors import convert_errors
 from placement.runtime.user_files import UserFileError, read_json_file
 
 
-class _VaultFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    url: str
-    token_file: str
-    mount: str = "transit"
-    namespace: str = ""
-    ca_file: str = ""
-    default_key: str = DEFAULT_KEY
+class _VaultFile(VaultSettings, frozen=True, forbid_unknown_fields=True):
+    """The settings as the file has them, with paths that may be relative."""
 
 
 def read_vault_file(path: Path | None) -> VaultSettings | None:
@@ -53,11 +48,5 @@ def read_vault_file(path: Path | None) -> VaultSettings | None:
     for file in (token, ca):
         if file is not None and not file.is_file():
             raise ConfigError(f"--vault {path}: {file} is not a file")
-    return VaultSettings(
-        content.url,
-        str(token),
-        content.mount,
-        content.namespace,
-        str(ca or ""),
-        content.default_key,
-    )
+    paths = {"token_file": str(token), "ca_file": str(ca or "")}
+    return VaultSettings(**(msgspec.structs.asdict(content) | paths))

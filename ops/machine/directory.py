@@ -332,11 +332,9 @@ class MachineDirectory:
 
     def cluster_settings_with_database(self, database: StoredDatabase | None) -> ClusterSettings:
         """Return the settings for connecting to etcd and to `database`. Raises ConfigError."""
-        if database is None:
-            return self.cluster_settings()
-        return msgspec.structs.replace(
-            self.cluster_settings(), database=self.resolve_database_address(database)
-        )
+        settings = self.cluster_settings()
+        address = None if database is None else self.resolve_database_address(database)
+        return msgspec.structs.replace(settings, database=address)
 
     def resolve_database_address(self, database: StoredDatabase) -> DatabaseAddress:
         ca_file = str(self.database_ca) if database.ca else ""

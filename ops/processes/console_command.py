@@ -4,7 +4,6 @@ import asyncio
 import socket
 from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple
 
 from ops.admin.api.server import AdminPortServer
 from ops.config.errors import ConfigError, build_listen_error
@@ -23,39 +22,31 @@ from placement.runtime.user_files import UserFileError, read_key_file
 KEY_SIZE_BYTES = 32
 
 
-class ConsoleConfig(NamedTuple):
-    """The validated options of `ostraka console`."""
-
-    place: StoreEndpoints
-    bind: str
-    port: int
-    tls_cert: str
-    tls_key: str
-    session_key_file: Path | None
-    sign_in: SignInSettings | None = None
-
-
-def run_console_command(config: ConsoleConfig) -> None:
+def run_console_command(
+    place: StoreEndpoints,
+    bind: str,
+    port: int,
+    certificate: tuple[str, str],
+    session_key_file: Path | None,
+    sign_in: SignInSettings | None,
+) -> None:
     """Run the console in the foreground until SIGINT or SIGTERM. Raises ConfigError."""
     key = SystemRandomness().token(KEY_SIZE_BYTES)
-    if config.session_key_file is not None:
-        key = _read_session_key(config.session_key_file)
-    family = socket.AF_INET6 if ":" in config.bind else socket.AF_INET
+    if session_key_file is not None:
+        key = _read_session_key(session_key_file)
+    family = socket.AF_INET6 if ":" in bind else socket.AF_INET
     try:
-        listener = socket.create_server((config.bind, config.port), family=family)
+        listener = socket.create_server((bind, port), family=family)
     except OSError as error:
-        raise build_listen_error(config.bind, config.port, "--port", error) from error
-    address = local_client_url(config.bind, listener.getsockname()[1], secure=bool(config.tls_cert))
+        raise build_listen_error(bind, port, "--port", error) from error
+    address = local_client_url(bind, listener.getsockname()[1], secure=bool(certificate[0]))
 
     async def main(stop: asyncio.Event, ready: Callable[[], None]) -> None:
         def announce() -> None:
             ready()
             print_status(f"ready {address}")
 
-        certificate = (config.tls_cert, config.tls_key)
-        await serve_console(
-            config.place, key, listener, certificate, stop, announce, config.sign_in
-        )
+        await serve_console(place, key, listener, certificate, stop, announce, sign_in)
 
     run_process(main, STOP_SIGNALS)
 

@@ -16,7 +16,7 @@ from ops.cli.admin.direct import run, run_in_cluster
 from ops.cli.admin.drives import Drives, DryRun, call_drive_service, change_drives, print_result
 from ops.cli.admin.metadata_move import move
 from ops.cli.admin.options import AdminOptions, Json, command
-from ops.cli.admin.output import print_json, print_message, print_table
+from ops.cli.admin.output import print_json, print_message, print_outcome, print_table
 from ops.cli.admin.schemes import SchemeArgument
 from ops.cli.cluster_options import ClusterOptions
 from ops.config.credentials import credentials_for_store
@@ -302,8 +302,5 @@ def add_checksums(cluster: ClusterOptions, as_json: Json = False) -> None:
         print_message(f"{rewritten} records so far", err=True)
 
     rewritten = run(record_checksums.upgrade_cluster_to_checksums(settings, report))
-    typer.echo(
-        json.dumps({"rewritten": rewritten})
-        if as_json
-        else f"checksums are on; added them to {rewritten} existing records"
-    )
+    message = f"checksums are on; added them to {rewritten} existing records"
+    print_outcome({"rewritten": rewritten}, message, as_json=as_json)

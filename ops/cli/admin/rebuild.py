@@ -319,11 +319,8 @@ def confirm(
             return (await work(clients.metastore)).incarnation
 
     incarnation = run(confirmed())
-    typer.echo(
-        json.dumps({"incarnation": incarnation})
-        if as_json
-        else f"incarnation {incarnation} is confirmed: deleted data is reclaimed again"
-    )
+    message = f"incarnation {incarnation} is confirmed: deleted data is reclaimed again"
+    print_outcome({"incarnation": incarnation}, message, as_json=as_json)
 
 
 orphans_app = typer.Typer(
