@@ -335,9 +335,7 @@ class JobStatuses(msgspec.Struct, omit_defaults=True):
     quarantine: JobStatus | None = None
     uploads: JobStatus | None = None
     last_seen: JobStatus | None = msgspec.field(default=None, name="last-seen")
-    """The status of the job that records when drives were last seen. Its JSON name is
-    "sightings".
-    """
+    """The status of the job "sightings", which records when drives were last seen."""
     sizes: JobStatus | None = None
     speeds: JobStatus | None = None
     rewinds: JobStatus | None = None
