@@ -34,9 +34,9 @@ class DriveSetting:
     slot: int = field(default=-1, compare=False)
 
 
-def assign_slots(drives: Iterable[DriveSetting], first: int = 0) -> tuple[DriveSetting, ...]:
-    """Return the drives with consecutive slots, starting at `first`."""
-    return tuple(replace(drive, slot=slot) for slot, drive in enumerate(drives, first))
+def assign_slots(drives: Iterable[DriveSetting]) -> tuple[DriveSetting, ...]:
+    """Return the drives with consecutive slots, starting at 0."""
+    return tuple(replace(drive, slot=slot) for slot, drive in enumerate(drives))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -63,11 +64,8 @@ def restore_machine(
         write_durably(directory.cluster_key, cluster_key)
         bootstrap_etcd(directory, settings)
     else:
-        backup = BackupFile(file)
-        try:
+        with closing(BackupFile(file)) as backup:
             _restore_backup(directory, settings, backup, cluster_id, report)
-        finally:
-            backup.close()
     directory.write_settings(settings)
     rebuild = f"  ostraka admin rebuild cluster --drive {settings.drives[0]} --drives NUMBER"
     if settings.database is not None:

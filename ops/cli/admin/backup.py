@@ -191,12 +191,11 @@ def write_and_test_backup(
 
 def _test_restore(file: Path) -> int:
     """Restore a backup into a temporary directory next to it, and return the number of keys."""
-    backup = BackupFile(file)
-    try:
-        with tempfile.TemporaryDirectory(dir=file.absolute().parent, prefix=".ostraka-") as folder:
-            return backup.restore(f"{folder}/metadata.sqlite", backup.read(KEY_NAME), keep=False)
-    finally:
-        backup.close()
+    with (
+        closing(BackupFile(file)) as backup,
+        tempfile.TemporaryDirectory(dir=file.absolute().parent, prefix=".ostraka-") as folder,
+    ):
+        return backup.restore(f"{folder}/metadata.sqlite", backup.read(KEY_NAME), keep=False)
 
 
 def _print_summary(file: Path, about: BackupManifest, written: int, *, as_json: bool) -> None:
