@@ -120,7 +120,7 @@ def one_shard_decides(world: World) -> None:
 
     async def by_one_shard(self: OrphanSearch, found: Any, min_age_seconds: float) -> Any:
         for envelope in [held.envelope for held in found.shards]:
-            if await self._look_up_usage(envelope) is BlobUsage.ORPHAN:
+            if await self._usage(envelope) is BlobUsage.ORPHAN:
                 shards = [
                     msgspec.structs.replace(
                         held, envelope=msgspec.structs.replace(envelope, index=held.shard.index)
