@@ -27,6 +27,7 @@ from placement.hashing import Placement
 from placement.ids import DriveId
 from placement.metastore.interface import Metastore, Put, Range, Txn, key_unchanged_condition
 from placement.runtime.clock import Clock, Randomness
+from placement.runtime.supervised_tasks import cancel_all
 from storage_node.formats.shard import decode_envelope
 from storage_node.interface import NodeInterface
 from storage_node.scrub_step import ScrubRequest, ScrubResult
@@ -56,15 +57,12 @@ class Scrub:
         placement: Callable[[], Placement],
         clock: Clock,
         randomness: Randomness,
-        *,
-        decode_every: int = DECODE_ONE_BLOB_IN,
     ) -> None:
         self._metastore = metastore
         self._nodes = nodes
         self._placement = placement
         self._clock = clock
         self._randomness = randomness
-        self._decode_every = decode_every
         self._pass_seconds = scrub_pass_seconds()
         self._passes: dict[DriveId, DrivePass] = {}
         self._saved: dict[DriveId, DrivePass] = {}
@@ -121,9 +119,7 @@ class Scrub:
     async def close(self) -> None:
         """Cancel the running steps. The next call of `work` resumes from the saved positions."""
         tasks, self._tasks, self._revision = self._tasks.values(), {}, None
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(tasks)
 
     # -- Stored positions --
 
@@ -165,7 +161,7 @@ class Scrub:
             due = scrub_plan.due_fraction(current, self._clock.now_ms(), self._pass_seconds)
             if due <= current.done:
                 return
-            request = ScrubRequest(current.position, due, current.began_ms, self._decode_every)
+            request = ScrubRequest(current.position, due, current.began_ms, DECODE_ONE_BLOB_IN)
             try:
                 result = await self._nodes[node].scrub(drive, request)
             except PeerUnavailable as error:

@@ -13,7 +13,7 @@ from gateway.metadata.errors import MetadataError
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from ops.config.process_settings import ProcessSettings
-from ops.errors import OperationFailed
+from ops.errors import OperationFailed, convert_errors
 from ops.processes.recovery_setting import follow_recovery_speed
 from ops.processes.storage.store_drives import (
     ServeMapStore,
@@ -40,10 +40,11 @@ from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import MetastoreUnavailable
 from placement.hashing import partition_of
 from placement.ids import BlobId, Slot
-from placement.metastore.interface import OPERATIONS_MAX, Metastore, Put, Txn
+from placement.metastore.interface import Metastore, Put
 from placement.metastore.rpc_handlers import serve_metastore
 from placement.metastore.sqlite.commit_log import TermId
 from placement.metastore.sqlite.store import SqliteOwner
+from placement.metastore.writes import write_all
 from placement.rpc.server import RpcServer
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.cpu_pressure import CpuPressureMeter
@@ -176,8 +177,7 @@ async def _request_repair(
         for p in partitions
         for drive in cluster_map.drives
     ]
-    for start in range(0, len(marks), OPERATIONS_MAX):
-        await owner.txn(Txn((), tuple(marks[start : start + OPERATIONS_MAX])))
+    await write_all(owner, marks)
 
 
 async def _start_metadata_log(
@@ -245,7 +245,7 @@ async def _open_node(
     )
     if settings.is_sandbox:  # a container's /tmp may be smaller than the usual reserve
         config = replace(config, reserve_bytes=4 << 20, reserve_file_size_bytes=256 << 10)
-    try:
+    with convert_errors(DriveRejected, to=OperationFailed):
         return await Node.open(
             config,
             files,
@@ -254,8 +254,6 @@ async def _open_node(
             on_adopted=maps.record_replacement,
             keeps_log=True,
         )
-    except DriveRejected as error:
-        raise OperationFailed(str(error)) from error
 
 
 def _require_all_drives_listed(
@@ -303,7 +301,5 @@ async def _ensure_root_account(settings: ProcessSettings, owner: Metastore) -> N
         randomness=SystemRandomness(),
         sealing_key=SealingKey(settings.cluster_key),
     )
-    try:
+    with convert_errors(MetadataError, to=OperationFailed):
         await metadata.accounts.ensure_root(settings.root_access_key, settings.root_secret_key)
-    except MetadataError as error:
-        raise OperationFailed(str(error)) from error
