@@ -200,7 +200,7 @@ def test_a_member_that_runs_but_never_responds_is_removed(
     write_crashes(directory, CrashRecord(cause))
     closures = [b"1", b"2" if obstacle == "restarted" else b"1"]
     monkeypatch.setattr(
-        ClientGate, "closure", lambda _: None if obstacle == "verified" else closures.pop(0)
+        ClientGate, "blocking_token", lambda _: None if obstacle == "verified" else closures.pop(0)
     )
     repair = MemberRepair(directory, settings, etcd, clock, etcd.stop)
     asyncio.run(repair.check(members[:1] if obstacle == "no leader" else members))
@@ -214,7 +214,7 @@ def test_a_leader_from_another_history_is_stopped_because_it_cannot_commit_its_r
     tmp_path, monkeypatch, own
 ):
     monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=GIB))
-    monkeypatch.setattr(ClientGate, "closure", lambda _: b"1")
+    monkeypatch.setattr(ClientGate, "blocking_token", lambda _: b"1")
     directory, clock = MachineDirectory(tmp_path), FakeClock()
     program = fake_etcd(tmp_path, "3.6.18")
     settings = MachineSettings(name="m1", address="m1", drives=[], etcd_program=program)
