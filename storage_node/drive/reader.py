@@ -95,7 +95,7 @@ class ShardReader:
     ) -> FileRange | None:
         """Like `try_read`, but return where a shard file's bytes are instead of copying them."""
         span = locate_span(self.path_of(shard, entry), shard, entry, offset, length)
-        fd = -1 if entry.segment else self.fds.get(span.path)
+        fd = -1 if entry.segment else self.fds.get_unless_deleted(span.path)
         if fd < 0 or not is_cached(fd, span.offset, span.length):
             return None
         if self._files.pread_cached(fd, len(span.proof), span.proof_at) != span.proof:
@@ -131,7 +131,7 @@ class ShardReader:
         return data
 
     def _read_cached(self, path: str, read: Callable[[Pread], T]) -> T | None:
-        fd = self.fds.get(path)
+        fd = self.fds.get_unless_deleted(path)
         if fd < 0:
             return None
 

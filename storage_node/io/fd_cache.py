@@ -31,6 +31,14 @@ class FdCache:
             self._fds[path] = fd
         return fd
 
+    def get_unless_deleted(self, path: str) -> int:
+        """Like `get`, but close a deleted file and return -1 for it. Raises OSError."""
+        fd = self.get(path)
+        if fd < 0 or self._files.fstat(fd).st_nlink:
+            return fd
+        self.drop(path)
+        return -1
+
     def add(self, path: str, fd: int) -> None:
         """Cache a descriptor and take ownership of it."""
         if path in self._fds:
@@ -97,9 +105,8 @@ class FdCache:
 
     def drop_deleted(self) -> None:
         """Close the descriptors of deleted files, which frees their space. Raises OSError."""
-        for path, fd in list(self._fds.items()):
-            if not self._files.fstat(fd).st_nlink:
-                self.drop(path)
+        for path in list(self._fds):
+            self.get_unless_deleted(path)
 
     def close(self) -> None:
         """Close all descriptors, including those that running reads return later."""

@@ -112,6 +112,18 @@ async def test_envelope_with_a_flipped_bit_is_never_returned(tmp_path: Path, in_
         assert b"o/key" in whole.envelope
 
 
+async def test_a_deleted_file_is_not_served_from_its_open_descriptor(tmp_path: Path) -> None:
+    """Otherwise the reads of a popular object would hide the loss from repair."""
+    async with opened_node(tmp_path) as (node, drives):
+        blob, _ = await commit_files(node, drives)
+        read = GetShardRequest(drives[0], ShardId(blob, 0), 0, 200_008)
+        assert not isinstance(await node.read_shard(read), ShardOutcome)
+        Path(shard_file_path(node._drives[drives[0]].root, read.shard)).unlink()
+        assert node.try_find_cached(read) is None
+        assert node.try_get_cached(read) is None
+        assert await node.read_shard(read) in (ShardOutcome.MISSING, ShardOutcome.DAMAGED)
+
+
 async def test_file_of_another_shard_is_not_served(tmp_path: Path) -> None:
     async with opened_node(tmp_path) as (node, drives):
         blob, _ = await commit_files(node, drives)
