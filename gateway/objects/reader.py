@@ -80,6 +80,9 @@ class BlobReader:
         """
         self._bad: list[tuple[ShardSource, ShardOutcome]] = []
         self._degraded = False
+        self._offline_indices = {
+            i for i, drive in enumerate(orders[0][: ref.k]) if topology.is_offline(drive.drive_id)
+        }
         self._read_ahead: dict[ShardSource, _Request] = {}
         self._next_step: ReadStep | None = None
 
@@ -158,9 +161,9 @@ class BlobReader:
         await asyncio.sleep(0)
 
     def _lacks_data_shards(self, step: ReadStep, fragments: Mapping[int, memoryview]) -> bool:
-        """Return whether data must be decoded because of an unhealthy drive, and not by choice."""
-        unhealthy = self._plan.unhealthy_indices
-        return self._ref.k > 1 and any(i in unhealthy and i not in fragments for i in step.indices)
+        """Return whether data must be decoded because of an offline drive, and not by choice."""
+        offline = self._offline_indices
+        return self._ref.k > 1 and any(i in offline and i not in fragments for i in step.indices)
 
     def record_failure(self, location: ShardSource, outcome: ShardOutcome) -> None:
         """Record that a shard is missing or damaged at a location, or that its drive failed."""

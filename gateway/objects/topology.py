@@ -207,12 +207,10 @@ class Topology:
     @property
     def offline(self) -> frozenset[DriveId]:
         """The drives in the map that are known to be partly or completely unreadable."""
-        return frozenset(
-            drive.drive_id
-            for drive in self.placement.map.drives
-            if drive.drive_id in self._failed_at
-            or self._conditions.get(drive.drive_id) not in READABLE
-        )
+        return frozenset(filter(self.is_offline, [drive.drive_id for drive in self.map.drives]))
+
+    def is_offline(self, drive: DriveId) -> bool:
+        return drive in self._failed_at or self._conditions.get(drive) not in READABLE
 
     def is_steady_since(self, moment: float) -> bool:
         """Return whether the map and all its drives have been in order since a monotonic time.

@@ -65,8 +65,6 @@ class ReadPlan:
         self._reserves = [tier for tier in (busy, unhealthy) if any(tier)]
         self._first = first if k == 1 else 0
         self._local = local
-        self.unhealthy_indices = {index for index, found in enumerate(unhealthy) if found}
-        """The indices of the shards that are expected on unhealthy drives."""
         self._prefers_parity = (
             k > 1
             and any(index >= k for index in local)

@@ -91,6 +91,18 @@ async def test_any_one_damaged_shard_is_tolerated(cluster: Fixture, data: bytes)
             assert await f.store.read_bytes(ref) == data
 
 
+async def test_a_read_is_degraded_by_an_offline_drive_but_not_by_a_slow_one(cluster) -> None:
+    async with running(cluster) as f:
+        stored = await f.write(LONG)
+        drive = drives_of(f, stored.ref)[0]
+        f.topology.record_slow(drive.drive_id)
+        assert await f.read(stored) == LONG
+        assert f.store.counts.degraded_reads == 0
+        f.topology.record_unreachable(drive.node)
+        assert await f.read(stored) == LONG
+        assert f.store.counts.degraded_reads == 1
+
+
 async def test_a_small_read_does_not_wait_for_a_slow_or_dead_node(cluster: Fixture) -> None:
     async with running(cluster) as f:
         refs = [(await f.write(SMALL)).ref for _ in range(6)]
