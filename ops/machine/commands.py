@@ -25,7 +25,8 @@ def etcd_command(
         "listen-client-urls": _listen_url(settings, "etcd"),
         "listen-peer-urls": _listen_url(settings, "etcd peers"),
         "initial-cluster": state.etcd.members,
-        "initial-cluster-state": state.etcd.state,
+        # A member whose data is moved aside while it restarts must not found another cluster.
+        "initial-cluster-state": "existing" if state.etcd.has_run else state.etcd.state,
         "quota-backend-bytes": settings.etcd_quota,
         "log-level": "error",
         # The default of etcd 3.6. Earlier versions keep ten times as many Raft entries in memory.

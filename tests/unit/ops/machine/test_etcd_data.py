@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+import subprocess
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,6 +14,7 @@ from ops.errors import OperationFailed
 from ops.machine import agent
 from ops.machine import directory as machine_folder
 from ops.machine.children import Machine
+from ops.machine.commands import etcd_command
 from ops.machine.directory import MachineDirectory, StateFile
 from ops.machine.set_up import bootstrap_etcd
 from placement.membership.records import MachineRecord
@@ -20,6 +22,7 @@ from placement.metastore.etcd import EtcdMember
 from placement.runtime.clock import SystemClock
 from tests.support.doubles.machine_directories import first_machine
 from tests.support.doubles.memory_metastore import MemoryMetastore
+from tests.support.local_cluster import etcd_binary
 
 
 def put_etcd_data(directory: MachineDirectory, content: str) -> None:
@@ -92,6 +95,18 @@ def test_etcd_keeps_running_without_its_data_while_others_may_need_it(
     running.process = None
     assert "etcd" not in machine._wanted_programs()
     assert "`ostraka up --restore FILE" in capsys.readouterr().err
+
+
+def test_a_founder_whose_data_is_moved_while_it_restarts_founds_no_second_cluster(tmp_path) -> None:
+    """The agent moves a removed member's data aside, while the supervisor may be restarting it."""
+    directory, settings = first_machine(tmp_path)
+    settings = msgspec.structs.replace(settings, etcd_program=etcd_binary(), address="127.250.0.9")
+    members = f"{settings.name}={settings.etcd_url('etcd peers')}"
+    founder = machine_folder.EtcdBootstrap(state="new", members=members, has_run=True)
+    command = etcd_command(directory, settings, machine_folder.MachineState(etcd=founder))
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert "cannot fetch cluster info" in result.stderr
+    assert not directory.has_etcd_data()
 
 
 def test_machine_waits_for_the_etcd_disk_to_be_mounted(
