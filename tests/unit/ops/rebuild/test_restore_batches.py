@@ -1,5 +1,8 @@
 """The order in which `ostraka admin rebuild later` restores objects, and its progress output."""
 
+from unittest.mock import Mock
+
+from ops.cli.admin.rebuild import RestoreCounts, _show_scanned
 from ops.rebuild.newer_shards import PUT_AT_ONCE, UnrecordedWrite, ordered_batches
 from storage_node.formats.shard import ShardEnvelope
 
@@ -18,3 +21,10 @@ def test_restores_run_concurrently_but_in_order_for_each_key() -> None:
     many = [item(str(number), number) for number in range(PUT_AT_ONCE + 1)]
     assert [len(batch) for batch in ordered_batches(many)] == [PUT_AT_ONCE, 1]
     assert list(ordered_batches([])) == []
+
+
+def test_progress_adds_up_the_scanned_shards() -> None:
+    display, counts = Mock(), RestoreCounts(found=1)
+    for _ in range(2):
+        _show_scanned(display, counts, 4000, 500)
+    display.update.assert_called_with("1,000 of 4,000 shards scanned, 1 found")
